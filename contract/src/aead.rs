@@ -1,35 +1,36 @@
-//! AES-256-GCM (NIST SP 800-38D, RFC 5116 5.2). Works in place and needs no memory of its own.
+//! AES-256-GCM (NIST SP 800-38D, RFC 5116 5.2). Operates in place and does not allocate.
 
 use std::fmt;
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
-/// Bytes of the authentication tag.
+/// Length of the authentication tag, in bytes.
 pub const TAG_BYTES: usize = 16;
-/// Bytes of a key.
+/// Length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// A key, ready for use.
+/// An initialized AES-256-GCM key.
 pub struct Aead(LessSafeKey);
 
 impl Aead {
     #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Aead {
-        let key = UnboundKey::new(&AES_256_GCM, key).expect("it is as long as the cipher's key");
+        let key =
+            UnboundKey::new(&AES_256_GCM, key).expect("KEY_BYTES matches the AES-256 key length");
         Aead(LessSafeKey::new(key))
     }
 
-    /// Encrypts `text` in place, and returns the tag over it and `aad`. Never use a `counter` twice with one key: that
-    /// allows forgery.
+    /// Encrypts `text` in place, and returns the tag that authenticates it together with `aad`. Never reuse a `counter`
+    /// with the same key, because that allows forgery.
     #[must_use]
     pub fn seal(&self, counter: u64, aad: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
         let tag = self.0.seal_in_place_separate_tag(nonce(counter), Aad::from(aad), text);
-        let tag = tag.expect("a datagram is shorter than the cipher's limit");
-        tag.as_ref().try_into().expect("a tag of 16 bytes")
+        let tag = tag.expect("a datagram never exceeds the AES-GCM length limit");
+        tag.as_ref().try_into().expect("an AES-GCM tag is 16 bytes long")
     }
 
-    /// Decrypts `sealed`, which ends in its tag, in place. If the tag does not match it, `aad` and `counter`, returns
-    /// `None` and leaves garbage in `sealed`.
+    /// Decrypts `sealed`, the ciphertext followed by its tag, in place. If the tag is not valid for the ciphertext,
+    /// `aad` and `counter`, returns `None` and leaves garbage in `sealed`.
     #[must_use]
     pub fn open<'s>(&self, counter: u64, aad: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
         let text = self.0.open_in_place(nonce(counter), Aad::from(aad), sealed).ok()?;

@@ -1,92 +1,92 @@
-//! The directive, which the control plane gives the workers, and the report, which they return.
+//! The directive that the control plane sends to the workers, and the report that they return.
 
 use std::fmt;
 
 use crate::ids::{BatchNumber, Epoch, Incarnation, Link, MAX_PEERS, PeerIndex};
 
-/// What a primary's packets wait for.
+/// Whether a primary holds its packets in the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum GateMode {
-    /// A backup is in sync: a packet waits until its log position is confirmed.
+    /// A backup is in sync, so each packet is held until its log position is confirmed.
     Confirmed,
-    /// Solo: nobody else holds the state, so nothing waits.
+    /// No other node holds the state, so packets are sent immediately.
     Open,
 }
 
-/// What this node is for the service.
+/// This node's role in the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Holds no state that counts; sends nothing for the service and applies no log.
+    /// Holds no valid state, applies no log and sends no service traffic.
     Spare,
-    /// Takes in the primary's state, shard by shard, and the log behind each; sends nothing for
-    /// the service.
+    /// Receives each shard's snapshot from the primary, followed by its log. Sends no service traffic.
     Joining,
-    /// Holds the state by applying the primary's log; sends nothing for the service.
+    /// Maintains the state by applying the primary's log. Sends no service traffic.
     Backup,
-    /// Serves: owns VIP and VMAC.
+    /// Serves clients, and owns the VIP and VMAC.
     Primary(GateMode),
 }
 
-/// A log between this node and another one: ours for it, or its for us.
+/// A log that this node writes for a peer or receives from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerLog {
-    /// The epoch in which the log began. With the two runs it identifies the log and keys its sessions.
+    /// The epoch in which the log started. Together with both incarnations, it identifies the log and keys its
+    /// sessions.
     pub epoch: Epoch,
-    /// The other node's run.
+    /// The peer's incarnation.
     pub incarnation: Incarnation,
-    /// How many workers the other node has.
+    /// Number of workers on the peer.
     pub workers: u16,
-    /// The link on which this node sends batches or confirmations. The other node chooses its own.
+    /// The link on which this node sends batches or confirmations. The peer selects its link independently.
     pub link: Link,
-    /// At a primary: packets wait for the other node, since it is in sync, may be, or soon will be.
+    /// On a primary, whether the gate waits for the peer, because it is, may be, or soon will be in sync.
     pub required: bool,
-    /// At a primary: this log begins with a state transfer. Stays set when the other node is in sync.
+    /// On a primary, whether this log starts with a state transfer. Remains set once the peer is in sync.
     pub carries_state: bool,
-    /// At a primary: in which sets the other node's confirmation helps to make a majority.
+    /// On a primary, the sets in which the peer's confirmations count toward a majority.
     pub votes: Votes,
 }
 
-/// The sets in which a node votes. Under the rule *majority*, a packet waits for a majority of each set. The primary is
-/// in both.
+/// The sets in which a node votes. Under the majority commit rule, a packet waits for a majority of each set. The
+/// primary is in both sets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Votes {
-    /// The in-sync set, as the register has it.
+    /// Whether the node is in the in-sync set currently stored in the register.
     pub now: bool,
-    /// The set that the register is about to be asked for, or may have decided by now; the same
-    /// as `now` when there is no change.
+    /// Whether the node is in the set that is about to be proposed, or may already have been decided. Equal to `now` if
+    /// no change is pending.
     pub next: bool,
 }
 
 impl Votes {
-    /// In no set.
+    /// Membership in neither set.
     pub const NONE: Votes = Votes { now: false, next: false };
 
-    /// No change of the set: in both, or in none.
+    /// Returns the votes when no change is pending: membership in both sets or in neither.
     #[must_use]
     pub fn steady(votes: bool) -> Votes {
         Votes { now: votes, next: votes }
     }
 }
 
-/// What only matters where packets wait for a majority.
+/// The part of the directive that applies only to the majority commit rule.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Majority {
-    /// At a primary: the number of the current plan to remove backups, from 1; 0 for none. The primary asks the
-    /// register when a majority of the rest holds the input of all released packets.
+    /// On a primary, the number of the current plan to remove backups, starting at 1, or 0 if there is none. The
+    /// removal is proposed once a majority of the remaining nodes holds the input for all released packets.
     pub removal: u32,
-    /// A backup: confirm nothing more. What it holds of the primary's log is final.
+    /// On a backup, whether to stop confirming. The backup then accepts no more of the primary's log.
     pub frozen: bool,
-    /// At a sealed backup: the logs in which sealed backups exchange their tails. `workers` are the primary's.
+    /// On a frozen backup, the logs for exchanging tails with other frozen backups. `workers` is the primary's count.
     pub tails: [Option<PeerLog>; MAX_PEERS],
 }
 
 impl Majority {
-    /// Nothing is about to change.
+    /// No removal is planned, and the node is not frozen.
     pub const NONE: Majority = Majority { removal: 0, frozen: false, tails: [None; MAX_PEERS] };
 }
 
 impl PeerLog {
-    /// Whether both are the same log, whatever it is used for.
+    /// Returns whether both values identify the same log, regardless of how it is used.
     #[must_use]
     pub fn is_same(&self, other: &PeerLog) -> bool {
         let key = |log: &PeerLog| (log.epoch, log.incarnation, log.workers);
@@ -94,36 +94,37 @@ impl PeerLog {
     }
 }
 
-/// What the control plane tells a worker in each loop. The worker compares it with the previous
-/// one and acts on the difference.
+/// The control plane's instructions to a worker, issued in each iteration of the poll loop. The worker compares the
+/// directive with the previous one and acts on the changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Directive {
-    /// The newest epoch that this node knows.
+    /// The newest epoch known to this node.
     pub epoch: Epoch,
     pub role: Role,
-    /// Transmit nothing on the service LAN, not even ARP: this node suspects itself, since its own
-    /// poll loop stood still longer than the detection timeout.
+    /// Transmit nothing on the service LAN, not even ARP. This node may have been replaced, because its poll loop
+    /// stalled for longer than the detection timeout.
     pub silent: bool,
-    /// The log with each of the other nodes, by their places: those that a primary writes, or the
-    /// one that a backup follows and a joining node is given.
+    /// The log shared with each peer, by peer index. A primary writes these logs, whereas a backup or joining node
+    /// receives exactly one.
     pub logs: [Option<PeerLog>; MAX_PEERS],
-    /// At a primary: stop stepping, for a switchover. Each order has a new number, from 1; 0 for none.
+    /// On a primary, requests that stepping stop for a switchover. Requests are numbered from 1; 0 means none.
     pub quiesce: u32,
-    /// After a switchover: forward late segments to this peer.
+    /// The peer to which late segments are forwarded after a switchover.
     pub forward_to: Option<PeerIndex>,
-    /// The service LAN is in doubt: ask neighbours there, and report whether any answers.
+    /// The service LAN may have failed, so probe its neighbors and report whether any respond.
     pub probe_lan: bool,
     pub majority: Majority,
     /// The number of the settings in effect; 0 until the first reload.
     pub settings: u64,
-    /// With several groups: the peer that serves this one.
+    /// The peer that serves this group. Set only if there are several groups.
     pub primary: Option<PeerIndex>,
-    /// With several groups: this node holds nothing, and hears a peer that it differs from.
+    /// Whether this node holds no state and is incompatible with a reachable peer. Set only if there are several
+    /// groups.
     pub differs: bool,
 }
 
 impl Directive {
-    /// The directive at start.
+    /// The initial directive.
     pub const SPARE: Directive = Directive {
         epoch: Epoch(0),
         role: Role::Spare,
@@ -139,11 +140,11 @@ impl Directive {
     };
 }
 
-/// The backup's state is not the primary's.
+/// A divergence between the backup's state and the primary's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Mismatch {
     pub shard: u16,
-    /// The batch whose digest record showed it.
+    /// The batch whose digest record revealed the divergence.
     pub position: BatchNumber,
     /// The digest that the primary logged.
     pub primary: u64,
@@ -155,8 +156,8 @@ impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "state of shard {} differs at batch {}: the primary has digest {:016x}, this node \
-             {:016x}; this node leaves the in-sync set until the primary admits it again",
+            "state of shard {} diverged at batch {}: digest {:016x} on the primary, {:016x} on this node; left the \
+             in-sync set until the primary readmits this node",
             self.shard, self.position, self.primary, self.ours
         )
     }
@@ -165,65 +166,64 @@ impl fmt::Display for Mismatch {
 /// The progress of a state transfer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Transfer {
-    /// It is under way, or none was asked for.
+    /// The transfer is in progress, or none was requested.
     #[default]
     Incomplete,
-    /// The primary: the peer has all snapshots and the log up to the last of them. The joining
-    /// node: every shard is restored and has caught up with the log behind it.
+    /// On the primary, the peer has all snapshots and the log up to the last snapshot. On the joining node, every shard
+    /// has been restored and has caught up with its log.
     Complete,
-    /// The primary, with its gate closed: the peer has the log of all that left before that.
+    /// On the primary, the gate is closed, and the peer has the log for all packets released before it closed.
     Settled,
-    /// It cannot be completed: the log had no room, or was refused.
+    /// The transfer cannot complete, because the log overflowed or was rejected.
     Failed,
 }
 
-/// The result of probing neighbours on the service LAN. An answer proves both directions.
+/// The result of probing neighbors on the service LAN. A response proves that both directions work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LanResponses {
-    /// How many neighbours were asked at once; 0: there is none to ask.
+    /// Number of neighbors probed in parallel, or 0 if there are none.
     pub neighbors: u8,
-    /// A neighbour has answered since probing began.
+    /// Whether any neighbor has responded since probing started.
     pub responded: bool,
-    /// Since when probes go unanswered; `None` if the last one was answered, or there is no neighbour.
+    /// When probes started to go unanswered, or `None` if the last probe got a response or there is no neighbor.
     pub unanswered_since_us: Option<u64>,
 }
 
-/// What a worker tells the control plane in each loop. Times are the worker's own monotonic clock
-/// in microseconds.
+/// A worker's report to the control plane, made in each iteration of the poll loop. Times are in microseconds on the
+/// worker's monotonic clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Report {
-    /// How long this poll loop stood still: the time since the previous report.
+    /// How long the poll loop stalled, measured as the time since the previous report.
     pub stalled_for_us: u64,
-    /// Since when the oldest unconfirmed batch waits for each of the other nodes; `None` when
-    /// nothing waits.
+    /// For each peer, when the oldest unconfirmed batch started waiting, or `None` if all batches are confirmed.
     pub unconfirmed_since_us: [Option<u64>; MAX_PEERS],
-    /// The sessions of all logs of the directive are open.
+    /// Whether the sessions of all logs in the directive are open.
     pub session_open: bool,
-    /// The first difference between the primary's state and ours, if there is one.
+    /// The first divergence between the primary's state and the local state, if any.
     pub digest_mismatch: Option<Mismatch>,
-    /// This backup could not take part of the log (a torn or malformed batch): it is out of sync.
+    /// Whether this backup rejected part of the log (a torn or malformed batch) and is therefore out of sync.
     pub log_rejected: bool,
-    /// Nothing that was received is left to apply.
+    /// Whether the entire received log has been applied.
     pub log_applied: bool,
-    /// The progress of the state transfer at this node.
+    /// The progress of the state transfer on this node.
     pub transfer: Transfer,
-    /// The worker has quiesced: it makes no step, the whole log is confirmed, and all packets have left.
+    /// Whether the worker has stopped stepping, the whole log is confirmed, and all packets have been sent.
     pub quiesced: bool,
-    /// A primary: the plan to leave backups out (see [`Majority::removal`]) for which a majority of
-    /// the rest holds all that has left; 0 for none.
+    /// On a primary, the removal plan (see [`Majority::removal`]) for which a majority of the remaining nodes holds the
+    /// input for all released packets, or 0 if there is none.
     pub removal_ready: u32,
-    /// At a sealed backup: for each peer whose tail it has applied, the epoch of that exchange.
+    /// On a frozen backup, the epoch of the exchange with each peer whose log tail has been applied.
     pub exchanged: [Option<Epoch>; MAX_PEERS],
-    /// When this node claimed the VIP; `None` while it does not serve.
+    /// When this node claimed the VIP, or `None` if it is not serving.
     pub serving_since_us: Option<u64>,
-    /// When the first packet of the service left after the VIP was claimed.
+    /// When the first service packet was sent after the VIP was claimed.
     pub first_packet_us: Option<u64>,
-    /// When the last connection had its kick after that; `None` while some wait for it.
+    /// When the last connection was kicked after the claim, or `None` while kicks are outstanding.
     pub last_kick_us: Option<u64>,
-    /// What neighbours on the service LAN answered; `None` while none is asked.
+    /// The result of probing neighbors on the service LAN, or `None` if probing is inactive.
     pub lan: Option<LanResponses>,
-    /// When another host last used the VIP with the cluster's MAC address, which shows that it serves.
+    /// When another host last used the VIP with the cluster's MAC address, which shows that it is serving.
     pub served_elsewhere_us: Option<u64>,
-    /// [`Directive::differs`] of the first group. That peer may serve everything, and know no other group.
+    /// The first group's [`Directive::differs`]. The incompatible peer may serve all traffic and have no other groups.
     pub first_group_differs: bool,
 }

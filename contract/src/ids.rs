@@ -1,19 +1,19 @@
-//! Identifiers of nodes, runs, links, epochs and batches.
+//! Identifiers for nodes, incarnations, links, epochs and batches.
 
 use std::fmt;
 
-/// The number of a view. It grows by one with each change; messages of an older epoch are refused.
+/// The number of a view, incremented with each change. Messages from an older epoch are rejected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch of the next view.
+    /// Returns the epoch of the next view.
     #[must_use]
     pub fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
     }
 
-    /// The epoch that this one follows.
+    /// Returns the epoch of the previous view.
     #[must_use]
     pub fn previous(self) -> Epoch {
         Epoch(self.0.saturating_sub(1))
@@ -26,8 +26,8 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// One run of one process: random at start, never zero. It tells a node that came back from the
-/// one that died, so that nothing of the old run is taken for the new one.
+/// Identifies one lifetime of a node's process by a nonzero random number chosen at startup. It distinguishes a
+/// restarted node from its previous process, so that the two are never confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
@@ -37,16 +37,16 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// Number of a batch in one session. The first batch after its opening is 1;
-/// [`BatchNumber::START`] stands for the state at the opening, before any batch.
+/// The sequence number of a batch within a session, starting at 1. [`BatchNumber::START`] denotes the state when the
+/// session opens, before any batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchNumber(pub u64);
 
 impl BatchNumber {
-    /// Before the first batch.
+    /// The position before the first batch.
     pub const START: BatchNumber = BatchNumber(0);
 
-    /// The position of the batch that follows.
+    /// Returns the number of the next batch.
     #[must_use]
     pub fn next(self) -> BatchNumber {
         BatchNumber(self.0 + 1)
@@ -59,7 +59,7 @@ impl fmt::Display for BatchNumber {
     }
 }
 
-/// A dedicated replication link; a node has one of them, or two.
+/// A dedicated replication link. A node has one or two links.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Link {
     #[default]
@@ -67,20 +67,19 @@ pub enum Link {
     Second,
 }
 
-/// The most links that a node can have.
+/// Maximum number of links per node.
 pub const MAX_LINKS: usize = Link::ALL.len();
 
 impl Link {
-    /// Every link that there can be.
+    /// All possible links.
     pub const ALL: [Link; 2] = [Link::First, Link::Second];
 
-    /// As an index of an array of all links.
+    /// Returns the position of this link in [`Self::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         self as usize
     }
 
-    /// The other link.
     #[must_use]
     pub fn other(self) -> Link {
         match self {
@@ -90,20 +89,20 @@ impl Link {
     }
 }
 
-/// A path for heartbeats.
+/// A network path that carries heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Path {
     /// A dedicated replication link.
     Link(Link),
-    /// The service LAN: another path for heartbeats.
+    /// The service LAN.
     Lan,
 }
 
 impl Path {
-    /// Every path that there can be.
+    /// All possible paths.
     pub const ALL: [Path; 3] = [Path::Link(Link::First), Path::Link(Link::Second), Path::Lan];
 
-    /// As an index of an array of all paths.
+    /// Returns the position of this path in [`Self::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         match self {
@@ -113,27 +112,26 @@ impl Path {
     }
 }
 
-/// The most other nodes that a node can have.
+/// Maximum number of peers per node.
 pub const MAX_PEERS: usize = 3;
 
-/// One of the other nodes: its place among the peers of this node's configuration.
+/// Identifies a peer by its position in this node's configured peer list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerIndex(pub u8);
 
 impl PeerIndex {
-    /// Every place that there can be.
+    /// Returns all possible peer indices.
     pub fn all() -> impl Iterator<Item = PeerIndex> {
         (0..MAX_PEERS as u8).map(PeerIndex)
     }
 
-    /// As an index of an array of all places.
     #[must_use]
     pub fn as_usize(self) -> usize {
         usize::from(self.0)
     }
 }
 
-/// A frame's sender, receiver and epoch.
+/// The channel, epoch, sender and receiver of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Address {
     pub channel: u16,
@@ -143,18 +141,18 @@ pub struct Address {
 }
 
 impl Address {
-    /// The address of an answer.
+    /// Returns the address for a reply, with sender and receiver swapped.
     #[must_use]
     pub fn reversed(self) -> Address {
         Address { sender: self.receiver, receiver: self.sender, ..self }
     }
 }
 
-/// How many of so many nodes are a majority.
+/// Returns the size of the smallest majority among `nodes` nodes.
 #[must_use]
 pub fn majority_of(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// The most groups that a cluster can have: one for each node.
+/// Maximum number of groups in a cluster, which is one per node.
 pub const MAX_GROUPS: usize = MAX_PEERS + 1;

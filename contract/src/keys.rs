@@ -1,11 +1,11 @@
 //! The keys that the nodes share, and the keys derived from them.
 //!
-//! A shared key never encrypts anything itself. BLAKE3 derives from it one key for the control
-//! messages of each run of a node, and keys for each (epoch, sender, receiver, channel) of the log.
-//! So a key of one run, direction, epoch or cluster opens nothing of another.
+//! A shared key is never used directly for encryption. BLAKE3 derives from it one key for the control messages of each
+//! incarnation, and log keys for each (epoch, sender, receiver, channel). A key for one incarnation, direction, epoch
+//! or cluster therefore cannot decrypt the traffic of another.
 //!
-//! A [`KeyRing`] has up to four shared keys. Four bytes, derived from the key, name each of them.
-//! The first one encrypts, all of them decrypt. So keys rotate while sessions live.
+//! A [`KeyRing`] holds up to four shared keys, each identified by four bytes derived from the key. The first key
+//! encrypts and all keys decrypt, so keys can be rotated without closing sessions.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use arrayvec::ArrayVec;
 use crate::aead::{Aead, KEY_BYTES};
 use crate::ids::{Address, Incarnation};
 
-/// Secrets that two nodes may share at once.
+/// Maximum number of secrets that the nodes can share at the same time.
 pub const MAX_KEYS: usize = 4;
 
 const SHARED_KEY_CONTEXT: &str = "holdfast 2026 shared key of a cluster v1";
@@ -23,8 +23,8 @@ const LOG: &[u8; 8] = b"log     ";
 const GROUP: &[u8; 8] = b"group   ";
 const CONTROL: &[u8; 8] = b"control ";
 
-/// Names a shared key and tells nothing about it. The same secret of another cluster has another
-/// name.
+/// Identifies a shared key without revealing anything about it. The same secret has a different ID in a different
+/// cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub u32);
 
@@ -40,14 +40,14 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// Secrets of which no [`KeyRing`] can be made.
+/// The reason why a list of secrets does not form a valid [`KeyRing`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRingError {
-    #[error("there is no key; expected 1 to {MAX_KEYS}")]
+    #[error("no key given: expected 1 to {MAX_KEYS}")]
     Empty,
-    #[error("there are {0} keys; expected 1 to {MAX_KEYS}")]
+    #[error("too many keys ({0}): expected 1 to {MAX_KEYS}")]
     TooMany(usize),
-    #[error("key {0} is there twice")]
+    #[error("duplicate key {0}")]
     Duplicate(KeyId),
 }
 
@@ -57,15 +57,16 @@ struct SharedKey {
     key: [u8; KEY_BYTES],
 }
 
-/// The keys that a node shares with its peer. The first one seals, each of them opens.
+/// The keys that a node shares with its peers. The first key encrypts, and all keys decrypt.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyRing(ArrayVec<SharedKey, MAX_KEYS>);
 
 impl KeyRing {
-    /// A ring of these secrets, which may have any length and are as strong as their entropy.
+    /// Creates a key ring from `secrets`, which may have any length. Each key is only as strong as its secret's
+    /// entropy.
     ///
     /// # Errors
-    /// None, too many, or the same twice.
+    /// Fails if `secrets` is empty, has more than [`MAX_KEYS`] entries, or contains a duplicate.
     pub fn new(cluster: &str, secrets: &[&[u8]]) -> Result<KeyRing, KeyRingError> {
         let mut keys = ArrayVec::<SharedKey, MAX_KEYS>::new();
         for secret in secrets {
@@ -78,30 +79,30 @@ impl KeyRing {
         if keys.is_empty() { Err(KeyRingError::Empty) } else { Ok(KeyRing(keys)) }
     }
 
-    /// A ring of one secret.
+    /// Creates a key ring from a single secret.
     #[must_use]
     pub fn single(cluster: &str, secret: &[u8]) -> KeyRing {
         KeyRing(ArrayVec::from_iter([derive_shared_key(cluster, secret)]))
     }
 
-    /// The key that seals.
+    /// Returns the ID of the key used for encryption.
     #[must_use]
     pub fn sealing_id(&self) -> KeyId {
         self.0[0].id
     }
 
-    /// All keys, the one that seals first.
+    /// Returns the IDs of all keys, starting with the key used for encryption.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> + '_ {
         self.0.iter().map(|key| key.id)
     }
 
-    /// The cipher for the control messages of `sender`; `Empty` if the key is unknown.
+    /// Returns the cipher for the control messages of `sender`, or `Empty` if the key is unknown.
     #[must_use]
     pub fn control(&self, id: KeyId, sender: Incarnation) -> Option<Aead> {
         self.derive(id, &[CONTROL, &sender.0.to_le_bytes()])
     }
 
-    /// The cipher for the datagrams of a log; `Empty` if the key is unknown.
+    /// Returns the cipher for the datagrams of a log, or `Empty` if the key is unknown.
     #[must_use]
     pub fn log(&self, id: KeyId, address: &Address, generation: u64) -> Option<Aead> {
         let Address { channel, epoch, sender, receiver } = address;
@@ -111,8 +112,8 @@ impl KeyRing {
         self.derive(id, &[LOG, &channel, &epoch, &sender, &receiver, &generation])
     }
 
-    /// The keys of a group. Groups share their runs and count their nonces apart, so they must share no key. The
-    /// first group has the cluster's own keys, and the names stay.
+    /// Derives the keys for `group`. Groups share incarnations but have separate nonce counters, so they must not share
+    /// a key. The first group uses the cluster's keys unchanged, and the key IDs are the same in all groups.
     #[must_use]
     pub fn for_group(mut self, group: u8) -> KeyRing {
         for shared in self.0.iter_mut().filter(|_| group > 0) {
@@ -187,7 +188,7 @@ mod tests {
         assert_eq!(ring(&[b"a", b"b", b"b"]), Err(KeyRingError::Duplicate(duplicate)));
     }
 
-    /// Seals with one key and tries to open with another.
+    /// Returns whether data sealed with `seal` can be opened with `open`.
     fn opens(seal: &Aead, open: &Aead) -> bool {
         let mut text = *b"text";
         let tag = seal.seal(1, b"", &mut text);

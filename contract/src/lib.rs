@@ -1,5 +1,5 @@
-//! What control plane, replication and workers share: identifiers, directive and report, and the
-//! nodes' keys. Depends on none of them.
+//! Types shared by the control plane, replication and the workers: identifiers, the directive and report, and the
+//! cluster keys. This crate depends on none of those components.
 
 pub mod aead;
 pub mod directive;

@@ -1,43 +1,42 @@
-//! The settings of the control plane.
+//! Control plane configuration.
 
 use contract::{MAX_LINKS, Path};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Timing of heartbeats and of the decisions that follow from their absence, in microseconds.
+/// Settings for heartbeats, failure detection and role changes. All times are in microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemberConfig {
-    /// How often a heartbeat leaves on every path. 100 µs to 10 s.
+    /// Interval between heartbeats on each path, from 100 µs to 10 s.
     pub heartbeat_us: u64,
-    /// Silence on all paths after which the peer counts as dead, at the least; the detector
-    /// raises it towards [`Self::detection_ceiling_us`] when heartbeats arrive irregularly.
-    /// At least four heartbeat intervals.
+    /// Minimum time without a heartbeat on any path before the peer is considered dead. Must be at least four heartbeat
+    /// intervals. The detector raises the timeout toward [`Self::detection_ceiling_us`] when heartbeats arrive
+    /// irregularly.
     pub detection_timeout_us: u64,
-    /// The most that an irregular peer can raise the detection timeout to.
+    /// Upper limit for the adaptive detection timeout.
     pub detection_ceiling_us: u64,
-    /// How long a freshly started node listens to silence before it serves alone.
-    /// At least ten detection timeouts.
+    /// How long a newly started node waits for a peer before it serves alone. Must be at least ten detection timeouts.
     pub lone_start_us: u64,
-    /// Higher wins: at the first start it decides who becomes primary, after a partition who
-    /// stays primary. The smaller name breaks a tie.
+    /// The node with the higher priority becomes the primary at the first start, and remains the primary after a
+    /// partition. Ties go to the name that sorts first.
     pub priority: u16,
-    /// How many replication links this node has: 1 or 2.
+    /// Number of replication links on this node, 1 or 2.
     pub links: u8,
-    /// A primary whose service LAN fails gives the service to a backup whose LAN works.
+    /// Whether a primary whose service LAN fails switches over to a backup with a working LAN.
     pub lan_watch: bool,
-    /// Packets of some service leave as soon as a majority of the in-sync set holds what they
-    /// depend on. The same on all nodes.
+    /// Whether any service uses the majority commit rule, which releases packets once a majority of the in-sync set
+    /// holds their log. Must be the same on all nodes.
     pub by_majority: bool,
-    /// This member's group, from 0 on, and how many the cluster has.
+    /// This member's group, numbered from 0. `groups` is the number of groups in the cluster.
     pub group: u8,
     pub groups: u8,
-    /// How many nodes hold the group, its primary included; 2 or more. `None`: all.
+    /// Number of nodes that hold the group's state, including the primary. At least 2, or `None` for all nodes.
     pub copies: Option<u8>,
-    /// With several groups: how long a group's home node is in sync before it gets the group back. `None`: never.
+    /// With multiple groups, how long a group's home node must be in sync before failback. `None` disables failback.
     pub home_after_us: Option<u64>,
-    /// How long packets wait for a silent backup, if that is less than the detection timeout. Only a binding
-    /// register makes this safe; any other ignores it.
+    /// How long packets wait for an unresponsive backup, if shorter than the detection timeout. This is safe only with
+    /// a binding register, so other registers ignore it.
     pub backup_timeout_us: Option<u64>,
 }
 
@@ -61,39 +60,37 @@ impl Default for MemberConfig {
     }
 }
 
-/// A setting of the control plane that cannot work.
+/// An invalid control plane setting.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConfigError {
     #[error(
-        "heartbeat interval is {0} µs; it must lie between 100 µs and 10 s, 5000 µs (5 ms) suits \
-         most networks"
+        "invalid heartbeat interval of {0} µs: expected 100 µs to 10 s; 5000 µs (5 ms) suits most networks"
     )]
     Heartbeat(u64),
     #[error(
-        "detection timeout is {timeout_us} µs, less than four heartbeat intervals of \
-         {heartbeat_us} µs: two lost heartbeats would look like a crash; raise the timeout or send \
-         heartbeats more often"
+        "invalid detection timeout of {timeout_us} µs: expected at least four heartbeat intervals of {heartbeat_us} \
+         µs, or two lost heartbeats would look like a crash; raise the timeout or shorten the heartbeat interval"
     )]
     Detection { timeout_us: u64, heartbeat_us: u64 },
     #[error(
-        "detection ceiling is {ceiling_us} µs, below the detection timeout of {timeout_us} µs; \
-         make it equal or larger, twice the timeout is usual"
+        "invalid detection ceiling of {ceiling_us} µs: expected at least the detection timeout of {timeout_us} µs; \
+         twice the timeout is typical"
     )]
     Ceiling { ceiling_us: u64, timeout_us: u64 },
     #[error(
-        "lone start is {lone_us} µs, less than ten detection timeouts ({timeout_us} µs each): a \
-         node would serve alone before it could hear its peer"
+        "invalid lone start delay of {lone_us} µs: expected at least ten detection timeouts of {timeout_us} µs, or a \
+         node could start serving alone before it detects its peer"
     )]
     LoneStart { lone_us: u64, timeout_us: u64 },
-    #[error("{0} replication links were given, expected 1 or 2")]
+    #[error("invalid number of replication links {0}: expected 1 or 2")]
     Links(u8),
 }
 
 impl MemberConfig {
-    /// Checks that the settings can work together.
+    /// Checks that the settings are valid and consistent with each other.
     ///
     /// # Errors
-    /// The first setting that cannot, and what to set instead.
+    /// Returns an error that describes the first invalid setting and how to fix it.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let (heartbeat_us, timeout_us) = (self.heartbeat_us, self.detection_timeout_us);
         if !(100..=10_000_000).contains(&heartbeat_us) {
@@ -116,7 +113,7 @@ impl MemberConfig {
         Ok(())
     }
 
-    /// The ways on which this node and its peers hear each other.
+    /// Returns the network paths on which this node exchanges heartbeats with its peers.
     pub fn paths(&self) -> impl Iterator<Item = Path> + use<> {
         let links = usize::from(self.links);
         let is_configured = move |path: &Path| match path {
@@ -126,10 +123,10 @@ impl MemberConfig {
         Path::ALL.into_iter().filter(is_configured)
     }
 
-    /// How long this node may stand still before it suspects itself, in microseconds.
+    /// Returns how long this node may stall before it enters quarantine, in microseconds.
     ///
-    /// The peer starts counting at our last heartbeat, which may have left one interval before
-    /// the stall began and been delayed by another.
+    /// The peer's timeout starts at this node's last heartbeat, which may have been sent one interval before the stall
+    /// began and delayed by another interval.
     #[must_use]
     pub fn self_quarantine_us(&self) -> u64 {
         self.detection_timeout_us - 2 * self.heartbeat_us

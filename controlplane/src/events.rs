@@ -1,4 +1,4 @@
-//! Events for the log. Each states what happened, and what to do if something has to be done.
+//! Control plane log events. Each message states what happened and, where needed, what the operator should do.
 
 mod reasons;
 
@@ -12,15 +12,15 @@ use crate::status::SwitchoverBy;
 use crate::timeline::Timeline;
 pub use reasons::{AbortReason, Difference, LanLoss, Removal, SpareReason, Suspicion};
 
-/// Events kept until the caller drains them.
+/// Maximum number of events queued until the caller drains them.
 const CAPACITY: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     Info,
-    /// Redundancy or certainty was lost; service goes on.
+    /// Redundancy was lost or the cluster state is uncertain, but the service continues.
     Warning,
-    /// Somebody has to look at it.
+    /// Requires an operator's attention.
     Error,
 }
 
@@ -148,7 +148,7 @@ pub enum Event {
         what: Difference,
         diff: String,
     },
-    /// Other services, pools or limits hold from now on.
+    /// The reloaded services, pools and limits have taken effect.
     Reloaded,
     Diverged {
         mismatch: Mismatch,
@@ -183,12 +183,12 @@ pub enum Event {
     },
 }
 
-/// Implements name, severity and text from rows of `pattern => name, severity, format, arguments;`.
+/// Implements `name`, `severity` and `Display` from rows of `pattern => name, severity, format, arguments;`.
 macro_rules! table {
     ($($event:ident $({ $($field:tt)* })? => $name:literal, $severity:expr, $($text:expr),+;)*) => {
-        #[allow(unused_variables, clippy::match_same_arms, reason = "each reads one column")]
+        #[allow(unused_variables, clippy::match_same_arms, reason = "each method uses only one column of the table")]
         impl Event {
-            /// The event's name, for logs that programs read.
+            /// Returns the machine-readable event name.
             #[must_use]
             pub fn name(&self) -> &'static str {
                 match self { $(Event::$event $({ $($field)* })? => $name,)* }
@@ -210,135 +210,130 @@ macro_rules! table {
 }
 
 table! {
-    PeerDiscovered { peer } => "peer_heard", Info, "peer {peer} is heard (run {})", peer.incarnation;
+    PeerDiscovered { peer } => "peer_heard", Info, "discovered peer {peer} (incarnation {})", peer.incarnation;
     PeerRestarted { peer } => "peer_restarted", Warning,
-        "peer {peer} was restarted (run {}) and holds no state", peer.incarnation;
-    PathUp { path, peer } => "path_heard", Info, "{peer} is heard on the {}", path_name(*path);
+        "peer {peer} restarted (incarnation {}) and holds no state", peer.incarnation;
+    PathUp { path, peer } => "path_heard", Info, "{peer} became reachable on the {}", path_name(*path);
     PathDown { path, peer, for_us, other_link_up: spared } => "path_silent", Warning,
-        "{peer} is silent on the {} since {}{}; check cable, port and addresses there",
+        "no heartbeat from {peer} on the {} for {}{}; check the cable, port and addresses of that path",
         path_name(*path), Ms(*for_us),
-        if *spared { ", and the other link does its work" } else { "" };
+        if *spared { " (the other link is still up)" } else { "" };
     CannotPair { peer, link_up: hears_link, lan_up: hears_lan } => "cannot_pair", Error,
-        "cannot form a pair with {peer}: link {}, service LAN {}; a pair needs both; check \
-         addresses, MTU and firewall of the other path", path_state(*hears_link), path_state(*hears_lan);
+        "cannot form a pair with {peer}: link {}, service LAN {}; both are required, so check the addresses, MTU and \
+         firewall of the failing path", path_state(*hears_link), path_state(*hears_lan);
     Forming { epoch, peer } => "forming", Info, "proposed epoch {epoch} with {peer} as backup";
     AdmissionBegan { epoch, peer } => "admission_began", Info,
-        "gives its state to {peer} in epoch {epoch}; the service goes on";
+        "started state transfer to {peer} in epoch {epoch}; the service is not interrupted";
     AdmissionAbandoned { peer, reason: why } => "admission_abandoned", Warning,
-        "gave up giving its state to {peer}: {}; tries again later", why.description();
+        "aborted state transfer to {peer}: {}; will retry later", why.description();
     Joining { epoch, primary } => "joining", Info,
-        "takes in the state of {primary} in epoch {epoch}";
+        "started receiving state from {primary} in epoch {epoch}";
     PairFormed { epoch, backup } => "pair_formed", Info,
-        "primary of epoch {epoch}, {backup} is in sync; serving";
+        "backup {backup} is in sync; serving as primary in epoch {epoch}";
     BecameBackup { epoch, primary } => "became_backup", Info,
-        "backup of {primary} in epoch {epoch}";
+        "became backup of {primary} in epoch {epoch}";
     LoneStart { epoch, unpaired_peer: None } => "lone_start", Warning,
-        "no peer was heard: serving alone in epoch {epoch}; a node that starts later joins it";
+        "no peer found: started serving alone in epoch {epoch}; a node that starts later will join";
     LoneStart { epoch, unpaired_peer: Some(peer) } => "lone_start", Error,
-        "serving alone in epoch {epoch} although {peer} runs, since the two cannot pair; mend \
-         what is reported above and restart {peer}, then this node";
+        "started serving alone in epoch {epoch}: {peer} is running, but the nodes cannot form a pair; fix the errors \
+         logged above, then restart {peer} first and this node second";
     BecameSpare { epoch, reason } => "became_spare",
         if reason.is_routine() { Warning } else { Error },
-        "spare in epoch {epoch}: {}; this run of the node disturbs nothing and serves nothing",
+        "became spare in epoch {epoch}: {}; this node serves no traffic and does not affect its peers",
         reason.description();
     SwitchoverBegan { to, by: SwitchoverBy::Log } => "switchover_began", Info,
-        "gives the service to {to}, which holds the state";
+        "started switchover to {to}, which already holds the state";
     SwitchoverBegan { to, by: SwitchoverBy::Snapshot } => "switchover_began", Info,
-        "gives the service to {to}, with the state; clients wait meanwhile";
+        "started switchover to {to} with a state transfer; traffic is paused until it completes";
     SwitchoverFailed { to, reason } => "switchover_failed", Warning,
-        "did not give the service to {to} after all: {reason}; serving on";
+        "switchover to {to} failed: {reason}; this node remains primary";
     LanLost { reason: LanLoss::NoCarrier } => "lan_lost", Warning,
-        "the card on the service LAN has no carrier; check its cable and the switch port";
+        "the service LAN NIC has no carrier; check the cable and the switch port";
     LanLost { reason: LanLoss::Unanswered { neighbors } } => "lan_lost", Warning,
-        "none of {neighbors} neighbours on the service LAN answers this node; check its cable, \
-         card and switch port there";
-    LanRegained => "lan_regained", Info, "the service LAN works again at this node";
+        "none of {neighbors} neighbors on the service LAN responded to probes; check this node's cable, NIC and \
+         switch port";
+    LanRegained => "lan_regained", Info, "service LAN connectivity was restored on this node";
     LanSwitchover { to } => "leaves_lan", Warning,
-        "clients cannot reach this node, and the service LAN works at {to}: gives it the service";
-    ReturningHome { to } => "goes_home", Info, "{to} has been in sync for a while: gives it its group back";
+        "clients cannot reach this node: switching over to {to}, whose service LAN is working";
+    ReturningHome { to } => "goes_home", Info, "home node {to} has been in sync long enough: moving its group back";
     HandedOver { epoch, to } => "handed_over", Info,
-        "handed the service over to {to} in epoch {epoch}";
+        "completed switchover to {to} in epoch {epoch}";
     SwitchedOver { epoch, from } => "switched_over", Info,
-        "primary of epoch {epoch}: {from} handed the service over";
-    Drained => "drained", Warning, "an operator drains this node: it leaves the pair and stays out";
-    Undrained => "undrained", Info, "an operator lets this node join the pair again";
+        "became primary in epoch {epoch} after a switchover from {from}";
+    Drained => "drained", Warning, "node drained by an operator: leaving the pair until undrained";
+    Undrained => "undrained", Info, "node undrained by an operator: it may now rejoin the pair";
     Frozen { primary, suspicion } => "sealed", Warning,
-        "{primary} {}: confirms nothing more, and exchanges with the other backups what each \
-         holds of its log",
+        "primary {primary} {}: stopped confirming its log and started exchanging log tails with the other backups",
         match suspicion {
-            Suspicion::AllPathsSilent => "is silent on all paths",
-            Suspicion::Restarted => "was restarted",
-            Suspicion::SteppedDown => "serves no more",
+            Suspicion::AllPathsSilent => "is unresponsive on all paths",
+            Suspicion::Restarted => "has restarted",
+            Suspicion::SteppedDown => "has stopped serving",
         };
     AwaitingTails { needed } => "awaits_others", Error,
-        "may not take over yet: clients may have been told what this node lacks (commit rule \
-         quorum), and {needed} more of the other backups in sync must say what they hold; see to \
-         it that they run and are reached on the link";
+        "cannot take over yet: this node may lack input that clients already depend on (commit rule quorum) and needs \
+         the log tails of {needed} more of the in-sync backups; make sure they are running and reachable on the link";
     TookOver { epoch, suspicion, silent_us } => "took_over", Warning,
-        "took over as primary of epoch {epoch}: {}, last heard {} before",
+        "took over as primary in epoch {epoch}: {}, last seen {} ago",
         match suspicion {
-            Suspicion::AllPathsSilent => "the primary was silent on all paths",
-            Suspicion::Restarted => "the primary's process ended",
-            Suspicion::SteppedDown => "the primary gave up its role",
+            Suspicion::AllPathsSilent => "the primary was unresponsive on all paths",
+            Suspicion::Restarted => "the primary's process exited",
+            Suspicion::SteppedDown => "the primary stepped down",
         }, Ms(*silent_us);
     TakeoverDone { timeline } => "takeover_done", Info,
-        "takeover of epoch {} is complete; after the last heartbeat:{} done",
+        "completed takeover in epoch {}; time since the last heartbeat:{} done",
         timeline.epoch, steps(timeline);
     BackupRemoved { epoch, backup, removal } => "backup_removed", Warning,
         "removed {backup} from the in-sync set in epoch {epoch}: {}",
         removal_text(*backup, *removal);
     GateOpened { epoch, waited_us } => "gate_opened", Info,
-        "serving alone in epoch {epoch}, the gate opened after {}", Ms(*waited_us);
+        "serving alone in epoch {epoch}: the gate opened after {}", Ms(*waited_us);
     LocalStall { for_us, quarantined: doubtful } => "own_stall", Warning,
-        "this node's poll loop stood still for {}{}; check for CPU contention, a paused VM or \
-         SIGSTOP",
+        "this node's poll loop stalled for {}{}; check for CPU contention, a paused VM or SIGSTOP",
         Ms(*for_us),
-        if *doubtful { "; it serves nothing until it has heard its peer" } else { "" };
+        if *doubtful { "; traffic is suspended until the peer responds" } else { "" };
     QuarantineLifted { after_us } => "doubt_settled", Info,
-        "heard the peer {} after the stall; going on", Ms(*after_us);
+        "peer responded {} after the stall; resumed normal operation", Ms(*after_us);
     QuarantineExpired { stalled_us } => "doubt_lapsed", Warning,
-        "the peer is silent since this node stood still for {}; the stall was too short to miss a \
-         change of roles, so this node acts on the silence", Ms(*stalled_us);
+        "no response from the peer since this node stalled for {}; the stall was too short to miss a role change, so \
+         the peer is treated as failed", Ms(*stalled_us);
     Stranded { stalled_us } => "stranded", Error,
-        "this node stood still for {} and its peer is silent since: its state may be old, so it \
-         serves nothing; if the peer is gone for good, restart this node to serve afresh",
+        "no response from the peer since this node stalled for {}: not serving, because the local state may be stale; \
+         if the peer is permanently lost, restart this node to serve with an empty state",
         Ms(*stalled_us);
     Refused { what, diff } => "refused", Error,
-        "this node and its peer differ in their {what}; make both equal and `holdfast reload` or \
-         restart this node (- only here, + only there):\n{}", diff.trim_end();
+        "this node and its peer differ in their {what}; fix the mismatch, then run `holdfast reload` or restart this \
+         node (- this node only, + peer only):\n{}", diff.trim_end();
     Reloaded => "reloaded", Info,
-        "the services, pools and limits that were read again hold from now on";
+        "applied the reloaded services, pools and limits";
     Diverged { mismatch } => "diverged", Error, "{mismatch}";
     LogRefused => "log_refused", Error,
-        "a part of the primary's log could not be applied: this node leaves the in-sync set until \
-         the primary admits it again; run the same release on both nodes";
+        "cannot apply part of the primary's log: left the in-sync set until the primary readmits this node; run the \
+         same release on both nodes";
     TwoPrimaries { epoch, peer, we_stay } => "two_primaries", Error,
-        "after a partition {peer} is primary of epoch {epoch} too; {}; connections that the other \
-         served are lost",
-        if *we_stay { "this node stays primary" } else { "this node steps back" };
+        "{peer} is also primary in epoch {epoch} after a partition; {}; the connections of the demoted node are lost",
+        if *we_stay { "this node remains primary" } else { "this node is stepping down" };
     Intrusion { path, key: Some(key), refused } => "intrusion", Warning,
-        "refused {refused} control messages, the last on the {}: it was sealed with key {key}, \
-         which this node does not have; compare [cluster] name and secret and node.key_file of \
-         both nodes, or see who else speaks there", path_name(*path);
+        "rejected {refused} control messages, most recently on the {}: encrypted with unknown key {key}; compare \
+         [cluster] name and secret and node.key_file on both nodes, or look for another sender on that network", path_name(*path);
     Intrusion { path, key: None, refused } => "intrusion", Warning,
-        "refused {refused} control messages, the last on the {}: its seal does not fit; it was \
-         damaged on the way, or somebody forges", path_name(*path);
+        "rejected {refused} control messages, most recently on the {}: authentication failed; the message was \
+         corrupted in transit or forged", path_name(*path);
     RegisterDelayed { what, for_us } => "register_delays", Error,
-        "asked the register {what}, and no majority of it has answered for {}; nothing changes \
-         until it does; check that a majority of its voters runs and is reached", Ms(*for_us);
+        "request {what} has had no response from a majority of the register's voters for {}; roles cannot change \
+         until then; check that a majority of the voters is running and reachable", Ms(*for_us);
     AwaitingHolder { holder } => "awaits_holder", Error, "{}", awaits_holder(*holder);
     Fencing { peer, what } => "fencing", Warning,
-        "{peer} is silent on all paths and may live: fences it first, {what}";
+        "{peer} is unresponsive on all paths but may still be running: fencing it in order {what}";
     FenceFailed { peer } => "fence_failed", Error,
-        "{peer} could not be fenced, so it may live: nothing is done without it; the log says why \
-         the command failed; it is run again";
+        "cannot fence {peer}, which may still be running: roles are unchanged and the fence command will be retried; \
+         see the log for the cause";
     FreshStart { epoch } => "starts_afresh", Warning,
-        "nobody is left that holds the connections of epoch {epoch}: starts afresh, clients' old \
-         connections get a RST";
+        "no remaining node holds the connections of epoch {epoch}: starting with an empty state; existing client \
+         connections will be reset";
 }
 
 fn path_state(both_ways: bool) -> &'static str {
-    if both_ways { "works" } else { "does not work both ways" }
+    if both_ways { "is up" } else { "is down in at least one direction" }
 }
 
 fn path_name(path: Path) -> &'static str {
@@ -349,7 +344,7 @@ fn path_name(path: Path) -> &'static str {
     }
 }
 
-/// Microseconds as milliseconds with one decimal.
+/// Formats microseconds as milliseconds with one decimal place.
 struct Ms(u64);
 
 impl fmt::Display for Ms {
@@ -358,26 +353,27 @@ impl fmt::Display for Ms {
     }
 }
 
-/// Why a node starts nothing, in words.
+/// Returns a message explaining that this node cannot start because `holder` may still hold connections.
 #[must_use]
 pub fn awaits_holder(holder: NodeId) -> String {
     let incarnation = holder.incarnation;
     format!(
-        "waits for {holder} (run {incarnation}), which may hold the connections and is not heard; start \
-         {holder}, or, if it is gone for good, restart this node with --assume-ended {incarnation}: \
-         connections are lost then"
+        "waiting for {holder} (incarnation {incarnation}), which is unreachable and may hold the connections; start {holder}, \
+         or, if it is permanently lost, restart this node with --assume-ended {incarnation}, which drops the connections"
     )
 }
 
 fn removal_text(backup: NodeName, removal: Removal) -> String {
     match removal {
-        Removal::AllPathsSilent => "it is silent on all paths".into(),
-        Removal::Restarted => "its process ended".into(),
-        Removal::Left => "it left by itself, see its log".into(),
-        Removal::Switchover => "another backup is given the service, and it joins that".into(),
-        Removal::LinkSilent => "no link is heard both ways; check them".into(),
+        Removal::AllPathsSilent => "unresponsive on all paths".into(),
+        Removal::Restarted => "its process exited".into(),
+        Removal::Left => "it left the set itself; see its log".into(),
+        Removal::Switchover => {
+            "a switchover to another backup is in progress, after which it will rejoin".into()
+        }
+        Removal::LinkSilent => "no link works in both directions; check the links".into(),
         Removal::LogUnconfirmed { for_us } => format!(
-            "it confirmed nothing for {}; check the link, its MTU and the load of {backup}",
+            "no log confirmation for {}; check the link, its MTU and the load on {backup}",
             Ms(for_us)
         ),
     }
@@ -388,8 +384,8 @@ fn steps(timeline: &Timeline) -> String {
     steps.filter_map(|(step, at_us)| Some(format!(" {step} {} µs,", at_us?))).collect()
 }
 
-/// Events that wait for the caller. A full queue drops the newest and counts it: what came first
-/// explains the rest.
+/// A bounded queue of events for the caller to drain. When full, it drops and counts new events, because the earliest
+/// events usually explain the later ones.
 #[derive(Debug, Default)]
 pub struct EventQueue {
     waiting: VecDeque<(u64, Event)>,
@@ -405,12 +401,12 @@ impl EventQueue {
         }
     }
 
-    /// The oldest event, with the time in µs at which it happened.
+    /// Removes and returns the oldest event and its timestamp in µs.
     pub fn pop(&mut self) -> Option<(u64, Event)> {
         self.waiting.pop_front()
     }
 
-    /// Events that found no room since start.
+    /// Returns the number of events dropped since startup because the queue was full.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.dropped

@@ -1,4 +1,4 @@
-//! A node's identity, and what it must have in common with its peers.
+//! A node's identity, and the settings that must match those of its peers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use thiserror::Error;
 
 use crate::manifest::Manifest;
 
-/// The longest node name, in bytes.
+/// Maximum length of a node name, in bytes.
 pub const MAX_NAME_BYTES: usize = 32;
 
 /// A node's name: 1 to 32 bytes of ASCII letters, digits, `-`, `_` and `.`.
@@ -18,17 +18,17 @@ pub const MAX_NAME_BYTES: usize = 32;
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(ArrayString<MAX_NAME_BYTES>);
 
-/// A string that is no node name.
+/// The error returned for an invalid node name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "{0:?} is no node name: 1 to 32 ASCII letters, digits, '-', '_' and '.' are expected, for \
-     example \"a\" or \"rack3-left\""
+    "invalid node name {0:?}: expected 1 to 32 ASCII letters, digits, '-', '_' or '.', for example \"a\" or \
+     \"rack3-left\""
 )]
 pub struct NameError(String);
 
 impl NodeName {
     /// # Errors
-    /// `name` is empty, longer than 32 bytes, or has other characters than those allowed.
+    /// Fails if `name` is empty, is longer than 32 bytes, or contains an invalid character.
     pub fn new(name: &str) -> Result<NodeName, NameError> {
         let allowed = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
         if name.is_empty() || !name.bytes().all(allowed) {
@@ -76,8 +76,8 @@ impl From<NodeName> for String {
     }
 }
 
-/// One run of one node. A node that came back has the same name and another incarnation: it does
-/// not hold what the register says the former run held.
+/// One incarnation of a node. A restarted node keeps its name but has a new incarnation, so it does not hold the state
+/// that the register attributes to its previous incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId {
     pub name: NodeName,
@@ -90,42 +90,41 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// What a node knows about itself at start.
+/// The local node's identity, as determined at startup.
 #[derive(Debug, Clone)]
 pub struct Identity {
     pub name: NodeName,
-    /// Random for each process start, never zero.
+    /// A nonzero random number, chosen at each process start.
     pub incarnation: Incarnation,
-    /// The other nodes, in the order of their places. Messages of anybody else are refused.
+    /// The other nodes, ordered by peer index. Messages from any other node are rejected.
     pub peers: ArrayVec<NodeName, MAX_PEERS>,
     /// The shared keys. The first one encrypts this node's messages.
     pub keys: KeyRing,
-    /// The replicated configuration, without secrets: the peer may ask for it to explain a
-    /// difference.
+    /// The replicated configuration, without secrets, because a peer may fetch it to report a mismatch.
     pub config: Manifest,
-    /// The files that the services send.
+    /// The manifest of the files that the services serve.
     pub content: Manifest,
     /// Version of the input log that this binary writes and applies.
     pub log_version: u16,
-    /// Version of the link's datagrams that this binary sends and takes.
+    /// Version of the link datagrams that this binary sends and accepts.
     pub link_version: u16,
     /// Version of the snapshots that this binary writes and reads.
     pub snapshot_version: u16,
-    /// Workers of this node, each with a session channel of its own. At least 1.
+    /// Number of workers on this node, at least 1. Each worker has its own session channel.
     pub workers: u16,
-    /// The manifests for peers of the previous release. Without them, a changed default would make an upgrade end all
-    /// connections.
+    /// The manifests to compare with peers that run the previous release. Without them, a changed default would cause
+    /// an upgrade to drop all connections.
     pub older: Option<LegacyManifests>,
 }
 
-/// Configuration and content as an older release writes them.
+/// The configuration and content manifests as an older release generates them.
 #[derive(Debug, Clone)]
 pub struct LegacyManifests {
     /// That release's log version. Earlier releases use the same manifests.
     pub log_version: u16,
-    /// As [`Identity::config`].
+    /// See [`Identity::config`].
     pub config: Manifest,
-    /// As [`Identity::content`].
+    /// See [`Identity::content`].
     pub content: Manifest,
 }
 
@@ -135,7 +134,7 @@ impl Identity {
         NodeId { name: self.name, incarnation: self.incarnation }
     }
 
-    /// The configuration and content to compare with a peer of this log version, if that is known.
+    /// Returns the configuration and content manifests to compare with a peer that has `log_version`, if known.
     #[must_use]
     pub fn manifests_for(&self, log_version: Option<u16>) -> [&Manifest; 2] {
         let is_old =
@@ -149,7 +148,7 @@ impl Identity {
 
 #[cfg(test)]
 impl Identity {
-    /// A node of the smallest cluster that tests have use for.
+    /// Returns an identity with a minimal configuration, for tests.
     pub(crate) fn sample<'a>(
         name: &str,
         incarnation: u64,

@@ -1,15 +1,14 @@
-//! Decides which node is primary: failure detector, register, role changes.
+//! Decides which node is the primary, using a failure detector, the register and role changes.
 //!
-//! The core is sans-I/O. A [`Member`] takes datagrams and the time in microseconds, and returns
-//! datagrams, a [`Directive`](contract::Directive) for the poll loop and [`Event`]s for the log. It
-//! has no clock, socket or thread, so a test can crash, freeze and partition two of them thousands
-//! of times.
+//! The core is sans-I/O. A [`Member`] consumes datagrams and the time in microseconds, and produces datagrams, a
+//! [`Directive`](contract::Directive) for the poll loop and [`Event`]s for the log. It has no clock, socket or thread,
+//! so tests can crash, pause and partition two members thousands of times.
 //!
-//! What this crate must never do: let two members of one cluster serve at once while any path
-//! between them works; let a node serve that does not hold the state; trust a datagram.
+//! This crate must never let two members of a cluster serve at the same time while any path between them works, let a
+//! node serve without holding the state, or trust the contents of a datagram.
 //!
-//! Start reading at `member/mod.rs`, then `register/mod.rs` and `peers/mod.rs`. `message.rs` has the
-//! messages between nodes, `status.rs` what operators read.
+//! Start reading at `member/mod.rs`, then `register/mod.rs` and `peers/mod.rs`. `message.rs` defines the messages
+//! between nodes, and `status.rs` defines the status shown to operators.
 
 pub mod config;
 pub mod events;

@@ -1,4 +1,4 @@
-//! What the nodes must have in common, as lines of text that a person can compare.
+//! Settings that must match on all nodes, as human-readable lines of text.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Lines in a difference before the rest is only counted.
+/// Maximum number of lines shown in a diff. Further lines are only counted.
 const MAX_DIFF_LINES: usize = 40;
 
-/// A text of lines and its digest. Equal digests mean equal texts.
+/// A line-oriented text and its digest. Equal digests imply equal texts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     digest: [u8; 32],
@@ -17,8 +17,8 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The longest text that is sent to a peer for comparison, in bytes. A longer one still
-    /// compares by its digest, but the difference cannot be shown.
+    /// Maximum size of a text sent to a peer for comparison, in bytes. Longer texts are still compared by digest, but
+    /// no diff can be shown.
     pub const MAX_BYTES: usize = 4 << 20;
 
     #[must_use]
@@ -27,18 +27,18 @@ impl Manifest {
         Manifest { digest: *blake3::hash(text.as_bytes()).as_bytes(), text }
     }
 
-    /// One line per setting, for example `service[web].port = 80`, in an order of its own. A list
-    /// of tables that have a `name` is keyed by it, so that inserting one shows as just that.
+    /// Builds a manifest with one line per setting, such as `service[web].port = 80`, in a fixed order. Lists of tables
+    /// are keyed by `name` where present, so inserting a table does not change the other lines.
     ///
     /// # Errors
-    /// `settings` cannot be represented as JSON (a map with keys that are no strings).
+    /// Fails if `settings` cannot be represented as JSON, such as a map with non-string keys.
     pub fn from_settings(settings: &impl Serialize) -> Result<Manifest, serde_json::Error> {
         let mut text = String::new();
         flatten("", &serde_json::to_value(settings)?, &mut text);
         Ok(Manifest::new(text))
     }
 
-    /// The same with other values on these lines, each named by what stands before its ` = `.
+    /// Returns a copy with the given values replaced. A line is identified by the key before its ` = `.
     #[must_use]
     pub fn with_values<'a>(&self, values: impl Iterator<Item = (&'a str, &'a str)>) -> Manifest {
         let values: BTreeMap<&str, &str> = values.collect();
@@ -84,17 +84,17 @@ fn flatten(path: &str, value: &Value, out: &mut String) {
     }
 }
 
-/// The lines that only one side has: `- ` for ours, `+ ` for the peer's, at most 40 of them.
+/// Returns up to 40 lines that occur in only one manifest, prefixed with `- ` (ours) or `+ ` (the peer's).
 ///
-/// A comparison of line sets, not of sequences: both manifests name each thing in full on its
-/// line, so order carries nothing, and the cost stays small for manifests of megabytes.
+/// The manifests are compared as sets of lines. Each line contains its full key, so order is irrelevant, and this keeps
+/// the comparison cheap for manifests of several megabytes.
 #[must_use]
 pub fn difference(ours: &str, theirs: &str) -> String {
     let mut count = BTreeMap::<&str, i64>::new();
     ours.lines().for_each(|line| *count.entry(line).or_default() -= 1);
     theirs.lines().for_each(|line| *count.entry(line).or_default() += 1);
     let mut changed: Vec<_> = count.into_iter().filter(|(_, n)| *n != 0).collect();
-    // Lines about the same thing stand together: both start with its name.
+    // Sort by key so that both versions of a setting are adjacent.
     changed.sort_by_key(|(line, n)| (line.split(" = ").next().unwrap_or(line).to_owned(), *n));
     let hidden = changed.len().saturating_sub(MAX_DIFF_LINES);
     let mut out = String::new();
@@ -107,7 +107,7 @@ pub fn difference(ours: &str, theirs: &str) -> String {
         out.push_str(&format!("… and {hidden} more lines\n"));
     }
     if out.is_empty() && ours != theirs {
-        out.push_str("the same lines in another order\n");
+        out.push_str("the same lines in a different order\n");
     }
     out
 }
@@ -146,7 +146,7 @@ mod tests {
         let diff = difference("a = 1\nb = 2\nc = 3\n", "a = 1\nb = 5\nd = 4\n");
         assert_eq!(diff, "- b = 2\n+ b = 5\n- c = 3\n+ d = 4\n");
         assert_eq!(difference("a\n", "a\n"), "");
-        assert_eq!(difference("a\nb\n", "b\na\n"), "the same lines in another order\n");
+        assert_eq!(difference("a\nb\n", "b\na\n"), "the same lines in a different order\n");
     }
 
     #[test]

@@ -1,25 +1,25 @@
-//! Control messages: heartbeats, the manifests that explain a refusal, and operators' commands.
+//! Control messages: heartbeats, manifest transfers for reporting a mismatch, and operator commands.
 //!
 //! All integers are little-endian:
 //!
 //! ```text
-//! bytes  in the clear                    bytes  encrypted
-//!   4    magic "HFCP"                      8    receiver's incarnation, as far as the sender
-//!   1    version                                knows it (0: it does not)
+//! bytes  plaintext                       bytes  encrypted
+//!   4    magic "HFCP"                      8    receiver's incarnation, or 0 if the sender
+//!   1    version                                does not know it
 //!   1    kind                              8    sender's clock in µs
-//!   2    length of the whole              ..    sender's name, the body of its kind
-//!   4    name of the shared key
-//!   8    sender's incarnation             16    tag of AES-256-GCM over all of it
+//!   2    total length                     ..    sender's name, then the body for this kind
+//!   4    ID of the shared key
+//!   8    sender's incarnation             16    AES-256-GCM tag over the whole datagram
 //!   8    sequence number
 //! ```
 //!
-//! The key is derived from the shared key and the sender's incarnation; the nonce is the sequence
-//! number. The same message on several paths is the same datagram, and no other message has its
-//! number. Each path detects repetitions by that number.
+//! The key is derived from the shared key and the sender's incarnation, and the nonce is the sequence number. A message
+//! sent on several paths uses the same datagram on each, and no other message reuses its sequence number. Each path
+//! detects duplicates by sequence number.
 //!
-//! A peer's run is random. It is alive when it names this node's run as the receiver; nothing else
-//! of it counts before that. The log's sessions are opened for the two runs that have proven each
-//! other this way.
+//! Incarnations are random. A peer's incarnation is considered alive only once it addresses this node's incarnation as
+//! the receiver; its earlier messages are not acted on. Log sessions are opened only between two incarnations that have
+//! verified each other in this way.
 
 use arrayvec::ArrayVec;
 use contract::aead::TAG_BYTES;
@@ -33,44 +33,44 @@ use crate::register::{MAX_IN_SYNC, View};
 use crate::status::LanState;
 
 const MAGIC: [u8; 4] = *b"HFCP";
-/// Version of these datagrams.
+/// Version of the control message format.
 pub const VERSION: u8 = 8;
 const LENGTH_OFFSET: usize = 6;
 const HEADER_BYTES: usize = 28;
 
-/// The longest datagram; fits an Ethernet frame of 1500 bytes with IP and UDP headers.
+/// Maximum datagram size in bytes. With IP and UDP headers, it fits a 1500-byte Ethernet MTU.
 pub const MAX_DATAGRAM: usize = 1400;
-/// The most bytes of a manifest chunk or of a command.
+/// Maximum size of a manifest chunk or a command, in bytes.
 pub const CHUNK_BYTES: usize = 1200;
 
 /// A datagram under construction or ready to send.
 pub type Datagram = ArrayVec<u8, MAX_DATAGRAM>;
 
-/// A datagram that is refused, and counted.
+/// The reason why a datagram was rejected. Each reason has a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum MessageError {
-    #[error("control message is no Holdfast control message, or is cut short")]
+    #[error("invalid control message: truncated, or not a Holdfast control message")]
     Malformed,
     #[error(
-        "control message has version {0}, this node speaks version {VERSION}; run the same release on \
-         all nodes"
+        "unsupported control message version {0}: expected {VERSION}; run the same release on all nodes"
     )]
     Version(u8),
     #[error(
-        "control message is sealed with key {0}, which this node does not have: it comes from \
-         another cluster, or the nodes do not share their keys; compare [cluster] name and secret \
-         and node.key_file of both nodes"
+        "control message is encrypted with unknown key {0}: it comes from another cluster, or the nodes have \
+         different keys; compare [cluster] name and secret and node.key_file on both nodes"
     )]
     UnknownKey(KeyId),
-    #[error("control message was forged, or damaged on the way: its seal does not fit")]
+    #[error("control message failed authentication: it was forged or corrupted in transit")]
     Unauthentic,
-    #[error("control message comes from node {0}, which is not among the configured peers")]
+    #[error("control message from unknown node {0}: expected a configured peer")]
     UnknownNode(NodeName),
-    #[error("control message is older than one already seen on this path, or a repetition")]
+    #[error("control message is a duplicate, or older than one already received on this path")]
     Replayed,
-    #[error("control message comes from a run of the peer that has ended")]
+    #[error("control message comes from a previous incarnation of the peer")]
     StaleIncarnation,
-    #[error("control message is this node's own: the network sends it back, or mirrors it")]
+    #[error(
+        "control message was sent by this node: the network is reflecting or mirroring traffic"
+    )]
     Reflected,
 }
 
@@ -88,50 +88,50 @@ const SECOND_LINK_LAGGING: u16 = 1024;
 const LAN_RESPONDING: u16 = 2048;
 const LAN_SILENT: u16 = 4096;
 const FROZEN: u16 = 8192;
-/// All of them.
+/// Mask of all defined flags.
 const FLAGS: u16 = 2 * FROZEN - 1;
 
-/// The sender's state, for one receiver. It leaves on every path in each heartbeat interval.
+/// The sender's state, addressed to one receiver. Sent on every path in each heartbeat interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     pub priority: u16,
     pub state: NodeState,
-    /// The sender suspects itself and serves nothing at the moment.
+    /// The sender is in post-stall quarantine and is not serving.
     pub silent: bool,
-    /// The sender waits for proof that it is still heard: answer at once.
+    /// The sender requests an immediate reply, as proof that it is still reachable.
     pub reply_requested: bool,
-    /// The sender's view awaits the receiver's acknowledgement, and yields to a rival of the same epoch. Or the sender
-    /// has asked to serve alone and may already do so, although it reports no state.
+    /// The sender's view awaits the receiver's acknowledgment, and loses to a conflicting view of the same epoch. Also
+    /// set if the sender has proposed to serve alone, and may already be doing so although it reports no state.
     pub pending: bool,
-    /// The sender hears the receiver on at least one link.
+    /// The sender is receiving the receiver's heartbeats on at least one link.
     pub link_up: bool,
     pub lan_up: bool,
-    /// On these links the sender hears the receiver later than elsewhere, or not at all, and has a
-    /// choice: the receiver should take another one.
+    /// The links on which the receiver's heartbeats arrive late or not at all. Set only if the sender has two links.
+    /// The receiver should switch to the other link.
     pub lagging_links: [bool; MAX_LINKS],
-    /// What neighbours on the service LAN answer the sender.
+    /// The result of the sender's neighbor probes on the service LAN.
     pub lan: LanState,
-    /// The sender joins, and has restored all that a primary holds; or it is backup, and has
-    /// applied all of the log that it has received.
+    /// The sender is joining and has restored the primary's entire state, or it is a backup and has applied the entire
+    /// received log.
     pub restored: bool,
-    /// An operator took the sender out; it must not be given the state.
+    /// The sender was drained by an operator and must not be admitted.
     pub drained: bool,
-    /// The sender, a backup, confirms nothing more: it suspects the primary, and gives the other
-    /// backups what it holds. It is in sync no more, as soon as the primary hears of it.
+    /// The sender is a backup that suspects the primary, has stopped confirming, and is sending its log tail to the
+    /// other backups. The primary removes it from the in-sync set on seeing this flag.
     pub frozen: bool,
     /// The first epoch of the log that the sender writes for the receiver.
     pub log: Option<Epoch>,
-    /// That log carries a state transfer, which the receiver should accept.
+    /// The log in `log` carries a state transfer, which the receiver should accept.
     pub admitting: bool,
-    /// The receiver gets the service, too, once it holds the state.
+    /// The receiver becomes primary once it holds the state.
     pub switching_over: bool,
-    /// The shared keys that the sender has. It seals with the first.
+    /// The IDs of the sender's shared keys. The first key is used for encryption.
     pub keys: ArrayVec<KeyId, MAX_KEYS>,
     pub log_version: u16,
     pub link_version: u16,
     pub snapshot_version: u16,
     pub workers: u16,
-    /// Echoes the receiver's newest `sent_us`; 0 if none.
+    /// The newest `sent_us` seen from the receiver, or 0 if there is none.
     pub echo_sent_us: u64,
     pub config_digest: [u8; 32],
     pub content_digest: [u8; 32],
@@ -140,23 +140,23 @@ pub struct Heartbeat {
     pub offered: Option<[[u8; 32]; 2]>,
 }
 
-/// Which manifest is asked for.
+/// Identifies the requested manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ManifestKind {
     Config = 1,
     Content = 2,
-    /// Of the sender's offer; the release before knows neither.
+    /// The manifests of a reload offer. The previous release supports neither.
     OfferedConfig = 3,
     OfferedContent = 4,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "lives on the stack of the poll loop, never boxed")]
+#[expect(clippy::large_enum_variant, reason = "kept on the poll loop's stack and never boxed")]
 pub enum Body<'a> {
     Heartbeat(Heartbeat),
     ManifestRequest { which: ManifestKind, chunk: u32 },
     ManifestChunk { which: ManifestKind, chunk: u32, chunks: u32, bytes: &'a [u8] },
-    // Nodes with a log version before 6 know neither of these.
+    // Nodes with a log version below 6 support neither of the following messages.
     Command { number: u64, text: &'a [u8] },
     CommandOutcome { number: u64, done: bool },
 }
@@ -165,20 +165,20 @@ pub enum Body<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message<'a> {
     pub from: NodeId,
-    /// The receiver's run, as far as the sender knows it.
+    /// The receiver's incarnation, if the sender knows it.
     pub to: Option<Incarnation>,
-    /// Grows by at least one with each message of a run.
+    /// Increases by at least one with each message of an incarnation.
     pub seq: u64,
-    /// The sender's clock.
+    /// The send time in µs, on the sender's clock.
     pub sent_us: u64,
     pub body: Body<'a>,
 }
 
 impl Message<'_> {
-    /// Writes the datagram, sealed with the first of `keys`.
+    /// Encodes the message and seals it with the first key in `keys`.
     ///
     /// # Panics
-    /// If a manifest chunk or a command is longer than [`CHUNK_BYTES`].
+    /// Panics if a manifest chunk or a command is longer than [`CHUNK_BYTES`].
     #[must_use]
     pub fn encode(&self, keys: &KeyRing) -> Datagram {
         let (id, sender) = (keys.sealing_id(), self.from.incarnation);
@@ -198,7 +198,7 @@ impl Message<'_> {
                 out.u32(*chunk);
             }
             Body::ManifestChunk { which, chunk, chunks, bytes } => {
-                assert!(bytes.len() <= CHUNK_BYTES, "a chunk is cut to fit a datagram");
+                assert!(bytes.len() <= CHUNK_BYTES, "manifest chunk exceeds CHUNK_BYTES");
                 out.put(&[*which as u8]);
                 out.u32(*chunk);
                 out.u32(*chunks);
@@ -206,7 +206,7 @@ impl Message<'_> {
                 out.put(bytes);
             }
             Body::Command { number, text } => {
-                assert!(text.len() <= CHUNK_BYTES, "the sender checks a command's length");
+                assert!(text.len() <= CHUNK_BYTES, "command exceeds CHUNK_BYTES");
                 out.u64(*number);
                 out.put(text);
             }
@@ -219,17 +219,17 @@ impl Message<'_> {
         let length = (datagram.len() + TAG_BYTES) as u16;
         datagram[LENGTH_OFFSET..LENGTH_OFFSET + 2].copy_from_slice(&length.to_le_bytes());
         let (clear, text) = datagram.split_at_mut(HEADER_BYTES);
-        let key = keys.control(id, sender).expect("a ring has the key that seals");
+        let key = keys.control(id, sender).expect("a key ring always contains its sealing key");
         let tag = key.seal(self.seq, clear, text);
         datagram.extend(tag);
         datagram
     }
 
-    /// Reads a datagram, which is decrypted in `opened`. Bytes behind the stated length (padding of
-    /// a short frame) are ignored.
+    /// Decodes a datagram, using `opened` as the decryption buffer. Bytes after the stated length, such as the padding
+    /// of a short frame, are ignored.
     ///
     /// # Errors
-    /// The datagram is foreign, damaged, of another version or of another cluster.
+    /// Fails if the datagram is malformed or corrupted, has a different version, or belongs to another cluster.
     pub fn decode<'a>(
         datagram: &[u8],
         keys: &KeyRing,
@@ -399,12 +399,12 @@ impl Heartbeat {
     }
 }
 
-/// Appends to a datagram. What this crate encodes always fits, since every part is bounded.
+/// Appends fields to a datagram. Every field has a bounded size, so an encoded message always fits.
 struct Writer(Datagram);
 
 impl Writer {
     fn put(&mut self, bytes: &[u8]) {
-        self.0.try_extend_from_slice(bytes).expect("every message part is bounded");
+        self.0.try_extend_from_slice(bytes).expect("a message always fits in a datagram");
     }
     fn u16(&mut self, value: u16) {
         self.put(&value.to_le_bytes());
@@ -427,7 +427,7 @@ impl Writer {
     }
 }
 
-/// Reads a datagram; `None` where it is too short or holds what must not be.
+/// Reads fields from a datagram. Methods return `None` if the input is truncated or invalid.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -451,15 +451,15 @@ impl<'a> Reader<'a> {
     fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
-    /// What names a message: its key, its sender, its number.
+    /// Reads the key ID, the sender's incarnation and the sequence number.
     fn header_fields(&mut self) -> Option<(KeyId, Incarnation, u64)> {
         Some((KeyId(self.u32()?), self.incarnation()??, self.u64()?))
     }
-    /// Outer `None`: too short. Inner `None`: none was given.
+    /// Returns `None` if the input is truncated, and `Some(None)` if the field is unset.
     fn incarnation(&mut self) -> Option<Option<Incarnation>> {
         self.u64().map(|number| (number != 0).then_some(Incarnation(number)))
     }
-    /// Outer `None`: too short. Inner `None`: none was given.
+    /// Returns `None` if the input is truncated, and `Some(None)` if the field is unset.
     fn epoch(&mut self) -> Option<Option<Epoch>> {
         self.u64().map(|number| (number != 0).then_some(Epoch(number)))
     }
@@ -607,7 +607,7 @@ mod tests {
             prop_assert!(decode_error(&bytes, &keys()).is_some());
         }
 
-        /// What stands behind a right seal is untrusted too: a peer may have a fault.
+        /// Authenticated content is untrusted too, because the peer may be faulty.
         #[test]
         fn arbitrary_authentic_bytes_never_panic(
             kind in 0u8..5, sender in 0..3_u64, seq in any::<u64>(),
@@ -656,6 +656,10 @@ mod tests {
         assert!(!datagram.windows(4).any(|bytes| bytes == b"left"));
         let several = KeyRing::new("lab", &[b"4567", b"0123"]).unwrap();
         assert_eq!(decode_error(&datagram, &several), None);
-        assert_ne!(query().encode(&several), datagram, "sealed with the first one");
+        assert_ne!(
+            query().encode(&several),
+            datagram,
+            "the first key should be used for encryption"
+        );
     }
 }

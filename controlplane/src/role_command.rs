@@ -1,67 +1,63 @@
-//! Orders of an operator about a node's role.
+//! Operator commands that change a node's role.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::identity::NodeName;
 
-/// An operator's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "order", deny_unknown_fields)]
 pub enum RoleCommand {
-    /// Give the service to the other node.
+    /// Move the service to another node.
     Switchover {
-        /// The node that shall serve; the one that does not when absent.
+        /// The node that should become primary. If absent, the other node is chosen.
         to: Option<NodeName>,
     },
-    /// Leave the in-sync set and stay out of it, after a switchover if this node serves.
+    /// Leave the in-sync set until undrained. A primary performs a switchover first.
     Drain,
-    /// End that: join again.
+    /// Cancel a drain and rejoin.
     Undrain,
 }
 
-/// The outcome of an order.
+/// The outcome of an accepted command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "accepted")]
 pub enum Accepted {
-    /// A switchover began. The node's status reports its progress.
+    /// A switchover has started. The node's status reports its progress.
     Began {
-        /// Counts the switchovers of this run of the node, from 1 on.
+        /// The sequence number of the switchover within this incarnation, starting at 1.
         attempt: u32,
     },
-    /// The order took effect.
+    /// The command took effect.
     Done,
-    /// It was so already.
+    /// The node was already in the requested state.
     NothingToDo,
 }
 
-/// Why an order cannot be followed.
+/// The reason why a command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RoleCommandError {
-    #[error("there is no node {node} in this pair; name one of its two nodes, or none")]
+    #[error("unknown node {node}: expected one of the two nodes of this pair, or no name")]
     UnknownNode { node: NodeName },
     #[error(
-        "this node does not serve{}; a switchover is ordered at the node that serves",
-        .primary.map(|node| format!(", {node} does")).unwrap_or_default()
+        "this node is not the primary{}; run the switchover on the primary",
+        .primary.map(|node| format!(" ({node} is)")).unwrap_or_default()
     )]
     NotPrimary { primary: Option<NodeName> },
-    #[error("a change of roles is under way; look at `holdfast status` and order again after it")]
+    #[error("a role change is in progress; check `holdfast status` and retry when it has finished")]
     Busy,
     #[error(
-        "{peer} is not heard well on both link and service LAN, so it cannot be given the service; \
-         check both paths"
+        "cannot switch over to {peer}: it is not reachable on both the link and the service LAN; check both paths"
     )]
     PeerUnreachable { peer: NodeName },
     #[error(
-        "{peer} does not hold the state, so it cannot be given the service; order again when \
-         `holdfast status` says `in sync`"
+        "cannot switch over to {peer}: it does not hold the state; retry when `holdfast status` shows `in sync`"
     )]
     PeerNotInSync { peer: NodeName },
-    #[error("{peer} is drained; run `holdfast undrain` there first")]
+    #[error("{peer} is drained; run `holdfast undrain` on that node first")]
     PeerDrained { peer: NodeName },
     #[error(
-        "{peer} cannot take this node's state, since the two differ in their {}; see `holdfast \
-         upgrade-check`",
+        "cannot transfer the state to {peer}: the nodes differ in their {}; see `holdfast upgrade-check`",
         .differences.join(" and ")
     )]
     PeerIncompatible { peer: NodeName, differences: Vec<String> },

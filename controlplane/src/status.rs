@@ -1,4 +1,4 @@
-//! A member's part of the status for operators.
+//! The member's part of the status shown to operators.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::identity::NodeName;
 use crate::node_state::NodeState;
 use crate::timeline::Timeline;
 
-/// What the primary's packets wait for; `None` in [`MemberStatus::gate`] on any other node.
+/// The gate mode of a primary. [`MemberStatus::gate`] is `None` on all other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Gate {
@@ -14,21 +14,21 @@ pub enum Gate {
     Open,
 }
 
-/// What neighbours on a node's service LAN answer it. They are asked only while the LAN is silent
-/// between nodes.
+/// The result of probing neighbors on a node's service LAN. Probes are sent only while the LAN path between nodes is
+/// down.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LanState {
-    /// None is asked, or the answer is awaited, or there is none to ask.
+    /// Probing is inactive, a response is still pending, or there is no neighbor to probe.
     #[default]
     Untested,
-    /// One of them has just answered: both directions work.
+    /// A neighbor responded recently, so the LAN works in both directions.
     Answers,
-    /// None has answered for two detection timeouts, or the card has no carrier.
+    /// No neighbor has responded for two detection timeouts, or the NIC has no carrier.
     Silent,
 }
 
-/// The control plane's part of a node's status. Times are µs of the node's monotonic clock.
+/// The control plane's part of a node's status. Times are in µs on the node's monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
     pub node: String,
@@ -36,39 +36,39 @@ pub struct MemberStatus {
     #[serde(rename = "standing")]
     pub state: NodeState,
     pub since_us: u64,
-    /// What this node waits for or why it is spare, in words.
+    /// A human-readable description of what this node is waiting for, or why it is spare.
     pub reason: Option<String>,
     pub gate: Option<Gate>,
-    /// It serves nothing at the moment, since it suspects itself after a stall.
+    /// Whether the node has suspended traffic because it is in post-stall quarantine.
     pub silent: bool,
-    /// Whether the service LAN works at this node.
+    /// The state of this node's connection to the service LAN.
     #[serde(default)]
     pub lan: LanState,
-    /// The register.
+    /// The epoch of the current view.
     pub epoch: u64,
     pub primary: Option<String>,
-    /// The primary comes first.
+    /// The nodes in the in-sync set, starting with the primary.
     pub in_sync: Vec<String>,
-    /// There is a backup, and all that are in sync are heard and agree on that.
+    /// Whether there is a backup, and all in-sync nodes are reachable and agree on the view.
     pub pair_in_sync: bool,
-    /// The other nodes, in the order of the configuration.
+    /// The other nodes, in configuration order.
     pub peers: Vec<PeerStatus>,
-    /// Names of the shared keys that this node has, the one that it seals with first.
+    /// The IDs of this node's shared keys, starting with the key used for encryption.
     #[serde(default)]
     pub keys: Vec<String>,
     /// This node's last takeover.
     pub takeover: Option<Timeline>,
-    /// The last switchover that began here.
+    /// The last switchover started on this node.
     pub switchover: Option<SwitchoverStatus>,
-    /// An operator took this node out of the pair.
+    /// Whether an operator has drained this node.
     pub drained: bool,
     /// A configuration that this node has read but not yet adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadStatus>,
-    /// With several groups: the node that serves this one while all are well.
+    /// The node that serves this group while all nodes are healthy. Set only if there are several groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
-    /// This node is spare only because the group has all its `copies`.
+    /// Whether this node is spare only because the group already has the configured number of `copies`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standby: bool,
     pub refusals: Vec<Refusal>,
@@ -78,27 +78,27 @@ pub struct MemberStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub name: String,
-    /// Of the run that was heard last; `None` if none was heard.
+    /// The peer's most recently seen incarnation, or `None` if the peer has never been seen.
     pub incarnation: Option<String>,
-    /// As the peer reports it; `None` if it was never heard.
+    /// The state that the peer reports, or `None` if it has never been seen.
     #[serde(rename = "standing")]
     pub state: Option<String>,
     pub in_sync: bool,
     pub drained: bool,
-    /// What its binary understands; `None` if it was never heard.
+    /// The format versions of the peer's binary, or `None` if the peer has never been seen.
     pub versions: Option<Versions>,
-    /// Names of the shared keys that it has, the one that it seals with first.
+    /// The IDs of the peer's shared keys, starting with the key used for encryption.
     #[serde(default)]
     pub keys: Vec<String>,
     pub link: PathStatus,
-    /// `None`: this node has one link.
+    /// The status of the second link, or `None` if this node has only one link.
     #[serde(default)]
     pub second_link: Option<PathStatus>,
-    /// The link for datagrams to this peer: 1 or 2.
+    /// The link used for datagrams to this peer: 1 or 2.
     #[serde(default = "first_link")]
     pub active_link: u8,
     pub lan: PathStatus,
-    /// The peer's LAN state, as it reports it.
+    /// The LAN state that the peer reports.
     #[serde(default)]
     pub lan_state: LanState,
 }
@@ -109,9 +109,9 @@ fn first_link() -> u8 {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathStatus {
-    /// Not silent for longer than the detection timeout.
+    /// Whether a heartbeat arrived within the detection timeout.
     pub heard: bool,
-    /// `None`: never.
+    /// Time since the last heartbeat in µs, or `None` if none has arrived.
     pub last_heard_us_ago: Option<u64>,
     /// The adaptive detection timeout of this path.
     pub timeout_us: u64,
@@ -121,42 +121,42 @@ pub struct PathStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SwitchoverBy {
-    /// It holds the state already, having followed the log.
+    /// The successor already holds the state, because it has been applying the log.
     Log,
-    /// It gets the state while nobody serves.
+    /// The successor receives snapshots while the service is paused.
     Snapshot,
 }
 
-/// The versions of the formats between nodes.
+/// The versions of the formats exchanged between nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// Heartbeats and what else the control plane sends.
+    /// Version of heartbeats and other control messages.
     pub control: u16,
-    /// Datagrams on the link.
+    /// Version of the link datagrams.
     pub link: u16,
-    /// What a record of the log does to a shard.
+    /// Version of the log, which defines the effect of each record on a shard.
     pub log: u16,
-    /// A shard as bytes.
+    /// Version of the shard snapshots.
     pub snapshot: u16,
 }
 
-/// A switchover, at the former primary. Times are µs of its clock.
+/// The status of a switchover on the old primary. Times are in µs on that node's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchoverStatus {
-    /// Counts the switchovers of this run of the node, from 1 on.
+    /// The sequence number of the switchover within this incarnation, starting at 1.
     pub attempt: u32,
     pub to: String,
     pub by: SwitchoverBy,
-    /// The last step was made; before that, the order was given.
+    /// When the node stopped stepping. Until then, this is when the switchover was requested.
     pub began_us: u64,
-    /// All was confirmed, and had left.
+    /// When the whole log was confirmed and all packets had been sent.
     pub quiet_us: Option<u64>,
-    /// The register named the other node as primary, in this epoch.
+    /// When the register named the successor as primary, in `epoch`.
     pub handed_over_us: Option<u64>,
     pub epoch: Option<u64>,
-    /// The other node was heard to serve.
+    /// When the successor first reported that it was serving.
     pub peer_serves_us: Option<u64>,
-    /// Why it failed; this node keeps serving.
+    /// Why the switchover failed, in which case this node keeps serving.
     pub failed: Option<String>,
 }
 
@@ -180,7 +180,7 @@ impl SwitchoverStatus {
         }
     }
 
-    /// Each step with the microseconds since the last step of the service here.
+    /// Returns each stage with its time in microseconds since this node's last step.
     #[must_use]
     pub fn steps(&self) -> [(&'static str, Option<u64>); 4] {
         let after = |at_us: u64| at_us.saturating_sub(self.began_us);
@@ -193,24 +193,24 @@ impl SwitchoverStatus {
     }
 }
 
-/// What a reload waits for.
+/// The nodes that block a pending reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadStatus {
-    /// Nodes in sync that have not read their files again.
+    /// In-sync nodes that have not reloaded their files yet.
     pub waits_for: Vec<String>,
-    /// Nodes in sync that have found something else in theirs.
+    /// In-sync nodes that have reloaded a different configuration.
     pub differs_from: Vec<String>,
 }
 
-/// Something that this node and its peer must have in common, and have not.
+/// A mismatch that prevents this node from pairing with a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     pub what: String,
-    /// Lines: `- ` only here, `+ ` only at the peer.
+    /// The differing lines, prefixed with `- ` (this node only) or `+ ` (peer only).
     pub diff: String,
 }
 
-/// Counted since start.
+/// Control plane counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberCounters {
     pub heartbeats_sent: u64,
@@ -225,7 +225,7 @@ pub struct MemberCounters {
     pub own_reflected: u64,
     pub own_stalls: u64,
     pub longest_stall_us: u64,
-    /// How often the link to a peer has changed.
+    /// Number of times that the active link to a peer has changed.
     #[serde(default)]
     pub link_changes: u64,
     pub events_dropped: u64,

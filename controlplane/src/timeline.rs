@@ -1,33 +1,33 @@
-//! When each step of a takeover happened.
+//! Timestamps for the steps of a takeover.
 
 use serde::{Deserialize, Serialize};
 
-/// The steps of this node's last takeover, as microseconds of its own monotonic clock. A step
-/// that has not happened yet is `None`.
+/// The steps of this node's last takeover, in microseconds on its monotonic clock. A step that has not happened yet is
+/// `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
     /// The epoch that the takeover created.
     pub epoch: u64,
-    /// It was a switchover: the old primary gave the service away.
+    /// Whether this was a switchover rather than a takeover after a failure.
     pub planned: bool,
-    /// The last heartbeat of the old primary, on any path.
+    /// When the old primary's last heartbeat arrived, on any path.
     pub last_heartbeat_us: u64,
-    /// All paths had been silent for too long, or the old primary's run was known to have ended.
+    /// When the old primary timed out on all paths or was found to have restarted.
     pub suspected_us: u64,
-    /// The register accepted this node as primary.
+    /// When the register accepted this node as primary.
     pub epoch_won_us: u64,
-    /// The rest of the received log was applied.
+    /// When the rest of the received log had been applied.
     pub log_applied_us: Option<u64>,
-    /// VIP and VMAC were announced.
+    /// When the VIP and VMAC were announced.
     pub vip_claimed_us: Option<u64>,
-    /// The first packet of the service left.
+    /// When the first service packet was sent.
     pub first_packet_us: Option<u64>,
-    /// The last connection was kicked.
+    /// When the last connection was kicked.
     pub last_kick_us: Option<u64>,
 }
 
 impl Timeline {
-    /// Each step with the microseconds since the last heartbeat, in the order of the takeover.
+    /// Returns the steps in order, each with its time in microseconds since the last heartbeat.
     #[must_use]
     pub fn steps(&self) -> [(&'static str, Option<u64>); 7] {
         let after = |at_us: u64| at_us.saturating_sub(self.last_heartbeat_us);
@@ -42,7 +42,7 @@ impl Timeline {
         ]
     }
 
-    /// Every step that will happen has happened.
+    /// Returns whether all steps have happened.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.log_applied_us.is_some()

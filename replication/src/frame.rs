@@ -1,5 +1,5 @@
-//! Link datagrams. One UDP payload is one frame and its seal (`seal.rs`); a frame carries a
-//! confirmation, a piece of a batch, or both. All integers are little-endian.
+//! The link datagram format. Each UDP payload is one frame followed by its AEAD trailer (`seal.rs`). A frame carries a
+//! confirmation, a chunk of a batch, or both. All integers are little-endian.
 //!
 //! ```text
 //! bytes  always                          if CONFIRM                 if DATA
@@ -12,8 +12,8 @@
 //!   8    receiver's incarnation
 //! ```
 //!
-//! The first 32 bytes are authenticated but not encrypted. So a node can tell a datagram of an old
-//! epoch or a former run from a forgery. The rest is encrypted.
+//! The first 32 bytes are authenticated but not encrypted, so that a node can distinguish a datagram from an old epoch
+//! or incarnation from a forgery. The rest is encrypted.
 
 use arrayvec::ArrayVec;
 
@@ -21,9 +21,9 @@ use contract::aead::TAG_BYTES;
 use contract::{Address, Epoch, Incarnation};
 
 const MAGIC: [u8; 4] = *b"HFL1";
-/// Version of this layout and of the records inside.
+/// Version of the frame layout and of the record format.
 pub const VERSION: u8 = 5;
-/// Most gaps in one confirmation; a later one reports the rest.
+/// Maximum number of gaps in one confirmation. Later confirmations report the rest.
 pub const MAX_GAPS: usize = 16;
 
 const FLAG_DATA: u8 = 1;
@@ -31,40 +31,39 @@ const FLAG_BATCH_END: u8 = 2;
 const FLAG_CONFIRM: u8 = 4;
 const FLAGS: u8 = FLAG_DATA | FLAG_BATCH_END | FLAG_CONFIRM;
 
-/// The fixed header, which is not encrypted.
+/// Length of the fixed, unencrypted header.
 pub(crate) const CLEAR_BYTES: usize = 32;
 const CONFIRM_BYTES: usize = 13;
 const GAP_BYTES: usize = 8;
 const DATA_BYTES: usize = 10;
 const MAX_HEADER_BYTES: usize = CLEAR_BYTES + CONFIRM_BYTES + MAX_GAPS * GAP_BYTES + DATA_BYTES;
 
-/// Bytes of a datagram that a data frame's payload cannot use: there is always room for a
-/// confirmation without gaps beside it.
+/// Overhead of a data frame in bytes. Includes space to piggyback a confirmation without gaps.
 pub const DATA_OVERHEAD_BYTES: usize = CLEAR_BYTES + CONFIRM_BYTES + DATA_BYTES + SEAL_BYTES;
-/// The trailer of a sealed frame: tag, key id and nonce.
+/// Length of a sealed frame's trailer: tag, key ID and nonce.
 pub const SEAL_BYTES: usize = TAG_BYTES + KEY_ID_BYTES + NUMBER_BYTES;
 pub(crate) const KEY_ID_BYTES: usize = 4;
 pub(crate) const NUMBER_BYTES: usize = 8;
-/// Smallest datagram in which every confirmation fits.
+/// Minimum datagram size that can hold any confirmation, in bytes.
 pub const MIN_DATAGRAM_BYTES: usize = MAX_HEADER_BYTES + SEAL_BYTES;
 
-/// A run of frames that did not come, and the run that came after it.
+/// A count of consecutive missing frames, and the count of received frames that follow them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
     pub missing: u32,
     pub held: u32,
 }
 
-/// The receiver holds all frames below `next`, and those that `gaps` lists as held. Later frames are not reported.
+/// Confirms all frames below `next` and those that `gaps` lists as held. Later frames are not reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Confirm {
     pub next: u64,
-    /// Frames from `next` on for which the receiver has room.
+    /// Number of frames, starting at `next`, that the receiver has space for.
     pub credit: u32,
     pub gaps: ArrayVec<Gap, MAX_GAPS>,
 }
 
-/// A piece of a batch. The payloads of consecutive frames up to a batch end are the batch.
+/// A chunk of a batch. A batch is the concatenated payloads of consecutive frames, through the one with `batch_end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Data<'a> {
     pub sequence: u64,
@@ -73,7 +72,7 @@ pub struct Data<'a> {
     pub payload: &'a [u8],
 }
 
-/// A datagram's content. At least one of `confirm` and `data` is there.
+/// A parsed datagram. At least one of `confirm` and `data` is present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame<'a> {
     pub address: Address,
@@ -81,36 +80,39 @@ pub struct Frame<'a> {
     pub data: Option<Data<'a>>,
 }
 
-/// Why a datagram is not a frame.
+/// An error parsing a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("datagram of {length} bytes is cut off: {needed} bytes are needed")]
+    #[error("truncated datagram: got {length} bytes, expected at least {needed}")]
     Truncated { length: usize, needed: usize },
-    #[error("datagram does not begin with the magic of the replication link")]
+    #[error("invalid datagram: missing the replication link's magic number")]
     BadMagic,
-    #[error("datagram has version {0}, this node speaks version {VERSION}: run the same release")]
+    #[error(
+        "unsupported datagram version {0}: expected {VERSION}; run the same release on all nodes"
+    )]
     Version(u8),
-    #[error("datagram has flags {0:#04x}, which say nothing or contradict each other")]
+    #[error("invalid datagram flags {0:#04x}: empty, unknown or contradictory")]
     Flags(u8),
-    #[error("datagram says {stated} bytes of payload and has {actual}")]
+    #[error("invalid payload length: header specifies {stated} bytes, datagram contains {actual}")]
     Length { stated: usize, actual: usize },
-    #[error("confirmation has {0} gaps, at most {MAX_GAPS} are allowed")]
+    #[error("invalid confirmation with {0} gaps: expected at most {MAX_GAPS}")]
     TooManyGaps(u8),
-    #[error("frame or confirmation with impossible numbers")]
+    #[error("frame or confirmation contains an out-of-range number")]
     Range,
 }
 
-/// A frame's bytes before its payload.
+/// The encoded part of a frame that precedes the payload.
 pub type Header = ArrayVec<u8, MAX_HEADER_BYTES>;
 
-/// Writes everything of a frame but the payload, which follows the returned bytes on the wire.
+/// Encodes a frame's header. On the wire, the payload follows the returned bytes.
 ///
 /// # Panics
-/// When a payload is longer than a UDP datagram can be; a session's limits exclude that.
+/// Panics if the payload is too long for a UDP datagram, which the session's limits prevent.
 #[must_use]
 pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'_>>) -> Header {
     let mut header = Header::new();
-    let mut put = |bytes: &[u8]| header.try_extend_from_slice(bytes).expect("sized for the most");
+    let mut put =
+        |bytes: &[u8]| header.try_extend_from_slice(bytes).expect("buffer fits the largest header");
     let confirm_flag = if confirm.is_some() { FLAG_CONFIRM } else { 0 };
     let data_flags =
         data.map_or(0, |data| if data.batch_end { FLAG_DATA | FLAG_BATCH_END } else { FLAG_DATA });
@@ -130,26 +132,26 @@ pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'
         }
     }
     if let Some(data) = data {
-        let length = u16::try_from(data.payload.len()).expect("a payload fits a datagram");
+        let length = u16::try_from(data.payload.len()).expect("payload fits in a datagram");
         put(&data.sequence.to_le_bytes());
         put(&length.to_le_bytes());
     }
     header
 }
 
-/// The address in a datagram's header. Trust it only after the seal is verified.
+/// Returns the address in a datagram's header. Do not trust it until the datagram has been authenticated.
 ///
 /// # Errors
-/// When it does not begin like a frame of this version.
+/// Fails if the datagram does not start with a frame header of this version.
 pub fn address_of(datagram: &[u8]) -> Result<Address, FrameError> {
     let mut reader = Reader { bytes: datagram, at: 0 };
     parse_start(&mut reader).map(|(_, address)| address)
 }
 
-/// Reads a frame without its seal.
+/// Parses a frame whose trailer has been removed.
 ///
 /// # Errors
-/// When it is not a whole frame of this version.
+/// Fails if the input is not exactly one valid frame of this version.
 pub fn parse(frame: &[u8]) -> Result<Frame<'_>, FrameError> {
     let mut reader = Reader { bytes: frame, at: 0 };
     let (flags, address) = parse_start(&mut reader)?;
@@ -286,7 +288,7 @@ mod tests {
                 sequence: *sequence, batch_end: *batch_end, payload,
             });
             let mut bytes = datagram(&address, confirm.as_ref(), data.as_ref());
-            let parsed = parse(&bytes).expect("what was written can be read");
+            let parsed = parse(&bytes).expect("an encoded frame parses");
             prop_assert_eq!(parsed.address, address);
             prop_assert_eq!(parsed.confirm, confirm);
             prop_assert_eq!(parsed.data, data);

@@ -1,50 +1,49 @@
-//! Output commit: packets wait here until the other nodes hold the log that they depend on.
+//! Output commit: packets wait in the gate until the peers have confirmed the log records that they depend on.
 //!
-//! Each packet carries the LSN of its loop. A packet that waits for all nodes in sync and one that
-//! waits for a majority queue in different lanes. The lanes never wait for each other, but share
-//! the gate's capacity.
+//! Each packet is tagged with the LSN of the iteration that produced it. Packets that wait for all in-sync nodes and
+//! packets that wait for a majority use separate queues. The queues never block each other, but they share the gate's
+//! capacity.
 
 use std::collections::VecDeque;
 
 use crate::progress::Lsn;
 use contract::GateMode;
 
-/// The nodes that a packet waits for. Lanes never block each other.
+/// Selects a gate queue by the nodes that must confirm before a packet is released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum GateQueue {
-    /// All nodes in sync.
+    /// All in-sync nodes.
     All,
-    /// A majority of them.
+    /// A majority of the in-sync nodes.
     Majority,
 }
 
 impl GateQueue {
-    /// Every lane.
     pub const ALL: [GateQueue; 2] = [GateQueue::All, GateQueue::Majority];
 
-    /// As an index of an array of all lanes.
+    /// Returns this queue's index in [`Self::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         self as usize
     }
 }
 
-/// What went through a gate since it was made.
+/// Cumulative packet counters of a gate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GateCounters {
-    /// Packets that were taken in.
+    /// Packets added to the gate.
     pub held: u64,
-    /// Packets that left.
+    /// Packets released for transmission.
     pub released: u64,
-    /// Packets that were dropped by [`Gate::discard`].
+    /// Packets dropped by [`Gate::discard`].
     pub discarded: u64,
-    /// Packets that were refused, since the gate was full.
+    /// Packets rejected because the gate was full.
     pub refused: u64,
-    /// Most packets that ever waited at once.
+    /// Peak number of packets waiting in the gate.
     pub high_water: usize,
 }
 
-/// The packets of one lane, in order.
+/// The packets in one gate queue, in FIFO order.
 #[derive(Debug)]
 struct Queue<P> {
     waiting: VecDeque<(Lsn, P)>,
@@ -52,26 +51,26 @@ struct Queue<P> {
     last_released: Lsn,
 }
 
-/// Bounded FIFOs of packets, one for each lane, each packet with the LSN of the loop whose log it
-/// depends on. All memory is taken at construction.
+/// Bounded packet FIFOs, one per [`GateQueue`]. Each packet is stored with the LSN that it depends on. All memory is
+/// allocated at construction.
 #[derive(Debug)]
 pub struct Gate<P> {
     queues: [Queue<P>; GateQueue::ALL.len()],
     capacity: usize,
     mode: GateMode,
-    /// `false` holds nothing back, to measure what waiting costs.
+    /// If `false`, packets are released without confirmation. Used to measure the cost of waiting.
     waits: bool,
     counters: GateCounters,
 }
 
 impl<P> Gate<P> {
-    /// A gate for at most `capacity` packets in both lanes together, in mode [`GateMode::Confirmed`].
+    /// Creates a gate in [`GateMode::Confirmed`] that holds at most `capacity` packets across both queues.
     ///
     /// # Panics
-    /// When `capacity` is 0: nothing could ever leave.
+    /// Panics if `capacity` is 0, since no packet could ever pass.
     #[must_use]
     pub fn new(capacity: usize, waits: bool) -> Gate<P> {
-        assert!(capacity > 0, "a gate needs room for a packet");
+        assert!(capacity > 0, "gate capacity must be nonzero");
         let queue =
             |_| Queue { waiting: VecDeque::with_capacity(capacity), last_released: Lsn::START };
         Gate {
@@ -83,12 +82,12 @@ impl<P> Gate<P> {
         }
     }
 
-    /// Holds a packet that depends on the log up to `lsn`. Within a lane, LSNs must not decrease.
+    /// Holds a packet that depends on the log up to `lsn`. Within a queue, LSNs must not decrease.
     ///
     /// # Errors
-    /// Gives the packet back when the gate is full. A caller that looks at [`free_slots`](Self::room)
-    /// before it takes input never sees that.
-    // Inline, so that the packet is written into its place and not copied there.
+    /// Returns the packet if the gate is full. This cannot happen if the caller checks [`free_slots`](Self::free_slots)
+    /// before accepting input.
+    // Inlining lets the compiler construct the packet directly in the queue instead of copying it.
     #[inline(always)]
     pub fn hold(&mut self, queue: GateQueue, lsn: Lsn, packet: P) -> Result<(), P> {
         if self.len() == self.capacity {
@@ -98,7 +97,7 @@ impl<P> Gate<P> {
         let waiting = &mut self.queues[queue.index()].waiting;
         debug_assert!(
             waiting.back().is_none_or(|(last, _)| *last <= lsn),
-            "a lane's LSNs only grow"
+            "LSN decreased within a gate queue"
         );
         waiting.push_back((lsn, packet));
         self.counters.held += 1;
@@ -106,8 +105,8 @@ impl<P> Gate<P> {
         Ok(())
     }
 
-    /// Hands every packet of the lane that may leave to `send`, in the order they came: those up to
-    /// `confirmed` by the commit rule, or all when the gate is open. Returns how many left.
+    /// Passes the releasable packets in `queue` to `send` in FIFO order: those with an LSN up to `confirmed`, or all of
+    /// them if the gate is open. Returns the number of packets released.
     pub fn release(&mut self, queue: GateQueue, confirmed: Lsn, mut send: impl FnMut(P)) -> usize {
         let Queue { waiting, last_released } = &mut self.queues[queue.index()];
         let before = waiting.len();
@@ -125,20 +124,20 @@ impl<P> Gate<P> {
         released
     }
 
-    /// The LSN of the last packet that this lane released.
+    /// Returns the LSN of the last packet released from `queue`.
     #[must_use]
     pub fn last_released(&self, queue: GateQueue) -> Lsn {
         self.queues[queue.index()].last_released
     }
 
-    /// Whether packets wait at all.
+    /// Returns whether packets wait for confirmation.
     #[must_use]
     pub fn waits(&self) -> bool {
         self.waits
     }
 
-    /// Open or confirmed. Changing to [`GateMode::Open`] releases nothing by itself: the next
-    /// [`release`](Self::release) does.
+    /// Sets the mode. Switching to [`GateMode::Open`] releases no packets until the next call to
+    /// [`release`](Self::release).
     pub fn set_mode(&mut self, mode: GateMode) {
         self.mode = mode;
     }
@@ -148,7 +147,7 @@ impl<P> Gate<P> {
         self.mode
     }
 
-    /// Drops all packets, when the primary is superseded. Returns their number.
+    /// Drops all packets and returns their number. Called when the primary is superseded.
     pub fn discard(&mut self) -> usize {
         let dropped = self.len();
         self.queues.iter_mut().for_each(|queue| queue.waiting.clear());
@@ -156,13 +155,13 @@ impl<P> Gate<P> {
         dropped
     }
 
-    /// Packets that wait.
+    /// Returns the number of waiting packets.
     #[must_use]
     pub fn len(&self) -> usize {
         self.queues.iter().map(|queue| queue.waiting.len()).sum()
     }
 
-    /// Packets that wait in one lane.
+    /// Returns the number of packets waiting in `queue`.
     #[must_use]
     pub fn len_of(&self, queue: GateQueue) -> usize {
         self.queues[queue.index()].waiting.len()
@@ -173,7 +172,7 @@ impl<P> Gate<P> {
         self.queues.iter().all(|queue| queue.waiting.is_empty())
     }
 
-    /// Packets that can still be taken.
+    /// Returns the number of additional packets that the gate can hold.
     #[must_use]
     pub fn free_slots(&self) -> usize {
         self.capacity - self.len()
@@ -199,7 +198,7 @@ mod tests {
     fn packets_are_released_in_order_once_confirmed() {
         let mut gate = Gate::new(8, true);
         for (lsn, packet) in [(1, 10), (1, 11), (2, 12), (4, 13)] {
-            gate.hold(GateQueue::All, Lsn(lsn), packet).expect("room");
+            gate.hold(GateQueue::All, Lsn(lsn), packet).expect("gate has space");
         }
         assert_eq!(released(&mut gate, 0), []);
         assert_eq!(released(&mut gate, 1), [10, 11]);
@@ -211,25 +210,25 @@ mod tests {
     #[test]
     fn non_waiting_gate_releases_immediately() {
         let mut gate = Gate::new(4, false);
-        gate.hold(GateQueue::All, Lsn(7), 1).expect("room");
+        gate.hold(GateQueue::All, Lsn(7), 1).expect("gate has space");
         assert_eq!(released(&mut gate, 0), [1]);
     }
 
     #[test]
     fn open_gate_releases_all_packets() {
         let mut gate = Gate::new(4, true);
-        gate.hold(GateQueue::All, Lsn(7), 1).expect("room");
+        gate.hold(GateQueue::All, Lsn(7), 1).expect("gate has space");
         assert_eq!(released(&mut gate, 0), []);
         gate.set_mode(GateMode::Open);
-        gate.hold(GateQueue::All, Lsn(8), 2).expect("room");
+        gate.hold(GateQueue::All, Lsn(8), 2).expect("gate has space");
         assert_eq!(released(&mut gate, 0), [1, 2]);
     }
 
     #[test]
     fn full_gate_returns_the_packet_and_counts_it() {
         let mut gate = Gate::new(2, true);
-        gate.hold(GateQueue::All, Lsn(1), 1).expect("room");
-        gate.hold(GateQueue::All, Lsn(1), 2).expect("room");
+        gate.hold(GateQueue::All, Lsn(1), 1).expect("gate has space");
+        gate.hold(GateQueue::All, Lsn(1), 2).expect("gate has space");
         assert_eq!(gate.free_slots(), 0);
         assert_eq!(gate.hold(GateQueue::All, Lsn(1), 3), Err(3));
         assert_eq!(gate.discard(), 2);
@@ -248,7 +247,7 @@ mod tests {
             (GateQueue::All, 2, 11),
             (GateQueue::Majority, 3, 21),
         ] {
-            gate.hold(queue, Lsn(lsn), packet).expect("room");
+            gate.hold(queue, Lsn(lsn), packet).expect("gate has space");
         }
         assert_eq!((gate.free_slots(), gate.len_of(GateQueue::Majority)), (0, 2));
         let mut sent = Vec::new();

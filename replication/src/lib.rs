@@ -1,20 +1,17 @@
-//! The log between the nodes: records, batches, snapshots, the link session, the gate.
+//! The replication log: records, batches, snapshots, the link session and the gate.
 //!
-//! A primary appends each input of a shard to a [`Session`] as a record. The records of one poll
-//! loop are a batch. The session delivers batches in order and exactly once, over a link that
-//! loses, reorders and duplicates datagrams; the other node reads them from a [`ReceivedLog`]. Each
-//! other node has a session of its own. Packets wait in a [`Gate`] until the log that they depend
-//! on is confirmed. A [`Progress`] translates the confirmations of one session to LSNs, which all
-//! sessions share.
+//! A primary appends each shard input to a [`Session`] as a record. The records of one poll loop iteration form a
+//! batch. The session delivers batches in order and exactly once over a link that may lose, reorder or duplicate
+//! datagrams, and the peer reads them from a [`ReceivedLog`]. Each peer has its own session. Packets wait in a [`Gate`]
+//! until the log records that they depend on are confirmed. A [`Progress`] translates the confirmations of one session
+//! to LSNs, which are common to all sessions.
 //!
-//! Everything here is sans-I/O: no clock, socket or thread. Time comes in as microseconds of the
-//! caller's monotonic clock; datagrams come in and go out as byte slices. Record bodies are opaque.
-//! All memory is allocated at construction. Bad input from the link gives an error value and a
-//! counter, never a panic.
+//! This crate is sans-I/O: it uses no clocks, sockets or threads. The caller supplies monotonic time in microseconds
+//! and exchanges datagrams as byte slices. Record bodies are opaque. All memory is allocated at construction. Invalid
+//! input from the link returns an error and increments a counter; it never causes a panic.
 //!
-//! Start reading at `session.rs`, then `frame.rs` (format of a datagram), `seal.rs` (its
-//! encryption) and `record.rs` (format of a batch). What the worker shares with the control plane
-//! is in the crate `contract`.
+//! Start reading at `session.rs`, then `frame.rs` (datagram format), `seal.rs` (encryption) and `record.rs` (batch
+//! format). Types that the worker shares with the control plane are in the `contract` crate.
 
 pub mod frame;
 pub mod gate;

@@ -1,8 +1,8 @@
-//! How much of a worker's log another node has confirmed.
+//! Tracks how much of a worker's log a peer has confirmed.
 //!
-//! Each session numbers its batches from 1 on, and sessions begin at different times. So batch
-//! numbers of different sessions cannot be compared. This module translates them to LSNs: the
-//! worker's count of the loops in which it logged something.
+//! Each session numbers its batches from 1, and sessions start at different times, so batch numbers are not comparable
+//! across sessions. This module translates them to LSNs, which count the poll loop iterations in which the worker
+//! logged something.
 
 use std::collections::VecDeque;
 
@@ -11,22 +11,21 @@ use arrayvec::ArrayVec;
 use contract::majority_of;
 use contract::{BatchNumber, MAX_PEERS};
 
-/// Counts the loops in which a worker logged something; never restarts while the worker runs. A packet carries the LSN
-/// of the loop that made it, and may leave when the log is confirmed up to there.
+/// A log sequence number: the count of iterations in which a worker logged something. It is never reset while the
+/// worker runs. A packet may be released once the log is confirmed up to the LSN of the iteration that produced it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
 impl Lsn {
-    /// Before the first such loop.
+    /// The LSN before anything has been logged.
     pub const START: Lsn = Lsn(0);
 
-    /// The LSN of the loop that follows.
     #[must_use]
     pub fn next(self) -> Lsn {
         Lsn(self.0 + 1)
     }
 
-    /// The LSN of the loop before.
+    /// Returns the preceding LSN, saturating at [`Lsn::START`].
     #[must_use]
     pub fn previous(self) -> Lsn {
         Lsn(self.0.saturating_sub(1))
@@ -36,13 +35,13 @@ impl Lsn {
 /// Translates one log's confirmations to LSNs. Allocates only at construction.
 #[derive(Debug, Clone)]
 pub struct Progress {
-    /// For each unconfirmed loop: its last batch and its LSN.
+    /// The last batch number and the LSN of each unconfirmed iteration.
     waiting: VecDeque<(BatchNumber, Lsn)>,
     closed: Lsn,
 }
 
 impl Progress {
-    /// Every batch takes at least one frame, so at most `window_frames` batches are unconfirmed.
+    /// Sizes the tracker for `window_frames` unconfirmed batches, the maximum since each uses at least one frame.
     #[must_use]
     pub fn new(window_frames: usize) -> Progress {
         Progress { waiting: VecDeque::with_capacity(window_frames), closed: Lsn::START }
@@ -54,42 +53,42 @@ impl Progress {
         self.closed = Lsn::START;
     }
 
-    /// The loop `lsn` closed the batches up to `position`. Both grow from call to call. Pass pending confirmations to
-    /// [`confirm`](Self::confirm) first.
+    /// Records that iteration `lsn` closed the batches up to `position`. Both must increase with each call. Pass
+    /// pending confirmations to [`confirm`](Self::confirm) first.
     pub fn close(&mut self, position: BatchNumber, lsn: Lsn) {
-        debug_assert!(self.closed < lsn, "a loop is closed once");
+        debug_assert!(self.closed < lsn, "LSN closed twice");
         self.waiting.push_back((position, lsn));
         self.closed = lsn;
     }
 
-    /// The other end holds all batches up to `position`.
+    /// Records that the peer has confirmed all batches up to `position`.
     pub fn confirm(&mut self, position: BatchNumber) {
         while self.waiting.front().is_some_and(|(closed, _)| *closed <= position) {
             self.waiting.pop_front();
         }
     }
 
-    /// The last loop that closed a batch of this log.
+    /// Returns the LSN of the last iteration that closed a batch in this log.
     #[must_use]
     pub fn last_closed(&self) -> Lsn {
         self.closed
     }
 
-    /// The peer holds this log up to this LSN. Never decreases until [`reset`](Self::reset).
+    /// Returns the LSN up to which the peer has confirmed this log. Never decreases until [`reset`](Self::reset).
     #[must_use]
     pub fn confirmed(&self) -> Lsn {
         self.waiting.front().map_or(self.closed, |(_, lsn)| lsn.previous())
     }
 }
 
-/// Up to where all of these logs are confirmed (SWMU); [`Lsn::START`] when there is none.
+/// Returns the highest LSN confirmed in every log (the *all* commit rule), or [`Lsn::START`] if there are no logs.
 #[must_use]
 pub fn confirmed_by_all<'a>(trackers: impl Iterator<Item = &'a Progress>) -> Lsn {
     trackers.map(Progress::confirmed).min().unwrap_or(Lsn::START)
 }
 
-/// Up to where a majority of a set of nodes holds the log: this one, which holds all of it, and
-/// those whose `confirmed` are given. This node alone is a majority of itself.
+/// Returns the highest LSN that a majority of nodes holds. `confirmed` yields the peers' LSNs; the local node holds the
+/// entire log, and is a majority by itself if there are no peers.
 #[must_use]
 pub fn held_by_majority(confirmed: impl Iterator<Item = Lsn>) -> Lsn {
     let mut others: ArrayVec<Lsn, MAX_PEERS> = confirmed.take(MAX_PEERS).collect();
@@ -116,7 +115,7 @@ mod tests {
         }
         assert_eq!(progress.confirmed(), Lsn(4));
         progress.confirm(BatchNumber(1));
-        assert_eq!(progress.confirmed(), Lsn(4), "half a loop is none");
+        assert_eq!(progress.confirmed(), Lsn(4), "a partially confirmed iteration must not count");
         progress.confirm(BatchNumber(2));
         assert_eq!(progress.confirmed(), Lsn(8));
         progress.confirm(BatchNumber(3));
@@ -138,18 +137,18 @@ mod tests {
     #[test]
     fn majority_rule_uses_slowest_of_fastest_majority() {
         let held = |lsns: &[u64]| held_by_majority(lsns.iter().copied().map(Lsn));
-        assert_eq!(held(&[]), Lsn(u64::MAX), "alone nothing is waited for");
-        assert_eq!(held(&[4]), Lsn(4), "of two nodes both");
-        assert_eq!(held(&[4, 9]), Lsn(9), "of three one other");
-        assert_eq!(held(&[4, 9, 6]), Lsn(6), "of four two others");
+        assert_eq!(held(&[]), Lsn(u64::MAX), "a single node never waits");
+        assert_eq!(held(&[4]), Lsn(4), "two nodes need both");
+        assert_eq!(held(&[4, 9]), Lsn(9), "three nodes need one peer");
+        assert_eq!(held(&[4, 9, 6]), Lsn(6), "four nodes need two peers");
         assert_eq!([1, 2, 3, 4].map(majority_of), [1, 2, 2, 3]);
     }
 
-    /// A log as the worker sees it, and what is true of it.
+    /// The `Progress` under test, and a reference model of the same log.
     struct Log {
         progress: Progress,
         counts: bool,
-        /// Lsn of each batch.
+        /// The LSN of each batch.
         batches: Vec<Lsn>,
         confirmed: usize,
     }
@@ -163,7 +162,7 @@ mod tests {
             WINDOW - (self.batches.len() - self.confirmed)
         }
 
-        /// Some batches at the end of a loop.
+        /// Closes `batches` batches at the end of iteration `lsn`.
         fn close(&mut self, batches: usize, lsn: Lsn) {
             self.progress.confirm(BatchNumber(self.confirmed as u64));
             self.batches.extend(std::iter::repeat_n(lsn, batches));
@@ -175,7 +174,7 @@ mod tests {
             self.progress.confirm(BatchNumber(self.confirmed as u64));
         }
 
-        /// All that it ever got up to `LSN` is confirmed.
+        /// Returns whether every batch up to `lsn` is confirmed.
         fn holds(&self, lsn: Lsn) -> bool {
             self.batches[self.confirmed..].iter().all(|batch| *batch > lsn)
         }
@@ -183,22 +182,22 @@ mod tests {
 
     #[derive(Clone, Copy, Debug)]
     enum Event {
-        /// A loop with a step that makes so many packets, and so many batches.
+        /// An iteration whose step produces the given numbers of packets and batches.
         Step {
             packets: u8,
             batches: usize,
         },
-        /// A loop in which only the log that does not count yet gets something.
+        /// An iteration that appends only to the log of a joining peer.
         Transfer(usize),
         Confirm {
             log: usize,
             batches: usize,
         },
-        /// The second log begins.
+        /// The second log is opened.
         Open,
-        /// It has all; from here on it counts.
+        /// The second peer has caught up, and its confirmations are required from now on.
         MarkInSync,
-        /// The first log, or the second one, is given up.
+        /// The log with this index is removed.
         Remove(usize),
     }
 
@@ -259,13 +258,13 @@ mod tests {
                 Event::Open => {
                     self.logs[1].get_or_insert_with(|| Log::new(false));
                 }
-                // What the peer was handed has to be confirmed before.
+                // The peer must first confirm the entire state transfer.
                 Event::MarkInSync => {
                     if let Some(log) = &mut self.logs[1] {
                         log.counts |= log.confirmed > 0 && log.confirmed == log.batches.len();
                     }
                 }
-                // Without any log that counts the gate would be open.
+                // Keep one in-sync log, because the gate would be open without any.
                 Event::Remove(log) => {
                     let others = self.logs[1 - log].as_ref();
                     if others.is_some_and(|other| other.counts) {
@@ -285,7 +284,7 @@ mod tests {
     }
 
     proptest! {
-        /// Two logs, of which one begins later, counts later still, and either goes.
+        /// Uses two logs. The second is opened later and then becomes in sync, and either may be removed.
         #[test]
         fn released_packets_are_confirmed_by_all_in_sync_logs(
             events in prop::collection::vec(events(), 1..120)
@@ -301,12 +300,12 @@ mod tests {
                     prop_assert!(primary.counting().all(|log| log.holds(lsn)), "{event:?}");
                 }
                 for log in primary.logs.iter().flatten() {
-                    prop_assert!(log.progress.waiting.capacity() == WINDOW, "it never grows");
+                    prop_assert!(log.progress.waiting.capacity() == WINDOW, "queue was reallocated");
                 }
             }
             primary.logs.iter_mut().flatten().for_each(|log| log.confirm(usize::MAX / 2));
             primary.release();
-            prop_assert!(primary.gate.is_empty(), "what is confirmed leaves");
+            prop_assert!(primary.gate.is_empty(), "confirmed packets were not released");
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Batches that were received and are not yet applied.
+//! A buffer for batches that have been received but not yet applied.
 //!
-//! A ring in which each batch lies in one piece. A batch may begin anywhere below `capacity` and
-//! continue into the slack behind it, which is as long as the longest batch; the next batch then
-//! begins at 0. So the wrap-around never takes back [`free`](ReceivedLog::room) that was promised.
+//! The buffer is a ring that stores each batch contiguously. A batch may start anywhere below `capacity` and extend
+//! into a slack area the size of the largest batch; the next batch then starts at 0. Wrapping therefore never reduces
+//! the space that [`free_bytes`](ReceivedLog::free_bytes) has already reported.
 
 use crate::record::{Record, RecordError, Records};
 use contract::BatchNumber;
 
-/// Before each batch: its position (u64) and its length (u32).
+/// Length of the prefix stored before each batch: the batch number (u64) and length (u32).
 pub(crate) const PREFIX_BYTES: usize = 12;
 
-/// Why staged bytes did not become a batch.
+/// An error staging or committing a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StageError {
     NoSpace,
@@ -18,21 +18,21 @@ pub(crate) enum StageError {
     Torn(RecordError),
 }
 
-/// A bounded FIFO of whole batches, consumed record by record. All memory is taken at construction.
+/// A bounded FIFO of complete batches, consumed record by record. All memory is allocated at construction.
 #[derive(Clone, Debug)]
 pub struct ReceivedLog {
     bytes: Box<[u8]>,
     capacity: usize,
     max_batch_bytes: usize,
-    /// The next byte to consume.
+    /// Offset of the next byte to consume.
     head: usize,
-    /// Where the next batch begins.
+    /// Offset at which the next batch starts.
     tail: usize,
-    /// The batches from `head` on end here, and go on at 0.
+    /// If the ring has wrapped, the offset at which the data from `head` ends and continues at 0.
     wrapped_at: Option<usize>,
-    /// Bytes of the incomplete batch at `tail`, if one was begun.
+    /// Length in bytes of the incomplete batch at `tail`, if any.
     staged: Option<usize>,
-    /// The batch being consumed, and its end; `None` when `head` is at a prefix.
+    /// The number and end offset of the batch being consumed, or `None` if `head` is at a prefix.
     current: Option<(BatchNumber, usize)>,
     received: BatchNumber,
     applied: BatchNumber,
@@ -40,12 +40,12 @@ pub struct ReceivedLog {
 }
 
 impl ReceivedLog {
-    /// Room for `capacity` bytes of batches of at most `max_batch_bytes` each (the same value as
-    /// in [`SessionConfig`](crate::SessionConfig)).
+    /// Creates a buffer of `capacity` bytes for batches of at most `max_batch_bytes`, which must match the value in
+    /// [`SessionConfig`](crate::SessionConfig).
     ///
     /// # Panics
-    /// When `capacity` is less than two of the longest batches and one datagram: a slow consumer
-    /// could then stop the log for good.
+    /// Panics if `capacity` is less than two maximum-size batches plus one datagram, because a slow consumer could then
+    /// stall the log permanently.
     #[must_use]
     pub fn new(capacity: usize, max_batch_bytes: usize) -> ReceivedLog {
         let longest = max_batch_bytes + PREFIX_BYTES;
@@ -68,7 +68,7 @@ impl ReceivedLog {
         }
     }
 
-    /// The next record and its batch's position; it is consumed by this call.
+    /// Removes and returns the next record, along with its batch number.
     pub fn pop_record(&mut self) -> Option<(BatchNumber, Record<'_>)> {
         let (position, end) = match self.current {
             Some(current) => current,
@@ -108,25 +108,25 @@ impl ReceivedLog {
         }
     }
 
-    /// The last complete batch.
+    /// Returns the number of the last complete batch.
     #[must_use]
     pub fn received(&self) -> BatchNumber {
         self.received
     }
 
-    /// The last batch of which every record was popped.
+    /// Returns the number of the last batch whose records have all been popped.
     #[must_use]
     pub fn applied(&self) -> BatchNumber {
         self.applied
     }
 
-    /// No whole batch is left to apply.
+    /// Returns whether no complete batch remains to be applied.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.head == self.tail && self.wrapped_at.is_none()
     }
 
-    /// Bytes that may still come in.
+    /// Returns the number of additional bytes that the buffer can accept.
     #[must_use]
     pub fn free(&self) -> usize {
         let end = self.staged_end();
@@ -136,7 +136,7 @@ impl ReceivedLog {
         }
     }
 
-    /// Bytes that wait.
+    /// Returns the number of buffered bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self.wrapped_at {
@@ -145,7 +145,7 @@ impl ReceivedLog {
         }
     }
 
-    /// Most bytes that ever waited.
+    /// Returns the peak number of buffered bytes.
     #[must_use]
     pub fn high_water(&self) -> usize {
         self.high_water
@@ -166,12 +166,12 @@ impl ReceivedLog {
         self.tail + self.staged.map_or(0, |length| PREFIX_BYTES + length)
     }
 
-    /// Begins a batch. What was staged and not committed is dropped.
+    /// Starts a new batch, discarding any staged bytes that were not committed.
     pub(crate) fn stage_begin(&mut self) {
         self.staged = Some(0);
     }
 
-    /// Adds bytes to the batch that was begun. Nothing is added on an error.
+    /// Appends bytes to the staged batch. Appends nothing on error.
     pub(crate) fn stage(&mut self, payload: &[u8]) -> Result<(), StageError> {
         let staged = self.staged.unwrap_or(0);
         let length = staged + payload.len();
@@ -188,7 +188,7 @@ impl ReceivedLog {
         Ok(())
     }
 
-    /// Makes the staged bytes a batch, if they are whole records; drops them otherwise.
+    /// Commits the staged bytes as a batch if they consist of complete records, and discards them otherwise.
     pub(crate) fn commit(&mut self, position: BatchNumber) -> Result<(), StageError> {
         let length = self.staged.take().unwrap_or(0);
         let start = self.tail + PREFIX_BYTES;
@@ -241,8 +241,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
-        /// Against a plain queue, over many turns of the ring: same records in the same order, and
-        /// what `free` promised is always taken.
+        /// Compares the ring with a simple queue over many wraparounds. Records must come out in the same order, and a
+        /// batch that fits in `free_bytes` must always be accepted.
         #[test]
         fn matches_queue_model_and_honors_reported_space(
             steps in prop::collection::vec((1..40_usize, 0..900_usize, 0..120_usize), 50..200)
@@ -274,11 +274,11 @@ mod tests {
     fn incomplete_batch_is_invisible_and_dropped_by_the_next() {
         let mut log = ReceivedLog::new(CAPACITY, MAX_BATCH);
         log.stage_begin();
-        log.stage(b"half of someth").expect("room");
+        log.stage(b"half of someth").expect("log has space");
         assert!(log.is_empty());
         assert!(log.pop_record().is_none());
-        push(&mut log, 1, &batch(&[b"one".to_vec()])).expect("well formed");
-        let (position, record) = log.pop_record().expect("a record");
+        push(&mut log, 1, &batch(&[b"one".to_vec()])).expect("batch is well-formed");
+        let (position, record) = log.pop_record().expect("a record is available");
         assert_eq!((position, record.body), (BatchNumber(1), &b"one"[..]));
         assert_eq!(log.applied(), BatchNumber(1));
     }
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn applied_advances_after_last_record_of_batch() {
         let mut log = ReceivedLog::new(CAPACITY, MAX_BATCH);
-        push(&mut log, 1, &batch(&[vec![1], vec![2]])).expect("well formed");
+        push(&mut log, 1, &batch(&[vec![1], vec![2]])).expect("batch is well-formed");
         assert_eq!(log.received(), BatchNumber(1));
         log.pop_record();
         assert_eq!(log.applied(), BatchNumber::START);

@@ -1,23 +1,22 @@
-//! Encrypts and authenticates the datagrams of the log. The seal follows the frame:
+//! Encryption and authentication of log datagrams. A trailer, the seal, follows the frame:
 //!
 //! ```text
-//! | frame: 32 bytes in the clear, the rest encrypted | tag      | key    | number |
-//! |                                                  | 16 bytes | u32 LE | u64 LE |
+//! | frame: 32 plaintext bytes, the rest encrypted | tag      | key ID | nonce  |
+//! |                                               | 16 bytes | u32 LE | u64 LE |
 //! ```
 //!
-//! The key is derived from the shared key that is named here, and from the sender, receiver, epoch
-//! and channel in the frame (`contract::keys`). So a datagram that opens proves its sender, its
-//! receiver, the run of either, epoch and channel.
+//! The encryption key is derived from the shared key that the key ID identifies, and from the frame's sender, receiver,
+//! epoch and channel (`contract::keys`). Opening a datagram therefore authenticates its sender and receiver, their
+//! incarnations, the epoch and the channel.
 //!
-//! The number is the cipher's nonce. A worker uses each number once in a run, also for a frame that
-//! it sends again, and the receiver accepts each number once. After 2^24 datagrams the next key
-//! with the same names takes over, long before the cipher's limit on data under one key matters
-//! (RFC 8446 5.5).
+//! A worker uses each nonce only once per incarnation, so a retransmitted frame gets a new one. The receiver accepts
+//! each nonce only once. Every 2^24 datagrams, the next key generation is derived from the same inputs, long before the
+//! cipher's per-key data limit is reached (RFC 8446 5.5).
 //!
-//! Without encryption a checksum takes the seal's place. It detects damage and nothing else:
+//! Without encryption, the trailer is a checksum that only detects corruption:
 //!
 //! ```text
-//! | frame in the clear | CRC-32 (IEEE 802.3), u32 LE |
+//! | plaintext frame | CRC-32 (IEEE 802.3), u32 LE |
 //! ```
 
 mod window;
@@ -31,38 +30,36 @@ use crate::frame::{CLEAR_BYTES, KEY_ID_BYTES, NUMBER_BYTES, SEAL_BYTES};
 use window::Window;
 
 const CHECKSUM_BYTES: usize = 4;
-/// Datagrams that are sealed with one key.
+/// The number of datagrams sealed with each key generation.
 const DATAGRAMS_PER_KEY: u64 = 1 << 24;
-/// Keys that a receiver caches: during a rotation, datagrams arrive under old and new keys.
+/// The number of keys that a receiver caches. During a rotation, datagrams arrive under both old and new keys.
 const MAX_CACHED_KEYS: usize = 3;
 
-/// How the log is protected on the link. Both nodes must agree.
+/// How the log is protected on the link. Both nodes must use the same mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Protection {
     /// Encrypted and authenticated with AES-256-GCM.
     Sealed(KeyRing),
-    /// A checksum against damage. Whoever reaches the link can read the log, and write it.
+    /// Only a checksum to detect corruption. Anyone with access to the link can read and forge the log.
     Checksum,
 }
 
-/// Why a datagram was not opened.
+/// An error opening a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    #[error("datagram of {length} bytes is too short for its seal")]
+    #[error("datagram of {length} bytes is too short to contain a trailer")]
     Truncated { length: usize },
-    #[error("datagram is sealed with key {0}, which this node does not have")]
+    #[error("datagram is encrypted with unknown key {0}")]
     UnknownKey(KeyId),
-    #[error("datagram was forged or damaged: its seal does not fit")]
+    #[error("datagram failed authentication: it is forged or corrupted")]
     Unauthentic,
-    #[error("datagram number {0} came before, or is too old to tell")]
+    #[error("datagram with nonce {0} is a replay or is older than the replay window")]
     Replayed(u64),
-    #[error(
-        "datagram is damaged: its checksum is {received:#010x}, its bytes give {computed:#010x}"
-    )]
+    #[error("datagram checksum mismatch: received {received:#010x}, computed {computed:#010x}")]
     Checksum { received: u32, computed: u32 },
 }
 
-/// A sender's nonce counter. Use one for the whole run: a repeated nonce under the same key breaks the cipher.
+/// A sender's nonce counter. Use a single counter per incarnation, since nonce reuse under one key breaks the cipher.
 #[derive(Debug, Default)]
 pub struct Nonces(u64);
 
@@ -74,7 +71,7 @@ impl Nonces {
     }
 }
 
-/// What follows a frame on the wire.
+/// The seal or checksum that follows a frame on the wire.
 pub type Trailer = ArrayVec<u8, SEAL_BYTES>;
 
 /// Seals the outgoing datagrams of one session.
@@ -82,12 +79,12 @@ pub type Trailer = ArrayVec<u8, SEAL_BYTES>;
 pub struct Sealer {
     address: Address,
     protection: Protection,
-    /// The key in use, and its generation.
+    /// The current key and its generation.
     cached: Option<(u64, Aead)>,
 }
 
 impl Sealer {
-    /// For frames that are addressed like this.
+    /// Creates a sealer for frames with the given address.
     #[must_use]
     pub fn new(address: Address, protection: &Protection) -> Sealer {
         Sealer { address, protection: protection.clone(), cached: None }
@@ -99,14 +96,16 @@ impl Sealer {
         self.cached = None;
     }
 
-    /// Encrypts a whole frame in place, and returns what follows it.
+    /// Encrypts a complete frame in place, and returns the trailer to append to it.
     ///
     /// # Panics
-    /// When `frame` is shorter than a frame can be.
+    /// Panics if `frame` is shorter than the plaintext header.
     #[must_use]
     pub fn seal(&mut self, nonces: &mut Nonces, frame: &mut [u8]) -> Trailer {
         let mut trailer = Trailer::new();
-        let mut put = |bytes: &[u8]| trailer.try_extend_from_slice(bytes).expect("sized for it");
+        let mut put = |bytes: &[u8]| {
+            trailer.try_extend_from_slice(bytes).expect("the trailer has capacity for a full seal")
+        };
         let ring = match &self.protection {
             Protection::Checksum => {
                 put(&crc32fast::hash(frame).to_le_bytes());
@@ -119,7 +118,7 @@ impl Sealer {
         if self.cached.as_ref().is_none_or(|(key_generation, _)| *key_generation != generation) {
             self.cached = ring.log(id, &self.address, generation).map(|key| (generation, key));
         }
-        let (_, key) = self.cached.as_ref().expect("a ring has the key that seals");
+        let (_, key) = self.cached.as_ref().expect("the key ring contains its own sealing key");
         let (clear, text) = frame.split_at_mut(CLEAR_BYTES);
         put(&key.seal(nonce, clear, text));
         put(&id.0.to_le_bytes());
@@ -146,14 +145,14 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// For frames that are addressed like this.
+    /// Creates an opener for frames with the given address.
     #[must_use]
     pub fn new(address: Address, protection: &Protection) -> Opener {
         let (cached, window) = (ArrayVec::new(), Window::default());
         Opener { address, protection: protection.clone(), cached, window }
     }
 
-    /// Replaces the keys. The replay window stays.
+    /// Replaces the keys, but keeps the replay window.
     pub fn set_protection(&mut self, protection: &Protection) {
         self.protection = protection.clone();
         self.cached.clear();
@@ -162,7 +161,7 @@ impl Opener {
     /// Decrypts a datagram in place, and returns its frame.
     ///
     /// # Errors
-    /// The peer did not seal this datagram, or it is a replay. The content of `datagram` is then unusable.
+    /// Fails if the datagram is not authentic or is a replay. The contents of `datagram` are then unspecified.
     pub fn open<'d>(&mut self, datagram: &'d mut [u8]) -> Result<&'d [u8], SealError> {
         let length = datagram.len();
         let frame_bytes = match &self.protection {
@@ -185,8 +184,10 @@ impl Opener {
         }
         let (sealed, rest) = datagram.split_at_mut(length - KEY_ID_BYTES - NUMBER_BYTES);
         let (id, nonce) = rest.split_at(KEY_ID_BYTES);
-        let id = KeyId(u32::from_le_bytes(id.try_into().expect("split there")));
-        let nonce = u64::from_le_bytes(nonce.try_into().expect("split there"));
+        let id =
+            KeyId(u32::from_le_bytes(id.try_into().expect("the slice has KEY_ID_BYTES bytes")));
+        let nonce =
+            u64::from_le_bytes(nonce.try_into().expect("the slice has the length of a nonce"));
         if !self.window.admits(nonce) {
             return Err(SealError::Replayed(nonce));
         }
@@ -227,7 +228,7 @@ fn verify_checksum(datagram: &[u8]) -> Result<(), SealError> {
     if received == computed { Ok(()) } else { Err(SealError::Checksum { received, computed }) }
 }
 
-/// An outgoing frame in parts. The caller concatenates them, then seals the result.
+/// An outgoing frame, in two parts. The caller concatenates the parts and then seals the result.
 #[derive(Debug)]
 pub struct OutgoingFrame<'a> {
     parts: [&'a [u8]; 2],
@@ -244,13 +245,13 @@ impl<'a> OutgoingFrame<'a> {
         OutgoingFrame { parts, sealer, nonces }
     }
 
-    /// The frame's header and payload.
+    /// Returns the frame's header and payload.
     #[must_use]
     pub fn parts(&self) -> [&'a [u8]; 2] {
         self.parts
     }
 
-    /// Most bytes that it takes on the wire, the seal included.
+    /// Returns the maximum size of the datagram in bytes, including the trailer.
     #[must_use]
     pub fn max_bytes(&self) -> usize {
         self.parts.iter().map(|part| part.len()).sum::<usize>() + SEAL_BYTES
@@ -263,7 +264,7 @@ impl<'a> OutgoingFrame<'a> {
         self.sealer.seal(self.nonces, frame)
     }
 
-    /// Builds the whole datagram in a new buffer.
+    /// Builds the complete datagram in a new buffer.
     #[must_use]
     pub fn to_vec(self) -> Vec<u8> {
         let mut datagram = self.parts.concat();

@@ -1,16 +1,15 @@
-//! The link session: delivers batches in order and exactly once over datagrams that get lost,
-//! reordered and duplicated.
+//! The link session, which delivers batches in order and exactly once over a link that may drop, reorder and duplicate
+//! datagrams.
 //!
-//! A primary [`append`](Session::append)s records, calls [`close_batch`](Session::close_batch) at
-//! the end of its poll loop, and lets [`poll_transmit`](Session::poll_transmit) send. A backup
-//! passes datagrams to [`receive`](Session::receive), and `poll_transmit` sends its confirmations.
-//! Confirmations are cumulative and name the first gaps. A batch is confirmed only when the peer
-//! holds every frame of it and of all batches before.
+//! A primary [`append`](Session::append)s records, calls [`close_batch`](Session::close_batch) at the end of each poll
+//! loop iteration, and sends them with [`poll_transmit`](Session::poll_transmit). A backup passes datagrams to
+//! [`receive`](Session::receive), and sends its confirmations with `poll_transmit`. Confirmations are cumulative and
+//! list the first few gaps. A batch is confirmed only once the peer has received every frame of that batch and of all
+//! earlier batches.
 //!
-//! A session does not know which link it uses: sequence numbers, keys and windows are its own. When
-//! the log moves to another link, [`retransmit_all`](Session::send_again) counts everything unconfirmed
-//! as lost and a confirmation as due. If both links deliver a frame, the sequence number shows the
-//! duplicate.
+//! A session is independent of the link it uses, and has its own sequence numbers, keys and windows. When the log moves
+//! to another link, [`retransmit_all`](Session::retransmit_all) treats all unconfirmed frames as lost and schedules a
+//! confirmation. If both links deliver a frame, its sequence number identifies the duplicate.
 
 mod config;
 mod counters;
@@ -32,11 +31,11 @@ use crate::seal::{Nonces, Opener, OutgoingFrame, Protection, Sealer};
 use receiver::Receiver;
 use sender::Sender;
 
-/// One channel of the link, both directions.
+/// One bidirectional channel of the replication link.
 #[derive(Debug)]
 pub struct Session {
     config: SessionConfig,
-    /// `None` while closed.
+    /// `None` while the session is closed.
     open_state: Option<OpenState>,
     sender: Sender,
     receiver: Receiver,
@@ -44,20 +43,21 @@ pub struct Session {
     counters: SessionCounters,
 }
 
-/// The two ends of an open session, and their keys.
+/// The endpoints and keys of an open session.
 #[derive(Debug)]
 struct OpenState {
-    /// The address in outgoing frames.
+    /// The address to put in outgoing frames.
     address: Address,
     sealer: Sealer,
     opener: Opener,
 }
 
 impl Session {
-    /// Takes all memory that it will ever use: twice `window_frames * max_datagram`, and a little.
+    /// Creates a closed session and preallocates all its memory, a little over `2 * window_frames * max_datagram`
+    /// bytes.
     ///
     /// # Panics
-    /// When the configuration cannot work; the message says which value and what is expected.
+    /// Panics if the configuration is invalid. The message names the field and the expected range.
     #[must_use]
     pub fn new(config: SessionConfig) -> Session {
         config.assert_valid();
@@ -82,10 +82,10 @@ impl Session {
         self.config.channel = channel;
     }
 
-    /// Restarts both directions: batch numbers begin at 1, and an incomplete batch is dropped. First apply or
-    /// [`reset`](ReceivedLog::reset) the log and empty the gate: their content belongs to the old numbers.
+    /// Opens the session, resetting both directions. Batch numbers restart at 1, and any incomplete batch is dropped.
+    /// First apply or [`reset`](ReceivedLog::reset) the log and empty the gate, since both refer to the old numbers.
     ///
-    /// Open each (epoch, local, peer) only once: the frames of two such openings would look alike.
+    /// Open each (`epoch`, `local`, `peer`) combination only once, or its old and new frames are indistinguishable.
     pub fn open(
         &mut self,
         epoch: Epoch,
@@ -103,7 +103,7 @@ impl Session {
         self.last_received_us = None;
     }
 
-    /// Forgets everything unsent and unconfirmed; refuses datagrams until opened.
+    /// Discards all unsent and unconfirmed frames. Datagrams are rejected until the session is reopened.
     pub fn close(&mut self) {
         self.open_state = None;
         self.sender.reset(&self.config);
@@ -116,7 +116,7 @@ impl Session {
         self.open_state.is_some()
     }
 
-    /// Replaces the keys. The first one seals outgoing datagrams; incoming ones may use any.
+    /// Replaces the keys. Outgoing datagrams are sealed with the first key, and incoming ones may use any of them.
     pub fn set_protection(&mut self, protection: &Protection) {
         if let Some(open_state) = &mut self.open_state {
             open_state.sealer.set_protection(protection);
@@ -124,17 +124,17 @@ impl Session {
         }
     }
 
-    /// Call when the link has failed. Schedules all unconfirmed frames and a confirmation to be sent again.
+    /// Schedules all unconfirmed frames and a confirmation for retransmission. Call this when the link has failed.
     pub fn retransmit_all(&mut self) {
         self.sender.retransmit_all();
         self.receiver.resend_confirmation();
     }
 
-    /// Appends a record (its body is the concatenation of `parts`) to the open batch and returns
-    /// the position of the batch that it is in. A batch that would grow too long is closed first.
+    /// Appends a record, whose body is the concatenation of `parts`, to the open batch, and returns that batch's
+    /// number. If the record would make the batch too long, the batch is closed first and a new one is started.
     ///
     /// # Errors
-    /// See [`AppendError`]; nothing was appended then.
+    /// Returns an [`AppendError`] if the record cannot be appended. Nothing is appended in that case.
     pub fn append(
         &mut self,
         shard: u16,
@@ -147,63 +147,62 @@ impl Session {
         self.sender.append(shard, kind, parts, &mut self.counters)
     }
 
-    /// Ends the open batch, so that all of it can be sent, and returns its position. `None` when
-    /// nothing was appended.
+    /// Closes the open batch, so that all of it can be sent, and returns its number. Returns `None` if it is empty.
     pub fn close_batch(&mut self) -> Option<BatchNumber> {
         self.sender.close_batch(&mut self.counters)
     }
 
-    /// The position that the open batch has, or will have.
+    /// Returns the number of the open batch, or of the next batch if none is open.
     #[must_use]
     pub fn position(&self) -> BatchNumber {
         self.sender.position()
     }
 
-    /// The position of the last batch that was closed; [`BatchNumber::START`] before the first.
+    /// Returns the number of the last closed batch, or [`BatchNumber::START`] if there is none.
     #[must_use]
     pub fn last_closed(&self) -> BatchNumber {
         BatchNumber(self.position().0 - 1)
     }
 
-    /// Bytes that can certainly be appended now, in records of any size: bodies, and
-    /// [`HEADER_BYTES`] for each record. When it runs low, take no
-    /// more input.
+    /// Returns the number of bytes that are guaranteed to fit, for records of any size. Each record needs its body plus
+    /// [`HEADER_BYTES`]. The caller should stop accepting input when this runs low.
     #[must_use]
     pub fn available_bytes(&self) -> usize {
         self.sender.available_bytes()
     }
 
-    /// Every batch up to this one is held by the peer.
+    /// Returns the highest batch number up to which the peer has confirmed all batches.
     #[must_use]
     pub fn confirmed(&self) -> BatchNumber {
         self.sender.confirmed()
     }
 
-    /// Every closed batch is held by the peer.
+    /// Returns whether the peer has confirmed every closed batch.
     #[must_use]
     pub fn all_confirmed(&self) -> bool {
         self.confirmed().next() == self.position()
     }
 
-    /// When the oldest unconfirmed frame first became due, even if the NIC or the peer had no room for it.
+    /// Returns when the oldest unconfirmed frame first became due, even if a full NIC or peer kept it from being sent.
     #[must_use]
     pub fn unconfirmed_since_us(&self) -> Option<u64> {
         self.sender.unconfirmed_since_us()
     }
 
-    /// When the last acceptable datagram of the peer came in this epoch.
+    /// Returns the time at which the last valid datagram was received from the peer in this epoch.
     #[must_use]
     pub fn last_received_us(&self) -> Option<u64> {
         self.last_received_us
     }
 
-    /// Smoothed time from a frame's sending to its confirmation.
+    /// Returns the smoothed time between sending a frame and receiving its confirmation.
     #[must_use]
     pub fn rtt_us(&self) -> Option<u64> {
         self.sender.rtt_us()
     }
 
-    /// The peer sent a torn or malformed batch. The session is out of sync until it is opened again.
+    /// Returns whether the peer sent a torn or malformed batch. The session then stays out of sync until it is
+    /// reopened.
     #[must_use]
     pub fn is_out_of_sync(&self) -> bool {
         self.receiver.is_out_of_sync()
@@ -214,11 +213,11 @@ impl Session {
         &self.counters
     }
 
-    /// Takes one UDP payload, and decrypts it in place. Whole batches, in order, go to `log`.
+    /// Decrypts one UDP payload in place and processes it. Complete batches are appended to `log` in order.
     ///
     /// # Errors
-    /// The reason for refusing it. Only counters and [`is_out_of_sync`](Self::refused_log) change, but a confirmation
-    /// beside refused data still counts.
+    /// Returns the reason if the datagram is rejected. This changes only the counters and
+    /// [`is_out_of_sync`](Self::is_out_of_sync), except that a confirmation sent with rejected data is still applied.
     pub fn receive(
         &mut self,
         now_us: u64,
@@ -251,10 +250,10 @@ impl Session {
         }
     }
 
-    /// Emits what is due: a confirmation, retransmissions, new frames. `idle` means that this loop receives nothing
-    /// more, so the session confirms at once. The room in `log`, which [`receive`](Self::receive) fills, sets the
-    /// credit. `nonces` must be the same counter for the whole run on this channel. `emit` returns `false` if it cannot
-    /// take a datagram now; the next call offers it again.
+    /// Emits any confirmation, retransmissions and new frames that are due. Set `idle` if this poll loop iteration has
+    /// nothing more to receive, so that the session confirms immediately. The credit is the free space in `log`, which
+    /// [`receive`](Self::receive) fills. `nonces` must be this channel's only counter for the whole incarnation. If
+    /// `emit` returns `false`, the datagram is offered again on the next call.
     pub fn poll_transmit(
         &mut self,
         now_us: u64,
@@ -266,7 +265,7 @@ impl Session {
         let Some(OpenState { address, sealer, .. }) = &mut self.open_state else { return };
         let due = self.receiver.confirm_due(now_us, idle, &self.config, log);
         let mut confirm = due.then(|| self.receiver.confirm(log));
-        // Only a confirmation without gaps is sure to fit beside data.
+        // Only a confirmation without gaps is guaranteed to fit in a data frame.
         if let Some(standalone) = confirm.take_if(|c| !c.gaps.is_empty() || !self.sender.has_new())
         {
             let header = frame::encode(address, Some(&standalone), None);
@@ -290,8 +289,8 @@ impl Session {
         counters.confirms_sent += confirms_sent;
     }
 
-    /// When [`poll_transmit`](Self::poll_transmit) has something to do, also when the loop is not
-    /// idle; a time in the past means at once.
+    /// Returns when [`poll_transmit`](Self::poll_transmit) must next be called, even if the poll loop is not idle. A
+    /// time in the past means immediately.
     #[must_use]
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.open_state.as_ref()?;
@@ -304,7 +303,7 @@ fn check_address(received: &Address, expected: &Address) -> Result<(), Rejected>
     if received.channel != expected.channel {
         return Err(Rejected::Channel { carried: received.channel, ours: expected.channel });
     }
-    // Incarnation first: a dead run's frames say nothing about epochs either.
+    // Check the incarnations first, because the epoch in a frame from a previous incarnation is meaningless.
     if received.sender != expected.sender || received.receiver != expected.receiver {
         return Err(Rejected::Incarnation);
     }

@@ -1,38 +1,38 @@
-//! A shard's snapshot in the log: pieces in order, and an end that verifies them.
+//! Transfers a shard's snapshot in the log, as ordered chunks followed by an end record that verifies them.
 //!
 //! ```text
-//! body of a piece   8 bytes: where its bytes belong (u64 LE), then the bytes
-//! body of the end   8 bytes: length of the whole (u64 LE), then its BLAKE3 (32 bytes)
+//! chunk body        8 bytes: offset in the snapshot (u64 LE), then the data
+//! end record body   8 bytes: total length (u64 LE), then the BLAKE3 hash (32 bytes)
 //! ```
 //!
-//! The first piece stands in the log where the snapshot was taken. The records of that shard behind
-//! it are not yet in the snapshot.
+//! The first chunk marks the point in the log at which the snapshot was taken. The snapshot does not include the effect
+//! of that shard's later records.
 
 use std::mem;
 
-/// Bytes of a snapshot in one piece, at most: a piece must not keep the log's records waiting.
+/// The maximum number of snapshot bytes per chunk. It is small so that chunks do not delay other log records.
 pub const CHUNK_BYTES: usize = 16 << 10;
-/// Before the bytes of a piece.
+/// The size of the offset that precedes a chunk's data, in bytes.
 pub const OFFSET_BYTES: usize = 8;
-/// Body of the end.
+/// The size of the end record's body, in bytes.
 pub const END_BYTES: usize = 8 + blake3::OUT_LEN;
 
-/// Why a snapshot is refused.
+/// The reason a received snapshot was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotRejected {
-    #[error("piece of a snapshot is cut off")]
+    #[error("truncated snapshot chunk")]
     Truncated,
-    #[error("piece of a snapshot belongs at byte {offset}, and {expected} came before it")]
+    #[error("invalid snapshot chunk offset {offset}: expected {expected}")]
     OutOfOrder { offset: u64, expected: u64 },
-    #[error("snapshot is longer than {limit} bytes, which is all that this node has room for")]
+    #[error("snapshot exceeds this node's limit of {limit} bytes")]
     TooLong { limit: usize },
-    #[error("snapshot ends after {received} bytes and should have {declared}")]
+    #[error("snapshot length mismatch: received {received} bytes, expected {declared}")]
     Length { declared: u64, received: u64 },
-    #[error("snapshot is damaged: its bytes have another BLAKE3 than its end says")]
+    #[error("snapshot is corrupted: its BLAKE3 hash does not match the end record")]
     Corrupted,
 }
 
-/// An outgoing snapshot. The next one reuses its memory.
+/// Splits an outgoing snapshot into chunks. The buffer is reused for the next snapshot.
 #[derive(Debug, Default)]
 pub struct SnapshotChunker {
     bytes: Vec<u8>,
@@ -41,7 +41,7 @@ pub struct SnapshotChunker {
 }
 
 impl SnapshotChunker {
-    /// Begins another snapshot, which `write` appends to an empty vector.
+    /// Starts a new snapshot. `write` must append its contents to the empty vector that it is given.
     pub fn begin(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.bytes.clear();
         write(&mut self.bytes);
@@ -49,21 +49,21 @@ impl SnapshotChunker {
         self.hasher.reset();
     }
 
-    /// Where the next piece belongs, and its bytes; `None` when the end is next.
+    /// Returns the encoded offset and the data of the next chunk, or `None` if only the end record remains.
     #[must_use]
     pub fn next(&self) -> Option<([u8; OFFSET_BYTES], &[u8])> {
         let rest = self.bytes.get(self.offset..).filter(|rest| !rest.is_empty())?;
         Some(((self.offset as u64).to_le_bytes(), &rest[..rest.len().min(CHUNK_BYTES)]))
     }
 
-    /// The piece that [`next`](Self::next) gave has been appended to the log.
+    /// Advances past the chunk returned by [`next`](Self::next). Call this after appending that chunk to the log.
     pub fn advance(&mut self) {
         let end = self.bytes.len().min(self.offset + CHUNK_BYTES);
         self.hasher.update(&self.bytes[self.offset..end]);
         self.offset = end;
     }
 
-    /// Body of the end, once all pieces were taken.
+    /// Returns the body of the end record. Call this after all chunks have been appended.
     #[must_use]
     pub fn end(&self) -> [u8; END_BYTES] {
         let mut body = [0; END_BYTES];
@@ -72,7 +72,7 @@ impl SnapshotChunker {
         body
     }
 
-    /// Bytes of this snapshot.
+    /// Returns the size of the current snapshot in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -84,7 +84,7 @@ impl SnapshotChunker {
     }
 }
 
-/// An incoming snapshot.
+/// Reassembles an incoming snapshot from its chunks.
 #[derive(Debug, Default)]
 pub struct SnapshotAssembler {
     bytes: Vec<u8>,
@@ -92,10 +92,10 @@ pub struct SnapshotAssembler {
 }
 
 impl SnapshotAssembler {
-    /// Adds a piece. `limit`: how long the whole may become.
+    /// Appends a chunk. `limit` is the maximum size of the whole snapshot in bytes.
     ///
     /// # Errors
-    /// The piece is truncated, out of order or over the limit. Nothing was added.
+    /// Fails without appending anything if the chunk is truncated, is out of order or would exceed `limit`.
     pub fn add_chunk(&mut self, body: &[u8], limit: usize) -> Result<(), SnapshotRejected> {
         let (offset, bytes) =
             body.split_first_chunk::<OFFSET_BYTES>().ok_or(SnapshotRejected::Truncated)?;
@@ -111,10 +111,10 @@ impl SnapshotAssembler {
         Ok(())
     }
 
-    /// The whole snapshot, if it is what was sent.
+    /// Verifies the snapshot against the body of the end record, and returns the snapshot.
     ///
     /// # Errors
-    /// The snapshot is incomplete or damaged.
+    /// Returns an error if the snapshot is incomplete or corrupted.
     pub fn end(&mut self, body: &[u8]) -> Result<Vec<u8>, SnapshotRejected> {
         let SnapshotAssembler { bytes, hasher } = mem::take(self);
         let (declared, hash) = body.split_first_chunk::<8>().ok_or(SnapshotRejected::Truncated)?;
@@ -198,7 +198,7 @@ mod tests {
         chunker.begin(|out| out.extend_from_slice(&[1; 100]));
         chunker.advance();
         chunker.begin(|out| out.extend_from_slice(&[2; 50]));
-        let (offset, bytes) = chunker.next().expect("a piece");
+        let (offset, bytes) = chunker.next().expect("the snapshot has one chunk");
         assert_eq!((u64::from_le_bytes(offset), bytes), (0, &[2; 50][..]));
         assert_eq!(chunker.len(), 50);
     }

@@ -1,51 +1,51 @@
-//! The recent part of a worker's log, kept by a backup for the other backups.
+//! The recent part of a worker's log, which a backup keeps for the other backups.
 //!
-//! With commit rule `quorum` packets leave as soon as a majority holds what they depend on. So a
-//! backup that takes over may lack a part of the log, and gets it from another backup.
+//! Under the majority commit rule (`quorum`), packets are released once a majority has the log that they depend on. A
+//! backup that takes over may therefore lack part of the log, which it fetches from another backup.
 //!
-//! The steps of a worker's log have numbers, their *places*. A step has the same place on all
-//! nodes, however their batches were cut. A [`Watermark`] in the log names the current place, and
-//! how much of the log all nodes hold. Nobody needs the part before that. So a tail never keeps
-//! more than the slowest node has not confirmed, and the window of its session bounds that.
+//! Each step in a worker's log has a *log position*, which is the same on all nodes regardless of batch boundaries. A
+//! [`Watermark`] record carries the current position and how much of the log all nodes have. No node needs anything
+//! earlier. A tail therefore keeps only what the slowest node has not confirmed, which is bounded by the window of that
+//! node's session.
 
 use std::collections::VecDeque;
 
 use crate::progress::Lsn;
 use crate::record::{HEADER_BYTES, Record, RecordKind, Watermark, header};
 
-/// The end of a loop in the ring.
+/// Marks where the steps of one poll loop iteration end in the ring.
 #[derive(Debug, Clone, Copy)]
 struct IterationEnd {
     lsn: Lsn,
-    /// The offset after its last byte.
+    /// The byte offset just past the iteration's last step.
     end: u64,
-    /// The place of the next step.
+    /// The log position of the next step.
     position: u64,
 }
 
-/// The last steps of one log, in a ring. All memory is taken by [`Tail::new`].
+/// A ring buffer of the most recent steps of one log. [`Tail::new`] allocates all of its memory.
 #[derive(Debug)]
 pub struct Tail {
     bytes: Box<[u8]>,
     /// The stored range, as byte offsets that wrap modulo the ring's length.
     start: u64,
     end: u64,
-    /// The place of the step at `start`.
+    /// The log position of the step at `start`.
     first: u64,
-    /// The place of the step that follows; `None` before that is known.
+    /// The log position of the next step, or `None` if it is not known yet.
     next: Option<u64>,
     iterations: VecDeque<IterationEnd>,
     max_iterations: usize,
 }
 
 impl Tail {
-    /// A tail that stores nothing and has no place.
+    /// Creates a disabled tail, which stores nothing and has no log position.
     #[must_use]
     pub fn disabled() -> Tail {
         Tail::new(0, 0)
     }
 
-    /// Room for `capacity` bytes of steps from `iterations` loops.
+    /// Creates a tail for up to `capacity` bytes of steps from up to `iterations` poll loop iterations.
     #[must_use]
     pub fn new(capacity: usize, iterations: usize) -> Tail {
         Tail {
@@ -59,13 +59,13 @@ impl Tail {
         }
     }
 
-    /// Whether it has no memory.
+    /// Returns whether the tail is disabled, that is, has no capacity.
     #[must_use]
     pub fn is_disabled(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// Starts a new log at `position`. With `None`, the first milestone sets it.
+    /// Starts a new log at `position`. If that is `None`, the first watermark sets the position.
     pub fn begin(&mut self, position: Option<u64>) {
         self.start = 0;
         self.end = 0;
@@ -74,13 +74,13 @@ impl Tail {
         self.iterations.clear();
     }
 
-    /// This node holds the log up to this place; `None` if unknown.
+    /// Returns the position up to which this node has the log, or `None` if it is unknown.
     #[must_use]
     pub fn position(&self) -> Option<u64> {
         self.next
     }
 
-    /// Bytes that are kept.
+    /// Returns the number of bytes stored.
     #[must_use]
     pub fn len(&self) -> usize {
         (self.end - self.start) as usize
@@ -91,7 +91,7 @@ impl Tail {
         self.start == self.end
     }
 
-    /// Call for each record of the log, in order.
+    /// Updates the tail with a record. Call this for every record in the log, in order.
     #[inline]
     pub fn observe(&mut self, record: &Record<'_>) {
         if self.is_disabled() {
@@ -104,14 +104,14 @@ impl Tail {
         }
     }
 
-    /// Counts a step from another backup, without storing it.
+    /// Advances the position for a step received from another backup, without storing the step.
     fn skip_step(&mut self) {
         self.next = self.next.map(|position| position + 1);
     }
 
     fn apply_watermark(&mut self, watermark: Watermark) {
         if self.next != Some(watermark.position) {
-            // The stored steps do not lead up to this milestone.
+            // The stored steps are not contiguous with this watermark, so discard them.
             self.begin(Some(watermark.position));
         }
         if self.iterations.len() == self.max_iterations {
@@ -123,13 +123,13 @@ impl Tail {
             self.drop_oldest();
         }
         if self.is_empty() {
-            // Starting over at 0 keeps a ring that is never full in the cache.
+            // Restart at offset 0, so that a mostly empty ring stays in the CPU cache.
             self.iterations.clear();
             (self.start, self.end) = (0, 0);
         }
     }
 
-    /// Drops the oldest loop, or everything if no loop has ended.
+    /// Drops the steps of the oldest iteration, or all steps if no iteration has ended yet.
     fn drop_oldest(&mut self) {
         let all = IterationEnd { lsn: Lsn::START, end: self.end, position: self.next.unwrap_or(0) };
         let oldest = self.iterations.pop_front().unwrap_or(all);
@@ -139,7 +139,7 @@ impl Tail {
     fn store(&mut self, record: &Record<'_>) {
         let Some(position) = self.next else { return };
         let length = HEADER_BYTES + record.body.len();
-        // The session's window should prevent this. A shorter tail is less useful, but still correct.
+        // The session's window should prevent an overflow. If it does not, a shorter tail is less useful but correct.
         while self.bytes.len() - self.len() < length && !self.is_empty() {
             self.drop_oldest();
         }
@@ -160,14 +160,14 @@ impl Tail {
         self.end += bytes.len() as u64;
     }
 
-    /// `length` bytes from `at` on, in two parts.
+    /// Returns `length` bytes starting at offset `at`, in two parts because the ring may wrap around.
     fn get(&self, at: u64, length: usize) -> [&[u8]; 2] {
         let at = (at % self.bytes.len() as u64) as usize;
         let head_len = length.min(self.bytes.len() - at);
         [&self.bytes[at..at + head_len], &self.bytes[..length - head_len]]
     }
 
-    /// The step at `at`: its shard, its kind, and where its body lies.
+    /// Returns the shard, kind and body of the step at offset `at`.
     fn step(&self, at: u64) -> Option<(u16, RecordKind, [&[u8]; 2])> {
         if at >= self.end {
             return None;
@@ -181,19 +181,19 @@ impl Tail {
     }
 }
 
-/// Sends a tail to another node as a separate log: a milestone, the steps, an end record.
+/// Sends a tail to another node as a separate log, which consists of a watermark, the steps and an end record.
 #[derive(Debug, Default)]
 pub struct TailSender {
-    /// The step that is next.
+    /// The byte offset of the next step to send.
     at: Option<u64>,
     ended: bool,
 }
 
 impl TailSender {
-    /// Appends records until `append` returns `false`. The tail must be final: a node must never go beyond the end that
-    /// it has reported.
+    /// Appends records until the whole tail is sent or `append` returns `false`. The tail must be final, because a node
+    /// must never advance beyond the end that it has reported.
     pub fn send(&mut self, tail: &Tail, mut append: impl FnMut(u16, RecordKind, &[&[u8]]) -> bool) {
-        // A tail without a place is empty.
+        // A tail without a log position is empty.
         if self.ended || tail.position().is_none() {
             return;
         }
@@ -219,18 +219,18 @@ impl TailSender {
     }
 }
 
-/// Takes in another node's tail.
+/// Receives another node's tail.
 #[derive(Debug, Default)]
 pub struct TailReceiver {
-    /// The place of the step that comes next.
+    /// The log position of the next incoming step.
     next: Option<u64>,
-    /// The other tail begins after this node's ends.
+    /// Whether the other node's tail starts after the end of this node's log.
     gap: bool,
     complete: bool,
 }
 
 impl TailReceiver {
-    /// Whether the shard must apply `record`: it is the first step that `own` lacks.
+    /// Processes `record`. Returns whether the shard must apply it, which is the case for the first step `own` lacks.
     pub fn receive(&mut self, own: &mut Tail, record: &Record<'_>) -> bool {
         match record.kind {
             RecordKind::Watermark => {
@@ -257,7 +257,7 @@ impl TailReceiver {
         wanted
     }
 
-    /// Whether this node now holds all that the other one does.
+    /// Returns whether this node now has every step that the other node has.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.complete

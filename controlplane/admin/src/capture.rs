@@ -1,4 +1,4 @@
-//! What a capture of packets may ask for, and how its file crosses the admin socket.
+//! Packet capture parameters, and streaming of the capture file over the admin socket.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -8,28 +8,28 @@ use hyper::body::{Body, Bytes, Frame};
 use serde::Deserialize;
 use tokio::sync::mpsc::Receiver;
 
-/// Longest capture, in seconds.
+/// Maximum duration of a capture, in seconds.
 pub const MAX_SECONDS: u64 = 24 * 3600;
-/// Smallest and largest file, in bytes.
+/// Lower bound on the file size limit, in bytes.
 pub const MIN_BYTES: u64 = 4096;
 pub const MAX_BYTES: u64 = 1 << 40;
-/// Fewest and most bytes of a packet: Ethernet, IPv6 and TCP header; the largest IP packet.
+/// Minimum snapshot length in bytes: the Ethernet, IPv6 and TCP headers. The maximum fits the largest IP packet.
 pub const MIN_SNAPLEN: u32 = 74;
 pub const MAX_SNAPLEN: u32 = 65_535;
 
-/// The query of `GET /v1/capture`. Values out of bounds count as the nearest bound.
+/// The query parameters of `GET /v1/capture`. Out-of-range values are clamped.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct CaptureRequest {
-    /// A [`Filter`](super::Filter) without `state`.
+    /// A [`Filter`](super::Filter) expression, which must not use `state`.
     pub filter: String,
-    /// Ends the capture after so long.
+    /// Maximum duration of the capture, in seconds.
     pub seconds: u64,
-    /// Ends it before the file is longer.
+    /// Maximum size of the file, in bytes.
     pub max_bytes: u64,
-    /// Ends it after so many packets.
+    /// Maximum number of packets to capture.
     pub max_packets: Option<u64>,
-    /// Bytes of each packet at most.
+    /// Maximum number of bytes to capture from each packet.
     pub snaplen: u32,
 }
 
@@ -41,7 +41,7 @@ impl Default for CaptureRequest {
 }
 
 impl CaptureRequest {
-    /// The same within the bounds.
+    /// Returns the request with all values clamped to their valid ranges.
     #[must_use]
     pub fn clamped(self) -> Self {
         Self {
@@ -53,7 +53,7 @@ impl CaptureRequest {
     }
 }
 
-/// The pieces of a pcapng file, as they are written. Dropping it ends the capture.
+/// A stream of the chunks of a pcapng file. Dropping the stream stops the capture.
 #[derive(Debug)]
 pub struct CaptureStream(pub Receiver<Vec<u8>>);
 

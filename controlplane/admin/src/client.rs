@@ -1,4 +1,4 @@
-//! The client's side of the admin API, for programs that just want an answer.
+//! A blocking client for the admin API.
 
 use std::fmt::Write as _;
 use std::io;
@@ -23,43 +23,38 @@ use super::types::{
     ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
 };
 
-/// How long a node may take to answer.
+/// Timeout for a response from the node.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take to read all of its files first.
+/// Timeout for a reload, during which the node reads all of its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time between two looks at whether a capture shall go on.
+/// Interval at which an idle capture checks whether it should stop.
 const CAPTURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest answer that is read.
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 
-/// Why there is no answer.
+/// An error from an admin API request.
 #[derive(Debug, Error)]
 pub enum AdminError {
     #[error(
-        "no admin socket at {0}: is the node running? Start it with `holdfast run`, or name its \
-         socket"
+        "no admin socket at {0}: is the node running? Start it with `holdfast run`, or specify the socket path"
     )]
     NoSocket(PathBuf),
-    #[error(
-        "nobody answers on {0}: the node has ended without removing its socket; start it again"
-    )]
+    #[error("cannot connect to {0}: the node exited without removing its socket; restart the node")]
     NotListening(PathBuf),
-    #[error("no permission to open {0}: only the user that runs the node may; try as root")]
+    #[error("cannot open {0}: permission denied; try as root or as the user that runs the node")]
     Permission(PathBuf),
     #[error(
-        "the node did not answer on {0} within 10 s: it is frozen or overloaded; see its log and \
-         its CPU"
+        "no response on {0} within 10 s: the node is stalled or overloaded; check its log and CPU usage"
     )]
     Timeout(PathBuf),
-    /// The node understood the request and refuses it; `column` points into a filter expression.
+    /// The node rejected the request. `column` is the position of an error in the filter expression.
     #[error("{message}")]
     Refused { status: u16, message: String, column: Option<usize> },
-    #[error("{path} did not answer like a Holdfast node: {reason}")]
+    #[error("invalid response from {path}: {reason}")]
     Protocol { path: PathBuf, reason: String },
 }
 
-/// Asks one node. Each call blocks until the answer is complete, 10 s at most; a reload takes as long as the
-/// node needs for its files.
+/// A client for one node. Each call blocks until the response is complete, for at most 10 s. A reload has a longer
+/// timeout because the node must read its files.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     socket: PathBuf,
@@ -78,7 +73,7 @@ impl AdminClient {
     }
 
     /// # Errors
-    /// See [`AdminError`]; a wrong filter is refused with the column.
+    /// See [`AdminError`]. An invalid filter is rejected with the column of the error.
     pub fn connections(&self, filter: &str, limit: usize) -> Result<ConnPage, AdminError> {
         self.get(&format!("/v1/conns?limit={limit}&filter={}", percent_encoded(filter)))
     }
@@ -95,7 +90,7 @@ impl AdminClient {
         self.get("/v1/latency")
     }
 
-    /// The latencies until now; recording restarts.
+    /// Returns the latencies recorded so far and restarts the recording.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -103,10 +98,10 @@ impl AdminClient {
         self.request(Method::POST, "/v1/latency/reset")
     }
 
-    /// Orders a change of roles, which has begun when this returns. As [`Self::status`].
+    /// Sends a role change command. The change has started by the time this returns.
     ///
     /// # Errors
-    /// No node answers, or it refuses: [`AdminError::Refused`] with status 409.
+    /// Fails if the node is unreachable, or with [`AdminError::Refused`] (status 409) if it rejects the command.
     pub fn role_command(&self, command: &RoleCommand) -> Result<Accepted, AdminError> {
         let path = match command {
             RoleCommand::Switchover { to: Some(node) } => format!("/v1/switchover?to={node}"),
@@ -117,19 +112,19 @@ impl AdminClient {
         self.request(Method::POST, &path)
     }
 
-    /// Orders the switchover of one group.
+    /// Requests a switchover of one group.
     ///
     /// # Errors
-    /// As [`Self::order`]; status 400 if there is no such group.
+    /// Fails like [`Self::role_command`], or with status 400 if the group does not exist.
     pub fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, AdminError> {
         let to = to.map(|node| format!("&to={node}")).unwrap_or_default();
         self.request(Method::POST, &format!("/v1/switchover?group={group}{to}"))
     }
 
-    /// Changes a server's share of new clients, or ends its connections, too.
+    /// Changes the weight of a backend and optionally resets its connections.
     ///
     /// # Errors
-    /// See [`AdminError`]; refused with status 409 by a node that does not serve, or has no such server.
+    /// See [`AdminError`]. Fails with status 409 if the node is not the primary or the backend is unknown.
     pub fn backend_command(&self, command: &BackendCommand) -> Result<BackendCommand, AdminError> {
         let BackendCommand { pool, backend, weight, reset, .. } = command;
         let (pool, backend) = (percent_encoded(pool), percent_encoded(backend));
@@ -138,27 +133,27 @@ impl AdminClient {
         self.request(Method::POST, &path)
     }
 
-    /// Has the node read its shared keys again.
+    /// Makes the node reload its shared keys.
     ///
     /// # Errors
-    /// See [`AdminError`]; refused with status 409 when they can't be used.
+    /// See [`AdminError`]. Fails with status 409 if the keys cannot be used.
     pub fn reload_keys(&self, force: bool) -> Result<KeyNames, AdminError> {
         self.request(Method::POST, &format!("/v1/keys/reload?force={force}"))
     }
 
-    /// Has the node read its configuration and files again.
+    /// Makes the node reload its configuration and files.
     ///
     /// # Errors
-    /// See [`AdminError`]; refused with status 409 when they are wrong.
+    /// See [`AdminError`]. Fails with status 409 if the configuration or the files are invalid.
     pub fn reload(&self) -> Result<ReloadReport, AdminError> {
         self.request_with_timeout(RELOAD_TIMEOUT, Method::POST, "/v1/reload")
     }
 
-    /// Captures packets. `on_chunk` gets the pcapng file piece by piece, and an empty piece now and then
-    /// while there is none. The capture ends when it returns false.
+    /// Captures packets and passes the pcapng file to `on_chunk` in chunks. While the capture is idle, the callback
+    /// periodically receives an empty chunk. The capture stops when the callback returns false.
     ///
     /// # Errors
-    /// See [`AdminError`]; refused with status 409 while another capture runs.
+    /// See [`AdminError`]. Fails with status 409 if another capture is running.
     pub fn capture(
         &self,
         request: &CaptureRequest,
@@ -190,8 +185,8 @@ impl AdminClient {
         })
     }
 
-    /// Asks for `path_and_query`, which must be percent-encoded. Must not be called on a thread
-    /// of an async runtime.
+    /// Sends a GET request for `path_and_query`, which must be percent-encoded. Must not be called from an async
+    /// runtime thread.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -219,7 +214,7 @@ impl AdminClient {
                 .map_err(|_| AdminError::Timeout(self.socket.clone()))?
         });
         serde_json::from_slice(&response?).map_err(|error| {
-            self.protocol_error(format!("{error}; run the same release as the node"))
+            self.protocol_error(format!("{error}; use the same release as the node"))
         })
     }
 
@@ -232,7 +227,7 @@ impl AdminClient {
         self.read_body(self.send(method, path_and_query).await?).await
     }
 
-    /// The answer's beginning, if the node does what it was asked to.
+    /// Sends a request and returns the response, with its body unread, if the status indicates success.
     async fn send(
         &self,
         method: Method,
@@ -283,7 +278,7 @@ impl AdminClient {
     }
 }
 
-/// Everything but unreserved characters (RFC 3986 2.3) as `%XX`.
+/// Percent-encodes all bytes except unreserved characters (RFC 3986 2.3).
 fn percent_encoded(text: &str) -> String {
     text.bytes().fold(String::with_capacity(text.len()), |mut out, byte| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

@@ -1,20 +1,20 @@
-//! Filter expressions over connections, in the manner of `ss`.
+//! Connection filter expressions, modeled on those of `ss`.
 //!
 //! ```text
 //! expression = and { ("or" | "||") and }
-//! and        = not { ["and" | "&&"] not }          neighbours without an operator mean "and"
+//! and        = not { ["and" | "&&"] not }          adjacent terms imply "and"
 //! not        = ["not" | "!"] not | "(" expression ")" | test
 //! test       = ("src" | "dst") ["=" | "!="] address [":" port]
 //!            | ("sport" | "dport") compare [":"] port
 //!            | "state" name                        a state, or: all connected synchronized
 //!            | "service" ["=" | "!="] name
-//! address    = IPv4 | "[" IPv6 "]" | IPv6 | "*", followed by "/" and a prefix length or not
+//! address    = IPv4 | "[" IPv6 "]" | IPv6 | "*", optionally followed by "/" and a prefix length
 //! compare    = "=" | "==" | "!=" | "<" | "<=" | ">" | ">=" | eq ne lt le gt ge
 //! ```
 //!
-//! `src` and `sport` are the appliance's side of the connection, `dst` and `dport` the client's. A
-//! relayed connection has two such pairs of ends, and a state for each. It passes a test if one of them
-//! does; with `!=`, if none of them is what is unwanted.
+//! `src` and `sport` refer to the appliance's side of the connection, `dst` and `dport` to the client's side. A relayed
+//! connection has two legs, each with its own endpoints and state. It matches a test if either leg does. With `!=`, it
+//! matches only if neither leg has the given value.
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, SocketAddr};
@@ -24,25 +24,25 @@ use thiserror::Error;
 
 use super::types::{ConnRow, TcpState};
 
-/// The longest expression, in bytes.
+/// Maximum length of an expression, in bytes.
 pub const MAX_BYTES: usize = 4096;
-/// The deepest nesting of parentheses and negations.
+/// Maximum nesting depth of parentheses and negations.
 const MAX_DEPTH: usize = 64;
 
-/// A parsed expression. The default selects every connection.
+/// A parsed filter expression. The default filter matches every connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter(Option<Expression>);
 
-/// What is wrong with an expression, and where.
+/// A syntax error in a filter expression.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("column {column}: {message}")]
 pub struct FilterError {
-    /// In characters from 1; one past the end if something is missing there.
+    /// Position of the error in characters, starting at 1. One past the end if the expression is incomplete.
     pub column: usize,
     pub message: String,
 }
 
-/// What a filter asks for.
+/// The syntax tree of a filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expression {
     Any(Vec<Expression>),
@@ -54,21 +54,21 @@ pub enum Expression {
     Service { name: String, equal: bool },
 }
 
-/// An end of a connection: the appliance's, or the other one.
+/// The side of a connection: local (the appliance) or remote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Local,
     Remote,
 }
 
-/// Addresses that begin alike.
+/// An IP prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     pub address: IpAddr,
     pub prefix: u8,
 }
 
-/// How a port compares with the one in the filter.
+/// A comparison operator for ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compare {
     Equal,
@@ -81,10 +81,10 @@ pub enum Compare {
 
 impl Filter {
     /// # Errors
-    /// The expression does not follow the grammar; the message says what was expected where.
+    /// Returns a syntax error, with its column and what was expected there, if the expression is invalid.
     pub fn parse(text: &str) -> Result<Filter, FilterError> {
         if text.len() > MAX_BYTES {
-            let message = format!("the expression is longer than {MAX_BYTES} bytes");
+            let message = format!("invalid expression: longer than {MAX_BYTES} bytes");
             return Err(FilterError { column: MAX_BYTES + 1, message });
         }
         let mut parser =
@@ -95,12 +95,14 @@ impl Filter {
         let expression = parser.any(0)?;
         match parser.peek() {
             None => Ok(Filter(Some(expression))),
-            Some(")") => Err(parser.error("there is no open parenthesis to close")),
-            Some(token) => Err(parser.error(&format!("{token:?} does not belong here"))),
+            Some("unmatched closing parenthesis") => {
+                Err(parser.error("there is no open parenthesis to close"))
+            }
+            Some(token) => Err(parser.error(&format!("unexpected {token:?}"))),
         }
     }
 
-    /// What it asks for; nothing if it selects all.
+    /// Returns the syntax tree, or `None` if the filter matches every connection.
     #[must_use]
     pub fn expression(&self) -> Option<&Expression> {
         self.0.as_ref()
@@ -148,8 +150,8 @@ impl Expression {
 }
 
 impl Side {
-    /// This side's end of the connection, of the one to a server behind it, and of the one to a proxy
-    /// in front.
+    /// Returns this side's endpoints: those of the connection itself, of the backend leg, and of the original client
+    /// behind a proxy.
     fn endpoints(self, row: &ConnRow) -> impl Iterator<Item = SocketAddr> {
         let backend = row.backend.iter().map(|backend| (backend.local, backend.remote));
         let proxied = row.client.map(|client| (row.local, client));
@@ -197,15 +199,15 @@ impl Compare {
     }
 }
 
-/// A word of the expression and its column.
+/// A token of the expression and its column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Token {
     text: String,
     column: usize,
 }
 
-/// Words are runs of characters that are no blank, parenthesis or operator; operators are words
-/// of their own, so that `dport>=1024` and `dport >= 1024` are the same.
+/// Splits an expression into tokens at whitespace, parentheses and operators. Operators are separate tokens, so
+/// `dport>=1024` and `dport >= 1024` are equivalent.
 fn tokenize(text: &str) -> Vec<Token> {
     let mut tokens: Vec<Token> = Vec::new();
     let mut previous = Class::Whitespace;
@@ -252,7 +254,7 @@ impl Class {
 struct Parser {
     tokens: Vec<Token>,
     next: usize,
-    /// The column behind the last character.
+    /// The column after the last character.
     end_column: usize,
 }
 
@@ -269,18 +271,18 @@ impl Parser {
 
     fn expect_token(&mut self, expected: &str) -> Result<String, FilterError> {
         let token = self.peek().map(str::to_owned);
-        let token = token.ok_or_else(|| self.error(&format!("{expected} is missing")))?;
+        let token = token.ok_or_else(|| self.error(&format!("missing {expected}")))?;
         self.next += 1;
         Ok(token)
     }
 
-    /// An error at the next word, or at the end.
+    /// Returns an error located at the next token, or at the end of the input.
     fn error(&self, message: &str) -> FilterError {
         let column = self.tokens.get(self.next).map_or(self.end_column, |token| token.column);
         FilterError { column, message: message.to_owned() }
     }
 
-    /// An error at the word taken last.
+    /// Returns an error located at the most recently consumed token.
     fn error_at_previous(&mut self, message: &str) -> FilterError {
         self.next = self.next.saturating_sub(1);
         self.error(message)
@@ -306,7 +308,7 @@ impl Parser {
 
     fn not(&mut self, depth: usize) -> Result<Expression, FilterError> {
         if depth >= MAX_DEPTH {
-            return Err(self.error("parentheses and negations are nested too deep"));
+            return Err(self.error("parentheses and negations are nested too deeply"));
         }
         if self.accept(&["not", "!"]) {
             return Ok(Expression::Not(Box::new(self.not(depth + 1)?)));
@@ -316,14 +318,14 @@ impl Parser {
             if self.accept(&[")"]) {
                 return Ok(inner);
             }
-            return Err(self.error("a closing parenthesis is missing"));
+            return Err(self.error("missing closing parenthesis"));
         }
         self.test()
     }
 
     fn test(&mut self) -> Result<Expression, FilterError> {
         const TESTS: &str = "src, dst, sport, dport, state or service";
-        let token = self.expect_token(&format!("a test ({TESTS})"))?;
+        let token = self.expect_token(&format!("condition ({TESTS})"))?;
         match token.as_str() {
             "src" => self.address(Side::Local),
             "dst" => self.address(Side::Remote),
@@ -332,14 +334,17 @@ impl Parser {
             "state" => self.state(),
             "service" => {
                 let equal = self.parse_equality();
-                let name = self.expect_token("the name of a service")?;
+                let name = self.expect_token("service name")?;
                 Ok(Expression::Service { name, equal })
             }
-            _ => Err(self.error_at_previous(&format!("{token:?} is no test; expected {TESTS}"))),
+            _ => {
+                Err(self
+                    .error_at_previous(&format!("invalid condition {token:?}: expected {TESTS}")))
+            }
         }
     }
 
-    /// Whether equality is asked for: an optional operator.
+    /// Consumes an optional equality operator. Returns false if the operator is a negation.
     fn parse_equality(&mut self) -> bool {
         let negated = self.accept(&["!=", "ne", "neq"]);
         if !negated {
@@ -350,27 +355,27 @@ impl Parser {
 
     fn address(&mut self, side: Side) -> Result<Expression, FilterError> {
         let equal = self.parse_equality();
-        let token = self.expect_token("an address, for example 10.0.0.0/8 or [fd00::1]:80")?;
+        let token = self.expect_token("address, for example 10.0.0.0/8 or [fd00::1]:80")?;
         let (network, port) =
             parse_address(&token).map_err(|message| self.error_at_previous(&message))?;
         Ok(Expression::Address { side, network, port, equal })
     }
 
     fn port(&mut self, side: Side) -> Result<Expression, FilterError> {
-        let token = self.expect_token("a comparison, for example = or >=")?;
+        let token = self.expect_token("operator, for example = or >=")?;
         let compare = Compare::parse(&token).ok_or_else(|| {
             self.error_at_previous(&format!(
-                "{token:?} is no comparison; expected = != < <= > or >="
+                "invalid operator {token:?}: expected =, !=, <, <=, > or >="
             ))
         })?;
-        let token = self.expect_token("a port, for example :80")?;
+        let token = self.expect_token("port, for example :80")?;
         let digits = token.strip_prefix(':').unwrap_or(&token);
         let port = parse_port(digits).map_err(|message| self.error_at_previous(&message))?;
         Ok(Expression::Port { side, compare, port })
     }
 
     fn state(&mut self) -> Result<Expression, FilterError> {
-        let token = self.expect_token("a state, for example established")?;
+        let token = self.expect_token("state, for example established")?;
         let synchronized = |state: &TcpState| {
             !matches!(state, TcpState::Closed | TcpState::SynSent | TcpState::SynRecv)
         };
@@ -382,8 +387,9 @@ impl Parser {
         };
         if states.is_empty() {
             let names = TcpState::ALL.map(TcpState::name).join(" ");
-            let message =
-                format!("{token:?} is no state; expected all connected synchronized {names}");
+            let message = format!(
+                "invalid state {token:?}: expected one of: all connected synchronized {names}"
+            );
             return Err(self.error_at_previous(&message));
         }
         Ok(Expression::State(states))
@@ -401,13 +407,15 @@ fn single_or(mut parts: Vec<Expression>, many: fn(Vec<Expression>) -> Expression
 }
 
 fn parse_port(digits: &str) -> Result<u16, String> {
-    digits.parse().map_err(|_| format!("{digits:?} is no port; a number to 65535 is expected"))
+    digits
+        .parse()
+        .map_err(|_| format!("invalid port {digits:?}: expected a number from 0 to 65535"))
 }
 
-/// `ADDRESS[/PREFIX][:PORT]` with IPv6 in brackets, `IPv6[/PREFIX]`, `*[:PORT]`, `:PORT`.
+/// Parses `ADDRESS[/PREFIX][:PORT]` (with IPv6 in brackets), `IPv6[/PREFIX]`, `*[:PORT]` or `:PORT`.
 fn parse_address(token: &str) -> Result<(Option<Network>, Option<u16>), String> {
     let (address, rest) = if let Some(rest) = token.strip_prefix('[') {
-        rest.split_once(']').ok_or("the bracket around the IPv6 address is not closed")?
+        rest.split_once(']').ok_or("missing closing bracket after the IPv6 address")?
     } else if token.matches(':').count() > 1 {
         token.split_at(token.find('/').unwrap_or(token.len()))
     } else {
@@ -422,16 +430,18 @@ fn parse_address(token: &str) -> Result<(Option<Network>, Option<u16>), String> 
         return Ok((None, port));
     }
     let address: IpAddr = address.parse().map_err(|_| {
-        format!("{address:?} is no address; expected for example 10.0.0.0/8, [fd00::1]:80 or *")
+        format!(
+            "invalid address {address:?}: expected a form such as 10.0.0.0/8, [fd00::1]:80 or *"
+        )
     })?;
     let max = if address.is_ipv4() { 32 } else { 128 };
     let length = match prefix.strip_prefix('/') {
         None if prefix.is_empty() => Some(max),
-        None => return Err(format!("{prefix:?} behind the address; expected / or :")),
+        None => return Err(format!("unexpected {prefix:?} after the address: expected / or :")),
         Some(digits) => digits.parse().ok().filter(|length| *length <= max),
     };
-    let length = length
-        .ok_or_else(|| format!("{prefix:?} is no prefix length; /0 to /{max} is expected"))?;
+    let length =
+        length.ok_or_else(|| format!("invalid prefix length {prefix:?}: expected /0 to /{max}"))?;
     Ok((Some(Network { address, prefix: length }), port))
 }
 

@@ -1,26 +1,25 @@
-//! Latency figures of the admin API.
+//! Latency statistics of the admin API.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Distributions by name; a name ends in the unit of its values. New ones may appear in any
-/// release.
+/// Distributions by name. Each name ends with the unit of its values. Any release may add new ones.
 pub type Distributions = BTreeMap<String, Distribution>;
 
-/// What a node's poll loops recorded.
+/// The latencies recorded by a node's poll loops.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatencyReport {
-    /// The node's monotonic clock.
+    /// Current time on the node's monotonic clock.
     pub now_us: u64,
-    /// When the recording began, on the same clock; 0 for the start of the node.
+    /// Start of the recording on the same clock, or 0 if it began at node startup.
     pub since_us: u64,
-    /// All workers together.
+    /// The distributions aggregated over all workers.
     pub all: Distributions,
     pub workers: Vec<WorkerLatency>,
 }
 
-/// What one poll loop recorded.
+/// The latencies recorded by one poll loop.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLatency {
     pub index: u16,
@@ -28,7 +27,7 @@ pub struct WorkerLatency {
     pub distributions: Distributions,
 }
 
-/// A histogram. Values are accurate to one per cent; all are 0 when `count` is.
+/// A histogram. Values are accurate to 1%, and are all 0 if `count` is 0.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Distribution {
     pub count: u64,
@@ -40,11 +39,11 @@ pub struct Distribution {
     pub p99: u64,
     pub p99_9: u64,
     pub p99_99: u64,
-    /// Ranges of values that were seen, ascending.
+    /// The non-empty buckets, in ascending order.
     pub buckets: Vec<Bucket>,
 }
 
-/// Values from `from` to `to`, both included.
+/// A histogram bucket for the values from `from` to `to`, inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
     pub from: u64,

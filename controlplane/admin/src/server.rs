@@ -1,4 +1,4 @@
-//! The server's side of the admin API.
+//! The admin API server.
 
 use std::future::{Future, IntoFuture};
 use std::io;
@@ -27,25 +27,25 @@ use super::types::{
     ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
 };
 
-/// Rows or events in one answer unless the request says otherwise, and at most.
+/// Default number of rows or events in a response.
 const DEFAULT_LIMIT: usize = 1_000;
 const MAX_LIMIT: usize = 1_000_000;
 
-/// How long the last answers may take.
+/// Time allowed for in-flight responses during shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-/// The poll loops did not answer in time.
+/// The poll loops did not respond in time.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0}")]
 pub struct Unavailable(pub String);
 
-/// Why a node did not do what it was asked to.
+/// The reason why a node did not execute a request.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RequestError {
-    /// The request makes no sense here.
+    /// The request is invalid for this node.
     #[error("{0}")]
     BadRequest(String),
-    /// It would do harm, or it can't be done now.
+    /// The request is unsafe, or cannot be executed in the current state.
     #[error("{0}")]
     Conflict(String),
     #[error(transparent)]
@@ -53,40 +53,40 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    /// A request names a group beyond the cluster's `groups`.
+    /// Returns the error for a group number that is out of range.
     #[must_use]
     pub fn unknown_group(group: u8, groups: usize) -> RequestError {
         RequestError::BadRequest(format!(
-            "there is no group {group}: the cluster has {groups}, counted from 0"
+            "unknown group {group}: expected a number less than {groups}"
         ))
     }
 }
 
-/// Where the data come from. Methods may block: each call has a thread of its own.
+/// The data source of the admin API. Methods may block because each call runs on its own thread.
 pub trait AdminSource: Send + Sync + 'static {
     /// # Errors
-    /// A poll loop did not answer.
+    /// Fails if a poll loop is unresponsive.
     fn status(&self) -> Result<Status, Unavailable>;
 
-    /// The first `limit` connections that `filter` selects, and how many it selects in all.
+    /// Returns the first `limit` connections that match `filter`, and the total number of matches.
     ///
     /// # Errors
-    /// A poll loop did not answer.
+    /// Fails if a poll loop is unresponsive.
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable>;
 
-    /// Events that are still kept, oldest first, with a sequence number above `after`.
+    /// Returns the retained events with a sequence number greater than `after`, oldest first.
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord>;
 
-    /// Orders a change of roles; it begins before this returns, if it is accepted.
+    /// Executes a role change command. If it is accepted, the change starts before this returns.
     ///
     /// # Errors
-    /// The order is refused, or the poll loop did not answer.
+    /// Fails if the command is rejected or the poll loop is unresponsive.
     fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError>;
 
-    /// Orders the switchover of one group. As provided, it suits a node with a single group.
+    /// Starts a switchover of one group. The default implementation supports only a single group.
     ///
     /// # Errors
-    /// There is no such group, or as [`Self::order`].
+    /// Fails if the group does not exist, or for the same reasons as [`Self::role_command`].
     fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, RequestError> {
         if group > 0 {
             return Err(RequestError::unknown_group(group, 1));
@@ -94,35 +94,35 @@ pub trait AdminSource: Send + Sync + 'static {
         Ok(self.role_command(RoleCommand::Switchover { to })?)
     }
 
-    /// How long things took since the recording began, which with `reset` is now.
+    /// Returns the latencies recorded so far. Restarts the recording if `reset` is set.
     ///
     /// # Errors
-    /// A poll loop did not answer.
+    /// Fails if a poll loop is unresponsive.
     fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable>;
 
-    /// Reads the shared keys again and uses them from now on; with `force` even if the peer could
-    /// not be heard any more, or would not hear this node.
+    /// Reloads the shared keys and starts using them. With `force`, does so even if this node and its peer could no
+    /// longer communicate.
     ///
     /// # Errors
-    /// The keys can't be used, or a poll loop did not answer.
+    /// Fails if the keys cannot be used or a poll loop is unresponsive.
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError>;
 
-    /// Reads configuration and files again, and goes by them once all nodes in sync have read the same.
+    /// Reloads the configuration and files. They take effect once all in-sync nodes have loaded the same content.
     ///
     /// # Errors
-    /// They are wrong, or change what cannot change; or a poll loop did not answer.
+    /// Fails if the files are invalid, a setting cannot be changed at run time, or a poll loop is unresponsive.
     fn reload(&self) -> Result<ReloadReport, RequestError>;
 
-    /// Has all shards follow an operator's order about a server. Returns it with the weight that holds.
+    /// Applies an operator's backend command to all shards. Returns the command with the effective weight.
     ///
     /// # Errors
-    /// This node does not serve, there is no such server, or a poll loop did not answer.
+    /// Fails if this node is not the primary, the backend is unknown, or a poll loop is unresponsive.
     fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError>;
 
-    /// Copies the packets that `filter` selects into a file, within the bounds of `request`.
+    /// Starts capturing the packets that match `filter`, within the limits in `request`.
     ///
     /// # Errors
-    /// Another capture runs, a packet has no such property, or a poll loop did not answer.
+    /// Fails if another capture is running, the filter does not apply to packets, or a poll loop is unresponsive.
     fn capture(
         &self,
         filter: &Filter,
@@ -130,7 +130,7 @@ pub trait AdminSource: Send + Sync + 'static {
     ) -> Result<CaptureStream, RequestError>;
 }
 
-/// Why an order was not accepted.
+/// The reason why a role change command was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CommandError {
     #[error(transparent)]
@@ -174,12 +174,11 @@ struct ReloadQuery {
     force: bool,
 }
 
-/// Serves until `stop` resolves; requests that were begun are answered first, as long as that takes
-/// a second at most: a client may never read its answer. Runs in a tokio runtime with I/O and time
-/// enabled, and removes the socket's file at the end.
+/// Serves requests until `stop` resolves, then removes the socket file. In-flight requests get at most one second to
+/// finish, because a client may never read its response. Requires a tokio runtime with I/O and time enabled.
 ///
 /// # Errors
-/// The socket cannot be used with the runtime.
+/// Fails if the socket cannot be registered with the runtime.
 pub async fn serve<S: AdminSource>(
     socket: AdminSocket,
     source: Arc<S>,
@@ -198,7 +197,7 @@ pub async fn serve<S: AdminSource>(
     }
 }
 
-/// The requests that [`serve`] answers, for use on another kind of connection.
+/// Returns the router that [`serve`] uses, so that it can be served over another transport.
 pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
     Router::new()
         .route("/v1/status", get(status::<S>))
@@ -219,8 +218,8 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
 
 async fn not_found() -> Response {
     let error =
-        "no such path; there are /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/switchover, \
-         /v1/drain, /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload and /v1/reload"
+        "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/switchover, /v1/drain, \
+         /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload or /v1/reload"
             .to_owned();
     (StatusCode::NOT_FOUND, Json(ApiError { error, column: None })).into_response()
 }
@@ -348,7 +347,7 @@ async fn respond<T: Serialize + Send + 'static, E: Into<RequestError> + Send + '
         .map_or_else(|error_response| error_response, |value| Json(value).into_response())
 }
 
-/// Asks the source on a thread where it may wait. An error becomes a response.
+/// Runs the query on a thread that may block. Converts an error into a response.
 async fn run_blocking<T: Send + 'static, E: Into<RequestError> + Send + 'static>(
     query: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Response> {
@@ -362,7 +361,7 @@ async fn run_blocking<T: Send + 'static, E: Into<RequestError> + Send + 'static>
             }
         },
         Err(_) => {
-            let error = "the node failed to answer; its log says more".to_owned();
+            let error = "the node failed to handle the request; see its log for details".to_owned();
             (StatusCode::SERVICE_UNAVAILABLE, error)
         }
     };

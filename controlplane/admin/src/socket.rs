@@ -13,34 +13,33 @@ use thiserror::Error;
 
 const BACKLOG: i32 = 64;
 
-/// Why the socket could not be opened.
+/// An error from binding the admin socket.
 #[derive(Debug, Error)]
 pub enum BindError {
     #[error(
-        "admin socket {0} is in use: another node answers on it; stop that node, or set another \
-         [admin] socket in this node's configuration"
+        "admin socket {0} is in use by another node; stop that node, or set a different [admin] socket in this node's \
+         configuration"
     )]
     InUse(PathBuf),
     #[error(
-        "{0} exists and is no socket; move it away, or set another [admin] socket in the \
-         configuration"
+        "{0} exists and is not a socket; move it, or set a different [admin] socket in the configuration"
     )]
     NotASocket(PathBuf),
     #[error(
-        "admin socket path {0} is too long for a Unix socket (107 bytes); set a shorter [admin] \
-         socket in the configuration"
+        "admin socket path {0} exceeds the Unix socket limit of 107 bytes; set a shorter [admin] socket in the \
+         configuration"
     )]
     TooLong(PathBuf),
     #[error(
-        "no permission to create admin socket {0}; run the node as root, or set [admin] socket to \
-         a folder that this user may write"
+        "cannot create admin socket {0}: permission denied; run the node as root, or set [admin] socket to a path in \
+         a writable directory"
     )]
     Permission(PathBuf),
     #[error("cannot create admin socket {path}: {error}")]
     Other { path: PathBuf, error: io::Error },
 }
 
-/// A listening socket with mode 0600. Its file is removed when it is dropped.
+/// A listening socket with mode 0600. The socket file is removed on drop.
 #[derive(Debug)]
 pub struct AdminSocket {
     listener: UnixListener,
@@ -48,11 +47,11 @@ pub struct AdminSocket {
 }
 
 impl AdminSocket {
-    /// Creates the socket, and the folder it lies in. A socket file that a dead process left is
-    /// replaced; one that somebody answers on is not.
+    /// Creates the socket and its parent directory. Replaces a stale socket file left by a dead process, but not one
+    /// that a process is listening on.
     ///
     /// # Errors
-    /// The error names the obstacle and the fix.
+    /// Returns an error that states the cause and the remedy if the socket cannot be created.
     pub fn bind(path: &Path) -> Result<AdminSocket, BindError> {
         let listener = remove_stale(path).and_then(|()| listen(path))?;
         Ok(AdminSocket { listener, path: path.to_owned() })
@@ -72,7 +71,7 @@ impl AdminSocket {
 
 impl Drop for AdminSocket {
     fn drop(&mut self) {
-        // A file that is gone already is what we want.
+        // The file may already have been removed.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -103,8 +102,8 @@ fn listen(path: &Path) -> Result<UnixListener, BindError> {
         let family = AddressFamily::UNIX;
         let socket =
             rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
-        // Linux creates the socket's file with the mode of the unbound socket, so there is no
-        // moment at which others could connect; the umask, which all threads share, stays alone.
+        // Linux creates the socket file with the mode of the unbound socket, so there is no window in which other users
+        // could connect. This also avoids changing the umask, which all threads share.
         rustix::fs::fchmod(&socket, Mode::RUSR | Mode::WUSR)?;
         rustix::net::bind(&socket, &address)?;
         rustix::net::listen(&socket, BACKLOG)?;

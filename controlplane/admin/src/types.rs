@@ -1,4 +1,4 @@
-//! The answers of the admin API.
+//! Response types of the admin API.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,91 +8,91 @@ use serde::{Deserialize, Serialize};
 
 use controlplane::status::{MemberStatus, Versions};
 
-/// Counters by name. New ones may appear in any release.
+/// Counters by name. Any release may add new ones.
 pub type Counters = BTreeMap<String, u64>;
 
-/// Everything about a node at one moment.
+/// The complete status of a node at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Version of the program.
+    /// The Holdfast release version.
     pub version: String,
-    /// What it understands of other nodes.
+    /// The protocol and format versions that this node supports.
     #[serde(default)]
     pub versions: Versions,
     pub cluster: String,
     pub pid: u32,
-    /// The node's monotonic clock; every other time of it is on this clock.
+    /// Current time on the node's monotonic clock, which all other timestamps in the status also use.
     pub now_us: u64,
     pub uptime_us: u64,
-    /// With several groups it sums them up.
+    /// The node's membership status. With multiple groups, this is a summary of all groups.
     pub member: MemberStatus,
-    /// Empty with one group.
+    /// Per-group status. Empty if there is only one group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupStatus>,
     pub vips: Vec<VipStatus>,
     pub connections: ConnectionCounts,
     pub memory: MemoryStatus,
-    /// In the order of the configuration.
+    /// The services, in configuration order.
     #[serde(default)]
     pub services: Vec<ServiceStatus>,
-    /// Servers behind relays, in the order of the configuration.
+    /// The backend pools, in configuration order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolStatus>,
     pub link: LinkStatus,
     #[serde(default)]
     pub handover: StateTransferStatus,
-    /// How the register fares, as this node sees it; `None`: the pair keeps it alone.
+    /// The register status as seen by this node. `None` for a pair without an external register.
     #[serde(default)]
     pub register: Option<RegisterStatus>,
-    /// That on the service LAN, then those of the links. Older nodes leave them out.
+    /// The service LAN port, followed by the link ports. Older nodes omit this field.
     #[serde(default)]
     pub ports: Vec<PortStatus>,
     pub workers: Vec<WorkerStatus>,
 }
 
 impl Status {
-    /// The node's role in each group, also if there is only one.
+    /// Returns the node's membership status in each group, including when there is only one group.
     pub fn members(&self) -> impl Iterator<Item = &MemberStatus> {
         let single = self.groups.is_empty().then_some(&self.member);
         self.groups.iter().map(|group| &group.member).chain(single)
     }
 }
 
-/// A node's part in one of several groups.
+/// A node's status in one of several groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupStatus {
     pub group: u8,
-    /// This node answers the group's clients.
+    /// Whether this node serves the group's clients.
     pub serving: bool,
     pub connections: u64,
     pub member: MemberStatus,
     pub services: Vec<ServiceStatus>,
     pub pools: Vec<PoolStatus>,
-    /// Only with the counters of TCP.
+    /// Per-worker status, with only the TCP counters.
     pub workers: Vec<WorkerStatus>,
 }
 
 impl GroupStatus {
-    /// The group is in sync, or has all its copies without this node.
+    /// Returns whether the group is in sync, or has enough copies without this node.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         self.member.pair_in_sync || self.member.standby
     }
 }
 
-/// A group whose primary a command did not reach.
+/// A group whose primary did not receive a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreachedGroup {
     pub group: u8,
     pub primary: Option<String>,
 }
 
-/// A service address.
+/// The status of a virtual IP address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipStatus {
     pub address: String,
     pub mac: String,
-    /// This node owns it now.
+    /// Whether this node currently owns the address.
     pub owned: bool,
     /// MAC address of another host that claims this address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,135 +101,133 @@ pub struct VipStatus {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectionCounts {
-    /// All that have a place in the connection table.
+    /// Connections that have an entry in the connection table.
     pub open: u64,
-    /// Of these, those whose handshake is not complete.
+    /// Open connections that have not completed the handshake.
     pub half_open: u64,
     pub limit: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemoryStatus {
-    /// What the engine keeps for a connection without data in flight, everything included.
+    /// Total engine memory for a connection without data in flight.
     pub bytes_per_idle_connection: u64,
     pub pool_blocks: u64,
     pub pool_blocks_used: u64,
     pub block_bytes: u64,
-    /// All memory of the engine, used or reserved.
+    /// Total engine memory, used or reserved.
     pub engine_bytes: u64,
 }
 
-/// One service, all shards together.
+/// The status of a service, aggregated over all shards.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceStatus {
     pub name: String,
-    /// The first of its ports.
+    /// The first port of the service.
     pub port: u16,
-    /// All of them, and its addresses if it does not have all. Older nodes leave it out.
+    /// All ports of the service, and its addresses unless it listens on all VIPs. Older nodes omit this field.
     #[serde(default)]
     pub listens: String,
-    /// TIME-WAIT not counted.
+    /// Open connections, excluding those in TIME-WAIT.
     pub connections: u64,
-    /// Of these, those whose handshake is not complete.
+    /// Open connections that have not completed the handshake.
     pub half_open: u64,
-    /// What their buffers take.
+    /// Buffer memory used by the service's connections.
     pub buffer_bytes: u64,
-    /// SYNs are answered with cookies now, in one shard at least.
+    /// Whether at least one shard is currently sending SYN cookies.
     pub syn_cookies: bool,
-    /// `refused_*` says which limit a new connection met.
+    /// Service counters. Each `refused_*` counter names the limit that caused new connections to be refused.
     pub counters: Counters,
 }
 
-/// A pool of servers behind relays.
+/// The status of a backend pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolStatus {
     pub name: String,
     pub backends: Vec<BackendStatus>,
-    /// `no_backend` and `no_port` count clients that were reset. With replay there is also a total
-    /// for each [`Coverage`].
+    /// Pool counters. `no_backend` and `no_port` count client connections that were reset. With replay, there is also a
+    /// total for each [`Coverage`].
     pub counters: Counters,
-    /// Uncovered and diverged clients, by the method, header field or limit that was the cause.
+    /// Uncovered and diverged client connections, by cause (method, header field or limit).
     #[serde(default, skip_serializing_if = "Counters::is_empty")]
     pub replay_causes: Counters,
 }
 
-/// One server. Counts are since the pair began to serve.
+/// The status of a backend. Counters start when the pair begins to serve.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendStatus {
     pub name: String,
     pub address: String,
-    /// Its share of new clients: that of the configuration, or an operator's.
+    /// The backend's share of new connections, from the configuration or an operator's override.
     pub weight: u16,
-    /// It is tried only when others have failed.
+    /// Whether the backend is used only after the others have failed.
     pub backup: bool,
-    /// Clients that are connected to it now.
+    /// Current client connections to the backend.
     pub connections: u64,
-    /// Connections opened to it, also those that failed.
+    /// Connections opened to the backend, including failed attempts.
     pub opened: u64,
-    /// Connections that it refused or did not answer.
+    /// Connection attempts that were refused or timed out.
     pub failed: u64,
-    /// From clients.
+    /// Bytes relayed from clients to the backend.
     pub bytes_to: u64,
-    /// To clients.
+    /// Bytes relayed from the backend to clients.
     pub bytes_from: u64,
-    /// What this node's checks find; absent without a check.
+    /// The result of this node's health checks. `None` if no check is configured.
     #[serde(default)]
     pub health: Option<BackendHealth>,
 }
 
-/// What a node's checks find of a server.
+/// The result of a node's health checks of a backend.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendHealth {
-    /// `up`, `down`, or `unknown` before the first check has ended.
+    /// `up`, `down`, or `unknown` until the first check completes.
     pub state: String,
-    /// What was wrong with a server that is down.
+    /// The reason why the backend is down.
     pub reason: Option<String>,
-    /// How long it has been so.
+    /// Time spent in the current state.
     pub for_us: Option<u64>,
 }
 
-/// What an operator wants of a server behind a relay.
+/// An operator command that changes the weight of a backend or resets its connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendCommand {
     pub pool: String,
     pub backend: String,
-    /// Its share of new clients, 0 to 256; absent: that of the configuration.
+    /// The backend's share of new connections, from 0 to 256. `None` restores the configured weight.
     pub weight: Option<u16>,
-    /// Its connections are reset.
+    /// Whether to reset the backend's connections.
     #[serde(default)]
     pub reset: bool,
-    /// In a response: the groups that the command did not reach.
+    /// The groups that the command did not reach. Set only in responses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<UnreachedGroup>,
 }
 
-/// Replication over the link, all workers together.
+/// Replication link status, aggregated over all workers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     pub sessions: u64,
     pub sessions_open: u64,
-    /// Packets that wait for a confirmation.
+    /// Packets held in the gate until their log is confirmed.
     pub gate_waiting: u64,
-    /// Age of the oldest batch that is not confirmed.
+    /// Age of the oldest unconfirmed batch.
     pub unconfirmed_us: Option<u64>,
-    /// `window_high_water` is among them for programs that look for it there.
+    /// Link counters. Also includes `window_high_water` for compatibility with existing consumers.
     pub counters: Counters,
-    /// What also falls.
     #[serde(default, skip_serializing_if = "Counters::is_empty")]
     pub gauges: Counters,
 }
 
-/// State that went to a node that joined, or came from one while this node joined; all workers
-/// together, since start.
+/// State transfers to and from this node since startup, aggregated over all workers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateTransferStatus {
     pub shards_given: u64,
     pub shards_taken: u64,
-    /// The longest that a connection waited because its shard was saved.
+    /// The longest time for which a connection was paused while its shard was saved.
     pub longest_pause_us: u64,
 }
 
-/// The register, as this node's part in it sees it.
+/// The register status as seen by this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "lowercase")]
 pub enum RegisterStatus {
@@ -237,34 +235,33 @@ pub enum RegisterStatus {
     Etcd(EtcdStatus),
 }
 
-/// A key in etcd.
+/// The status of a register stored in etcd.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdStatus {
     pub key: String,
-    /// The endpoint used last.
+    /// The most recently used endpoint.
     pub endpoint: String,
-    /// Why nothing can change; `None`: all is well.
+    /// The reason why the register cannot be changed, or `None` if it is healthy.
     pub problem: Option<String>,
-    /// `None`: never.
+    /// Time since the last response, or `None` if etcd has never responded.
     pub answered_us_ago: Option<u64>,
-    /// A watch reports changes at once.
+    /// Whether a watch is active, so that changes are reported immediately.
     pub watches: bool,
-    /// The newest view that this node knows, as the key's value.
+    /// The latest view known to this node, encoded as the key's value.
     pub view: String,
     pub requests: u64,
-    /// Of these, those without an answer.
+    /// Requests that failed or timed out.
     pub failures: u64,
 }
 
-/// A vote among others.
+/// The status of this node's Raft voter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VotingStatus {
     /// `leader`, `follower` or `candidate`.
     pub role: String,
-    /// Whom this node knows to lead the voters.
+    /// The current Raft leader, if known.
     pub leader: Option<String>,
     pub term: u64,
-    /// The other voters.
     pub others: Vec<VoterStatus>,
     pub datagrams_refused: u64,
 }
@@ -272,28 +269,28 @@ pub struct VotingStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoterStatus {
     pub name: String,
-    /// Within the last second.
+    /// Whether a datagram was received from the voter within the last second.
     pub heard: bool,
 }
 
-/// A network card, real or virtual. Counts are since the node's start.
+/// The status of a physical or virtual NIC. Counters start at node startup.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortStatus {
     /// `lan`, `link` or `link2`.
     pub name: String,
-    /// As in the configuration.
+    /// The device name from the configuration.
     pub device: String,
-    /// The cable is in, and the other end is up.
+    /// Whether the link is up.
     pub carrier: bool,
-    /// `None`: not known.
+    /// Link speed in Mbit/s, or `None` if unknown.
     pub speed_mbit: Option<u32>,
-    /// Received frames that were lost because nobody fetched them in time.
+    /// Received frames that were dropped because the receive queue was not polled in time.
     pub missed: u64,
-    /// Received frames that were lost because the pool was empty.
+    /// Received frames that were dropped because the buffer pool was empty.
     pub no_buffer: u64,
     pub receive_errors: u64,
     pub send_errors: u64,
-    /// The driver's own, by its names; those that are 0 are left out.
+    /// Driver-specific counters, under the driver's names. Zero values are omitted.
     pub counters: Counters,
 }
 
@@ -303,15 +300,14 @@ pub struct WorkerStatus {
     pub core: Option<u32>,
     pub shards: Vec<u16>,
     pub connections: u64,
-    /// Those of TCP are part of the replicated state: a backup has the primary's. `neighbours` is among them
-    /// for programs that look for it there.
+    /// Worker counters. The TCP counters are replicated, so a backup reports the primary's values. Also includes
+    /// `neighbours` for compatibility with existing consumers.
     pub counters: Counters,
-    /// What also falls.
     #[serde(default, skip_serializing_if = "Counters::is_empty")]
     pub gauges: Counters,
 }
 
-/// State of a connection (RFC 9293 3.3.2), written like `ss` writes it.
+/// The state of a TCP connection (RFC 9293 3.3.2), named as in `ss`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TcpState {
@@ -366,28 +362,29 @@ impl fmt::Display for TcpState {
     }
 }
 
-/// One connection; if a relay passes it on, the client's.
+/// A connection. For a relay, this describes the client leg.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnRow {
-    /// Absent with one group.
+    /// The connection's group. Omitted if there is only one group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<u8>,
     pub shard: u16,
     pub state: TcpState,
-    /// The appliance's side.
+    /// The appliance's endpoint.
     pub local: SocketAddr,
     pub remote: SocketAddr,
     /// Name of the service in the configuration.
     pub service: String,
     #[serde(flatten)]
     pub stats: ConnStats,
-    /// The client, if `remote` is a proxy that named it.
+    /// The original client address, if `remote` is a proxy that reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<SocketAddr>,
-    /// The connection to the server behind the relay.
+    /// The backend leg of a relayed connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend: Option<Box<BackendLeg>>,
-    /// The connection does not end here, so its queues, timers and window are zero or null.
+    /// Whether the connection is forwarded instead of terminated. If so, its queues, timers and window are zero or
+    /// null.
     #[serde(default, skip_serializing_if = "is_false")]
     pub forwarded: bool,
 }
@@ -396,14 +393,14 @@ fn is_false(value: &bool) -> bool {
     !value
 }
 
-/// A relay's connection to a server. Its fields mean what those of a [`ConnRow`] mean.
+/// A relay's connection to a backend. The fields have the same meaning as in [`ConnRow`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackendLeg {
-    /// The server's name in the configuration.
+    /// The backend's name in the configuration.
     pub name: String,
     pub state: TcpState,
     pub local: SocketAddr,
-    /// The server's address.
+    /// The backend's address.
     pub remote: SocketAddr,
     #[serde(flatten)]
     pub stats: ConnStats,
@@ -412,7 +409,7 @@ pub struct BackendLeg {
 /// Queues, timers and counters of one TCP connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnStats {
-    /// Bytes received in order that the service has not taken.
+    /// Bytes received in order that the service has not consumed yet.
     pub recv_queue: u64,
     /// Bytes queued for sending or in flight.
     pub send_queue: u64,
@@ -420,54 +417,54 @@ pub struct ConnStats {
     pub rtt_us: Option<u64>,
     pub rtt_var_us: Option<u64>,
     pub rto_us: u64,
-    /// In bytes.
+    /// Congestion window, in bytes.
     pub cwnd: u64,
     pub mss: u32,
-    /// Segments sent again since the connection was opened.
+    /// Segments retransmitted since the connection was opened.
     pub retransmissions: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Since the last segment of either direction.
+    /// Time since the last segment in either direction.
     pub idle_us: Option<u64>,
-    /// Only of a client whose pool has replay.
+    /// Replay coverage. Present only for client connections whose pool has replay enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<Coverage>,
-    /// The method, header field or limit that has made it uncovered or diverged.
+    /// The method, header field or limit that caused the connection to become uncovered or to diverge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_cause: Option<String>,
 }
 
-/// Whether a client's connection would outlive its server.
+/// Whether a client connection would survive the failure of its backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Coverage {
-    /// It would.
+    /// The connection would survive a backend failure.
     Covered,
-    /// It has, and would again.
+    /// The connection has survived a backend failure and would survive another.
     Replayed,
-    /// It has become an ordinary relay.
+    /// The connection has fallen back to an ordinary relay.
     Uncovered,
-    /// It ends, because another server's answer differed.
+    /// The connection is being closed because the replacement backend's response differed.
     Diverged,
 }
 
-/// Connections that a filter selects.
+/// The connections that match a filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnPage {
     pub rows: Vec<ConnRow>,
-    /// How many the filter selects; more than `rows` if the limit cut them.
+    /// Number of matching connections. Exceeds the length of `rows` if the limit truncated the result.
     pub matched: u64,
-    /// How many there are.
+    /// Total number of connections.
     pub total: u64,
 }
 
-/// Something that was worth a log line.
+/// A logged event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRecord {
-    /// Grows by one with each event of a run.
+    /// Sequence number, which increases by one with each event of an incarnation.
     pub seq: u64,
     pub unix_ms: u64,
-    /// Absent with one group, and if it concerns the node.
+    /// The event's group. Omitted for node-wide events, and if there is only one group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<u8>,
     /// `info`, `warning` or `error`.
@@ -476,41 +473,41 @@ pub struct EventRecord {
     pub text: String,
 }
 
-/// What came of reading a node's files again.
+/// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadReport {
-    /// The node goes by what it has read.
+    /// Whether the loaded configuration is in effect.
     pub holds: bool,
-    /// Lines: `- ` what held before, `+ ` what was read.
+    /// A diff in which `- ` marks lines of the old configuration and `+ ` marks lines of the new one.
     pub changes: String,
-    /// Nodes in sync that have not read their files again.
+    /// In-sync nodes that have not reloaded yet.
     pub waits_for: Vec<String>,
-    /// Nodes in sync that have read something else.
+    /// In-sync nodes that have loaded a different configuration.
     pub differs: Vec<ReloadMismatch>,
     /// Warnings about the configuration, such as ignored lines. Each starts with the file and line.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// What another node has read instead.
+/// How the configuration loaded by another node differs from this node's.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadMismatch {
     pub node: String,
-    /// Lines: `- ` only here, `+ ` only there.
+    /// A diff in which `- ` marks lines only on this node and `+ ` marks lines only on the other node.
     pub diff: String,
 }
 
-/// Names of the shared keys that a node has, the one that it seals with first.
+/// The names of a node's shared keys. The first key is used for encryption.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyNames {
     pub keys: Vec<String>,
 }
 
-/// Why a request was not answered.
+/// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiError {
     pub error: String,
-    /// Where in the filter expression, counted from 1.
+    /// Position of the error in the filter expression, starting at 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub column: Option<usize>,
 }

@@ -1,6 +1,6 @@
-//! The admin API from both ends, over a real socket.
+//! Tests the admin API client and server together over a real socket.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::io::Write as _;
 use std::os::unix::net::UnixStream;
@@ -16,12 +16,12 @@ use admin::{
 };
 use controlplane::{Accepted, NodeName, RoleCommand, RoleCommandError};
 
-/// A node with two connections and no status.
+/// A mock node with two connections, whose status request always fails.
 struct Source;
 
 impl AdminSource for Source {
     fn status(&self) -> Result<Status, Unavailable> {
-        Err(Unavailable("worker 1 did not answer".to_owned()))
+        Err(Unavailable("worker 1 did not respond".to_owned()))
     }
 
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
@@ -71,18 +71,18 @@ impl AdminSource for Source {
     fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError> {
         match command.weight {
             Some(_) => Ok(command),
-            None => Err(RequestError::Conflict("there is no such server".to_owned())),
+            None => Err(RequestError::Conflict("unknown backend".to_owned())),
         }
     }
 
-    /// Sends as many pieces as seconds were asked for, then waits for the client to go.
+    /// Sends one chunk for each requested second, then waits for the client to disconnect.
     fn capture(
         &self,
         filter: &Filter,
         request: CaptureRequest,
     ) -> Result<CaptureStream, RequestError> {
         if filter.expression().is_some() {
-            return Err(RequestError::Conflict("another capture runs".to_owned()));
+            return Err(RequestError::Conflict("another capture is running".to_owned()));
         }
         let (chunks, stream) = tokio::sync::mpsc::channel(1);
         std::thread::spawn(move || {
@@ -128,7 +128,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
     }
 }
 
-/// Runs `test` against a server on a socket of its own, and stops the server.
+/// Starts a server on a temporary socket, runs `test` against it, and stops the server.
 fn with_server(test: impl FnOnce(&Path)) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.sock");
@@ -143,7 +143,7 @@ fn with_server(test: impl FnOnce(&Path)) {
     test(&path);
     stop.send(()).unwrap();
     server.join().unwrap().unwrap();
-    assert!(!path.exists(), "the socket's file is removed at the end");
+    assert!(!path.exists(), "the socket file should be removed on shutdown");
 }
 
 #[test]
@@ -179,14 +179,17 @@ fn capture_streams_and_stops_when_client_disconnects() {
         bytes = 0;
         let on_chunk = |chunk: &[u8]| {
             bytes += chunk.len();
-            // An empty piece: nothing has come for a while.
+            // An empty chunk means that the capture is idle.
             !chunk.is_empty()
         };
         client.capture(&endless, on_chunk).unwrap();
         assert_eq!(bytes, 45);
         let deadline = Instant::now() + Duration::from_secs(10);
         while CAPTURES_ENDED.load(Ordering::Relaxed) < 2 {
-            assert!(Instant::now() < deadline, "the node goes on without its client");
+            assert!(
+                Instant::now() < deadline,
+                "the capture continued after the client disconnected"
+            );
             std::thread::sleep(Duration::from_millis(1));
         }
 
@@ -204,12 +207,12 @@ fn client_that_never_reads_does_not_block_shutdown() {
         let mut stream = UnixStream::connect(path).unwrap();
         stream.set_nonblocking(true).unwrap();
         let request = b"GET /v1/events HTTP/1.1\r\nHost: a\r\n\r\n";
-        // Until the server does not read any more, since its answers are stuck.
+        // Write until the server stops reading because its responses are backed up.
         let deadline = started + Duration::from_secs(20);
         let (mut stuck_since, mut written) = (None, 0);
         while stuck_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(200))
         {
-            assert!(Instant::now() < deadline, "the server reads for ever");
+            assert!(Instant::now() < deadline, "the server never stopped reading");
             match stream.write(&request[written % request.len()..]) {
                 Ok(len) => (stuck_since, written) = (None, written + len),
                 Err(_) => _ = stuck_since.get_or_insert_with(Instant::now),
@@ -227,7 +230,7 @@ fn only_reset_restarts_latency_recording() {
         let client = AdminClient::new(path);
         assert_eq!(client.latency().unwrap().since_us, 0);
         assert_eq!(client.reset_latency().unwrap().since_us, 1);
-        // Whoever only reads must not be able to reset.
+        // A GET request must not reset the recording.
         let error = client.get::<LatencyReport>("/v1/latency/reset").unwrap_err();
         assert!(!matches!(error, AdminError::NoSocket(_)), "{error:?}");
     });
@@ -248,7 +251,7 @@ fn role_commands_are_accepted_or_rejected() {
         let refused = status(RoleCommand::Switchover { to: None });
         assert_eq!(refused, (409, RoleCommandError::Busy.to_string()));
         assert_eq!(status(RoleCommand::Drain), (503, "stuck".to_owned()));
-        // A change of roles is nothing that one reads.
+        // A GET request must not change roles.
         assert!(client.get::<Accepted>("/v1/undrain").is_err());
     });
 }
@@ -274,13 +277,13 @@ fn failed_requests_return_descriptive_errors() {
         let client = AdminClient::new(path);
         match client.connections("sport = :80 and state open", 10).unwrap_err() {
             AdminError::Refused { status: 400, message, column: Some(23) } => {
-                assert!(message.contains("\"open\" is no state"), "{message}");
+                assert!(message.contains("invalid state \"open\""), "{message}");
             }
             other => panic!("{other:?}"),
         }
         let error = client.status().unwrap_err();
         assert!(matches!(error, AdminError::Refused { status: 503, .. }), "{error:?}");
-        assert_eq!(error.to_string(), "worker 1 did not answer");
+        assert_eq!(error.to_string(), "worker 1 did not respond");
         for (target, expected) in [("/v2/status", 404), ("/v1/conns?limit=many", 400)] {
             let error = client.get::<Status>(target).unwrap_err();
             let AdminError::Refused { status, .. } = error else { panic!("{error:?}") };

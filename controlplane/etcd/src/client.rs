@@ -1,4 +1,4 @@
-//! One connection to etcd, and requests over it. Each has a time limit.
+//! An HTTP client for etcd. Every request has a timeout.
 
 use std::error::Error as _;
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::gateway::{self, ResponseError};
 use crate::proposer::{Operation, Reply};
 use crate::tls::{Tls, TlsError};
 
-/// The longest answer that is read. A view has a few hundred bytes.
+/// Maximum size of a response body. A view takes only a few hundred bytes.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
 /// Credentials for etcd.
@@ -39,46 +39,47 @@ impl fmt::Debug for Login {
     }
 }
 
-/// What is common to all connections of a node.
+/// Settings shared by all of a node's connections to etcd.
 #[derive(Debug)]
 pub(crate) struct ConnectionConfig {
-    /// Members of one etcd cluster; at least one.
+    /// The members of the etcd cluster. Must not be empty.
     pub endpoints: Vec<Endpoint>,
     pub login: Option<Login>,
-    /// For `https` endpoints.
+    /// TLS settings for `https` endpoints.
     pub tls: Option<Tls>,
-    /// How long an answer may take.
+    /// Timeout for each request.
     pub timeout: Duration,
 }
 
-/// Why a request has no answer. It may still take effect.
+/// The reason why a request failed. The request may still take effect.
 #[derive(Debug, Error)]
 pub(crate) enum ClientError {
     #[error("cannot connect: {0}")]
     Connect(io::Error),
-    #[error("no TLS with it: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Tls(io::Error),
-    #[error("no TLS with it: {0}")]
+    #[error("cannot set up TLS: {0}")]
     TlsFiles(#[from] TlsError),
-    #[error("no TLS with it: nothing says whom to believe")]
+    #[error("cannot set up TLS: no CA certificate is configured")]
     NoTls,
-    #[error("no TLS with it: its name is no name: {0}")]
+    #[error("cannot set up TLS: invalid server name: {0}")]
     Name(#[from] InvalidDnsNameError),
-    #[error("no answer within {} ms", .0.as_millis())]
+    #[error("no response within {} ms", .0.as_millis())]
     Timeout(Duration),
-    #[error("the connection broke: {}", with_causes(.0))]
+    #[error("connection failed: {}", with_causes(.0))]
     Broken(#[from] hyper::Error),
-    #[error("cannot ask: {0}")]
+    #[error("cannot build the request: {0}")]
     Request(#[from] hyper::http::Error),
-    #[error("the answer could not be read: {0}")]
+    #[error("cannot read the response: {0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
-    #[error("refused with status {}: {reason}", .status.as_u16())]
+    #[error("request refused with status {}: {reason}", .status.as_u16())]
     Refused { status: StatusCode, reason: String },
     #[error(transparent)]
     Response(#[from] ResponseError),
 }
 
-/// Appends the causes. TLS 1.3 refuses a client certificate after the handshake, so only they show that.
+/// Formats an error with its causes. TLS 1.3 rejects a client certificate only after the handshake, so the rejection
+/// appears only in a cause.
 fn with_causes(error: &hyper::Error) -> String {
     let (mut text, mut cause) = (error.to_string(), error.source());
     while let Some(error) = cause {
@@ -90,7 +91,7 @@ fn with_causes(error: &hyper::Error) -> String {
 
 type Sender = SendRequest<Full<Bytes>>;
 
-/// One connection at a time, to one endpoint after the other.
+/// A client that uses one connection at a time and rotates through the endpoints.
 pub(crate) struct Client {
     config: Arc<ConnectionConfig>,
     index: usize,
@@ -103,17 +104,17 @@ impl Client {
         Client { config, index: 0, connection: None, token: None }
     }
 
-    /// A client for a connection beside this one.
+    /// Returns a client with the same settings and its own connection.
     pub fn sibling(&self) -> Client {
         Client::new(Arc::clone(&self.config))
     }
 
-    /// Where the next request goes.
+    /// Returns the endpoint that the next request will use.
     pub fn endpoint(&self) -> &Endpoint {
         &self.config.endpoints[self.index]
     }
 
-    /// Asks the current endpoint. A failure moves on to the next one.
+    /// Sends a request to the current endpoint. Switches to the next endpoint on failure.
     pub async fn execute(
         &mut self,
         key: &str,
@@ -144,14 +145,14 @@ impl Client {
         outcome.map(Response::into_body)
     }
 
-    /// Moves on to the next endpoint, and abandons requests in flight.
+    /// Switches to the next endpoint and abandons any requests in flight.
     pub fn next_endpoint(&mut self) {
         self.connection = None;
         self.index = (self.index + 1) % self.config.endpoints.len();
     }
 
-    /// Asks for a new token before the next request. etcd forgets tokens when it starts anew, and a
-    /// watch says so with status 200.
+    /// Discards the token, so that the next request authenticates again. etcd invalidates tokens when it restarts, but
+    /// a watch reports that error with status 200.
     pub fn clear_token(&mut self) {
         self.token = None;
     }
@@ -186,7 +187,7 @@ impl Client {
             return Ok(response);
         }
         if status.is_client_error() {
-            // Tokens expire, and end with a change of rights; the next request begins with a new one.
+            // Tokens expire, and a permission change invalidates them. Authenticate again on the next request.
             self.token = None;
         }
         Err(ClientError::Refused {
@@ -212,7 +213,7 @@ async fn http_handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<Sender, ClientError> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the sender, or by itself: then the next request finds out.
+    // The task ends when the sender is dropped or the connection closes, which the next request detects.
     tokio::spawn(connection);
     Ok(sender)
 }

@@ -14,19 +14,21 @@ pub struct Endpoint {
     port: u16,
 }
 
-/// A text that is no endpoint.
+/// The error returned when an endpoint cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("expected https:// or http://, a host and a port, e.g. \"https://10.0.0.5:2379\"")]
+#[error(
+    "invalid endpoint: expected https:// or http://, a host and a port, e.g. \"https://10.0.0.5:2379\""
+)]
 pub struct EndpointError;
 
 impl Endpoint {
-    /// Whether the endpoint uses TLS.
+    /// Returns whether the endpoint uses TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.secure
     }
 
-    /// A name or an address; IPv6 without brackets.
+    /// Returns the host name or IP address. IPv6 addresses have no brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
@@ -37,7 +39,7 @@ impl Endpoint {
         self.port
     }
 
-    /// As an HTTP request names it.
+    /// Returns the host and port, formatted for the HTTP `Host` header.
     pub(crate) fn authority(&self) -> String {
         let Endpoint { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }

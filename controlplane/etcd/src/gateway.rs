@@ -1,7 +1,7 @@
-//! Requests to etcd's JSON gateway, and its answers.
+//! Encodes requests for etcd's JSON gateway and decodes its responses.
 //!
-//! The gateway is part of etcd (v3.4 and later have it under `/v3`). It takes the same requests as
-//! the gRPC port, with bytes in base64 and numbers as text.
+//! The gateway is built into etcd, under `/v3` since v3.4. It accepts the same requests as the gRPC port, with bytes
+//! encoded in base64 and numbers as strings.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,22 +12,21 @@ use thiserror::Error;
 
 use crate::proposer::{Operation, Reply};
 
-/// A malformed answer.
 #[derive(Debug, Error)]
 pub enum ResponseError {
-    #[error("the answer is none of etcd's: {0}")]
+    #[error("invalid etcd response: {0}")]
     Malformed(#[from] serde_json::Error),
-    #[error("the answer has bytes that are no base64: {0}")]
+    #[error("invalid base64 in the etcd response: {0}")]
     Bytes(#[from] base64::DecodeError),
-    #[error("the answer says that nothing was written, and not what is there")]
+    #[error("invalid etcd response: the transaction failed, but the current value is missing")]
     Incomplete,
 }
 
-/// Path and body of a request about `key`.
+/// Returns the path and body of a request that operates on `key`.
 pub fn request(key: &str, operation: &Operation) -> (&'static str, String) {
     let key = STANDARD.encode(key);
     let (compare, next) = match operation {
-        // Linearizable unless it says otherwise.
+        // Reads are linearizable by default.
         Operation::Read => return ("/v3/kv/range", json!({ "key": key }).to_string()),
         Operation::Create => {
             let absent = json!({ "key": key, "target": "CREATE", "result": "EQUAL",
@@ -48,12 +47,12 @@ pub fn request(key: &str, operation: &Operation) -> (&'static str, String) {
     ("/v3/kv/txn", body.to_string())
 }
 
-/// Path and body of the request to watch `key`.
+/// Returns the path and body of a request to watch `key`.
 pub fn watch(key: &str) -> (&'static str, String) {
     ("/v3/watch", json!({ "create_request": { "key": STANDARD.encode(key) } }).to_string())
 }
 
-/// Path and body of the request for a token.
+/// Returns the path and body of an authentication request.
 pub fn login(user: &str, password: &str) -> (&'static str, String) {
     ("/v3/auth/authenticate", json!({ "name": user, "password": password }).to_string())
 }
@@ -83,7 +82,7 @@ struct Response {
     response_range: Option<Range>,
 }
 
-/// What the answer to a request about a key says.
+/// Parses the response to a read or a transaction.
 pub fn parse_response(operation: &Operation, body: &[u8]) -> Result<Reply, ResponseError> {
     if *operation == Operation::Read {
         return parse_range(serde_json::from_slice(body)?);
@@ -101,7 +100,7 @@ fn parse_range(range: Range) -> Result<Reply, ResponseError> {
     Ok(Reply::Value(value))
 }
 
-/// The token in the answer to a [`login`].
+/// Extracts the token from the response to a [`login`] request.
 pub fn token(body: &[u8]) -> Result<String, ResponseError> {
     #[derive(Deserialize)]
     struct Token {
@@ -110,14 +109,14 @@ pub fn token(body: &[u8]) -> Result<String, ResponseError> {
     Ok(serde_json::from_slice::<Token>(body)?.token)
 }
 
-/// The error message in etcd's answer, if there is one.
+/// Extracts the error message from an etcd response, or returns a placeholder if there is none.
 pub fn error_message(body: &[u8]) -> String {
     let json = serde_json::from_slice::<Value>(body).ok();
     let text = json.as_ref().and_then(|json| json.get("error").or(json.get("message"))?.as_str());
-    text.unwrap_or("it does not say why").to_owned()
+    text.unwrap_or("no reason given").to_owned()
 }
 
-/// Whether a line of a watch says that it goes on.
+/// Returns whether a line of a watch stream indicates that the watch is still active.
 pub fn is_watch_active(line: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Line {
@@ -163,7 +162,7 @@ mod tests {
         assert_eq!(body["failure"][0]["request_range"]["key"], STANDARD.encode(KEY));
     }
 
-    /// As etcd 3.4 has written them.
+    /// The responses are in the format that etcd 3.4 produces.
     #[test]
     fn parses_etcd_responses() {
         let header =
@@ -179,7 +178,10 @@ mod tests {
         let conflict = format!(r#"{{{header},"responses":[{{"response_range":{range}}}]}}"#);
         assert_eq!(parse_response(&swap(), conflict.as_bytes()).unwrap(), present);
         let bare = parse_response(&swap(), empty.as_bytes());
-        assert!(matches!(bare, Err(ResponseError::Incomplete)), "neither made nor refused");
+        assert!(
+            matches!(bare, Err(ResponseError::Incomplete)),
+            "a failed transaction must include the current value"
+        );
         assert!(parse_response(&Operation::Read, b"<html>").is_err());
     }
 
@@ -189,7 +191,7 @@ mod tests {
             br#"{"error":"etcdserver: no leader","message":"etcdserver: no leader","code":14}"#;
         assert_eq!(error_message(both), "etcdserver: no leader");
         assert_eq!(error_message(br#"{"code":7,"message":"denied"}"#), "denied");
-        assert_eq!(error_message(b"404"), "it does not say why");
+        assert_eq!(error_message(b"404"), "no reason given");
     }
 
     #[test]

@@ -1,20 +1,19 @@
-//! The register as one key in etcd. One etcd serves many clusters.
+//! A register stored in a single etcd key. Many clusters can share one etcd.
 //!
-//! A [`Proposer`] decides what to ask etcd and what its answers mean. It is sans-I/O, so the
-//! simulation of the control plane runs the same code against an etcd in memory. The module
-//! [`thread`] gives it a thread, connections and a clock.
+//! A [`Proposer`] decides which requests to send to etcd and interprets the responses. It is sans-I/O, so the control
+//! plane simulation runs the same code against an in-memory etcd. The [`thread`] module provides it with a thread,
+//! connections and a clock.
 //!
-//! The key is `<prefix>/<cluster>/view`, its value the view as JSON. It changes by a transaction
-//! only, which etcd makes only if the key still holds, byte for byte, the view before. So every
-//! value that the key ever had was decided, and there is one for each epoch. Each further
-//! group has a key of its own, `<prefix>/<cluster>/view.<group>`, and a thread.
+//! The key is `<prefix>/<cluster>/view`, and its value is the view as JSON. The key is only modified by a transaction
+//! that compares it, byte for byte, with the previous view. Every value that the key has ever held was therefore
+//! decided, and there is exactly one per epoch. Each additional group has its own key,
+//! `<prefix>/<cluster>/view.<group>`, and its own thread.
 //!
-//! What this crate must never do: assume that a write was made, or was not made, before etcd has
-//! confirmed it; create a key again that is gone; go back to an older view; touch a poll loop,
-//! which only knows a [`controlplane::QuorumRegister`].
+//! This crate must never assume that a write succeeded or failed before etcd has confirmed it, recreate a deleted key,
+//! revert to an older view, or interact with a poll loop other than through a [`controlplane::QuorumRegister`].
 //!
-//! Start reading at `proposer.rs`. `gateway.rs` has the requests, `client.rs` the connections,
-//! `tls.rs` the certificates.
+//! Start reading at `proposer.rs`. `gateway.rs` encodes requests, `client.rs` manages connections, and `tls.rs` loads
+//! certificates.
 
 mod client;
 mod endpoint;

@@ -1,81 +1,81 @@
-//! Decides what to ask etcd next, and what its answer means.
+//! Chooses the next etcd request and interprets the response.
 //!
-//! A request without an answer may take effect at any time, or never. So it proves nothing and
-//! needs no memory: the proposer asks the same again, of the next endpoint. Epochs grow, so no value
-//! comes twice, and a transaction that etcd makes late can only be the one that follows the present
-//! view. If the first attempt was made after all, the second one is not, and etcd answers with the
-//! very view that was wanted.
+//! A request that gets no response may take effect at any time, or never. It proves nothing, so the proposer does not
+//! track it and simply retries on the next endpoint. Epochs only increase, so no value ever repeats, and a delayed
+//! transaction can succeed only if it is based on the current view. If the first attempt did succeed, the retry fails
+//! and etcd returns exactly the view that was proposed.
 //!
-//! A key that is missing, that holds no view, or an older one than was decided, is reported and
-//! never overwritten.
+//! If the key is missing, or holds an invalid view or one older than the decided view, the proposer reports the problem
+//! and never overwrites the key.
 
 use contract::Epoch;
 use controlplane::View;
 use controlplane::register::{Change, ViewError};
 use thiserror::Error;
 
-/// A request to etcd, about the cluster's key.
+/// An etcd operation on the cluster's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "there is one at a time")]
+#[expect(clippy::large_enum_variant, reason = "only one operation exists at a time")]
 pub enum Operation {
-    /// What the key holds, by a linearizable read.
+    /// Reads the key with a linearizable read.
     Read,
-    /// If there is no such key: make it, with the view of a cluster that was never formed.
+    /// Creates the key, if it does not exist, with the view of a cluster that has not formed yet.
     Create,
-    /// If the key holds exactly these bytes: put `next` in their place.
+    /// Sets the key to `next` if its value is exactly `expected`.
     Swap { expected: Vec<u8>, next: View },
 }
 
-/// What etcd says.
+/// The result of an [`Operation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The write was made.
+    /// The write succeeded.
     Written,
-    /// What the key holds; of a write, that it was not made.
+    /// The current value of the key. In response to a write, this means that the write failed.
     Value(Option<Vec<u8>>),
 }
 
-/// Why nothing can change although etcd answers.
+/// A problem with the key that blocks changes even though etcd is reachable.
 #[derive(Debug, Error)]
 pub enum KeyError {
     #[error(
-        "there is no such key; a new cluster's is made by the option --init, once, at one node"
+        "the key does not exist; for a new cluster, create it by starting one node once with --init"
     )]
     Missing,
-    #[error("the key was deleted; put back the view of epoch {0}: see \"etcd that forgot\"")]
+    #[error(
+        "the key was deleted; restore the view of epoch {0} as described in docs/clusters.md#a-register-in-etcd"
+    )]
     Deleted(Epoch),
-    #[error("{0}; it was not written by Holdfast: put the cluster's view back")]
+    #[error("{0}; the value was not written by Holdfast, so restore the cluster's view")]
     Foreign(#[from] ViewError),
     #[error(
-        "the key holds the view of epoch {found}, and {known} was decided: etcd was restored from an \
-         old backup, or the key was written by hand; see \"etcd that forgot\""
+        "the key holds the view of epoch {found}, but epoch {known} was already decided: etcd was restored from an \
+         old backup, or the key was modified manually; see docs/clusters.md#a-register-in-etcd"
     )]
     RolledBack { found: Epoch, known: Epoch },
     #[error(
-        "the key holds another view of epoch {0} than was decided: it was written by hand; see \
-         \"etcd that forgot\""
+        "the key differs from the decided view of epoch {0}: it was modified manually; see \
+         docs/clusters.md#a-register-in-etcd"
     )]
     Rewritten(Epoch),
 }
 
-/// Proposes one node's changes to etcd, and learns the decided views.
+/// Proposes one node's changes to etcd and learns the decided views.
 #[derive(Debug)]
 pub struct Proposer {
-    /// The newest view that is known to be decided.
+    /// The latest view that is known to be decided.
     view: View,
-    /// The same as the key holds it, unless there is trouble.
+    /// The exact bytes of `view` as stored in etcd. `None` before the first read and while there is an error.
     stored: Option<Vec<u8>>,
-    /// What the node asks for.
+    /// The change that the node has proposed.
     pending: Option<Change>,
-    /// An answer came since then, so the next one is to a question that was asked since then, too.
+    /// Whether a reply has arrived since the proposal, so that the next reply is to a request sent after it.
     replied_since_proposal: bool,
-    /// The key may hold something else by now.
+    /// Whether the key may have changed since it was last read.
     needs_read: bool,
     error: Option<KeyError>,
 }
 
 impl Default for Proposer {
-    /// A proposer that knows nothing yet.
     fn default() -> Self {
         Proposer {
             view: View::default(),
@@ -89,25 +89,25 @@ impl Default for Proposer {
 }
 
 impl Proposer {
-    /// The newest view that is known to be decided.
+    /// Returns the latest view that is known to be decided.
     #[must_use]
     pub fn view(&self) -> &View {
         &self.view
     }
 
-    /// What blocks changes, according to the last answer.
+    /// Returns the error that blocks changes, according to the last reply.
     #[must_use]
     pub fn error(&self) -> Option<&KeyError> {
         self.error.as_ref()
     }
 
-    /// A change is asked for and has no outcome yet.
+    /// Returns whether a proposed change is still undecided.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 
-    /// The node asks for a change. It is pursued until a view of its epoch is decided.
+    /// Proposes a change, which is retried until a view with its epoch is decided.
     pub fn propose(&mut self, change: Change) {
         self.pending = Some(change);
         self.replied_since_proposal = false;
@@ -115,12 +115,12 @@ impl Proposer {
         self.settle();
     }
 
-    /// The key may have changed.
+    /// Schedules a read because the key may have changed.
     pub fn schedule_read(&mut self) {
         self.needs_read = true;
     }
 
-    /// What is to be asked now. It stays the same until there is an answer.
+    /// Returns the next operation to send. The result stays the same until a reply arrives.
     #[must_use]
     pub fn next(&self) -> Option<Operation> {
         let change = self.pending.as_ref().filter(|change| change.expected == self.view.epoch);
@@ -130,7 +130,7 @@ impl Proposer {
         self.needs_read.then_some(Operation::Read)
     }
 
-    /// Handles the answer to `operation`.
+    /// Handles the reply to `operation`.
     pub fn handle_reply(&mut self, operation: &Operation, response: Reply) {
         self.needs_read = false;
         match (operation, response) {
@@ -152,7 +152,7 @@ impl Proposer {
         self.settle();
     }
 
-    /// The highest epoch that was decided, as far as this node knows: its change follows it.
+    /// Returns the highest epoch known to be decided, including the epoch that the pending change is based on.
     fn decided_epoch(&self) -> Epoch {
         let expected = self.pending.as_ref().map(|change| change.expected);
         self.view.epoch.max(expected.unwrap_or_default())
@@ -181,7 +181,7 @@ impl Proposer {
         self.error = Some(error);
     }
 
-    /// A change has an outcome once a view of its epoch is decided, be it that one or another.
+    /// Clears the pending change once any view with its epoch is decided, whether or not the change won.
     fn settle(&mut self) {
         let epoch = self.view.epoch;
         self.pending.take_if(|change| change.expected < epoch);

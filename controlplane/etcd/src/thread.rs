@@ -1,4 +1,4 @@
-//! Runs a proposer: a thread with its connections and its clock.
+//! Runs a proposer on a dedicated thread, with its connections and clock.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,42 +17,41 @@ use crate::proposer::{Operation, Proposer, Reply};
 use crate::tls::Tls;
 use crate::watch::watch_key;
 
-/// How often to read, so that nothing depends on the watch, and a loss of etcd is known before it
-/// is needed.
+/// Interval between reads. Polling avoids depending on the watch and detects an etcd outage before etcd is needed.
 const POLL: Duration = Duration::from_secs(1);
-/// The same while a change waits for something to be put right.
+/// Interval between reads while a pending change is blocked by a problem with the key.
 const POLL_PENDING: Duration = Duration::from_millis(200);
-/// A pause after every endpoint has failed.
+/// Delay before retrying after every endpoint has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Stands for all connection errors, whose texts keep changing.
+/// A placeholder for all connection errors, whose messages vary, so that an outage is logged only once.
 const UNREACHABLE: &str = "silent";
-/// How long to try to make a new cluster's key.
+/// Timeout for creating the key of a new cluster.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The settings of the etcd client.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// Members of one etcd cluster; at least one.
+    /// The members of the etcd cluster. Must not be empty.
     pub endpoints: Vec<Endpoint>,
-    /// The key that holds the view; of this cluster alone.
+    /// The key that holds the view. No other cluster may use it.
     pub key: String,
     pub login: Option<Login>,
-    /// Needed where endpoints are `https`.
+    /// TLS settings, required for `https` endpoints.
     pub tls: Option<Tls>,
-    /// How long one answer may take.
+    /// Timeout for each request.
     pub timeout: Duration,
 }
 
-/// Why there is no register.
+/// An error from setting up the register.
 #[derive(Debug, Error)]
 pub enum RegisterError {
     #[error(transparent)]
     Thread(#[from] ThreadError),
-    #[error("{key} could not be made within {} s: {endpoint}: {reason}", CREATE_TIMEOUT.as_secs())]
+    #[error("cannot create {key} within {} s: {endpoint}: {reason}", CREATE_TIMEOUT.as_secs())]
     CreateFailed { key: String, endpoint: String, reason: String },
     #[error(
-        "{key} is there already: the cluster is not new; start without --init. If it is to begin \
-         anew, stop all its nodes and delete the key first: all connections are lost"
+        "{key} already exists, so the cluster is not new; start without --init. To reinitialize the cluster, stop all \
+         its nodes and delete the key first, which loses all connections"
     )]
     Exists { key: String },
 }
@@ -61,35 +60,35 @@ pub enum RegisterError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub key: String,
-    /// The endpoint of the last request.
+    /// The endpoint used for the last request.
     pub endpoint: String,
-    /// Why nothing can change, if so.
+    /// The reason why the register cannot be changed, if any.
     pub problem: Option<String>,
-    /// When etcd answered last.
+    /// Time of the last response from etcd.
     pub last_response: Option<Instant>,
-    /// The watch works.
+    /// Whether the watch is active.
     pub watching: bool,
-    /// The newest view known, as the key has or should have it.
+    /// The latest known view, which the key holds or should hold.
     pub view: View,
     pub requests: u64,
-    /// Of these, those that were not answered.
+    /// Requests that failed or timed out.
     pub failures: u64,
 }
 
-/// What an endpoint says of the key.
+/// The result of probing one endpoint for the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeResult {
     pub endpoint: Endpoint,
-    /// Whether the key is there, or why that is not known.
+    /// Whether the key exists, or the error that the request failed with.
     pub exists: Result<bool, String>,
 }
 
 pub type RegisterThread = Handle<Status, RegisterError>;
 
-/// Makes the key of a new cluster. Blocks until it is made.
+/// Creates the key of a new cluster. Blocks until the key exists.
 ///
 /// # Errors
-/// It cannot be made, or is there already.
+/// Fails if the key cannot be created or is already in use.
 pub fn create_key(setup: &Setup) -> Result<(), RegisterError> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(async {
@@ -119,11 +118,11 @@ pub fn create_key(setup: &Setup) -> Result<(), RegisterError> {
     outcome
 }
 
-/// Makes the keys of a new cluster, or of the groups that were added to one. It goes from the last group to the first,
-/// and stops at a key that is in use: one that is missing before that was lost, and is not new.
+/// Creates the keys of a new cluster, or of newly added groups. Works from the last group to the first and stops at the
+/// first key in use, because a missing key of an earlier group was lost and must not be recreated.
 ///
 /// # Errors
-/// A key cannot be made, or no group is new.
+/// Fails if a key cannot be created or if no group is new.
 pub fn create_group_keys(setup: &Setup, groups: u8) -> Result<(), RegisterError> {
     for group in (0..groups).rev() {
         match create_key(&setup.for_group(group)) {
@@ -134,10 +133,10 @@ pub fn create_group_keys(setup: &Setup, groups: u8) -> Result<(), RegisterError>
     Ok(())
 }
 
-/// Asks each endpoint once whether the key is there. Blocks until all have answered, or failed to.
+/// Checks once on each endpoint whether the key exists. Blocks until every request has completed or failed.
 ///
 /// # Errors
-/// Nobody can be asked.
+/// Fails if the async runtime cannot be created.
 pub fn probe(setup: &Setup) -> Result<Vec<ProbeResult>, RegisterError> {
     let runtime = runtime()?;
     let responses = runtime.block_on(async {
@@ -158,13 +157,13 @@ pub fn probe(setup: &Setup) -> Result<Vec<ProbeResult>, RegisterError> {
     Ok(responses)
 }
 
-/// The key as it is made, by this node or by one that is as new.
+/// Returns whether the key still has its initial value, whichever node created it.
 fn is_new(value: Option<&[u8]>) -> bool {
     value.is_some_and(|value| value == View::default().to_json().as_bytes())
 }
 
 impl Setup {
-    /// The cluster's settings with the key of one group.
+    /// Returns these settings with the key of the given group.
     #[must_use]
     pub fn for_group(&self, group: u8) -> Setup {
         match group {
@@ -182,10 +181,10 @@ impl Setup {
         })
     }
 
-    /// Starts the thread. `channels` lead to the node's member.
+    /// Starts the thread. `channels` connects it to the node's member.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start(self, channels: QuorumChannels) -> Result<RegisterThread, RegisterError> {
         let driver = Driver::new(self, channels);
         let status = driver.status.subscribe();
@@ -193,7 +192,7 @@ impl Setup {
             match runtime() {
                 Ok(runtime) => {
                     runtime.block_on(driver.run(stopped));
-                    // The name of an endpoint may be looked up still, for as long as that takes.
+                    // A DNS lookup for an endpoint may still be running, so do not wait for it.
                     runtime.shutdown_background();
                 }
                 Err(problem) => warn!(event = "register_keeper_ended", "{problem}"),
@@ -210,10 +209,9 @@ struct Driver {
     key: String,
     channels: QuorumChannels,
     status: watch::Sender<Status>,
-    /// Failures since the last answer.
     consecutive_failures: usize,
     endpoints: usize,
-    /// The problem that was logged last, if it lasts.
+    /// The most recently logged problem, while it persists.
     reported: Option<String>,
 }
 
@@ -238,12 +236,12 @@ impl Driver {
             status: watch::Sender::new(status),
             consecutive_failures: 0,
             endpoints: setup.endpoints.len(),
-            // So that the first answer is logged.
+            // This ensures that the first response is logged.
             reported: Some(UNREACHABLE.into()),
         }
     }
 
-    /// Runs until the node's member is gone, or the node ends.
+    /// Runs until the node's member is dropped or the node shuts down.
     async fn run(mut self, stopped: oneshot::Receiver<()>) {
         let (hints, active) = (Notify::new(), watch::Sender::new(false));
         let watch_task = watch_key(self.client.sibling(), self.key.clone(), &hints, &active);
@@ -308,12 +306,13 @@ impl Driver {
         }
     }
 
-    /// A connection may break once because an endpoint was started anew.
+    /// Returns whether etcd is unreachable. Allows one extra failure, because an endpoint restart breaks its
+    /// connection.
     fn all_endpoints_failed(&self) -> bool {
         self.consecutive_failures > self.endpoints
     }
 
-    /// Logs once that nothing can change, and why, and once that it can again.
+    /// Logs once when changes become blocked, with the reason, and once on recovery.
     fn report(&mut self, status: &Status) {
         let unreachable = self.all_endpoints_failed();
         let problem =
@@ -325,10 +324,16 @@ impl Driver {
         match &status.problem {
             Some(reason) if unreachable => warn!(
                 event = "register_silent",
-                "etcd does not answer, so no role can change: {endpoint}: {reason}"
+                "etcd became unreachable, so roles cannot change: {endpoint}: {reason}"
             ),
-            Some(reason) => warn!(event = "register_unfit", "no role can change: {key}: {reason}"),
-            None => info!(event = "register_answers", "etcd answers: {key} at {endpoint}"),
+            Some(reason) => warn!(
+                event = "register_unfit",
+                "etcd key became unusable, so roles cannot change: {key}: {reason}"
+            ),
+            None => info!(
+                event = "register_answers",
+                "etcd register became available: {key} at {endpoint}"
+            ),
         }
         self.reported = problem.map(Into::into);
     }

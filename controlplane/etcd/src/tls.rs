@@ -1,4 +1,4 @@
-//! TLS to etcd: which certificates a node accepts, and which it shows.
+//! TLS configuration for etcd: trusted CAs and the client certificate.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -11,13 +11,13 @@ use rustls::{ClientConfig, RootCertStore};
 use thiserror::Error;
 use tokio_rustls::TlsConnector;
 
-/// The size limit of a PEM file. It also stops an endless read from a pipe or a device.
+/// Maximum size of a PEM file. The limit also prevents an endless read from a pipe or device.
 const MAX_FILE_BYTES: usize = 4 << 20;
 
-/// Files in PEM. They are read for each connection, so that renewed ones count from the next on.
+/// Paths of PEM files. The files are read for each connection, so renewed certificates apply without a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// The CAs for etcd's certificate. The system's are not trusted: a false etcd could choose the primary.
+    /// The CA certificates for etcd. System roots are not trusted, because an impostor could choose the primary.
     pub authorities: PathBuf,
     /// The client certificate, if etcd requires one.
     pub identity: Option<Identity>,
@@ -31,24 +31,24 @@ pub struct Identity {
     pub key: PathBuf,
 }
 
-/// Files that cannot serve for TLS.
+/// An error from loading the TLS files.
 #[derive(Debug, Error)]
 pub enum TlsError {
     #[error("{}: {error}", .path.display())]
     Unreadable { path: PathBuf, error: io::Error },
-    #[error("{}: no PEM with {expected}: {error}", .path.display())]
+    #[error("{}: invalid PEM file: expected {expected}: {error}", .path.display())]
     NotPem { path: PathBuf, expected: &'static str, error: pem::Error },
-    #[error("{}: has no certificate", .path.display())]
+    #[error("{}: no certificate found", .path.display())]
     Empty { path: PathBuf },
     #[error("{}: {error}", .path.display())]
     Rejected { path: PathBuf, error: rustls::Error },
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Checks that the files can be loaded.
     ///
     /// # Errors
-    /// One of them is missing, or is not what it should be.
+    /// Returns an error if a file is missing or invalid.
     pub fn check(&self) -> Result<(), TlsError> {
         self.connector().map(drop)
     }

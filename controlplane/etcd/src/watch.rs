@@ -1,7 +1,7 @@
 //! Watches the key for changes.
 //!
-//! A change that the watch reports is only a reason to read the key. So a watch that is lost, late
-//! or compacted away costs time at most: the thread also reads the key now and then by itself.
+//! A watch event only triggers a read of the key. The thread also polls the key, so a watch that is lost, delayed or
+//! canceled by compaction can only add latency.
 
 use std::time::Duration;
 
@@ -13,14 +13,13 @@ use tokio::time::{sleep, timeout};
 use crate::client::{Client, ClientError};
 use crate::gateway;
 
-/// A pause before a watch that was lost is begun again.
+/// Delay before a lost watch is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
-/// Restart a watch after this much silence: its connection may be dead.
+/// A watch is restarted after being idle for this long, because its connection may be dead.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The longest line.
 const MAX_LINE_BYTES: usize = 256 * 1024;
 
-/// Watches `key` for ever, and signals each change as a hint. `active` shows whether the watch is up.
+/// Watches `key` forever and notifies `hints` of each change. `active` indicates whether the watch is up.
 pub(crate) async fn watch_key(
     mut client: Client,
     key: String,
@@ -38,7 +37,7 @@ pub(crate) async fn watch_key(
     }
 }
 
-/// Until the watch is over.
+/// Reads the watch stream until the watch ends.
 async fn read_stream(
     mut body: Incoming,
     hints: &Notify,

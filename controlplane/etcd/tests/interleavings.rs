@@ -1,7 +1,7 @@
-//! Nodes that ask one etcd, in memory: requests that come late, answers that are lost, nodes that
-//! are started anew. Thousands of schedules, each a seed; `ETCD_SEED=n` runs one again.
+//! Runs several nodes against an in-memory etcd, with delayed requests, lost replies and node restarts. Each of the
+//! thousands of schedules has a seed. Set `ETCD_SEED=n` to rerun one.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const NODES: usize = 3;
 struct Random(u64);
 
 impl Random {
-    /// Uniform in `0..end` (splitmix64).
+    /// Returns a uniform random value in `0..end` (splitmix64).
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -26,7 +26,7 @@ impl Random {
     }
 }
 
-/// The key, and each value that it ever had.
+/// An in-memory etcd that holds the key and the history of its values.
 struct Etcd {
     value: Vec<u8>,
     history: BTreeMap<Epoch, View>,
@@ -42,7 +42,7 @@ impl Etcd {
         match operation {
             Operation::Swap { expected, next } if *expected == self.value => {
                 let last = self.history.last_key_value().map(|(epoch, _)| epoch.next());
-                assert_eq!(last, Some(next.epoch), "an epoch is left out, or comes again");
+                assert_eq!(last, Some(next.epoch), "an epoch was skipped or repeated");
                 self.history.insert(next.epoch, next.clone());
                 self.value = next.to_json().into_bytes();
                 Reply::Written
@@ -57,9 +57,9 @@ struct Node {
     proposer: Proposer,
     register: QuorumRegister,
     channels: QuorumChannels,
-    /// What the member asks for until it has an outcome.
+    /// The view that the member keeps proposing until the proposal is decided.
     proposed: Option<View>,
-    /// The request that is waited for.
+    /// The number of the outstanding request.
     outstanding: Option<u64>,
 }
 
@@ -89,7 +89,7 @@ impl Node {
     }
 }
 
-/// A request, or its answer, on its way.
+/// A request or reply in flight.
 struct InFlight {
     number: u64,
     from: usize,
@@ -127,7 +127,7 @@ impl World {
             0..=4 => self.poll_member(index),
             5..=8 => self.send(index),
             9..=12 => self.deliver(),
-            // Its patience is at an end.
+            // The outstanding request times out.
             13 => self.nodes[index].outstanding = None,
             14 => self.nodes[index].proposer.schedule_read(),
             _ if self.random.below(8) == 0 => {
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// What the member does in a turn: it asks for one change until that has an outcome.
+    /// Runs one poll of the member, which repeats the same proposal until it is decided.
     fn poll_member(&mut self, index: usize) {
         let others = self.random.below(2);
         let node = &mut self.nodes[index];
@@ -148,20 +148,34 @@ impl World {
         let next = node.proposed.take().unwrap_or_else(|| view.next(node.id, &[backup][..others]));
         match node.register.compare_and_set(next.epoch.previous(), &next) {
             Proposal::Pending => node.proposed = Some(next),
-            // So it cannot come true any more. If it has, that was undone before this node knew.
+            // A lost proposal must never take effect later. If it did take effect, it has already been superseded.
             Proposal::Lost => {
                 let decided = self.etcd.history.get(&next.epoch);
                 let known = self.nodes[index].register.view().epoch;
-                assert!(decided.is_some(), "lost, and nothing was decided");
-                assert!(decided != Some(&next) || known > next.epoch, "lost what stands");
+                assert!(
+                    decided.is_some(),
+                    "the proposal was reported as lost, but its epoch is undecided"
+                );
+                assert!(
+                    decided != Some(&next) || known > next.epoch,
+                    "the current view was reported as lost"
+                );
             }
             Proposal::Won => {
-                assert_eq!(self.etcd.history.get(&next.epoch), Some(&next), "won without etcd");
+                assert_eq!(
+                    self.etcd.history.get(&next.epoch),
+                    Some(&next),
+                    "the proposal was reported as won, but etcd does not hold it"
+                );
                 self.won += 1;
             }
         }
         let view = self.nodes[index].register.view();
-        assert_eq!(self.etcd.history.get(&view.epoch), Some(view), "was never decided");
+        assert_eq!(
+            self.etcd.history.get(&view.epoch),
+            Some(view),
+            "the node holds a view that was never decided"
+        );
     }
 
     fn send(&mut self, index: usize) {
@@ -176,7 +190,7 @@ impl World {
         }
     }
 
-    /// Any request or answer comes to its end, or is lost. Who does not wait hears no answer.
+    /// Delivers or drops a random request or reply. A node ignores replies that it is no longer waiting for.
     fn deliver(&mut self) {
         if self.wire.is_empty() {
             return;
@@ -197,7 +211,7 @@ impl World {
         }
     }
 
-    /// A heartbeat brings the view of another node.
+    /// Simulates a heartbeat that carries another node's view.
     fn receive_heartbeat(&mut self, index: usize) {
         let from = self.random.below(NODES);
         let view = self.nodes[from].register.view().clone();
@@ -220,5 +234,5 @@ fn nodes_agree_on_history_despite_message_loss() {
         }
         won += world.won;
     }
-    assert!(fixed_seed.is_some() || won > SEEDS as usize, "too little happens: {won} changes");
+    assert!(fixed_seed.is_some() || won > SEEDS as usize, "too few changes were decided: {won}");
 }

@@ -1,4 +1,4 @@
-//! The model for the checker: the actions that are possible in a state, and their results.
+//! The model as seen by the checker: the actions enabled in each state, and their effects.
 
 use std::fmt;
 
@@ -9,37 +9,36 @@ use crate::mutant::Mutant;
 use crate::properties;
 use crate::state::{Budget, Heartbeat, Incarnation, Node, Phase, Stall, Status, View, World};
 
-/// Which register the nodes share.
+/// The kind of register that the nodes share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum Kind {
-    /// Each node keeps a copy, and heartbeats exchange the copies.
+    /// Each node keeps a copy of the register, and the copies are exchanged in heartbeats.
     Pair,
-    /// A pair that switches a silent peer off before it continues alone.
+    /// A pair in which a node powers off an unresponsive peer before continuing alone.
     Fenced,
-    /// One shared register, which answers late or never.
+    /// A single shared register, which may respond late or never.
     Quorum,
 }
 
-/// The initial state of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum InitialState {
-    /// Both have just started.
+    /// Both nodes have just started.
     Fresh,
-    /// Both hold the state.
+    /// Both nodes are in sync.
     Formed,
-    /// One serves alone, the other one is spare.
+    /// One node is the primary without a backup, and the other is a spare.
     Alone,
-    /// One serves alone, the other one has restored its snapshots and is not in sync yet.
+    /// One node is the primary, and the other has restored the snapshots but is not in sync yet.
     Joining,
 }
 
-/// How the nodes differ.
+/// A difference between the two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum Mismatch {
     None,
     /// Node a has more workers than b, so it cannot follow b after a switchover.
     Workers,
-    /// Neither can follow the other's log, so a switchover uses snapshots.
+    /// Neither node can apply the other's log, so a switchover uses snapshots.
     LogVersion,
 }
 
@@ -49,26 +48,26 @@ pub struct Faults {
     pub begin: InitialState,
     pub mismatch: Mismatch,
     pub crashes: u8,
-    /// Pair: how often a node stalls until its peer suspects it.
+    /// Maximum number of stalls that are long enough for the peer to suspect the node. Applies to pairs only.
     pub stalls: u8,
-    /// Pair: how often a direction of the link is cut, or also of the LAN.
+    /// Maximum number of one-way failures of the link, and of the LAN if `lan` is set. Applies to pairs only.
     pub cuts: u8,
     pub lan: bool,
-    /// Pair: how many heartbeats are lost on all paths.
+    /// Maximum number of heartbeats that are lost on all paths. Applies to pairs only.
     pub losses: u8,
-    /// How often a backup finds that its state is not the primary's.
+    /// Maximum number of times that a backup diverges from the primary and withdraws.
     pub withdrawals: u8,
-    /// How often an operator asks for a switchover.
+    /// Maximum number of switchovers requested by an operator.
     pub switchovers: u8,
-    /// Fence: how often a command switches a node off. Any number of commands may fail.
+    /// Maximum number of times that a fence command powers off a node. Any number of commands may fail.
     pub fences: u8,
-    /// Inputs that clients send; at most 4.
+    /// Number of client inputs, at most 4.
     pub inputs: u8,
-    /// No change of the register goes beyond this epoch.
+    /// The highest epoch that the register may reach.
     pub epochs: u8,
 }
 
-/// Two nodes, their paths, their register and their clients.
+/// A model of two nodes with their network paths, register and clients.
 #[derive(Debug, Clone, Copy)]
 pub struct Cluster {
     pub kind: Kind,
@@ -81,7 +80,7 @@ pub struct Cluster {
 pub enum Action {
     Crash(usize),
     Start(usize),
-    /// The backup leaves: its state is not the primary's.
+    /// The backup withdraws because its state has diverged from the primary's.
     Withdraw(usize),
     Stall(usize),
     ExtendStall(usize),
@@ -93,28 +92,27 @@ pub enum Action {
         from: usize,
     },
     Heal,
-    /// The node's fence command switches the peer off.
+    /// The node's fence command powers off the peer.
     PowerOff(usize),
     /// The node reads the outcome of its fence command.
     EndFence(usize),
-    /// The node sends a heartbeat.
     SendHeartbeat(usize),
-    /// The heartbeat of the node arrives at the other one.
+    /// The node's heartbeat arrives at its peer.
     ReceiveHeartbeat(usize),
-    /// A heartbeat of the node's previous run arrives.
+    /// A heartbeat from the node's previous incarnation arrives.
     ReceiveLateHeartbeat(usize),
-    /// The full queue of a stalled node drops the heartbeat.
+    /// The heartbeat is dropped because the stalled receiver's queue is full.
     Overrun(usize),
-    /// The heartbeat is lost.
+    /// The node's heartbeat is lost in the network.
     Lose(usize),
     Decide(usize, Decision),
     /// The proposal takes effect.
     Commit(View),
     /// The node learns the view of this epoch.
     Learn(usize, u8),
-    /// The primary logs and applies a client's segment, and answers through the gate.
+    /// The primary logs and applies a client segment, and sends the response through the gate.
     Input(usize),
-    /// What the node sent of its log arrives, and is confirmed.
+    /// The log sent by the node arrives at its peer, which confirms it.
     Deliver(usize),
     /// The node's confirmation arrives.
     Confirm(usize),
@@ -127,27 +125,31 @@ impl fmt::Debug for Action {
             Action::Crash(node) => write!(f, "{} crashes", name(node)),
             Action::Start(node) => write!(f, "{} starts", name(node)),
             Action::Withdraw(node) => write!(f, "{} withdraws", name(node)),
-            Action::Stall(node) => write!(f, "{} stands still", name(node)),
-            Action::ExtendStall(node) => write!(f, "{} stands still for longer", name(node)),
-            Action::Resume(node) => write!(f, "{} goes on", name(node)),
+            Action::Stall(node) => write!(f, "{} stalls", name(node)),
+            Action::ExtendStall(node) => {
+                write!(f, "{} stalls until its queues overflow", name(node))
+            }
+            Action::Resume(node) => write!(f, "{} resumes", name(node)),
             Action::CutLink { from } => write!(f, "link from {} is cut", name(from)),
             Action::CutLan { from } => write!(f, "LAN from {} is cut", name(from)),
-            Action::Heal => write!(f, "all paths work again"),
-            Action::PowerOff(node) => write!(f, "{} switches its peer off", name(node)),
-            Action::EndFence(node) => write!(f, "fence command of {} ends", name(node)),
+            Action::Heal => write!(f, "all paths recover"),
+            Action::PowerOff(node) => write!(f, "{} powers off its peer", name(node)),
+            Action::EndFence(node) => write!(f, "fence command of {} exits", name(node)),
             Action::SendHeartbeat(node) => write!(f, "{} sends a heartbeat", name(node)),
-            Action::ReceiveHeartbeat(from) => write!(f, "heartbeat of {} arrives", name(from)),
+            Action::ReceiveHeartbeat(from) => write!(f, "heartbeat from {} arrives", name(from)),
             Action::ReceiveLateHeartbeat(from) => {
-                write!(f, "heartbeat of the run of {} before arrives", name(from))
+                write!(f, "heartbeat from the previous incarnation of {} arrives", name(from))
             }
-            Action::Overrun(from) => write!(f, "heartbeat of {} finds no room", name(from)),
-            Action::Lose(from) => write!(f, "heartbeat of {} is lost", name(from)),
+            Action::Overrun(from) => {
+                write!(f, "heartbeat from {} is dropped by a full queue", name(from))
+            }
+            Action::Lose(from) => write!(f, "heartbeat from {} is lost", name(from)),
             Action::Decide(node, decision) => write!(f, "{} decides: {decision:?}", name(node)),
             Action::Commit(view) => write!(f, "register becomes {view:?}"),
             Action::Learn(node, epoch) => write!(f, "{} learns of epoch {epoch}", name(node)),
-            Action::Input(node) => write!(f, "a segment comes to {}", name(node)),
-            Action::Deliver(from) => write!(f, "log of {} arrives", name(from)),
-            Action::Confirm(from) => write!(f, "confirmation of {} arrives", name(from)),
+            Action::Input(node) => write!(f, "{} receives a segment", name(node)),
+            Action::Deliver(from) => write!(f, "log from {} arrives", name(from)),
+            Action::Confirm(from) => write!(f, "confirmation from {} arrives", name(from)),
         }
     }
 }
@@ -161,7 +163,7 @@ impl Cluster {
         self.mutant == Some(mutant)
     }
 
-    /// `Member::can_follow`, in a switchover by log.
+    /// Models `Member::can_follow` for a log-based switchover.
     pub(crate) fn can_follow(&self, index: usize) -> bool {
         self.faults.mismatch != Mismatch::Workers || index == 1
     }
@@ -221,7 +223,7 @@ impl Cluster {
             Action::Withdraw(index) => {
                 world.budget.withdrawals -= 1;
                 world.loss_allowed = true;
-                // `Member::withdraw`: even while its proposal is undecided.
+                // As in `Member::withdraw`, the node withdraws even while its proposal is undecided.
                 self.edit(world, index, Node::become_spare)?;
             }
             Action::Stall(index) => self.stall(world, index),
@@ -268,10 +270,10 @@ impl Cluster {
         Some(())
     }
 
-    /// Sends a heartbeat with the node's current state. It replaces one that is still in flight.
+    /// Sends a heartbeat with the node's current state, replacing any heartbeat that is still in flight.
     ///
-    /// It names the receiver's current run. A heartbeat for another run would only introduce the
-    /// sender.
+    /// The heartbeat is addressed to the receiver's current incarnation. A heartbeat for any other incarnation would
+    /// only make the sender known.
     pub(crate) fn send_heartbeat(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let receiver = world.nodes[1 - index].as_ref()?;
@@ -279,13 +281,13 @@ impl Cluster {
         if cut.link && cut.lan {
             return None;
         }
-        // The full queue of a stalled node keeps what came first.
+        // The queue of a stalled node is full, so it keeps the earlier heartbeat.
         if receiver.stall == Some(Stall::Long) && world.heartbeats[index].now.is_some() {
             return None;
         }
         let quorum = self.is_quorum();
         let status = node.status();
-        // With a quorum a newer view may be learned at any time anyway.
+        // With a quorum, a node can learn a newer view at any time, so most heartbeats can omit the view.
         let ends_join = matches!(receiver.phase, Phase::Joining { .. })
             && node.view.contains(receiver.incarnation)
             && !matches!(status, Status::Admitting { .. });
@@ -302,7 +304,7 @@ impl Cluster {
             stale: false,
         };
         if receiver.peer == Some(heartbeat) && world.heartbeats[index].now.is_none() {
-            // A repeated heartbeat changes nothing, unless the receiver has changed since.
+            // A duplicate heartbeat has no effect unless the receiver's state has changed in the meantime.
             let mut trial = *world;
             self.receive_heartbeat(&mut trial, heartbeat);
             if quorum || trial == *world {
@@ -316,7 +318,8 @@ impl Cluster {
     fn receive_heartbeat(&self, world: &mut World, heartbeat: Heartbeat) -> Option<()> {
         let index = 1 - heartbeat.from.node();
         let node = world.nodes[index].as_mut().filter(|node| node.is_running())?;
-        // `Peer::is_newer_incarnation`: a run that has ended cannot echo what only its successor received.
+        // As in `Peer::is_newer_incarnation`, an ended incarnation cannot echo a value that only its successor
+        // received.
         let is_outdated = node.peer.is_some_and(|peer| peer.from > heartbeat.from);
         if heartbeat.to != node.incarnation
             || is_outdated && !self.has_mutant(Mutant::FormerRunReturns)

@@ -1,13 +1,13 @@
-//! The fence of a pair: `register/fenced.rs`, and `Member::poll_change` in `member/change.rs`.
+//! Models the fence of a pair: `register/fenced.rs`, and `Member::poll_change` in `member/change.rs`.
 //!
-//! A command may take any time, fail, or race with the peer's command. A command that outlives its
-//! node is the same as a crash of the peer. A lone start begins again at epoch 1, so it assumes that
-//! the peer's last heartbeats arrive before the command exits.
+//! A fence command may take arbitrarily long, fail, or race with the peer's command. A command that outlives its node
+//! is equivalent to a crash of the peer. A node that starts alone begins again at epoch 1, so it assumes that the
+//! peer's last heartbeats arrive before the command exits.
 //!
-//! The model relies on these rules of the code:
+//! The model relies on these invariants of the implementation:
 //!
-//! - every decision that rests on the peer's silence waits for a successful command
-//!   (`Intent::excludes_unresponsive_peer`), and the node decides nothing else meanwhile;
+//! - every decision that is based on the peer being unresponsive waits for a successful command
+//!   (`Intent::excludes_unresponsive_peer`), and the node makes no other decision in the meantime;
 //! - a node ignores the peer's views while its command runs (`FencedRegister::observe`).
 
 use crate::cluster::{Cluster, Kind};
@@ -17,7 +17,7 @@ use crate::mutant::Mutant;
 use crate::state::{Fence, Phase, Reason, World};
 
 impl Cluster {
-    /// Takes a decision that rests only on the peer's silence. With a fence, it starts the command.
+    /// Makes a decision that is based only on the peer being unresponsive. With a fence, starts the command first.
     pub(crate) fn exclude_unresponsive(
         &self,
         world: &mut World,
@@ -32,18 +32,18 @@ impl Cluster {
         self.edit(world, index, |node| node.fence = Some(Fence { decision, peer_is_off: false }))
     }
 
-    /// The command switches off the peer's machine, whichever run is on it.
+    /// Powers off the peer's machine, regardless of which incarnation is running on it.
     pub(crate) fn power_off(&self, world: &mut World, index: usize) -> Option<()> {
         world.budget.fences = world.budget.fences.checked_sub(1)?;
         let fence = world.nodes[index].as_mut()?.fence.as_mut()?;
         fence.peer_is_off = true;
-        // A node without the state cannot tell a dead primary from an unreachable one.
+        // A node without the state cannot distinguish a dead primary from an unreachable one.
         world.loss_allowed |= fence.decision == Decision::StartAlone;
         world.crash(1 - index);
         Some(())
     }
 
-    /// The node reads the outcome: success if the command has switched the peer off, else failure.
+    /// Handles the result of the fence command, which succeeded only if it powered off the peer.
     pub(crate) fn end_fence(&self, world: &mut World, index: usize) -> Option<()> {
         let in_flight = world.heartbeats[1 - index].late.is_some();
         let node = world.nodes[index].as_mut()?;
@@ -58,7 +58,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::apply_change`.
+    /// Models `Member::apply_change`.
     fn continue_alone(&self, world: &mut World, index: usize, decision: Decision) -> Option<()> {
         let reason = match decision {
             Decision::StartAlone => Reason::FreshStart,

@@ -1,27 +1,26 @@
-//! A model of register, roles and gate, small enough to visit every state.
+//! A model of the register, roles and gate that is small enough to check exhaustively.
 //!
-//! It describes two nodes in the terms of `controlplane` and `replication`, without time, frames
-//! and TCP. Every event is an [`Action`], and the checker tries them in every order. The model runs
-//! none of the product's code. Its comments name the method of `Member` or of a register that a
-//! function represents: change both together.
+//! The model describes two nodes in the terms of `controlplane` and `replication`, but omits time, frames and TCP.
+//! Every event is an [`Action`], and the checker explores all interleavings. The model runs no product code. Its
+//! comments name the `Member` or register method that each function models. Keep the two in sync.
 //!
-//! There are three registers. [`Kind::Quorum`] is asynchronous: a message may be late, lost, repeated
-//! or reordered, a timeout may fire at any moment, and a frozen node is never scheduled.
-//! [`Kind::Pair`] assumes more: a node suspects only a peer that is dead, frozen or cut off on
-//! every path, and whose earlier messages have arrived. [`Kind::Fenced`] is a pair that
-//! switches a silent peer off first, and so also tolerates partitions.
+//! There are three kinds of register. [`Kind::Quorum`] is asynchronous: messages may be delayed, lost, duplicated or
+//! reordered, a timeout may fire at any moment, and a stalled node is simply not scheduled. [`Kind::Pair`] makes
+//! stronger assumptions: a node suspects its peer only if the peer is dead, stalled or unreachable on every path, and
+//! all of its earlier messages have arrived. [`Kind::Fenced`] is a pair that first powers off an unresponsive peer, and
+//! therefore also tolerates partitions.
 //!
-//! Left out:
+//! The model omits:
 //!
-//! - how a majority decides: the register is never wrong and may never answer.
-//!   `controlplane/quorum` tests the voters, with disks that tear;
-//! - frames, batches and windows: a log delivers a prefix of what was appended, or nothing;
-//! - a second shard or worker, and the bytes of a connection: an input stands for what a client
-//!   sent, an answer for all that follows from it;
+//! - the consensus protocol. The register is always correct but may never respond. `controlplane/quorum` tests the
+//!   voters, including torn writes;
+//! - frames, batches and windows. A log delivers a prefix of what was appended, or nothing;
+//! - multiple shards or workers, and connection data. An input represents data sent by a client, and a response
+//!   represents all the output that results from it;
 //! - in-sync sets of more than two nodes, except in [`Majority`];
-//! - other configurations, manifests, drains, and an operator's statement that a run has ended.
+//! - differing configurations, manifests, drains, and an operator declaring that an incarnation has ended.
 //!
-//! Start reading at `cluster.rs`, then `member.rs` (rules of the phases) and `log.rs` (the gate).
+//! Start reading at `cluster.rs`, then `member.rs` (phase transitions) and `log.rs` (the gate).
 
 mod cluster;
 mod fence;

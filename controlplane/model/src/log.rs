@@ -1,17 +1,16 @@
-//! The log between the nodes, and the gate behind it: `replication::{Session, Gate}` and how
-//! `worker` uses them.
+//! Models the replication log and the gate: `replication::{Session, Gate}` and their use in `worker`.
 //!
-//! The model relies on these rules of the code: an answer leaves when the backup has confirmed its
-//! position in this very log, or when the gate is open; a log is identified by its epoch and both
-//! runs; and a node that takes over confirms nothing of the old log from then on.
+//! The model relies on these invariants of the implementation. A response is released only when the backup has
+//! confirmed its position in the same log, or when the gate is open. A log is identified by its epoch and the
+//! incarnations of both nodes. A node that takes over stops confirming the old log.
 
 use crate::cluster::Cluster;
 use crate::mutant::Mutant;
 use crate::state::{Incarnation, LogId, Node, Phase, World};
 
 impl Cluster {
-    /// One pass of the primary's poll loop: it logs, applies and answers a segment. The gate
-    /// releases or holds the answer.
+    /// Models one iteration of the primary's poll loop, which logs, applies and responds to a segment. The gate either
+    /// releases or holds the response.
     pub(crate) fn input(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_mut().filter(|node| node.serves())?;
         node.state.push(world.budget.inputs * 2 + index as u8);
@@ -70,7 +69,7 @@ impl Cluster {
     }
 }
 
-/// Sends the answers that the gate releases.
+/// Sends the responses that the gate releases.
 pub fn release(world: &mut World, index: usize) {
     let Some(node) = world.nodes[index].as_ref().filter(|node| node.serves()) else { return };
     let releasable = if node.phase.gate_is_open() { node.state.len() } else { node.confirmed };
@@ -78,8 +77,7 @@ pub fn release(world: &mut World, index: usize) {
     world.respond(index, &released);
 }
 
-/// The primary sends its log, or a snapshot and the log after it. This includes everything it sent
-/// before.
+/// Sends the primary's log, or a snapshot and the log after it. The message includes everything sent earlier.
 pub fn ship(world: &mut World, index: usize) {
     let Some(node) = &world.nodes[index] else { return };
     let ours = |log: &LogId| log.primary == node.incarnation;
@@ -89,7 +87,7 @@ pub fn ship(world: &mut World, index: usize) {
 }
 
 impl World {
-    /// Drops messages that can no longer have an effect, so that equivalent states are equal.
+    /// Drops messages that can no longer have an effect, so that equivalent states compare equal.
     pub fn prune_dead_messages(&mut self) {
         let World { nodes, batches, confirmations, heartbeats, .. } = self;
         let is_alive = |incarnation: Incarnation| {

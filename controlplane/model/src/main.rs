@@ -1,4 +1,4 @@
-//! Visits the states of a model within the given bounds, and shows the first violated property.
+//! Explores the states of a model within the given bounds and prints the first property violation.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -10,27 +10,27 @@ use controlplane_model::{
 };
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
-/// Visit every state of a model of register, roles and gate.
+/// Exhaustively check a model of the register, roles and gate.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
     what: Command,
     #[arg(long, global = true, default_value_t = 2)]
     threads: usize,
-    /// Give up after this time.
+    /// Time limit for the search, in seconds.
     #[arg(long, global = true, default_value_t = 600)]
     seconds: u64,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Two nodes with a register that is never wrong, and late or silent.
+    /// Check two nodes with a register that is always correct but may respond late or never.
     Quorum(Bounds),
-    /// Two nodes that decide between themselves.
+    /// Check two nodes without an external register.
     Pair(Bounds),
-    /// Two nodes that switch a silent peer off.
+    /// Check two nodes that power off an unresponsive peer.
     Fenced(Bounds),
-    /// Three or four nodes; packets wait for a majority.
+    /// Check three or four nodes under the majority commit rule.
     Majority(MajorityBounds),
 }
 
@@ -38,32 +38,32 @@ enum Command {
 struct Bounds {
     #[arg(long, default_value = "fresh")]
     begin: InitialState,
-    /// How the nodes differ.
+    /// Difference between the two nodes.
     #[arg(long, default_value = "none")]
     mismatch: Mismatch,
-    /// A rule to break.
+    /// Mutant to enable, which deliberately breaks one rule.
     #[arg(long)]
     plant: Option<Mutant>,
     #[arg(long, default_value_t = 1)]
     crashes: u8,
-    /// How often a node stalls (pair).
+    /// Maximum number of node stalls. Applies to pairs only.
     #[arg(long, default_value_t = 0)]
     stalls: u8,
-    /// How often a direction of a path is cut (pair).
+    /// Maximum number of one-way path failures. Applies to pairs only.
     #[arg(long, default_value_t = 0)]
     cuts: u8,
-    /// Cut the LAN too, so that nodes can be cut off from each other.
+    /// Allow LAN failures too, so that the nodes can be fully partitioned.
     #[arg(long)]
     lan: bool,
-    /// How many heartbeats are lost (pair).
+    /// Maximum number of lost heartbeats. Applies to pairs only.
     #[arg(long, default_value_t = 0)]
     losses: u8,
-    /// How often a backup finds that its state differs from the primary's.
+    /// Maximum number of times that a backup diverges from the primary and withdraws.
     #[arg(long, default_value_t = 0)]
     withdrawals: u8,
     #[arg(long, default_value_t = 0)]
     switchovers: u8,
-    /// How often a fence switches a node off (fenced).
+    /// Maximum number of times that the fence powers off a node. Applies to `fenced` only.
     #[arg(long, default_value_t = 1)]
     fences: u8,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=4))]
@@ -76,10 +76,10 @@ struct Bounds {
 struct MajorityBounds {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=4))]
     nodes: u8,
-    /// How many of them are in sync at the beginning.
+    /// Number of nodes that are initially in sync.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=4))]
     in_sync: u8,
-    /// A rule to break.
+    /// Mutant to enable, which deliberately breaks one rule.
     #[arg(long)]
     plant: Option<MajorityMutant>,
     #[arg(long, default_value_t = 0)]
@@ -145,14 +145,14 @@ where
         .join();
     let (states, depth) = (checked.unique_state_count(), checked.max_depth());
     let seconds = started.elapsed().as_secs();
-    let incomplete = if started.elapsed() >= limit { ", not all of them" } else { "" };
-    println!("{states} states{incomplete}, up to {depth} actions deep, in {seconds} s");
+    let incomplete = if started.elapsed() >= limit { " (incomplete)" } else { "" };
+    println!("{states} states{incomplete}, maximum depth {depth}, in {seconds} s");
     for property in checked.model().properties() {
         let found = checked.discovery(property.name);
         match (property.expectation, found) {
-            (Expectation::Sometimes, Some(_)) => println!("seen: {}", property.name),
-            (Expectation::Sometimes, None) => println!("never seen: {}", property.name),
-            (_, None) => println!("kept: {}", property.name),
+            (Expectation::Sometimes, Some(_)) => println!("reached: {}", property.name),
+            (Expectation::Sometimes, None) => println!("never reached: {}", property.name),
+            (_, None) => println!("holds: {}", property.name),
             (_, Some(path)) => print_counterexample(property.name, path),
         }
     }
@@ -162,7 +162,7 @@ fn print_counterexample<State: Copy + Debug + PartialEq, Action: Debug + Partial
     property: &str,
     path: Path<State, Action>,
 ) {
-    println!("BROKEN: {property}");
+    println!("VIOLATED: {property}");
     let last = *path.last_state();
     for (number, action) in path.into_actions().iter().enumerate() {
         println!("{:4} {action:?}", number + 1);

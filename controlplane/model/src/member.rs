@@ -1,43 +1,41 @@
-//! The rules of the phases: `controlplane::member`. What differs by register is in `pair.rs` and
-//! `quorum.rs`.
+//! Models the phase transitions of `controlplane::member`. Register-specific behavior is in `pair.rs` and `quorum.rs`.
 //!
-//! The model relies on these rules of the code, whatever the register:
+//! The model relies on these invariants of the implementation, for every kind of register:
 //!
-//! - a node with an undecided proposal decides nothing else (`Member::poll`). It may still be
-//!   removed or superseded, or withdraw;
-//! - a change that was won is carried out, but not by a node that has dropped its state
-//!   (`Member::apply_change`);
-//! - only a run that the view names takes over, and only as a backup; a backup that the view does
-//!   not name becomes a spare first (`Member::reconcile`);
-//! - a spare starts afresh, and reports that, before it asks to serve (`Member::start_fresh`);
-//! - only an answer to something sent after this node knew the view proves that a run has ended or
-//!   holds nothing (`Member::possible_holder`);
-//! - a run that has ended never returns, however late its messages arrive (`Peer::is_newer_incarnation`);
-//! - a node that is counted in has the log of all that left before the gate closed, and an
-//!   admission stands while its change is undecided (`Member::poll_admission`).
+//! - a node with an undecided proposal makes no other decision (`Member::poll`). It may still withdraw, or be removed
+//!   or superseded;
+//! - a node carries out a change that it has won, unless it has dropped its state (`Member::apply_change`);
+//! - only a backup whose incarnation is in the view takes over. A backup that is not in the view first becomes a spare
+//!   (`Member::reconcile`);
+//! - a spare returns to the starting phase, and reports that, before it proposes to serve (`Member::start_fresh`);
+//! - only a reply to a message sent after this node learned the view proves that an incarnation has ended or holds no
+//!   state (`Member::possible_holder`);
+//! - an ended incarnation never becomes current again, however late its messages arrive (`Peer::is_newer_incarnation`);
+//! - a node that is added to the in-sync set holds the log for all packets released before the gate closed, and an
+//!   admission is never aborted while its change is undecided (`Member::poll_admission`).
 
 use crate::cluster::Cluster;
 use crate::log;
 use crate::mutant::Mutant;
 use crate::state::{Heartbeat, Incarnation, Node, Phase, Reason, Status, View, World};
 
-/// A decision that a node may take. Most need only a timeout.
+/// A decision that a node can make. Most are triggered by a timeout alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Decision {
-    /// Two fresh nodes: propose to be their primary.
+    /// Propose a view that pairs two fresh nodes, with this node as the primary.
     Form,
-    /// The peer acknowledged the proposal, or, in a pair, never will.
+    /// The peer has acknowledged the proposal. With `NotFormed`, which occurs only in a pair, it never will.
     Formed,
     NotFormed,
-    /// A spare begins as if it had just been started.
+    /// Return a spare to the starting phase.
     FreshStart,
     /// Serve alone with an empty state.
     StartAlone,
-    /// The peer serves.
+    /// Become a spare because the peer is already serving.
     StandBy,
     TakeOver,
     Remove,
-    /// Pair: the removed backup acknowledged it, or is gone.
+    /// Open the gate because the removed backup has acknowledged its removal or is gone. Applies to pairs only.
     OpenGate,
     Admit,
     CloseGate,
@@ -45,16 +43,16 @@ pub enum Decision {
     AbortAdmission,
     Join,
     AbortJoin,
-    /// A switchover begins, completes or is cancelled.
+    /// Start a switchover. The next two decisions complete and cancel it.
     StartSwitchover,
     CompleteSwitchover,
     CancelSwitchover,
-    /// Pair: the peer never answers a node in doubt.
+    /// End the post-stall quarantine because the peer never responds. Applies to pairs only.
     ExpireQuarantine,
 }
 
 impl Decision {
-    /// What a node in this phase has to decide.
+    /// Returns the decisions that a node can make in `phase`.
     pub(crate) fn in_phase(phase: Phase) -> &'static [Decision] {
         use Decision::{
             AbortAdmission, AbortJoin, AddBackup, Admit, CancelSwitchover, CloseGate,
@@ -80,23 +78,23 @@ impl Decision {
 }
 
 impl Node {
-    /// `Member::is_pending`.
+    /// Models `Member::is_pending`.
     pub fn phase_is_pending(&self) -> bool {
         matches!(self.phase, Phase::Forming { .. } | Phase::Removing { .. })
     }
 }
 
 impl Cluster {
-    /// `None` when the node has no reason for it.
+    /// Applies a decision. Returns `None` if its preconditions are not met.
     pub(crate) fn decide(&self, world: &mut World, index: usize, decision: Decision) -> Option<()> {
         let node = world.nodes[index].as_ref().filter(|node| node.is_running())?;
-        // `Member::poll_change`: a proposal may take effect at any time.
+        // As in `Member::poll_change`, the node must wait, because a proposal may take effect at any time.
         let premature = decision == Decision::AbortAdmission
             && self.has_mutant(Mutant::AbandonsWhileCountingIn);
         if node.proposal.is_some() && !premature || node.fence.is_some() {
             return None;
         }
-        // A node in doubt decides nothing against its peer.
+        // A quarantined node makes no decision that excludes its peer.
         if node.quarantine.is_some() && decision != Decision::ExpireQuarantine {
             return self.decide_in_quarantine(world, index, decision);
         }
@@ -160,13 +158,13 @@ impl Cluster {
     ) -> Option<()> {
         change(world.nodes[index].as_mut()?);
         if !self.is_quorum() {
-            // `Peers::expedite_heartbeat`, and `send` in the same poll.
+            // Models `Peers::expedite_heartbeat`, followed by `send` in the same poll.
             self.send_heartbeat(world, index);
         }
         Some(())
     }
 
-    /// `Member::poll_starting`: a fresh peer that ranks lower. Node 0 outranks node 1.
+    /// Models `Member::poll_starting`. Returns the peer if it is fresh and has a lower rank. Node 0 outranks node 1.
     fn fresh_peer(&self, world: &World, index: usize) -> Option<Incarnation> {
         let node = world.nodes[index].as_ref()?;
         let fresh =
@@ -202,16 +200,16 @@ impl Cluster {
         let node = world.nodes[index].as_ref()?;
         let backup = match node.phase {
             Phase::WithBackup { backup, .. } => backup,
-            // `Member::forming_failed`: with a quorum it takes a change to leave the peer out.
+            // As in `Member::forming_failed`, excluding the peer requires a register change when there is a quorum.
             Phase::Forming { partner, .. } if self.is_quorum() => partner,
-            // `Member::abort_if_failed`.
+            // Models `Member::abort_if_failed`.
             Phase::SwitchingOver { backup, .. } if self.is_quorum() => backup,
             _ => return None,
         };
         if !self.is_quorum() {
             return self.remove_in_pair(world, index, backup);
         }
-        // At any moment, so also after any `backup_timeout_us` (`Member::backup_timed_out`).
+        // The removal can happen at any moment, which covers every `backup_timeout_us` (`Member::backup_timed_out`).
         self.propose(world, index, None, Reason::Remove)?;
         if self.has_mutant(Mutant::OpensBeforeCommit) {
             self.edit(world, index, |node| node.phase = Phase::Alone)?;
@@ -220,7 +218,7 @@ impl Cluster {
         Some(())
     }
 
-    /// The phase that begins when the register has decided an admission.
+    /// Returns the phase that the primary enters once the register has decided an admission.
     pub(crate) fn admission(&self, partner: Incarnation, log: u8) -> Phase {
         if self.uses_snapshots() {
             Phase::SendingSnapshots { partner, log }
@@ -229,7 +227,7 @@ impl Cluster {
         }
     }
 
-    /// `Member::poll_admission`: the partner has restored the snapshot.
+    /// Closes the gate once the partner has restored the snapshot. Models `Member::poll_admission`.
     fn close_gate(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_mut()?;
         let restored = node.peer_status() == Some(Status::Joining { restored: true });
@@ -240,7 +238,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::poll_admission`: the partner has the log of all that left before the gate closed.
+    /// Adds the partner once it holds the log for all ungated packets. Models `Member::poll_admission`.
     fn add_backup(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let Phase::Admitting { partner, closed_at, .. } = node.phase else { return None };
@@ -251,7 +249,7 @@ impl Cluster {
         self.propose(world, index, Some(partner), Reason::AddBackup)
     }
 
-    /// `Member::abort_reason`.
+    /// Models `Member::abort_reason`.
     fn abort_admission(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let (Phase::Admitting { partner, .. } | Phase::SendingSnapshots { partner, .. }) =
@@ -267,7 +265,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::consider_joining`.
+    /// Models `Member::consider_joining`.
     fn join(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let peer = node.peer.filter(|_| node.phase == Phase::Spare)?;
@@ -280,17 +278,17 @@ impl Cluster {
         })
     }
 
-    /// `Member::poll_join`: the attempt is over.
+    /// Ends a failed attempt to join. Models `Member::poll_join`.
     pub(crate) fn abort_join(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let Phase::Joining { primary, restored, .. } = node.phase else { return None };
         let admits = |status| matches!(status, Status::Admitting { partner, .. } if partner == node.incarnation);
         let ended = node.is_superseded(primary);
-        // `Member::receive` adopts the view of a heartbeat before anything else is decided.
+        // `Member::receive` adopts the view in a heartbeat before any other decision is made.
         let dismisses =
             |peer: Heartbeat| !admits(peer.status) && peer.view.epoch <= node.view.epoch;
         let dismissed = !ended && node.peer.is_some_and(dismisses);
-        // `Member::may_be_named`.
+        // Models `Member::may_be_named`.
         let may_be_named = if self.is_quorum() {
             node.view.primary == Some(primary)
         } else {
@@ -301,7 +299,7 @@ impl Cluster {
         self.edit(world, index, Node::become_spare)
     }
 
-    /// `Member::start_fresh`.
+    /// Models `Member::start_fresh`.
     fn start_fresh(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref().filter(|node| node.phase == Phase::Spare)?;
         let has_view = self.is_quorum() && node.view.primary.is_some();
@@ -319,8 +317,8 @@ impl Cluster {
         })
     }
 
-    /// `Member::switch_over`, on an operator's order. With a quorum the node asks the register at
-    /// once, and quiesces after the answer.
+    /// Models `Member::switch_over`, triggered by an operator command. With a quorum, the node proposes the change
+    /// immediately and quiesces once it is decided.
     fn start_switchover(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let Phase::WithBackup { backup, log } = node.phase else { return None };
@@ -334,7 +332,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::poll_switchover`: the whole log is confirmed, so the gate is empty.
+    /// Completes a switchover once the whole log is confirmed and the gate is empty. Models `Member::poll_switchover`.
     fn complete_switchover(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         if let Phase::SendingSnapshots { partner, .. } = node.phase {

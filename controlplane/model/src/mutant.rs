@@ -1,64 +1,63 @@
-//! Errors that can be planted, to check that the model finds them.
+//! Mutants: deliberate bugs that verify that the model checker detects violations.
 
-/// A rule that is broken on purpose.
+/// A deliberately broken rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum Mutant {
-    /// Packets leave before the backup has confirmed their log.
+    /// Packets are released before the backup has confirmed their log.
     ReleasesBeforeConfirmation,
-    /// The gate opens when the removal of the backup is proposed, not when it is committed.
+    /// The gate opens when the removal of the backup is proposed, instead of when it is committed.
     OpensBeforeCommit,
-    /// A backup that suspects its primary serves without asking the register.
+    /// A backup that suspects its primary starts serving without a register change.
     TakesOverWithoutRegister,
-    /// A change is written whatever the register holds by then.
+    /// A change is written regardless of the register's current value.
     WritesBlindly,
-    /// A joining node is counted in before it has the log of all that left before the gate closed.
+    /// A joining node is added before it holds the log for all packets released before the gate closed.
     CountsInUnsettled,
-    /// An admission is given up, and the gate opened, while the change that counts the partner in
-    /// may still take effect.
+    /// An admission is aborted and the gate is opened while the change that adds the partner may still take effect.
     AbandonsWhileCountingIn,
-    /// A run counts as ended when any other run of its node is known, older or newer.
+    /// An incarnation is considered ended if any other incarnation of its node is known, even an older one.
     AnotherRunMeansEnded,
-    /// A late heartbeat makes an earlier run the peer's current one.
+    /// A delayed heartbeat makes an earlier incarnation of the peer current again.
     FormerRunReturns,
-    /// A node outside the in-sync set takes over with the state that it once had.
+    /// A node outside the in-sync set takes over with its stale state.
     RemovedTakesOver,
-    /// A new primary goes on confirming the log of the old one.
+    /// A new primary keeps confirming the old primary's log.
     ConfirmsAfterTakeover,
-    /// A confirmation of an earlier log counts for the present one.
+    /// A confirmation for an earlier log is accepted for the current log.
     ConfirmsAnyLog,
-    /// A node that has dropped its state serves when its late proposal wins.
+    /// A node that has dropped its state starts serving when its delayed proposal wins.
     ServesWithoutState,
-    /// A node asks to serve while it reports that it is spare.
+    /// A node proposes to serve while it still reports itself as a spare.
     AsksAsSpare,
-    /// A starting node does not report that it has asked to serve.
+    /// A starting node does not report that it has proposed to serve.
     AsksUnsaid,
-    /// A node that has asked to serve accepts an invitation to form a pair.
+    /// A node that has proposed to serve accepts an invitation to form a pair.
     JoinsWhileAsking,
-    /// The service is handed over before all that was logged is confirmed.
+    /// A switchover completes before the whole log is confirmed.
     HandsOverUnsettled,
-    /// In a switchover, the successor opens its gate if the former primary has ended.
+    /// In a switchover, the successor opens its gate if the previous primary has exited.
     ServesBesideTheEnded,
-    /// In a switchover, the successor serves before the former primary has quiesced.
+    /// In a switchover, the successor starts serving before the previous primary has quiesced.
     ServesBesideTheFormer,
-    /// A joining node that missed its admission and a switchover to it serves at once.
+    /// A joining node that missed both its admission and a switchover to it starts serving immediately.
     ServesWhenCountedInUnheard,
-    /// A primary with more workers than its successor leaves itself out of the view that it proposes, which then equals
-    /// the view of the successor's takeover.
+    /// A primary with more workers than its successor omits itself from the proposed view, which is then identical to
+    /// the view that the successor would propose in a takeover.
     ViewOmitsProposer,
-    /// A successor drops the snapshots that it has restored when the primary falls silent.
+    /// A successor drops its restored snapshots when the primary becomes unresponsive.
     DropsRestoredState,
-    /// Pair: a node ignores its own stall.
+    /// In a pair, a node skips the quarantine after a stall.
     NeverDoubts,
-    /// Pair: the gate opens before a reachable backup has acknowledged its removal.
+    /// In a pair, the gate opens before a reachable backup has acknowledged its removal.
     OpensUnacknowledged,
-    /// Pair: a primary goes on without its backup before the detection timeout.
+    /// In a pair, a primary removes its backup before the detection timeout expires.
     RemovesEarly,
-    /// Pair: a joining node ignores its own stall.
+    /// In a pair, a joining node skips the quarantine after a stall.
     JoinsWithoutQuarantine,
-    /// Pair: the gate opens for a removed backup whose last heartbeat reported that it was joining.
+    /// In a pair, the gate opens for a removed backup whose last heartbeat reported that it was joining.
     TrustsJoiningHeartbeat,
-    /// Fence: the gate opens without the fence when a removed backup falls silent.
+    /// In a fenced pair, the gate opens without fencing when a removed backup becomes unresponsive.
     FenceSkipped,
-    /// Fence: a backup acknowledges its removal while its command is running.
+    /// In a fenced pair, a backup acknowledges its removal while its fence command is running.
     AcknowledgesWhileFencing,
 }

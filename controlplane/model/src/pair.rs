@@ -1,18 +1,18 @@
-//! The register of a pair: each node has a copy, and heartbeats exchange the copies. Safety depends
-//! on timing. A suspected node is dead, frozen or cut off, and a node that was frozen doubts its
-//! own role.
+//! Models the register of a pair, in which each node has a copy and the copies are exchanged in heartbeats. Safety
+//! depends on timing: a suspected node really is dead, stalled or partitioned, and a node that has stalled enters
+//! quarantine.
 //!
-//! The model relies on these rules of the code:
+//! The model relies on these invariants of the implementation:
 //!
-//! - the gate opens when the removed backup has acknowledged its removal, has ended or holds no
-//!   state (`Member::cannot_take_over`), or by another change if it is silent on all paths;
-//! - a node that forms a pair serves when the peer has reported the same view (`Member::poll_forming`);
-//! - of two views of one epoch the one that still waits for an acknowledgement yields, then the one
-//!   of the lower rank (`Member::resolve_view_conflict`);
-//! - after a stall a node decides and sends nothing until its peer has answered something new
+//! - the gate opens when the removed backup has acknowledged its removal, has ended or holds no state
+//!   (`Member::cannot_take_over`), or after a further change if the backup is unresponsive on all paths;
+//! - a node that forms a pair starts serving once the peer has reported the same view (`Member::poll_forming`);
+//! - if two views have the same epoch, the one that still awaits an acknowledgment loses. Otherwise the view of the
+//!   lower-ranked node loses (`Member::resolve_view_conflict`);
+//! - after a stall, a node makes no decisions and sends no packets until its peer has replied to a new heartbeat
 //!   (`member/quarantine.rs`);
-//! - `lone_start_us` is longer than a detection and a short stall together, on clocks that run
-//!   alike (`MemberConfig::validate`).
+//! - `lone_start_us` exceeds the detection timeout plus a short stall, and the clocks run at the same rate
+//!   (`MemberConfig::validate`).
 
 use crate::cluster::Cluster;
 use crate::log;
@@ -25,19 +25,19 @@ use crate::state::{
 };
 
 impl Cluster {
-    /// `Peer::is_silent`. With a quorum a timeout may fire at any time. In a pair it fires only
-    /// when the peer is unreachable and none of its messages is in flight.
+    /// Models `Peer::is_silent`. With a quorum, a timeout may fire at any time. In a pair, it fires only if the peer is
+    /// unreachable and has no messages in flight.
     pub(crate) fn may_suspect(&self, world: &World, index: usize) -> bool {
         self.is_quorum() || is_silent(world, index)
     }
 
-    /// `Peers::is_fully_reachable`.
+    /// Models `Peers::is_fully_reachable`.
     pub(crate) fn is_fully_reachable(&self, world: &World, index: usize) -> bool {
         let peer_runs = world.nodes[1 - index].as_ref().is_some_and(Node::is_running);
         self.is_quorum() || peer_runs && !world.is_cut()
     }
 
-    /// `Member::poll_starting`: the peer is silent, does not serve, or cannot form a pair with this node.
+    /// Models `Member::poll_starting`. Returns whether the peer is unresponsive, is not serving, or cannot form a pair.
     pub(crate) fn may_start_alone(&self, world: &World, index: usize) -> bool {
         let Some(node) = &world.nodes[index] else { return false };
         if self.is_quorum() {
@@ -45,7 +45,7 @@ impl Cluster {
         }
         let unpaired = match node.peer_status() {
             Some(Status::Spare) => true,
-            // The peer has reported this for a long time.
+            // The peer must have been reporting this status for a long time.
             Some(Status::Starting { pending: false }) => {
                 let reachable = world.nodes[1 - index].as_ref().filter(|peer| peer.is_running());
                 let unchanged = reachable.is_some_and(|peer| peer.status().is_starting());
@@ -56,14 +56,14 @@ impl Cluster {
         self.lone_start_elapsed(world, index) || unpaired && !is_silent(world, index)
     }
 
-    /// `Member::lone_start_elapsed`. In a pair no node stalls for that long.
+    /// Models `Member::lone_start_elapsed`. In a pair, no stall lasts long enough to trigger this.
     pub(crate) fn lone_start_elapsed(&self, world: &World, index: usize) -> bool {
         let cut = world.cut[1 - index];
         let down = world.nodes[1 - index].is_none() || cut.link && cut.lan;
         self.is_quorum() || down && is_silent(world, index)
     }
 
-    /// `Member::abort_reason`.
+    /// Models `Member::abort_reason`.
     pub(crate) fn has_left_admission(
         &self,
         world: &World,
@@ -77,7 +77,7 @@ impl Cluster {
             || !node.peer_status().is_some_and(is_joining)
     }
 
-    /// `PairRegister::compare_and_set`, and what its caller does when it has won.
+    /// Models `PairRegister::compare_and_set` and the caller's handling of a successful change.
     pub(crate) fn change_copy(
         &self,
         world: &mut World,
@@ -85,7 +85,7 @@ impl Cluster {
         change: Proposal,
     ) -> Option<()> {
         let view = change.view;
-        // No node serves by a view that awaits its acknowledgement.
+        // A view that still awaits acknowledgment is not validated, because no node serves under it.
         if change.reason != Reason::FreshStart || view.backup.is_none() {
             validate(world, effective_view(world, index), change);
         }
@@ -119,7 +119,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::poll_forming`.
+    /// Models `Member::poll_forming`.
     pub(crate) fn settle_forming(
         &self,
         world: &mut World,
@@ -149,7 +149,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::removal_reason`, `Member::remove`.
+    /// Models `Member::removal_reason` and `Member::remove`.
     pub(crate) fn remove_in_pair(
         &self,
         world: &mut World,
@@ -158,7 +158,7 @@ impl Cluster {
     ) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         (node.view.epoch < self.faults.epochs).then_some(())?;
-        // The peer may not know yet that it was counted in, or that the service was handed over.
+        // The peer may not have learned yet that it was added to the in-sync set, or that a switchover completed.
         let unaware = |peer: Heartbeat| match peer.status {
             Status::Joining { .. } => true,
             Status::Primary => peer.view.epoch < node.view.epoch,
@@ -166,7 +166,7 @@ impl Cluster {
         };
         let is_member = |peer: Heartbeat| peer.status == Status::Backup || unaware(peer);
         let left = node.peer.is_some_and(|peer| !is_member(peer));
-        // `Removal::Left`: it has not learned in time that it was counted in.
+        // Models `Removal::Left`: the peer did not learn in time that it was added to the in-sync set.
         let late = matches!(node.peer_status(), Some(Status::Joining { .. }));
         let is_out = self.cannot_take_over(node, backup, node.view.epoch + 1);
         if !is_out && is_silent(world, index) {
@@ -185,7 +185,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::cannot_take_over`, for a removal in `epoch`.
+    /// Models `Member::cannot_take_over` for a removal in `epoch`.
     fn cannot_take_over(&self, node: &Node, backup: Incarnation, epoch: u8) -> bool {
         let trusts = self.has_mutant(Mutant::TrustsJoiningHeartbeat);
         let is_out = |peer: Heartbeat| {
@@ -195,7 +195,7 @@ impl Cluster {
         node.is_superseded(backup) || node.peer.is_some_and(is_out)
     }
 
-    /// `Member::poll_primary`, in `Activity::Removing`.
+    /// Models `Member::poll_primary` in `Activity::Removing`.
     pub(crate) fn open_gate(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         let Phase::Removing { backup, .. } = node.phase else { return None };
@@ -208,7 +208,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `PairRegister::observe`, and the poll that follows.
+    /// Models `PairRegister::observe` and the poll that follows it.
     pub(crate) fn observe(&self, world: &mut World, index: usize) {
         let Some(node) = &mut world.nodes[index] else { return };
         let Some(peer) = node.peer else { return };
@@ -219,7 +219,7 @@ impl Cluster {
         self.reconcile(world, index);
     }
 
-    /// `Member::poll_quarantine`, `Member::resolve_view_conflict`, `Member::reconcile`.
+    /// Models `Member::poll_quarantine`, `Member::resolve_view_conflict` and `Member::reconcile`.
     fn reconcile(&self, world: &mut World, index: usize) {
         let reachable = !is_silent(world, index);
         let Some(node) = &mut world.nodes[index] else { return };
@@ -238,7 +238,7 @@ impl Cluster {
             (Phase::Backup { .. } | Phase::Joining { restored: true, .. }, primary)
                 if primary == Some(me) =>
             {
-                // `Intent::FinishSwitchover`: the former primary does not follow.
+                // Models `Intent::FinishSwitchover`: the previous primary is removed because it does not become a backup.
                 if node.peer_status() != Some(Status::Backup) {
                     node.view = view.next(me, None);
                 }
@@ -260,7 +260,7 @@ impl Cluster {
         }
         let changed = *node != before;
         if before.phase == Phase::Starting && matches!(node.phase, Phase::Backup { .. }) {
-            // From here on it may serve, with an empty state.
+            // From now on the node may serve, with an empty state.
             validate(world, View::default(), Proposal { view, reason: Reason::FreshStart });
         }
         if changed {
@@ -280,7 +280,7 @@ impl Cluster {
         node.quarantine = Some(Quarantine { can_expire: reachable_both_ways && earlier });
     }
 
-    /// `Member::note_stall`.
+    /// Models `Member::note_stall`.
     pub(crate) fn resume(&self, world: &mut World, index: usize) -> Option<()> {
         let joining = matches!(world.nodes[index]?.phase, Phase::Joining { .. });
         let skips_quarantine = self.has_mutant(Mutant::NeverDoubts)
@@ -295,7 +295,7 @@ impl Cluster {
         })
     }
 
-    /// In doubt a primary and a backup only listen.
+    /// Applies a decision during quarantine, in which a primary or backup only receives messages.
     pub(crate) fn decide_in_quarantine(
         &self,
         world: &mut World,
@@ -308,7 +308,8 @@ impl Cluster {
         }
     }
 
-    /// `Member::poll_quarantine`: the peer never answers, and this node has read all its messages.
+    /// Ends the quarantine if the peer never responds and all its messages have been read. Models
+    /// `Member::poll_quarantine`.
     pub(crate) fn expire_quarantine(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_ref()?;
         node.quarantine.filter(|quarantine| quarantine.can_expire)?;
@@ -321,8 +322,8 @@ impl Cluster {
     }
 }
 
-/// The view that the checks treat as the register: the copy of the peer if that holds the state,
-/// else the node's own.
+/// Returns the view that the checks treat as the register: the peer's copy if the peer holds the state, and the node's
+/// own copy otherwise.
 fn effective_view(world: &World, index: usize) -> View {
     let other = world.nodes[1 - index].filter(|node| node.phase.holds_state());
     other.or(world.nodes[index]).map(|node| node.view).unwrap_or_default()
@@ -340,19 +341,19 @@ fn no_heartbeat_in_flight(world: &World, index: usize) -> bool {
 }
 
 impl Node {
-    /// `Member::suspicion`, other than silence: the primary has restarted or stopped serving.
+    /// Returns whether the primary has restarted or stopped serving. Models `Member::suspicion`, apart from timeouts.
     pub(crate) fn primary_stepped_down(&self) -> bool {
         let ended = self.view.primary.is_some_and(|primary| self.is_superseded(primary));
         let serves = |status: Status| {
             status.is_primary() || matches!(status, Status::Forming | Status::Backup)
         };
-        // A peer that has not learned of its switchover yet has not given up the service.
+        // A peer that has not learned of the switchover yet does not count as having stepped down.
         let stepped_down =
             |peer: Heartbeat| !serves(peer.status) && peer.view.epoch >= self.view.epoch;
         ended || self.peer.is_some_and(stepped_down)
     }
 
-    /// `member/quarantine.rs`: the run that could have changed the register during this node's stall.
+    /// Returns the incarnation that could have changed the register during this node's stall (`member/quarantine.rs`).
     fn partner(&self) -> Option<Incarnation> {
         match self.phase {
             Phase::Forming { partner, .. } => Some(partner),

@@ -1,4 +1,4 @@
-//! Safety properties, and states that must be reachable.
+//! Safety and reachability properties.
 
 use stateright::Property;
 
@@ -8,10 +8,10 @@ use crate::state::{Node, Phase, World};
 pub fn all() -> Vec<Property<Cluster>> {
     vec![
         Property::always(
-            "clients hear no two primaries that contradict each other",
+            "clients never receive contradictory responses from two primaries",
             |_, world: &World| !world.conflict,
         ),
-        Property::always("nothing that a client was told is lost", |_, world: &World| {
+        Property::always("no released input is ever lost", |_, world: &World| {
             !world.lost && holders(world).all(|node| node.state.starts_with(&world.released))
         }),
         Property::always("the state is never dropped without a fault", |_, world: &World| {
@@ -22,14 +22,17 @@ pub fn all() -> Vec<Property<Cluster>> {
             let reachable = |node: &&Node| node.serves() && node.phase.gate_is_open();
             world.nodes.iter().flatten().filter(reachable).count() < 2
         }),
-        Property::always("who waits for nobody is alone in its view", |_, world: &World| {
-            let open = |node: &&Node| node.serves() && node.phase.gate_is_open();
-            let mut nodes = world.nodes.iter().flatten().filter(open);
-            nodes.all(|node| {
-                node.view.primary == Some(node.incarnation) && node.view.backup.is_none()
-            })
-        }),
-        Property::always("no two serve by the same view", |_, world: &World| {
+        Property::always(
+            "a primary with an open gate has no backup in its view",
+            |_, world: &World| {
+                let open = |node: &&Node| node.serves() && node.phase.gate_is_open();
+                let mut nodes = world.nodes.iter().flatten().filter(open);
+                nodes.all(|node| {
+                    node.view.primary == Some(node.incarnation) && node.view.backup.is_none()
+                })
+            },
+        ),
+        Property::always("no two nodes serve in the same epoch", |_, world: &World| {
             let mut serving = world.nodes.iter().flatten().filter(|node| node.serves());
             match (serving.next(), serving.next()) {
                 (Some(one), Some(other)) => one.view.epoch != other.view.epoch,
@@ -48,10 +51,10 @@ pub fn all() -> Vec<Property<Cluster>> {
             };
             world.nodes.iter().enumerate().any(took_over)
         }),
-        Property::sometimes("a switchover comes to its end", |_, world: &World| {
+        Property::sometimes("a switchover completes", |_, world: &World| {
             world.switched_over && world.released.len() > 0
         }),
-        Property::sometimes("a node that came back is in sync", |_, world: &World| {
+        Property::sometimes("a restarted node is back in sync", |_, world: &World| {
             let rejoined = |node: &Node| {
                 let restarted = |incarnation: crate::state::Incarnation| incarnation.0 > 1;
                 matches!(node.phase, Phase::WithBackup { backup, .. } if restarted(backup))
@@ -62,8 +65,8 @@ pub fn all() -> Vec<Property<Cluster>> {
     ]
 }
 
-/// The nodes that serve by the newest view. This excludes a superseded primary that does not know
-/// it yet.
+/// Returns the nodes that serve under the latest view. This excludes a primary that has not yet learned that it was
+/// superseded.
 fn holders(world: &World) -> impl Iterator<Item = &Node> {
     let known = world.nodes.iter().flatten().map(|node| node.view.epoch);
     let newest = world.committed().epoch.max(known.max().unwrap_or(0));

@@ -1,16 +1,16 @@
-//! The register of a quorum: one history of views. Proposals take effect in any order, or never.
-//! The proposer learns the result later, like every other node.
+//! Models a quorum register as a single history of views. Proposals take effect in any order, or never. The proposer
+//! learns the result later, like every other node.
 //!
-//! The model relies on these rules of the code:
+//! The model relies on these invariants of the implementation:
 //!
-//! - a proposal is won only if that very view is in the history (`Register::compare_and_set`),
-//!   and every view contains its proposer (`Member::propose`);
-//! - a suspicion may be wrong at any time. The detectors decide when a node asks, never whether the
-//!   change is safe;
-//! - the gate opens when the removal is decided, not when it is asked for;
-//! - in a switchover the view names the successor first. The former primary serves until it
-//!   quiesces (`Member::on_switchover_decided`). The successor begins when that node reports this in the same
-//!   view (`Member::has_quiesced`).
+//! - a proposal wins only if exactly that view is in the history (`Register::compare_and_set`), and every view contains
+//!   its proposer (`Member::propose`);
+//! - a suspicion may be wrong at any time. Failure detectors determine only when a node proposes a change, never
+//!   whether the change is safe;
+//! - the gate opens when the removal is decided, not when it is proposed;
+//! - in a switchover, the view names the successor first. The previous primary serves until it quiesces
+//!   (`Member::on_switchover_decided`). The successor starts serving once the previous primary reports, in the same
+//!   view, that it has quiesced (`Member::has_quiesced`).
 
 use crate::cluster::Cluster;
 use crate::log;
@@ -18,7 +18,7 @@ use crate::mutant::Mutant;
 use crate::state::{Heartbeat, Incarnation, Node, Phase, Proposal, Reason, Status, View, World};
 
 impl Cluster {
-    /// `Register::compare_and_set`: asks, or, in a pair, changes the copy at once.
+    /// Models `Register::compare_and_set`. Submits a proposal or, in a pair, updates the local copy immediately.
     pub(crate) fn propose(
         &self,
         world: &mut World,
@@ -42,7 +42,7 @@ impl Cluster {
             return self.change_copy(world, index, proposal);
         }
         node.proposal = Some(proposal);
-        // An outdated proposal changes nothing.
+        // An outdated proposal has no effect.
         if world.epoch + 1 == proposal.view.epoch || self.has_mutant(Mutant::WritesBlindly) {
             *world.requests.iter_mut().find(|slot| slot.is_none())? = Some(proposal);
             world.requests.sort_unstable();
@@ -50,7 +50,7 @@ impl Cluster {
         Some(())
     }
 
-    /// A proposal reaches the register.
+    /// Commits a proposal to the register.
     pub(crate) fn commit(&self, world: &mut World, view: View) -> Option<()> {
         let request = world.requests.into_iter().flatten().find(|request| request.view == view)?;
         let current = world.committed();
@@ -65,7 +65,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Register::view` has a newer view, from a watch, an answer or a peer's heartbeat.
+    /// Handles a newer view in `Register::view`, learned from a watch, a reply or a peer's heartbeat.
     pub(crate) fn learn(&self, world: &mut World, index: usize, view: View) -> Option<()> {
         let node = world.nodes[index].as_mut()?;
         node.view = view;
@@ -86,7 +86,7 @@ impl Cluster {
         Some(())
     }
 
-    /// The register names this run as primary.
+    /// Handles a view that names this incarnation as the primary.
     pub(crate) fn learn_as_primary(
         &self,
         world: &mut World,
@@ -101,8 +101,8 @@ impl Cluster {
             (Phase::Starting | Phase::Spare, Some(backup)) if fresh_start => {
                 Phase::Forming { partner: backup, log: view.epoch }
             }
-            // `Member::promote_joining_node`: the node missed that it was counted in, or has restored snapshots.
-            // A takeover stands for `Intent::FinishSwitchover`, which proposes the same view.
+            // Models `Member::promote_joining_node`: the node missed being added to the in-sync set, or has restored
+            // snapshots. A takeover stands in for `Intent::FinishSwitchover`, which proposes the same view.
             (Phase::Joining { primary, log, restored: true }, Some(previous))
                 if previous == primary =>
             {
@@ -114,7 +114,7 @@ impl Cluster {
                 }
             }
             (Phase::Starting | Phase::Spare, None) if fresh_start || stateless => Phase::Alone,
-            // A successor waits until the former primary has quiesced.
+            // A successor waits until the previous primary has quiesced.
             (Phase::Backup { .. }, None) if won.is_none() => node.phase,
             (
                 Phase::Backup { .. }
@@ -148,7 +148,7 @@ impl Cluster {
         Some(())
     }
 
-    /// The register names another run as primary.
+    /// Handles a view that names another incarnation as the primary.
     fn learn_as_follower(
         &self,
         world: &mut World,
@@ -176,14 +176,14 @@ impl Cluster {
         Some(())
     }
 
-    /// Acts on the last heartbeat, given the view that this node knows.
+    /// Acts on the most recent heartbeat, given the node's current view.
     pub(crate) fn apply_heartbeat(&self, world: &mut World, index: usize) {
         self.accept_invitation(world, index);
         self.serve_as_successor(world, index);
     }
 
-    /// `Member::has_quiesced`: the register names this node as successor, and the former primary
-    /// reports that it has quiesced.
+    /// Starts serving if the register names this node as the successor and the previous primary reports that it has
+    /// quiesced. Models `Member::has_quiesced`.
     fn serve_as_successor(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_mut()?;
         let Phase::Backup { primary, .. } = node.phase else { return None };
@@ -201,7 +201,7 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::invitation`: the peer forms a pair, now, with this run in it.
+    /// Becomes a backup if the peer is currently forming a pair with this incarnation. Models `Member::invitation`.
     fn accept_invitation(&self, world: &mut World, index: usize) -> Option<()> {
         let premature = self.has_mutant(Mutant::JoinsWhileAsking);
         let may_accept = |node: &&mut Node| node.proposal.is_none() || premature;
@@ -215,19 +215,19 @@ impl Cluster {
         Some(())
     }
 
-    /// `Member::possible_holder`: every run that may hold the state by this node's view has
-    /// provably ended. If that view is outdated, the node's proposal loses.
+    /// Returns whether every incarnation that may hold the state, according to this node's view, has provably ended. If
+    /// the view is outdated, the node's proposal will lose. Models `Member::possible_holder`.
     pub(crate) fn no_holder_remains(&self, node: &Node) -> bool {
         let ended = |incarnation: Incarnation| {
             let own = incarnation.node() == node.incarnation.node();
-            // Only a heartbeat sent after this node learned the view is proof: the view may name a
-            // newer run than the sender.
+            // Only a heartbeat sent after this node learned the view counts as proof, because the view may name a newer
+            // incarnation than the sender.
             let fresh = node.peer.is_some_and(|peer| !peer.stale);
             let proves = fresh || self.has_mutant(Mutant::AnotherRunMeansEnded);
             let blind = self.has_mutant(Mutant::AsksUnsaid);
             let dropped = node.peer_status().is_some_and(|status| match status {
                 Status::Spare => true,
-                // The register may already have made it primary.
+                // If a proposal is pending, the register may already have made the peer the primary.
                 Status::Starting { pending } => !pending || blind,
                 _ => false,
             });
@@ -237,7 +237,7 @@ impl Cluster {
     }
 }
 
-/// Records the properties that a change of the register violates.
+/// Records any properties that a register change violates.
 pub fn validate(world: &mut World, current: View, change: Proposal) {
     let member = |node: &&Node| current.contains(node.incarnation) && node.phase.holds_state();
     let holder_alive =

@@ -1,10 +1,10 @@
-//! The state of the world at one moment.
+//! The global state of the two-node model.
 
 use std::fmt;
 
 use crate::member::Decision;
 
-/// One run of a node: `2 * count + node`.
+/// An incarnation of a node, encoded as `2 * count + node`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Incarnation(pub u8);
 
@@ -55,8 +55,8 @@ impl View {
 
 const MAX_INPUTS: usize = 4;
 
-/// The inputs that made a state, in order: each has a number of its own, `2 * count + node`, where
-/// the node is the one that took it from a client.
+/// The sequence of inputs that produced a state. Each input has the unique ID `2 * count + node`, where `node` is the
+/// node that received it from a client.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Inputs {
     ids: [u8; MAX_INPUTS],
@@ -74,7 +74,7 @@ impl Inputs {
         &self.ids[..usize::from(self.len)]
     }
 
-    /// The node that took the first one.
+    /// Returns the node that received the first input.
     pub fn origin(&self) -> Option<usize> {
         self.as_slice().first().map(|id| usize::from(id & 1))
     }
@@ -99,7 +99,7 @@ impl Inputs {
     }
 }
 
-/// Which log a batch or confirmation belongs to.
+/// Identifies the log that a batch or confirmation belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct LogId {
     pub epoch: u8,
@@ -107,11 +107,11 @@ pub struct LogId {
     pub backup: Incarnation,
 }
 
-/// A node's phase: `controlplane::member::Phase`.
+/// A node's phase. Models `controlplane::member::Phase`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
     Starting,
-    /// Proposed a view that the partner has not acknowledged.
+    /// The node has proposed a view that the partner has not acknowledged yet.
     Forming {
         partner: Incarnation,
         log: u8,
@@ -130,18 +130,18 @@ pub enum Phase {
         backup: Incarnation,
         log: u8,
     },
-    /// Pair: the backup is removed and has not acknowledged it.
+    /// The backup has been removed but has not acknowledged the removal yet. Occurs in pairs only.
     Removing {
         backup: Incarnation,
         log: u8,
     },
-    /// Takes no input, since the backup will succeed it. With a quorum the register already names
-    /// the backup.
+    /// The primary accepts no input because it is switching over to the backup. With a quorum, the register already
+    /// names the backup as the primary.
     SwitchingOver {
         backup: Incarnation,
         log: u8,
     },
-    /// Takes no input, and sends snapshots to a successor with another log version.
+    /// The primary accepts no input and sends snapshots to a successor that has a different log version.
     SendingSnapshots {
         partner: Incarnation,
         log: u8,
@@ -161,7 +161,6 @@ impl Phase {
             || matches!(self, WithBackup { .. } | Removing { .. } | Alone | Admitting { .. })
     }
 
-    /// Whether the primary has quiesced.
     pub fn is_quiesced(self) -> bool {
         matches!(self, Phase::SwitchingOver { .. } | Phase::SendingSnapshots { .. })
     }
@@ -174,7 +173,7 @@ impl Phase {
         self.is_primary() || matches!(self, Phase::Backup { .. })
     }
 
-    /// The log that `me` takes part in.
+    /// Returns the log that `me` sends or receives.
     pub fn log(self, me: Incarnation) -> Option<LogId> {
         match self {
             Phase::Joining { primary, log, .. } | Phase::Backup { primary, log } => {
@@ -192,11 +191,10 @@ impl Phase {
     }
 }
 
-/// The state of its sender that a heartbeat reports: `controlplane::NodeState` with a few more
-/// details.
+/// The sender's state as reported in a heartbeat. Models `controlplane::NodeState`, with some extra detail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Status {
-    /// `pending`: it has asked to serve.
+    /// The node is starting. `pending` is set if it has proposed to serve.
     Starting {
         pending: bool,
     },
@@ -218,7 +216,7 @@ impl Status {
         matches!(self, Status::Primary | Status::Admitting { .. })
     }
 
-    /// `NodeState::holds_nothing`.
+    /// Models `NodeState::holds_nothing`.
     pub fn holds_nothing(self) -> bool {
         matches!(self, Status::Starting { .. } | Status::Spare)
     }
@@ -228,38 +226,37 @@ impl Status {
     }
 }
 
-/// A heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
     pub from: Incarnation,
-    /// The receiver's run.
+    /// The receiver's incarnation.
     pub to: Incarnation,
     pub status: Status,
-    /// The sender's view, if it matters, and, in a pair, whether it waits to be acknowledged.
+    /// The sender's view, if relevant. In a pair, `pending` is set while the view awaits acknowledgment.
     pub view: View,
     pub pending: bool,
-    /// Pair: the sender's count of its own stalls, and of the receiver's.
+    /// The sender's count of its own stalls. `echo` is its count of the receiver's stalls. Used in pairs only.
     pub stalls: u8,
     pub echo: u8,
-    /// Quorum: sent before the receiver learned its current view, so it proves nothing about the
-    /// runs in that view.
+    /// Whether the heartbeat was sent before the receiver learned its current view, in which case it proves nothing
+    /// about the incarnations in that view. Used with a quorum only.
     pub stale: bool,
 }
 
-/// Why a change of the register was proposed.
+/// The reason for a proposed register change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
-    /// Nobody holds the state: begin with an empty one.
+    /// No node holds the state, so the service starts with an empty state.
     FreshStart,
     TakeOver,
     Remove,
     Admit(Incarnation),
     AddBackup,
-    /// The backup becomes primary: in a pair at once, with a quorum when this node has quiesced.
+    /// The backup becomes the primary: immediately in a pair, or once this node has quiesced with a quorum.
     Switchover,
-    /// The joining node, which has restored the snapshots, becomes primary.
+    /// The joining node, which has restored the snapshots, becomes the primary.
     SnapshotSwitchover,
-    /// The switchover was cancelled.
+    /// The switchover was canceled.
     RevertSwitchover,
 }
 
@@ -269,44 +266,44 @@ pub struct Proposal {
     pub reason: Reason,
 }
 
-/// How long a node has stalled.
+/// The length of a stall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stall {
-    /// Longer than it takes to be suspected.
+    /// Long enough for the peer to suspect the node.
     Short,
-    /// Receive queues overflowed.
+    /// Long enough for the receive queues to overflow.
     Long,
 }
 
-/// The node has stalled, and its peer has not confirmed the view since.
+/// The state of a node that has stalled and whose peer has not confirmed the view since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Quarantine {
     pub can_expire: bool,
 }
 
-/// A fence command that has started, and whose outcome the node has not read.
+/// A fence command that has started and whose result the node has not read yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fence {
-    /// The decision that waits for it.
+    /// The decision that is waiting for the command.
     pub decision: Decision,
     pub peer_is_off: bool,
 }
 
-/// A process.
+/// A running node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Node {
     pub incarnation: Incarnation,
     pub phase: Phase,
-    /// The newest view that this node knows.
+    /// The latest view known to this node.
     pub view: View,
-    /// The last heartbeat of the peer's newest run.
+    /// The most recent heartbeat from the peer's latest incarnation.
     pub peer: Option<Heartbeat>,
-    /// Quorum: its undecided proposal.
+    /// The node's undecided proposal. Used with a quorum only.
     pub proposal: Option<Proposal>,
     pub state: Inputs,
-    /// Inputs that the backup confirmed in this log.
+    /// Number of inputs that the backup has confirmed in the current log.
     pub confirmed: u8,
-    /// The last admission that this node accepted.
+    /// The epoch of the last admission that this node accepted.
     pub last_attempt: u8,
     pub stall: Option<Stall>,
     pub stalls: u8,
@@ -336,12 +333,12 @@ impl Node {
         self.stall.is_none()
     }
 
-    /// Whether it sends clients the answers that its gate releases.
+    /// Returns whether the node sends the responses that its gate releases to clients.
     pub fn serves(&self) -> bool {
         self.phase.is_primary() && self.is_running() && self.quarantine.is_none()
     }
 
-    /// The state that `Member` reports in heartbeats, with `Member::is_pending`.
+    /// Returns the state that `Member` reports in heartbeats, including `Member::is_pending`.
     pub fn status(&self) -> Status {
         match self.phase {
             Phase::Starting => {
@@ -368,12 +365,12 @@ impl Node {
         self.peer.map(|peer| peer.status)
     }
 
-    /// `Peer::has_ended`: another run is known.
+    /// Returns whether a different incarnation of the peer is known. Models `Peer::has_ended`.
     pub fn is_superseded(&self, incarnation: Incarnation) -> bool {
         self.peer.is_some_and(|peer| peer.from != incarnation)
     }
 
-    /// `Member::finish_switchover`: the register has `primary` in this node's place.
+    /// Steps down after the register has replaced this node with `primary`. Models `Member::finish_switchover`.
     pub fn step_down(&mut self, view: View, primary: Incarnation, can_follow: bool) {
         if view.contains(self.incarnation) && can_follow {
             self.phase = Phase::Backup { primary, log: view.epoch };
@@ -383,17 +380,17 @@ impl Node {
         }
     }
 
-    /// `Member::become_successor`: the register has this node, a backup, as primary.
+    /// Promotes this backup after the register has made it the primary. Models `Member::become_successor`.
     pub fn become_successor(&mut self, view: View) {
         self.phase = match view.backup {
             Some(backup) => Phase::WithBackup { backup, log: view.epoch },
             None => Phase::Alone,
         };
-        // The former primary holds the same state.
+        // The previous primary holds the same state.
         self.confirmed = self.state.len();
     }
 
-    /// A spare holds nothing.
+    /// Becomes a spare and drops all state.
     pub fn become_spare(&mut self) {
         self.phase = Phase::Spare;
         self.state = Inputs::default();
@@ -409,7 +406,7 @@ pub struct Cut {
     pub lan: bool,
 }
 
-/// Faults and inputs that have yet to come.
+/// The remaining number of faults and inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Budget {
     pub crashes: u8,
@@ -425,52 +422,52 @@ pub struct Budget {
 /// One node's heartbeats in flight.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Heartbeats {
-    /// The newest of its current run, which replaces earlier ones.
+    /// The latest heartbeat from the node's current incarnation, which replaces earlier ones.
     pub now: Option<Heartbeat>,
-    /// The last of its previous run.
+    /// The last heartbeat from the node's previous incarnation.
     pub late: Option<Heartbeat>,
 }
 
 pub const MAX_EPOCHS: usize = 6;
-/// One proposal for each run, alive or dead.
+/// Maximum number of undecided proposals: one for each incarnation, alive or dead.
 pub const MAX_REQUESTS: usize = 4;
 
-/// The whole state. Messages are indexed by their sender.
+/// The global state. Messages in flight are indexed by sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct World {
     pub nodes: [Option<Node>; 2],
-    /// Runs that each node has begun.
+    /// Number of incarnations that each node has started.
     pub started: [u8; 2],
     pub heartbeats: [Heartbeats; 2],
-    /// The log that each node has sent. It may arrive at any time, never, or again.
+    /// The log that each node has sent. It may be delivered at any time, more than once, or never.
     pub batches: [Option<(LogId, Inputs)>; 2],
     pub confirmations: [Option<(LogId, u8)>; 2],
-    /// Quorum: the committed view of each epoch, the last one, and the undecided proposals.
+    /// The committed view of each epoch. Like `epoch` and `requests`, this is used with a quorum only.
     pub history: [View; MAX_EPOCHS],
     pub epoch: u8,
     pub requests: [Option<Proposal>; MAX_REQUESTS],
     pub cut: [Cut; 2],
-    /// What clients know: every state that answers them must begin with this.
+    /// The inputs whose responses clients have received. Any state that serves clients must start with these.
     pub released: Inputs,
-    /// The epoch in which a node began with an empty state. Answers of earlier primaries belong to
-    /// connections that are gone.
+    /// The epoch in which a node last started with an empty state. Responses from earlier primaries belong to
+    /// connections that no longer exist.
     pub start_epoch: u8,
-    /// Two answers disagreed.
+    /// Whether two responses contradicted each other.
     pub conflict: bool,
-    /// A node began to serve without an input that clients know, while a node that held it was
-    /// alive.
+    /// Whether a node started serving without a released input while a node that held the input was still alive.
     pub lost: bool,
-    /// A fault that can destroy the state has happened: a crash, a withdrawal, or the fence of a lone start.
+    /// Whether a fault that can destroy the state has occurred: a crash, a withdrawal, or fencing by a node starting
+    /// alone.
     pub loss_allowed: bool,
-    /// A node outside the in-sync set took over.
+    /// Whether a node outside the in-sync set took over.
     pub usurped: bool,
-    /// A switchover completed.
+    /// Whether a switchover has completed.
     pub switched_over: bool,
     pub budget: Budget,
 }
 
 impl World {
-    /// Two fresh nodes, before their first heartbeat.
+    /// Returns a world with two fresh nodes that have not exchanged heartbeats yet.
     pub fn fresh(budget: Budget) -> World {
         World {
             nodes: [
@@ -496,7 +493,7 @@ impl World {
         }
     }
 
-    /// A pair in sync.
+    /// Returns a world with a pair that is in sync.
     pub fn formed(budget: Budget) -> World {
         let (a, b) = (Incarnation::new(0, 0), Incarnation::new(1, 0));
         let view = View::default().next(a, Some(b));
@@ -505,13 +502,13 @@ impl World {
         World::fresh(budget).with_view(view, phases)
     }
 
-    /// One node serves alone, and the other one has come back.
+    /// Returns a world in which one node serves alone and the other has returned as a spare.
     pub fn alone(budget: Budget) -> World {
         let view = View::default().next(Incarnation::new(0, 0), None);
         World::fresh(budget).with_view(view, [Phase::Alone, Phase::Spare])
     }
 
-    /// One node is about to count the other one in.
+    /// Returns a world in which the primary is about to add a joining node to the in-sync set.
     pub fn joining(budget: Budget) -> World {
         let (a, b) = (Incarnation::new(0, 0), Incarnation::new(1, 0));
         let phases = [
@@ -553,7 +550,7 @@ impl World {
         self.history[usize::from(self.epoch)]
     }
 
-    /// A client receives the node's answer to these inputs.
+    /// Records that a client has received the node's response to these inputs.
     pub fn respond(&mut self, index: usize, inputs: &Inputs) {
         if self.nodes[index].is_none_or(|node| node.view.epoch < self.start_epoch) {
             return;

@@ -1,8 +1,8 @@
-//! Every state within small bounds is visited, and every planted error is found.
+//! Explores every state within small bounds and checks that every mutant is detected.
 //!
-//! `cargo run -p controlplane-model -- quorum --crashes 2` goes further.
+//! For larger bounds, run for example `cargo run -p controlplane-model -- quorum --crashes 2`.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
 
@@ -30,10 +30,10 @@ const WORKERS: Faults = Faults { mismatch: Mismatch::Workers, switchovers: 1, ..
 const SNAPSHOTS: Faults =
     Faults { mismatch: Mismatch::LogVersion, switchovers: 1, inputs: 1, ..ALONE };
 const JOINING: Faults = Faults { begin: InitialState::Joining, ..FRESH };
-/// Each direction of each path fails at its own time.
+/// A partition in which each direction of each path fails independently.
 const PARTITION: Faults = Faults { cuts: 4, lan: true, fences: 1, ..FORMED };
 
-/// Every state of these is visited.
+/// The bounds that are explored exhaustively.
 const QUORUM_BOUNDS: [Faults; 8] = [
     FRESH,
     Faults { crashes: 1, ..FORMED },
@@ -64,7 +64,7 @@ const FENCED_BOUNDS: [Faults; 6] = [
     Faults { cuts: 3, begin: InitialState::Fresh, fences: 2, epochs: 2, ..PARTITION },
 ];
 
-/// Each rule that is broken on purpose, and the bounds that show it.
+/// Each mutant, with bounds that expose it.
 const QUORUM_MUTANTS: [(Mutant, Faults); 20] = [
     (Mutant::ReleasesBeforeConfirmation, FORMED),
     (Mutant::OpensBeforeCommit, FORMED),
@@ -104,14 +104,14 @@ const FENCED_MUTANTS: [(Mutant, Faults); 3] = [
     (Mutant::TrustsJoiningHeartbeat, Faults { begin: InitialState::Joining, ..PARTITION }),
 ];
 
-const LOSS: &str = "nothing that a client was told is lost";
+const LOSS: &str = "no released input is ever lost";
 
 struct Outcome {
     violated: Option<&'static str>,
     reached: Vec<&'static str>,
 }
 
-/// Visits states until a property fails or none is left. Prints their number, and the property.
+/// Explores states until a property is violated or none are left. Prints the state count and the findings.
 fn check(kind: Kind, faults: Faults, mutant: Option<Mutant>) -> Outcome {
     let cluster = Cluster { kind, faults, mutant };
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -123,7 +123,7 @@ fn check(kind: Kind, faults: Faults, mutant: Option<Mutant>) -> Outcome {
         .map(|property| (property.name, property.expectation))
         .filter(|(name, _)| checked.discovery(name).is_some())
         .partition(|(_, expectation)| *expectation == Expectation::Always);
-    println!("{kind:?} {faults:?} {mutant:?}: {states} states, {depth} deep");
+    println!("{kind:?} {faults:?} {mutant:?}: {states} states, depth {depth}");
     println!("    {violated:?} {reached:?}");
     Outcome {
         violated: violated.first().map(|(name, _)| *name),
@@ -138,12 +138,15 @@ fn assert_properties_hold(kind: Kind, bounds: &[Faults]) {
         assert_eq!(outcome.violated, None);
         reached.extend(outcome.reached);
     }
-    assert_eq!(reached.len(), 3, "what is to be protected must happen at all: {reached:?}");
+    assert_eq!(reached.len(), 3, "not all reachability properties were reached: {reached:?}");
 }
 
 fn assert_mutants_detected(kind: Kind, mutants: &[(Mutant, Faults)]) {
     for (mutant, faults) in mutants {
-        assert!(check(kind, *faults, Some(*mutant)).violated.is_some(), "{mutant:?} was not found");
+        assert!(
+            check(kind, *faults, Some(*mutant)).violated.is_some(),
+            "{mutant:?} was not detected"
+        );
     }
 }
 
@@ -162,7 +165,7 @@ fn fenced_pair_satisfies_all_properties_in_a_partition() {
     assert_properties_hold(Kind::Fenced, &FENCED_BOUNDS);
 }
 
-/// The known limit of two nodes without a third vote.
+/// This is the known limitation of two nodes without a third vote.
 #[test]
 fn partitioned_pair_suffers_split_brain() {
     let cut = Faults { cuts: 4, lan: true, epochs: 3, ..PAIR };
@@ -184,7 +187,7 @@ fn fenced_pair_mutants_are_detected() {
     assert_mutants_detected(Kind::Fenced, &FENCED_MUTANTS);
 }
 
-/// `backup_timeout_us`: the backup that is removed may be well, and take over later.
+/// With `backup_timeout_us`, the removed backup may be healthy and may take over later.
 #[test]
 fn early_removal_is_safe_only_with_a_binding_register() {
     let faults = Faults { crashes: 1, epochs: 2, ..FORMED };

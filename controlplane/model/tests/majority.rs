@@ -1,4 +1,4 @@
-//! Every state of the commit rule "quorum" within small bounds, and every planted error.
+//! Explores every state of the majority commit rule within small bounds and checks that every mutant is detected.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,13 @@ const THREE: Majority =
     Majority { nodes: 3, in_sync: 3, crashes: 0, inputs: 2, epochs: 3, mutant: None };
 const JOINING: Majority = Majority { in_sync: 2, ..THREE };
 const ALONE: Majority = Majority { in_sync: 1, ..THREE };
-/// A fourth one joins.
+/// A fourth node joins the cluster.
 const GROWING: Majority = Majority { nodes: 4, inputs: 1, epochs: 2, ..THREE };
 
 const BOUNDS: [Majority; 5] =
     [THREE, Majority { crashes: 1, inputs: 1, ..THREE }, JOINING, ALONE, GROWING];
 
-/// Each rule that is broken on purpose, and the bounds that show it.
+/// Each mutant, with bounds that expose it.
 const MUTANTS: [(Plant, Majority); 8] = [
     (Plant::AsksNobody, THREE),
     (Plant::ConfirmsSealed, THREE),
@@ -27,7 +27,7 @@ const MUTANTS: [(Plant, Majority); 8] = [
     (Plant::AdmitsByTheNewRule, JOINING),
 ];
 
-/// Returns the violated properties and the reached ones.
+/// Returns the safety properties that were violated and the reachability properties that were reached.
 fn check(model: Majority) -> (Vec<&'static str>, Vec<&'static str>) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let checker = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
@@ -43,7 +43,7 @@ fn check(model: Majority) -> (Vec<&'static str>, Vec<&'static str>) {
         properties.iter().map(|property| property.name).collect()
     };
     let (violated, reached) = (names(violated), names(reached));
-    println!("{model:?}: {states} states, {depth} deep");
+    println!("{model:?}: {states} states, depth {depth}");
     println!("    {violated:?} {reached:?}");
     (violated, reached)
 }
@@ -56,13 +56,13 @@ fn majority_satisfies_all_properties() {
         assert!(violated.is_empty(), "{violated:?}");
         all.extend(reached);
     }
-    assert_eq!(all.len(), 3, "what is to be protected must happen at all: {all:?}");
+    assert_eq!(all.len(), 3, "not all reachability properties were reached: {all:?}");
 }
 
 #[test]
 fn majority_mutants_are_detected() {
     for (mutant, model) in MUTANTS {
         let (violated, _) = check(Majority { mutant: Some(mutant), ..model });
-        assert!(!violated.is_empty(), "{mutant:?} was not found");
+        assert!(!violated.is_empty(), "{mutant:?} was not detected");
     }
 }

@@ -1,44 +1,43 @@
-//! Datagrams between voters: one Raft message each, with a proof of its sender.
+//! Authenticated datagrams between voters, each carrying one Raft message.
 //!
-//! Little-endian: magic `HFRV`, version (u16), sender's and receiver's name (length u8 and bytes),
-//! the sender's run, the receiver's run as far as the sender knows it (0: not), a number that grows
-//! with each datagram of a run, the highest such number that the sender got of the receiver's run
-//! (u64 each), the message (may be empty: a greeting), and a 16-byte tag: keyed BLAKE3 over
-//! everything before it.
+//! The format is little-endian: the magic `HFRV`, the version (u16), the sender's and receiver's names (each with a u8
+//! length), four u64 values, the message (empty in a hello), and a 16-byte keyed BLAKE3 tag over all preceding bytes.
+//! The u64 values are the sender's incarnation, the receiver's incarnation (0 if unknown), a sequence number that
+//! increases with each datagram of an incarnation, and the highest sequence number that the sender has received from
+//! the receiver's incarnation.
 //!
-//! Raft itself tolerates loss, repetition and reordering. Naming the receiver's run also keeps out
-//! datagrams that were recorded in a former run. A new run of a voter replaces the known one only
-//! if it has received what was sent after that one was known. A run that has ended cannot have done
-//! so, so a late datagram never brings it back.
+//! Raft itself tolerates loss, duplication and reordering. Including the receiver's incarnation also prevents replay
+//! attacks with datagrams recorded during an earlier incarnation. A new incarnation of a voter replaces the known one
+//! only if it echoes a datagram that was sent after the known one was accepted. An ended incarnation cannot do that, so
+//! a delayed datagram never makes it current again.
 
 use controlplane::NodeName;
 use thiserror::Error;
 
 const MAGIC: [u8; 4] = *b"HFRV";
 const VERSION: u16 = 1;
-/// The same format. Releases without groups refuse it.
+/// The same format under a new version number, so that releases without group support reject it.
 const VERSION_WITH_GROUPS: u16 = 2;
 const TAG_BYTES: usize = 16;
-/// Runs of a voter that have ended and may still have datagrams on the way.
+/// Number of ended incarnations to remember for each voter, since their datagrams may still be in flight.
 const MAX_STALE_INCARNATIONS: usize = 16;
 
-/// A datagram that is dropped, and counted.
+/// The reason why a datagram was dropped and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DatagramError {
-    #[error("register datagram is none, or is cut short")]
+    #[error("invalid register datagram: malformed or truncated")]
     Malformed,
     #[error(
-        "register datagram has version {0}, this release speaks up to version {VERSION_WITH_GROUPS}"
+        "unsupported register datagram version {0}: this release supports up to version {VERSION_WITH_GROUPS}"
     )]
     Version(u16),
     #[error(
-        "register datagram has a wrong authentication tag; compare [cluster] name and secret of \
-         all voters"
+        "invalid authentication tag in register datagram; check that [cluster] name and secret match on all voters"
     )]
     Unauthentic,
-    #[error("register datagram is from or for another voter than was expected")]
+    #[error("register datagram has an unexpected sender or receiver")]
     UnknownNode,
-    #[error("register datagram is old, or a repetition")]
+    #[error("register datagram is stale or a duplicate")]
     Replayed,
 }
 
@@ -53,7 +52,7 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// Derives the key. `secret` may have any length; it is as strong as its entropy.
+    /// Derives the key. `secret` may have any length, and the key is only as strong as the secret's entropy.
     #[must_use]
     pub fn derive(cluster: &str, secret: &[u8]) -> Key {
         let mut hasher = blake3::Hasher::new_derive_key("holdfast register datagrams v1");
@@ -64,7 +63,7 @@ impl Key {
     }
 }
 
-/// The datagrams between this voter and another one.
+/// The authenticated channel between this voter and one peer.
 #[derive(Debug)]
 pub(crate) struct Channel {
     version: u16,
@@ -72,10 +71,10 @@ pub(crate) struct Channel {
     me: NodeName,
     peer: NodeName,
     local_incarnation: u64,
-    /// The other's run that our datagrams name, and its highest number.
+    /// The peer incarnation that outgoing datagrams address. `echo` is the highest sequence number received from it.
     addressed: u64,
     echo: u64,
-    /// The other's run that is known to know ours, and our number when it became that.
+    /// The peer incarnation that has proven that it knows ours. `accepted_at` is the value of `sent` at that time.
     peer_incarnation: u64,
     accepted_at: u64,
     stale: Vec<u64>,
@@ -84,7 +83,7 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    /// `run`: of this process, random and never zero.
+    /// Creates a channel. `incarnation` identifies this process and must be random and nonzero.
     pub fn new(key: Key, me: NodeName, peer: NodeName, incarnation: u64) -> Channel {
         Channel {
             version: VERSION,
@@ -106,12 +105,12 @@ impl Channel {
         self.peer
     }
 
-    /// From now on only a voter that knows of groups can read what this one sends.
+    /// Switches to the version that only voters with group support can read.
     pub fn require_groups(&mut self) {
         self.version = VERSION_WITH_GROUPS;
     }
 
-    /// False as long as the other voter may be too old to read this one.
+    /// Returns false as long as the peer might run a release that is too old to read this voter's datagrams.
     pub fn is_compatible(&self) -> bool {
         self.version == VERSION || self.peer_incarnation != 0
     }
@@ -134,11 +133,11 @@ impl Channel {
         out
     }
 
-    /// The message in a datagram. It is empty for a greeting, and if the sender does not name this run: such a datagram
-    /// may be a replay.
+    /// Verifies a datagram and returns its message. The message is empty for a hello, and also if the datagram is not
+    /// addressed to this incarnation, since it could then be a replay attack.
     ///
     /// # Errors
-    /// It is not from the other voter to this one, or not fresh.
+    /// Returns an error if the datagram is malformed, stale, or not an authentic one from the peer to this voter.
     pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<&'a [u8], DatagramError> {
         use DatagramError::{Malformed, Replayed, Unauthentic, UnknownNode};
         if datagram.get(..4) != Some(&MAGIC) {
@@ -154,7 +153,7 @@ impl Channel {
         let expected = blake3::keyed_hash(&self.key.0, content);
         let mut actual = *expected.as_bytes();
         actual[..TAG_BYTES].copy_from_slice(tag);
-        // Hashes compare in constant time.
+        // `blake3::Hash` compares in constant time.
         if expected != blake3::Hash::from_bytes(actual) {
             return Err(Unauthentic);
         }
@@ -228,7 +227,7 @@ mod tests {
         (left, Channel::new(key, name("w"), name("a"), 22))
     }
 
-    /// Two channels that know each other's runs.
+    /// Returns two channels that know each other's incarnations.
     fn connected() -> (Channel, Channel) {
         let (mut left, mut right) = channels();
         for _ in 0..2 {
@@ -279,7 +278,7 @@ mod tests {
         assert_eq!(right.open(&forger.seal(b"vote")), Err(DatagramError::Unauthentic));
     }
 
-    /// The left voter's next run makes itself known to the right one.
+    /// Restarts the left voter and establishes its new incarnation with the right voter.
     fn restart(incarnation: u64, right: &mut Channel) -> Channel {
         let mut next = Channel { local_incarnation: incarnation, ..channels().0 };
         assert_eq!(right.open(&next.seal(b"early")), Ok(&[][..]));

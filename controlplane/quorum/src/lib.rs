@@ -1,16 +1,16 @@
-//! The register's voters: three or five of them decide by majority (Raft).
+//! A register replicated with Raft across three or five voters.
 //!
-//! The nodes are voters; where their number is even, a witness is one more, which holds nothing but
-//! its vote. A [`Voter`] is sans-I/O: it counts time in ticks, takes and returns messages, and is
-//! given its [`Disk`]. So the simulation of the control plane runs the same code. The module
-//! [`thread`] gives it a thread, a UDP socket and a file.
+//! Every node is a voter. If the number of nodes is even, a witness adds one more vote and stores no other data. A
+//! [`Voter`] is sans-I/O: it counts time in ticks, consumes and produces messages, and writes to a [`Disk`] supplied by
+//! the caller, so the control plane simulation runs the same code. The [`thread`] module provides it with a thread, a
+//! UDP socket and a file.
 //!
-//! What this crate must never do: answer before its disk holds what the answer promises; accept a
-//! datagram without proof that a voter of this cluster sent it; touch a poll loop, which only knows
-//! a [`controlplane::QuorumRegister`].
+//! This crate must never send a reply before the state that it depends on is durable, accept a datagram that is not
+//! authenticated as coming from a voter of this cluster, or interact with a poll loop other than through a
+//! [`controlplane::QuorumRegister`].
 //!
-//! Start reading at `voter.rs`. `log.rs` is a voter's memory, `state_file.rs` its form on disk,
-//! `datagram.rs` the format between voters.
+//! Start reading at `voter.rs`. `log.rs` holds a voter's persistent state, `state_file.rs` stores it on disk, and
+//! `datagram.rs` defines the wire format.
 
 mod datagram;
 mod log;

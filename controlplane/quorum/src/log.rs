@@ -1,12 +1,12 @@
-//! A voter's memory: its vote, the decided view, and the changes behind it.
+//! A voter's persistent state: its vote, the decided view, and the log entries.
 //!
-//! It is small, so each write has all of it. Decided changes are folded into the view; only a few
-//! are kept, for a voter that lags. Little-endian: version (u16), the owner of the memory (32
-//! bytes), term, vote, commit, index and term of the view (u64 each), the view as JSON (length
-//! u16), the number of entries (u16), and each with term, index (u64) and data (length u16).
+//! The state is small, so every write stores all of it. Committed entries are applied to the view, and only a few are
+//! retained for lagging voters. The format is little-endian: the version (u16), a digest of the owner (32 bytes), the
+//! term, vote, commit index, and the view's index and term (u64 each), the view as JSON (with a u16 length), the number
+//! of entries (u16), and each entry's term and index (u64 each) and data (with a u16 length).
 //!
-//! Version 2 is written once a second group has used the register. It has a line of JSON for each
-//! group's view, and an entry of any group but the first begins with the group's number (u8).
+//! Version 2 is written once a second group has used the register. It stores one line of JSON per group, and entries of
+//! all groups except the first start with the group number (u8).
 
 use contract::MAX_GROUPS;
 use controlplane::{NodeName, View, register::ViewError};
@@ -16,10 +16,10 @@ use thiserror::Error as ThisError;
 
 const VERSION: u16 = 1;
 const VERSION_WITH_GROUPS: u16 = 2;
-/// Decided entries that are kept for voters that lag; one further behind gets the view itself.
+/// Number of committed entries retained for lagging voters. A voter that lags further receives a snapshot.
 const RETAINED: u64 = 16;
 
-/// The voters: all nodes, and a witness if their number is even.
+/// The set of voters: all nodes, plus a witness if the number of nodes is even.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Voters {
     cluster: String,
@@ -28,16 +28,18 @@ pub struct Voters {
     witness: Option<NodeName>,
 }
 
-/// Why a saved state cannot be loaded.
+/// An error from loading a voter's saved state.
 #[derive(Debug, ThisError)]
 pub enum LogError {
-    #[error("it is cut short, or says what cannot be")]
+    #[error("the state is truncated or inconsistent")]
     Malformed,
-    #[error("it has version {0}, this release reads up to version {VERSION_WITH_GROUPS}")]
+    #[error(
+        "unsupported state version {0}: this release supports up to version {VERSION_WITH_GROUPS}"
+    )]
     Version(u16),
     #[error(
-        "it belongs to another voter, another cluster or another set of voters; compare \
-         [cluster] name and [register] voters of all of them with what they were when it was made"
+        "the state belongs to a different voter, cluster or set of voters; check that [cluster] name and [register] \
+         voters have not changed on any voter since the state was created"
     )]
     Foreign,
     #[error(transparent)]
@@ -45,7 +47,7 @@ pub enum LogError {
 }
 
 impl Voters {
-    /// `witness` is the one of all that is no node, if there is one.
+    /// Creates a voter set. `witness` names the voter that is not a node, if any.
     #[must_use]
     pub fn new(
         cluster: &str,
@@ -56,7 +58,8 @@ impl Voters {
         Voters { cluster: cluster.to_owned(), me, others, witness }
     }
 
-    /// The preferred leader: the witness, or the node that serves the fewest groups. So the leader survives a primary.
+    /// Returns the witness, or else the node that serves the fewest groups, so that the leader outlives a failed
+    /// primary.
     #[must_use]
     pub fn preferred_leader(&self, views: &[View]) -> Option<NodeName> {
         let primaries = || views.iter().filter_map(View::primary_name);
@@ -75,7 +78,7 @@ impl Voters {
         &self.others
     }
 
-    /// A voter's Raft ID. It derives from the name, so it needs no configuration.
+    /// Returns a voter's Raft ID. The ID is derived from the name, so it needs no configuration.
     #[must_use]
     pub fn id(name: NodeName) -> u64 {
         let hash = blake3::hash(name.as_str().as_bytes());
@@ -88,13 +91,13 @@ impl Voters {
         self.sorted().into_iter().find(|name| Voters::id(*name) == id)
     }
 
-    /// The place of this voter among all, by name, from 0.
+    /// Returns this voter's index among all voters, sorted by name.
     #[must_use]
     pub fn rank(&self) -> usize {
         self.sorted().iter().position(|name| *name == self.me).unwrap_or_default()
     }
 
-    /// The nodes whose names come before this voter's.
+    /// Returns the nodes whose names sort before this voter's name.
     pub(crate) fn nodes_before(&self) -> impl Iterator<Item = NodeName> {
         self.others.iter().copied().filter(|name| *name < self.me && Some(*name) != self.witness)
     }
@@ -105,7 +108,7 @@ impl Voters {
         all
     }
 
-    /// Identifies the owner of a saved state.
+    /// Returns a digest that identifies the owner of a saved state.
     fn digest(&self) -> [u8; 32] {
         let names: Vec<String> = self.sorted().iter().map(ToString::to_string).collect();
         let text = format!("{}\n{}\n{}\n", self.cluster, self.me, names.join("\n"));
@@ -113,17 +116,17 @@ impl Voters {
     }
 }
 
-/// A voter's memory. What [`Storage`] reads of it is what the disk holds, since it changes only
-/// together with that.
+/// A voter's persistent state. It changes only together with the disk, so [`Storage`] always reads what is stored
+/// there.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
     voters: Voters,
     pub hard_state: HardState,
-    /// Each group's decided view, and the last decided entry.
+    /// The decided view of each group. `view_index` and `view_term` identify the last applied entry.
     views: [View; MAX_GROUPS],
     view_index: u64,
     view_term: u64,
-    /// The entry before the first one kept.
+    /// The index of the entry that precedes the first retained entry.
     base_index: u64,
     base_term: u64,
     entries: Vec<Entry>,
@@ -151,13 +154,13 @@ impl Log {
         &self.views[usize::from(group)]
     }
 
-    /// The views up to the last group that ever had one; at least the first group's.
+    /// Returns the views up to the last group that has ever had one. Always includes the first group.
     pub fn views(&self) -> &[View] {
         let last = self.views.iter().rposition(|view| *view != View::default());
         &self.views[..=last.unwrap_or(0)]
     }
 
-    /// Whether it holds anything of a group other than the first.
+    /// Returns whether the log contains data for any group other than the first.
     pub fn has_groups(&self) -> bool {
         self.views().len() > 1 || self.entries.iter().any(|entry| split_entry(&entry.data).0 > 0)
     }
@@ -170,7 +173,7 @@ impl Log {
         self.view_index
     }
 
-    /// Entries from another leader replace what follows them.
+    /// Appends entries, replacing any existing entries at or after the first new index.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         let retained = first.index.saturating_sub(self.base_index + 1) as usize;
@@ -178,7 +181,7 @@ impl Log {
         self.entries.extend_from_slice(entries);
     }
 
-    /// Folds a decided entry into its group's view, if it follows that: the compare of compare-and-set.
+    /// Applies a committed entry to its group's view if it has the next epoch. This implements compare-and-set.
     pub fn apply(&mut self, entry: &Entry) {
         self.view_index = entry.index;
         self.view_term = entry.term;
@@ -313,12 +316,12 @@ impl Storage for Log {
     }
 }
 
-/// The data of the entry that proposes `next` for a group.
+/// Encodes the data of an entry that proposes `next` for a group.
 pub(crate) fn entry_data(group: u8, next: &View) -> Vec<u8> {
     (group > 0).then_some(group).into_iter().chain(next.to_json().into_bytes()).collect()
 }
 
-/// An entry's group and its view as JSON.
+/// Splits an entry's data into the group number and the view as JSON.
 fn split_entry(data: &[u8]) -> (u8, &[u8]) {
     match data {
         [group, json @ ..] if usize::from(*group) < MAX_GROUPS => (*group, json),
@@ -335,7 +338,7 @@ fn read_views(text: &[u8]) -> Result<[View; MAX_GROUPS], LogError> {
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    let length = u16::try_from(bytes.len()).expect("a view is a few hundred bytes");
+    let length = u16::try_from(bytes.len()).expect("a view is only a few hundred bytes long");
     out.extend(length.to_le_bytes());
     out.extend_from_slice(bytes);
 }
@@ -362,7 +365,7 @@ impl<'a> Reader<'a> {
         self.take(length.into())
     }
 
-    /// Entries that follow `base` without a gap.
+    /// Reads entries whose indexes follow `base` without a gap.
     fn entries(&mut self, base: u64) -> Option<Vec<Entry>> {
         let count = self.u16()?;
         let mut entries = Vec::with_capacity(count.into());

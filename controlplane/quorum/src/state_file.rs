@@ -1,9 +1,8 @@
-//! A voter's memory on disk: the file `register.state` with two slots that are written in turn.
+//! Stores a voter's persistent state in the file `register.state`, which has two slots that are written alternately.
 //!
-//! A crash damages at most the slot that was being written; the other one holds what was promised
-//! before. The file has its full size from the beginning, so a disk that fills up later does no
-//! harm. A slot is, little-endian: magic, sequence number (u64), length (u32), the memory, and
-//! BLAKE3 over all of that.
+//! A crash can corrupt only the slot that was being written, and the other slot still holds the previous state. The
+//! file is allocated at its full size, so writes still succeed if the disk fills up later. The slot format is
+//! little-endian: the magic, a sequence number (u64), the length (u32), the state, and a BLAKE3 hash of all of these.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -22,42 +21,42 @@ const HEADER_BYTES: usize = 8 + 8 + 4;
 const HASH_BYTES: usize = 32;
 const MAX_STATE_BYTES: usize = SLOT_BYTES - HEADER_BYTES - HASH_BYTES;
 
-/// Why the file cannot be used.
+/// An error from creating or opening the state file.
 #[derive(Debug, Error)]
 pub enum StateError {
     #[error(
-        "there is no {}; a voter that lost its memory could forget what it promised. If this \
-         cluster's register was never made, make it with --init, on each of its three voters",
+        "{} does not exist, and a voter that has lost its state could contradict its earlier votes. If this cluster's \
+         register was never created, start each of its voters with --init",
         .0.display()
     )]
     Missing(PathBuf),
     #[error(
-        "{} exists already; start without --init. To begin anew, stop all voters, remove this \
-         file on all of them, and start each with --init",
+        "{} already exists; start without --init. To reinitialize the register, stop all voters, remove this file on \
+         all of them, and start each with --init",
         .0.display()
     )]
     Exists(PathBuf),
-    #[error("{} is used by another process; a voter runs only once", .0.display())]
+    #[error("{} is locked by another process; run only one instance of each voter", .0.display())]
     InUse(PathBuf),
-    #[error("{} holds no whole memory: both of its slots are damaged", .0.display())]
+    #[error("{} contains no valid state: both slots are corrupt", .0.display())]
     Corrupt(PathBuf),
     #[error("cannot use {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// The open file. It is locked: no other process can use it.
+/// An open state file, locked for exclusive use by this process.
 #[derive(Debug)]
 pub struct StateFile {
     file: File,
-    /// Of the slot that was written last.
+    /// The sequence number of the most recently written slot.
     sequence: u64,
 }
 
 impl StateFile {
-    /// Makes the file of a voter that has never voted, with `data` in it.
+    /// Creates the file for a voter that has never voted, with `data` as its initial state.
     ///
     /// # Errors
-    /// It exists, or cannot be written.
+    /// Returns an error if the file already exists or cannot be written.
     pub fn create(directory: &Path, data: &[u8]) -> Result<StateFile, StateError> {
         let path = directory.join(NAME);
         if path.exists() {
@@ -65,7 +64,7 @@ impl StateFile {
         }
         let write = || {
             fs::create_dir_all(directory)?;
-            // Under another name until it is whole: a crash meanwhile leaves nothing half done.
+            // Write to a temporary name first, so that a crash cannot leave a partial file.
             let temp_path = directory.join(format!("{NAME}.new"));
             let file =
                 OpenOptions::new().write(true).create(true).truncate(true).open(&temp_path)?;
@@ -80,10 +79,10 @@ impl StateFile {
         Ok(StateFile::open(directory)?.0)
     }
 
-    /// Opens the file, and reads the newest memory that is whole.
+    /// Opens the file and returns it with the most recent valid state.
     ///
     /// # Errors
-    /// It does not exist, is in use, is damaged, or cannot be read.
+    /// Returns an error if the file is missing, locked, corrupt or unreadable.
     pub fn open(directory: &Path) -> Result<(StateFile, Vec<u8>), StateError> {
         let path = directory.join(NAME);
         let io_error = |source| StateError::Io { path: path.clone(), source };
@@ -102,8 +101,8 @@ impl StateFile {
         let newest = slots.max_by_key(|(sequence, _)| *sequence);
         let (sequence, data) = newest.ok_or_else(|| StateError::Corrupt(path.clone()))?;
         let mut state = StateFile { file, sequence };
-        // After a failed write the kernel may return data that is not on disk (fsync(2)). The voter will rely on it, so
-        // write it again.
+        // After a failed write, the kernel may return data that is not on disk (fsync(2)). The voter will rely on this
+        // data, so write it again.
         state.save(data).map_err(io_error)?;
         Ok((state, data.to_vec()))
     }
@@ -112,7 +111,10 @@ impl StateFile {
 impl Disk for StateFile {
     fn save(&mut self, data: &[u8]) -> io::Result<()> {
         if data.len() > MAX_STATE_BYTES {
-            let text = format!("{} bytes are more than a slot of {MAX_STATE_BYTES}", data.len());
+            let text = format!(
+                "state of {} bytes exceeds the slot capacity of {MAX_STATE_BYTES} bytes",
+                data.len()
+            );
             return Err(io::Error::other(text));
         }
         let sequence = self.sequence + 1;
@@ -130,7 +132,7 @@ impl Disk for StateFile {
     }
 }
 
-/// The sequence number and the memory of a slot that is whole.
+/// Returns the sequence number and state in a slot, or `None` if the slot is invalid.
 fn read_slot(slot: &[u8]) -> Option<(u64, &[u8])> {
     let (magic, rest) = slot.split_first_chunk::<8>()?;
     let (sequence, rest) = rest.split_first_chunk::<8>()?;
@@ -187,7 +189,7 @@ mod tests {
         let after = fs::read(&path).unwrap();
         let changed: Vec<usize> =
             (0..after.len()).filter(|offset| after[*offset] != before[*offset]).collect();
-        // Whatever part of the write has reached the disk.
+        // Try every prefix of the write that could have reached the disk.
         for torn_at in &changed[1..] {
             let mut torn = after.clone();
             torn[*torn_at..].copy_from_slice(&before[*torn_at..]);

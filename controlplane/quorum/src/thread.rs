@@ -1,4 +1,4 @@
-//! Runs a voter: a thread with its socket, its clock and its file.
+//! Runs a voter on a dedicated thread, with its socket, clock and state file.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,9 +21,9 @@ use crate::state_file::{StateError, StateFile};
 use crate::voter::{RaftStatus, Role, Voter, VoterError};
 
 const TICK: Duration = Duration::from_millis(10);
-/// Voters greet each other every so many ticks, so that a vote finds their runs known.
+/// Interval between hello datagrams, in ticks. Hellos establish the incarnations before any vote is needed.
 const HELLO_TICKS: u64 = 25;
-/// A voter that was not heard for so many ticks is reported as silent.
+/// Number of ticks without a datagram after which a voter is reported as unreachable.
 const UNREACHABLE_TICKS: u64 = 100;
 const MAX_DATAGRAM_BYTES: usize = 16 * 1024;
 
@@ -33,27 +33,27 @@ pub struct Setup {
     pub cluster: String,
     pub key: Key,
     pub me: NodeName,
-    /// Where this voter listens.
+    /// The address that this voter listens on.
     pub address: SocketAddr,
     pub peers: Vec<(NodeName, SocketAddr)>,
-    /// The one of all that is no node, if there is one.
+    /// The voter that is not a node, if any.
     pub witness: Option<NodeName>,
-    /// Where its memory is kept.
+    /// The directory that contains the state file.
     pub directory: PathBuf,
-    /// The memory is to be made: this voter has never voted.
+    /// Whether to create the state file, because this voter has never voted.
     pub init: bool,
-    /// Random and never zero: of this process.
+    /// The incarnation of this process. Must be random and nonzero.
     pub incarnation: u64,
 }
 
-/// Why a voter cannot work.
+/// An error that prevents a voter from running.
 #[derive(Debug, Error)]
 pub enum RegisterError {
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
     Voter(#[from] VoterError),
-    #[error("cannot listen for the register's voters on {address}: {source}")]
+    #[error("cannot listen for register voters on {address}: {source}")]
     Listen { address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Thread(#[from] ThreadError),
@@ -63,14 +63,14 @@ pub enum RegisterError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub raft_status: RaftStatus,
-    /// The other voters, and whether each is heard.
+    /// The other voters, and whether each is reachable.
     pub peers: Vec<(NodeName, bool)>,
     pub datagrams_refused: u64,
 }
 
 pub type RegisterThread = Handle<Status, RegisterError>;
 
-/// A voter that is ready to work, and the view that it knows.
+/// A voter that has loaded its state and bound its socket, but has not started yet.
 #[derive(Debug)]
 pub struct Prepared {
     setup: Setup,
@@ -80,10 +80,10 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Opens the memory and the socket.
+    /// Opens the state file and binds the socket.
     ///
     /// # Errors
-    /// Either cannot be had, or the memory is not this voter's.
+    /// Fails if the file or the socket cannot be opened, or if the state belongs to another voter.
     pub fn new(setup: Setup) -> Result<Prepared, RegisterError> {
         let peers = setup.peers.iter().map(|(name, _)| *name).collect();
         let voters = Voters::new(&setup.cluster, setup.me, peers, setup.witness);
@@ -102,16 +102,16 @@ impl Prepared {
         Ok(Prepared { setup, voter, file, socket })
     }
 
-    /// A group's newest view in the memory.
+    /// Returns the latest view of a group in the saved state.
     #[must_use]
     pub fn view(&self, group: u8) -> &View {
         self.voter.view(group)
     }
 
-    /// Starts the thread. `channels` lead to the own node's members, one for each group; a witness has none.
+    /// Starts the thread. `channels` connects it to the local member of each group, and is empty for a witness.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start(self, channels: Vec<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
         let Prepared { setup, voter, file, socket } = self;
         let mut driver = Driver::new(&setup, voter, file, channels);
@@ -126,7 +126,7 @@ impl Prepared {
     }
 }
 
-/// Another voter.
+/// The connection state of another voter.
 struct Peer {
     channel: Channel,
     address: SocketAddr,
@@ -188,7 +188,7 @@ impl Driver {
                 (group, change) = next_change(&mut self.channels) => self.voter.propose(group, change),
                 received = socket.recv_from(&mut buffer) => match received {
                     Ok((length, from)) => self.receive(from, &buffer[..length]),
-                    // An ICMP error of a voter that is down.
+                    // The error is an ICMP error caused by a voter that is down.
                     Err(_) => continue,
                 },
                 _ = clock.tick() => self.tick(socket).await,
@@ -214,18 +214,19 @@ impl Driver {
             peer.reported_up = reachable;
             let voter = peer.channel.peer();
             if reachable {
-                info!(event = "voter_heard", %voter, "the register's voter {voter} is heard");
+                info!(event = "voter_heard", %voter, "register voter {voter} became reachable");
             } else {
                 warn!(
                     event = "voter_silent",
                     %voter,
-                    "the register's voter {voter} is silent; check that it runs, and the way to it"
+                    "register voter {voter} became unreachable; check that it is running and that the network path to \
+                     it works"
                 );
             }
         }
     }
 
-    /// A failed send counts as packet loss: the next greeting follows soon.
+    /// Sends a hello to every peer. Send errors are treated as packet loss, since the next hello follows soon.
     async fn send_hellos(&mut self, socket: &UdpSocket) {
         for peer in &mut self.peers {
             let _lost = socket.send_to(&peer.channel.seal(&[]), peer.address).await;
@@ -265,7 +266,7 @@ impl Driver {
         Ok(())
     }
 
-    /// A voter of a release without groups would vote for their entries and then forget them. Keep it out.
+    /// Excludes voters from releases without group support, which would accept group entries and then discard them.
     fn choose_version(&mut self) {
         if self.channels.len() > 1 || self.voter.has_groups() {
             self.peers.iter_mut().for_each(|peer| peer.channel.require_groups());
@@ -284,7 +285,7 @@ impl Driver {
             let is_leader = status.raft_status.role == Role::Leader;
             if is_leader && !was_leader {
                 let term = status.raft_status.term;
-                info!(event = "register_leader", term, "leads the register's voters");
+                info!(event = "register_leader", term, "became the leader of the register voters");
             }
             let changed = *published != status;
             *published = status;
@@ -300,7 +301,7 @@ impl Peer {
     }
 }
 
-/// The next change that this node asks for, and its group. At a witness it never comes.
+/// Waits for the next change that this node proposes and returns it with its group. Never completes on a witness.
 async fn next_change(channels: &mut [QuorumChannels]) -> (u8, Change) {
     std::future::poll_fn(|context| {
         for (group, channels) in (0..).zip(&mut *channels) {

@@ -1,16 +1,15 @@
-//! One voter: Raft over views. It also pursues the change that its own node asks for.
+//! A Raft voter that replicates views and drives the changes proposed by its local node.
 //!
-//! A change counts only if its epoch follows that of the decided view when its turn comes: this is
-//! the compare of compare-and-set, and all voters come to the same result.
+//! A committed change takes effect only if its epoch directly follows that of the decided view. This implements
+//! compare-and-set, and all voters reach the same result.
 //!
-//! The witness leads when it can, or without one a node that is not the primary. So a change takes
-//! two round trips and one write on two disks side by side, even if the primary is gone. If no
-//! leader is known, or the leader is the very backup that a primary removes, the node that wants
-//! the change stands for election at once. It does not wait for Raft's election timeout, since its
-//! failure detector has already decided who is gone.
+//! The preferred leader is the witness or, without one, a node that is not the primary. A change then takes two round
+//! trips and one parallel write on two disks, even if the primary has failed. If no leader is known, or the leader is
+//! the backup that a primary is removing, the proposing node starts an election immediately. It does not wait for
+//! Raft's election timeout, because its failure detector has already identified the failed node.
 //!
-//! All groups share the log, and each may have a change pending. Then several nodes want changes at
-//! once, so they use any leader that is not gone, and do not depose each other.
+//! All groups share the log, and each may have a pending change. Several nodes may then propose changes at the same
+//! time, so they use any leader that has not failed instead of deposing each other.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,39 +26,41 @@ use crate::log::{Log, LogError, Voters, entry_data};
 
 /// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 10;
-/// The election timeout. It differs between voters, so split votes do not repeat.
+/// The base election timeout. Each voter adds a different offset, so that split votes do not repeat.
 const ELECTION_TICKS: usize = 50;
 const ELECTION_STEP: usize = 15;
-/// How long a voter that wants a change waits before it stands again.
+/// The base delay before a voter with a pending change starts another election.
 const RETRY_TICKS: u64 = 4;
 const RETRY_STEP: u64 = 3;
-/// With groups all survivors need a leader at once. They stand so far apart, or they would split the vote.
+/// Delay between the elections of different voters. With groups, all survivors would otherwise campaign simultaneously
+/// and split the vote.
 const STAGGER_TICKS: u64 = 2;
-/// How often a leader tries to hand over to the preferred one, and how recently it must have heard that one.
+/// Interval between attempts to transfer leadership to the preferred leader, which must have been seen within
+/// `RECENT_TICKS`.
 const TRANSFER_TICKS: u64 = 100;
 const RECENT_TICKS: u64 = 15;
-/// Bytes of entries in one message, beyond the first entry.
+/// Maximum size of the entries in one message, in bytes. The first entry is always included.
 const MESSAGE_BYTES: u64 = 600;
-/// Bytes of changes that may wait for a majority at a leader.
+/// Maximum size of the uncommitted entries on a leader, in bytes.
 const UNCOMMITTED_BYTES: u64 = 8 * 1024;
 
-/// Where a voter's memory survives a crash.
+/// Durable storage for a voter's state.
 pub trait Disk {
-    /// Returns when `memory` would be found after a crash, in place of what was saved before.
+    /// Replaces the saved state with `data`, and returns once the write is durable.
     ///
     /// # Errors
-    /// It may be there or not; the voter must not vote any more.
+    /// After an error, the write may or may not have taken effect, and the voter must stop voting.
     fn save(&mut self, data: &[u8]) -> std::io::Result<()>;
 }
 
-/// Why a voter cannot begin or go on.
+/// An error that prevents a voter from starting or continuing.
 #[derive(Debug, Error)]
 pub enum VoterError {
-    #[error("the register's state cannot be taken up: {0}")]
+    #[error("cannot load the register state: {0}")]
     Log(#[from] LogError),
-    #[error("the register's state cannot be saved, so this voter votes no more: {0}")]
+    #[error("cannot save the register state, so this voter has stopped voting: {0}")]
     Disk(#[from] std::io::Error),
-    #[error("the register's library refuses: {0}")]
+    #[error("Raft error in the register: {0}")]
     Raft(#[from] raft::Error),
 }
 
@@ -71,38 +72,38 @@ pub enum Role {
     Leader,
 }
 
-/// Raft's state at one voter.
+/// The Raft status of one voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     pub role: Role,
     pub leader: Option<NodeName>,
     pub term: u64,
-    /// Entries that are decided.
+    /// The commit index.
     pub commit: u64,
 }
 
-/// One voter. Its clock is [`Voter::tick`], 10 ms each.
+/// A Raft voter. The caller must call [`Voter::tick`] every 10 ms.
 pub struct Voter {
     raft: RawNode<Log>,
     pending: [Option<PendingChange>; MAX_GROUPS],
-    /// For which group this voter stood for election last, and when.
+    /// The group and tick of the last election that this voter started.
     last_election: Option<(u8, u64)>,
     ticks: u64,
     retry_ticks: u64,
-    /// When each other voter was heard last.
+    /// The tick at which each other voter was last seen.
     last_seen: BTreeMap<NodeName, u64>,
 }
 
-/// A change that the own node asked for and that has no outcome yet.
+/// An undecided change proposed by the local node.
 struct PendingChange {
     change: Change,
-    /// The term in which it was last given to a leader, be it this voter.
+    /// The term in which the change was last submitted to a leader, which may be this voter.
     proposed_in: Option<u64>,
-    /// When to try again.
+    /// The tick of the next attempt.
     next_at: u64,
-    /// The last try was to pass it to the leader.
+    /// Whether the last attempt forwarded the change to the leader.
     forwarded: bool,
-    /// Nothing was tried yet.
+    /// Whether no attempt has been made yet.
     fresh: bool,
 }
 
@@ -113,10 +114,10 @@ impl fmt::Debug for Voter {
 }
 
 impl Voter {
-    /// A voter with what it remembers; `None`: it never voted.
+    /// Creates a voter from its saved state, or from `None` if it has never voted.
     ///
     /// # Errors
-    /// The memory is none, or not this voter's.
+    /// Returns an error if the saved state is invalid or belongs to another voter.
     pub fn new(voters: Voters, data: Option<&[u8]>) -> Result<Voter, VoterError> {
         let rank = voters.rank();
         let id = Voters::id(voters.me());
@@ -149,19 +150,20 @@ impl Voter {
         })
     }
 
-    /// What this voter remembers, as it would be saved.
+    /// Returns the voter's state in its saved form.
     #[must_use]
     pub fn encode_state(&self) -> Vec<u8> {
         self.raft.store().encode()
     }
 
-    /// The newest view of a group (below [`MAX_GROUPS`]) that this voter knows to be decided.
+    /// Returns the latest view of `group` that this voter knows to be decided. `group` must be less than
+    /// [`MAX_GROUPS`].
     #[must_use]
     pub fn view(&self, group: u8) -> &View {
         self.raft.store().view(group)
     }
 
-    /// Whether it remembers anything of a group other than the first.
+    /// Returns whether the log contains data for any group other than the first.
     pub(crate) fn has_groups(&self) -> bool {
         self.raft.store().has_groups()
     }
@@ -181,7 +183,7 @@ impl Voter {
         }
     }
 
-    /// Ten milliseconds have passed.
+    /// Advances the clock by 10 ms.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.raft.tick();
@@ -191,12 +193,12 @@ impl Voter {
         self.drive_pending();
     }
 
-    /// Takes a message that voter `from` sent. What cannot be right is dropped.
+    /// Handles a message from voter `from`. Invalid messages are dropped.
     pub fn receive(&mut self, from: NodeName, bytes: &[u8]) {
         let Ok(message) = Message::parse_from_bytes(bytes) else { return };
         if self.is_plausible(from, &message) {
             self.last_seen.insert(from, self.ticks);
-            // A late or early message is no error: Raft retransmits.
+            // An early or late message is not an error, because Raft retransmits.
             let _ignored = self.raft.step(message);
             self.drive_pending();
         }
@@ -223,15 +225,14 @@ impl Voter {
                 | MsgTimeoutNow
         );
         let log = &self.raft.raft.raft_log;
-        // A commit index beyond this log means that this voter has lost its state. It must not rejoin without it.
+        // A commit index beyond the local log means that this voter has lost its state, so it must not rejoin.
         let beyond = message.get_msg_type() == MsgHeartbeat && message.commit > log.last_index();
         let empty = message.get_msg_type() == MsgPropose && message.entries.is_empty();
         let addressed = message.to == self.raft.raft.id && message.from == Voters::id(from);
         known && addressed && !beyond && !empty
     }
 
-    /// The own node asks for a change. It is pursued until a view of its epoch is decided, this
-    /// one or another.
+    /// Proposes a change on behalf of the local node. The change is retried until any view with its epoch is decided.
     pub fn propose(&mut self, group: u8, change: Change) {
         let log = self.raft.store();
         let is_contender = |node: &NodeName| {
@@ -276,7 +277,7 @@ impl Voter {
             && self.raft.propose(Vec::new(), entry()).is_ok();
         pending.next_at = self.ticks + self.retry_ticks;
         let fresh = std::mem::take(&mut pending.fresh);
-        // A second election would end the one that runs for another group.
+        // A second election would abort the one that is in progress for another group.
         let in_progress =
             |(other, started)| other != group && self.ticks < started + self.retry_ticks;
         if pending.forwarded {
@@ -287,7 +288,7 @@ impl Voter {
         }
     }
 
-    /// Transfers leadership to the preferred leader, once that is able.
+    /// Transfers leadership to the preferred leader once it is reachable and has caught up.
     fn transfer_leadership(&mut self) {
         let log = self.raft.store();
         let Some(preferred) = log.voters().preferred_leader(log.views()) else { return };
@@ -302,12 +303,12 @@ impl Voter {
         }
     }
 
-    /// Starts an election. Early attempts skip the pre-vote to save a round trip. Later ones must not, or they would
-    /// keep deposing a working leader.
+    /// Starts an election. The first attempt skips the pre-vote to save a round trip. Later attempts must not, or they
+    /// would keep deposing a healthy leader.
     fn start_election(&mut self, skip_pre_vote: bool) {
         let id = self.raft.raft.id;
         let _ignored = if skip_pre_vote && self.raft.raft.state == StateRole::Follower {
-            // As if the leader had asked for it.
+            // Simulate a leadership transfer, which bypasses the pre-vote.
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgTimeoutNow);
             (message.from, message.to, message.term) = (id, id, self.raft.raft.term);
@@ -317,10 +318,10 @@ impl Voter {
         };
     }
 
-    /// Does what is due: saves what must not be forgotten, then sends what depends on it.
+    /// Processes pending Raft output: persists the state, then sends the messages that depend on it.
     ///
     /// # Errors
-    /// The disk failed. The voter must not be used any more.
+    /// Returns an error if the disk write fails. The voter must not be used afterward.
     pub fn process_ready(
         &mut self,
         disk: &mut impl Disk,
@@ -363,15 +364,15 @@ impl Voter {
                 send(to, &bytes);
             }
             if message.get_msg_type() == MessageType::MsgSnapshot {
-                // If it is lost the next heartbeat shows it.
+                // If the snapshot is lost, the next heartbeat reveals that.
                 self.raft.report_snapshot(message.to, SnapshotStatus::Finish);
             }
         }
     }
 }
 
-/// Whether the change takes `node` to be gone: a primary that is replaced, or a backup that its primary removes. A
-/// backup that a new primary leaves out may well be alive.
+/// Returns whether the change presumes that `node` has failed: it is a primary being replaced, or a backup being
+/// removed by its primary. A backup that a new primary excludes may still be alive.
 fn is_presumed_failed(node: NodeName, view: &View, next: &View) -> bool {
     let contains = |view: &View| view.in_sync.iter().any(|other| other.name == node);
     let primary = view.primary_name();

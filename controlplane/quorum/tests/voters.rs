@@ -1,9 +1,9 @@
-//! Three voters over a network that loses, delays, repeats and cuts, on disks that tear: thousands
-//! of seeds. For each epoch one view is ever decided, and what was decided is never forgotten.
+//! Runs three voters with message loss, delay, duplication, partitions and failed disk writes, over thousands of seeds.
+//! Only one view may be decided per epoch, and a decided view must never be lost.
 //!
-//! Run one seed again with `VOTER_SEED=n cargo test -p quorum --test voters`.
+//! To rerun one seed, use `VOTER_SEED=n cargo test -p quorum --test voters`.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,20 +27,20 @@ fn voters(index: usize, witness: Option<usize>) -> Voters {
     Voters::new("sim", name(index), others, witness.map(name))
 }
 
-/// What is on a disk, and what becomes of the next write.
+/// A simulated disk with fault injection.
 #[derive(Debug, Default, Clone)]
 struct SimDisk {
     durable: Option<Vec<u8>>,
-    /// The machine dies in the middle of the next write.
+    /// Whether the machine crashes during the next write.
     crashes: bool,
-    /// Says that it holds what it does not: no voter can bear that.
+    /// Whether writes report success without being stored, which no voter can tolerate.
     drops_writes: bool,
 }
 
 impl Disk for SimDisk {
     fn save(&mut self, data: &[u8]) -> io::Result<()> {
         if self.crashes {
-            return Err(io::Error::other("the machine died"));
+            return Err(io::Error::other("the machine crashed"));
         }
         if !self.drops_writes {
             self.durable = Some(data.to_vec());
@@ -59,9 +59,9 @@ struct World {
     cut: [[bool; 3]; 3],
     wire: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
     sent: u64,
-    /// Every view that was ever said to be decided.
+    /// Every view that any voter has reported as decided.
     decided: BTreeMap<(u8, Epoch), View>,
-    /// The group that `propose` and `has_view` are about.
+    /// The group that `propose` and `has_view` operate on.
     group: u8,
 }
 
@@ -88,7 +88,7 @@ impl World {
         world
     }
 
-    /// Uniform in `low..=high` (splitmix64).
+    /// Returns a uniform random value in `low..=high` (splitmix64).
     fn random(&mut self, low: u64, high: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -148,7 +148,7 @@ impl World {
             for group in 0..3 {
                 let view = voter.view(group);
                 let first = self.decided.entry((group, view.epoch)).or_insert_with(|| view.clone());
-                assert_eq!(first, view, "two views of one epoch");
+                assert_eq!(first, view, "two different views were decided for one epoch");
             }
         } else {
             self.voters[index] = None;
@@ -172,12 +172,12 @@ impl World {
         }
     }
 
-    /// Node `index` asks for itself as primary, after the view that its own voter knows.
+    /// Makes node `index` propose itself as the primary, based on the view known to its voter.
     fn propose(&mut self, index: usize) -> Option<View> {
         self.propose_with(index, &[])
     }
 
-    /// The same, with these in sync.
+    /// Like `propose`, but also puts `others` in the in-sync set.
     fn propose_with(&mut self, index: usize, others: &[usize]) -> Option<View> {
         let mut node_id = |index| NodeId {
             name: name(index),
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    /// Faults at random for a while, changes asked for meanwhile.
+    /// Injects random faults, interleaved with proposals.
     fn inject_faults(&mut self, faults: u64) {
         self.loss_percent = self.random(0, 15);
         for _ in 0..faults {
@@ -278,19 +278,19 @@ fn survivor_commits_within_a_few_round_trips() {
         let view = world.propose(A).unwrap();
         world.run_ms(1_500);
         assert!(world.has_view(B, &view));
-        assert_eq!(world.leader(), Some(WITNESS), "it leads when it can");
+        assert_eq!(world.leader(), Some(WITNESS), "the witness should be the leader");
         world.crash(A);
         let started_ms = world.now_ms;
         let view = world.propose(B).unwrap();
         while !world.has_view(B, &view) {
             world.run_ms(1);
         }
-        // Two round trips of 2 ms, unless a datagram was late.
+        // The change takes two round trips of 2 ms each, unless a datagram is delayed.
         assert!(world.now_ms - started_ms <= 150, "{} ms", world.now_ms - started_ms);
     });
 }
 
-/// Three nodes: the one that leads is no primary, and knows nothing yet of the primary's end.
+/// With three nodes, the leader is not the primary and has not yet detected the primary's failure.
 #[test]
 fn successor_uses_the_leader_that_its_view_excludes() {
     const C: usize = WITNESS;
@@ -300,25 +300,29 @@ fn successor_uses_the_leader_that_its_view_excludes() {
         let view = world.propose_with(A, &[B, C]).unwrap();
         world.run_ms(1_500);
         assert!(world.has_view(C, &view));
-        assert_eq!(world.leader(), Some(B), "seed {seed}: the first that is no primary leads");
+        assert_eq!(
+            world.leader(),
+            Some(B),
+            "seed {seed}: the first non-primary node should be the leader"
+        );
         let term = |world: &World| world.voters[C].as_ref().unwrap().raft_status().term;
         let before = term(&world);
         world.crash(A);
         let view = world.propose(C).unwrap();
         while !world.has_view(C, &view) {
             world.run_ms(1);
-            assert_eq!(term(&world), before, "seed {seed}: nobody had to be elected");
+            assert_eq!(term(&world), before, "seed {seed}: no election should be needed");
         }
     }
 }
 
-/// Three nodes whose primary leads after all, and is gone: both others stand for election at once.
+/// With three nodes, if the primary is also the leader and fails, both other nodes start an election immediately.
 #[test]
 fn simultaneous_elections_resolve_quickly() {
     for seed in 0..200 {
         let mut world = World::with(seed, None);
         world.run_ms(1_000);
-        let leader = world.leader().expect("one leads");
+        let leader = world.leader().expect("no leader was elected");
         let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
         let view = world.propose_with(leader, &others).unwrap();
         while !others.iter().all(|index| world.has_view(*index, &view)) {
@@ -355,7 +359,7 @@ fn decisions_need_a_majority_and_survive_restarts() {
         world.start(WITNESS);
         world.run_ms(2_000);
         assert!(world.has_view(A, &view) && world.has_view(WITNESS, &view));
-        // All restart: the view is still there.
+        // The view must survive a restart of all voters.
         (0..3).for_each(|index| world.crash(index));
         (0..3).for_each(|index| world.start(index));
         world.run_ms(2_000);
@@ -390,13 +394,16 @@ fn one_view_is_decided_per_epoch_despite_faults() {
         world.run_ms(3_000);
         let view = world.propose(B).unwrap();
         world.run_ms(2_000);
-        assert!(world.decided.contains_key(&(0, view.epoch)), "they decide again");
+        assert!(
+            world.decided.contains_key(&(0, view.epoch)),
+            "the voters should make progress after recovery"
+        );
         let newest = world.decided.range(..(1, Epoch(0))).next_back().unwrap().1.clone();
         assert!((0..3).all(|index| world.has_view(index, &newest)));
     });
 }
 
-/// The test above must be able to fail: a disk that forgets lets a majority decide twice.
+/// Verifies that the previous test can fail: a disk that loses writes allows two decisions for one epoch.
 #[test]
 fn disk_that_loses_writes_is_detected() {
     let decided_twice = |seed: &u64| {
@@ -435,7 +442,7 @@ fn groups_agree_despite_faults_and_snapshots_cover_all() {
     });
 }
 
-/// Each of three nodes serves a group, so the leader is a primary too.
+/// Each of the three nodes serves a group, so the leader is also a primary.
 #[test]
 fn all_groups_fail_over_together_when_the_leader_crashes() {
     let mut times_ms = Vec::new();
@@ -464,5 +471,5 @@ fn all_groups_fail_over_together_when_the_leader_crashes() {
         times_ms.push(world.now_ms - started_ms);
     }
     times_ms.sort_unstable();
-    assert!(times_ms[15] < 20, "one election serves all: {times_ms:?}");
+    assert!(times_ms[15] < 20, "one election should cover all groups: {times_ms:?}");
 }

@@ -1,13 +1,13 @@
-//! The reasons that events carry.
+//! Reasons attached to events.
 
 use std::fmt;
 
 /// Why a node took over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suspicion {
-    /// All paths were silent for longer than the detection timeout.
+    /// The primary was unresponsive on all paths for longer than the detection timeout.
     AllPathsSilent,
-    /// The primary's process ended: another run of it was heard.
+    /// The primary's process exited: a message from a new incarnation was received.
     Restarted,
     /// The primary reported that it no longer serves.
     SteppedDown,
@@ -18,20 +18,21 @@ pub enum Suspicion {
 pub enum Removal {
     AllPathsSilent,
     Restarted,
-    /// It left by itself: its state is not ours, or it holds none.
+    /// The backup left the set itself, because its state diverged or it holds none.
     Left,
-    /// The service goes to another backup, which it joins then.
+    /// A switchover to another backup is in progress. The removed backup rejoins afterwards.
     Switchover,
-    /// No link is heard both ways, while the LAN is heard.
+    /// No link works in both directions, although the backup is reachable on the LAN.
     LinkSilent,
-    /// The log waits for a confirmation for this long.
+    /// The log has been unconfirmed for `for_us` microseconds.
     LogUnconfirmed {
         for_us: u64,
     },
 }
 
 impl Removal {
-    /// Whether the removed node has left, restarted or fallen silent. Otherwise it is still a running backup.
+    /// Returns whether the removed node has left, restarted or stopped responding, as opposed to still running as a
+    /// backup.
     #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, Removal::AllPathsSilent | Removal::Restarted | Removal::Left)
@@ -41,32 +42,33 @@ impl Removal {
 /// Why a node is spare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpareReason {
-    /// It started while the peer already served.
+    /// The peer was already serving when this node started.
     PeerServing,
-    /// It differs from the peer in what both must have in common.
+    /// The node's configuration, files or format versions differ from the peer's.
     Refused,
-    /// The primary removed it from the in-sync set.
+    /// The primary removed the node from the in-sync set.
     Removed,
-    /// It was primary and heard of a newer one.
+    /// The node was primary and learned of a newer primary.
     Superseded,
-    /// It was primary beside another one of the same epoch, and ranks lower.
+    /// The node was one of two primaries in the same epoch and had the lower rank.
     LostTie,
-    /// It was backup with a state that is not the primary's.
+    /// The node was a backup whose state diverged from the primary's.
     Diverged,
-    /// It was backup and could not take a part of the log.
+    /// The node was a backup and could not apply part of the log.
     LogRejected,
-    /// It was joining, and the primary gave that up.
+    /// The node was joining, and the primary aborted the state transfer.
     NotAdmitted,
-    /// It gave the service to a peer whose log it cannot follow.
+    /// The node switched over to a peer whose log it cannot follow.
     HandedOver,
-    /// An operator took it out.
+    /// The node was drained by an operator.
     Drained,
-    /// It was backup and may lack input behind sent replies. The nodes that held it are gone.
+    /// The node was a backup and may lack input that released packets depend on. All nodes that held that input are
+    /// lost.
     Incomplete,
 }
 
 impl SpareReason {
-    /// No operator needs to act.
+    /// Returns whether this reason needs no operator action.
     pub(super) fn is_routine(self) -> bool {
         use SpareReason::{Drained, HandedOver, PeerServing, Removed, Superseded};
         matches!(self, PeerServing | Superseded | HandedOver | Drained | Removed)
@@ -75,36 +77,37 @@ impl SpareReason {
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            SpareReason::PeerServing => "the peer already serves",
-            SpareReason::Refused => "it differs from its peer, see the refusal",
-            SpareReason::Removed => "the primary removed it from the in-sync set",
-            SpareReason::Superseded => "a newer primary was heard; stepped back",
-            SpareReason::LostTie => "the other primary ranks higher; stepped back",
-            SpareReason::Diverged => "its state is not the primary's",
-            SpareReason::LogRejected => "it could not take a part of the log",
-            SpareReason::HandedOver => "it handed the service over",
-            SpareReason::Incomplete => {
-                "it may lack what clients were told, and the nodes that held that are gone: \
-                 connections are lost"
+            SpareReason::PeerServing => "the peer is already serving",
+            SpareReason::Refused => {
+                "this node does not match its peer; see the reported differences"
             }
-            SpareReason::Drained => "it is drained; `holdfast undrain` ends that",
-            SpareReason::NotAdmitted => "the primary gave up handing over its state",
+            SpareReason::Removed => "removed from the in-sync set by the primary",
+            SpareReason::Superseded => "superseded by a newer primary",
+            SpareReason::LostTie => "stepped down in favor of a higher-ranked primary",
+            SpareReason::Diverged => "the local state diverged from the primary's",
+            SpareReason::LogRejected => "part of the log could not be applied",
+            SpareReason::HandedOver => "switched over to a peer",
+            SpareReason::Incomplete => {
+                "this node may lack input that clients depend on, and no remaining node has it: the connections are \
+                 lost"
+            }
+            SpareReason::Drained => "drained; run `holdfast undrain` to rejoin",
+            SpareReason::NotAdmitted => "the primary aborted the state transfer",
         }
     }
 }
 
-/// Why a primary gave up giving its state to a peer.
+/// Why a primary aborted a state transfer to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AbortReason {
-    /// Another run of the peer was heard.
     Restarted,
-    /// A path to it is silent.
+    /// A path to the peer is down.
     PathDown,
-    /// It gave up itself.
+    /// The peer aborted the transfer.
     Left,
-    /// The log had no room for what happened meanwhile.
+    /// The log overflowed with input received during the transfer.
     LogFull,
-    /// A backup is about to be removed, which comes first.
+    /// A backup is about to be removed, which takes precedence.
     RemovalPending,
 }
 
@@ -112,27 +115,27 @@ impl AbortReason {
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {
-            AbortReason::Restarted => "it restarted",
-            AbortReason::PathDown => "a path to it is silent",
-            AbortReason::RemovalPending => "a backup has to be removed first",
-            AbortReason::Left => "it could not take the state",
+            AbortReason::Restarted => "the peer restarted",
+            AbortReason::PathDown => "a path to the peer is down",
+            AbortReason::RemovalPending => "a backup must be removed first",
+            AbortReason::Left => "the peer did not accept the state",
             AbortReason::LogFull => {
-                "the log had no room for what clients sent meanwhile; is the link fast enough?"
+                "the log overflowed with new client traffic; check that the link is fast enough"
             }
         }
     }
 }
 
-/// How a node knows that it has lost the service LAN.
+/// How a node detected the loss of its service LAN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LanLoss {
-    /// The card reports no carrier.
+    /// The NIC reports no carrier.
     NoCarrier,
-    /// Nobody there answers.
+    /// No neighbor responds to probes.
     Unanswered { neighbors: u8 },
 }
 
-/// What two nodes differ in.
+/// A mismatch between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Difference {
     Config,
@@ -145,12 +148,12 @@ impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Difference::Config => f.write_str("cluster configuration"),
-            Difference::Content => f.write_str("files served"),
+            Difference::Content => f.write_str("served files"),
             Difference::LogVersion { ours, theirs } => {
-                write!(f, "log version (ours {ours}, the peer's {theirs})")
+                write!(f, "log version (local {ours}, peer {theirs})")
             }
             Difference::LinkVersion { ours, theirs } => {
-                write!(f, "link version (ours {ours}, the peer's {theirs})")
+                write!(f, "link version (local {ours}, peer {theirs})")
             }
         }
     }

@@ -1,20 +1,19 @@
-//! Joining: the primary gives its state to a spare, and then counts it in. One node at a time.
+//! Joining: the primary transfers its state to a spare and adds it to the in-sync set, one node at a time.
 //!
-//! Each attempt has an epoch of its own, which distinguishes its log from every other one. The log
-//! continues when the joining node is in sync, as that backup's log. Backups that are in sync
-//! already notice nothing.
+//! Each attempt has its own epoch, which uniquely identifies its log. Once the joining node is in sync, that log
+//! continues as the new backup's log. Existing backups are not affected.
 //!
-//! | at the primary | at the joining node |
+//! | primary | joining node |
 //! |---|---|
-//! | finds a spare with equal manifests on both paths, begins an epoch and admits it | sees that: `Joining` |
-//! | gives it the shards; nothing waits for that | restores them, and follows their log |
-//! | all shards are given and restored: packets wait for this log, too | |
-//! | the peer holds the log of everything that left before: asks the register | in the view: `Backup` |
+//! | finds a spare with equal manifests on both paths, starts an epoch and admits it | enters `Joining` |
+//! | sends the shards, without holding back packets | restores the shards and applies their log |
+//! | once all shards are restored, makes the gate wait for the new log too | |
+//! | once the peer has the log for all earlier packets, proposes the new view | enters `Backup` when the view includes it |
 //!
-//! Packets wait for the new log before its node is in sync, and as long as the register may still
-//! decide that. So the node holds the input of everything that ever left. If the attempt fails, its
-//! log ends, and with the last required log the gate opens. A node that has restored the state keeps
-//! it for as long as the register may still name it.
+//! The gate starts waiting for the new log before the node is in sync, and keeps waiting while the register may still
+//! add the node. The node therefore has the input for every packet ever released. If the attempt fails, its log is
+//! closed, and the gate opens if no required log remains. A node that has restored the state keeps it for as long as
+//! the register may still name the node.
 
 use contract::{Epoch, MAX_PEERS, PeerIndex, Report, Transfer};
 
@@ -26,30 +25,30 @@ use crate::register::Register;
 use super::change::Intent;
 use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
-/// First pause after an attempt that failed; each further one doubles it, up to the second value.
+/// Backoff after the first failed attempt. It doubles with each further failure, up to `MAX_BACKOFF_US`.
 const INITIAL_BACKOFF_US: u64 = 1_000_000;
 const MAX_BACKOFF_US: u64 = 60_000_000;
-/// A peer that was in sync for less than that has failed again.
+/// Removing a backup that was in sync for less than this time counts as another failed attempt.
 const MIN_STABLE_US: u64 = 10_000_000;
-/// How long the peer may take to hear that it is admitted.
+/// Maximum time for a peer to react to its admission.
 const ADMISSION_TIMEOUT_US: u64 = 2_000_000;
 
-/// What a node remembers of joins, its own and those of its peers.
+/// Bookkeeping for this node's join attempts and those of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
     retries: [Retry; MAX_PEERS],
-    /// The last epoch in which this node began to join.
+    /// The epoch of this node's most recent join attempt.
     last_attempt: Epoch,
     restored: bool,
 }
 
 impl Joins {
-    /// Whether this node has restored all shards, or as a backup has applied all that it received.
+    /// Returns whether this node has restored all shards or, as a backup, has applied the entire received log.
     pub fn is_restored(&self) -> bool {
         self.restored
     }
 
-    /// A backup was removed. One that leaves again and again must not cost a state transfer each time.
+    /// Records the removal of a backup. Backs off if the backup is flapping, to avoid repeated state transfers.
     pub fn note_removal(&mut self, now_us: u64, backup: Partner) {
         let retry = &mut self.retries[backup.index.as_usize()];
         if now_us.saturating_sub(backup.since_us) < MIN_STABLE_US {
@@ -60,7 +59,7 @@ impl Joins {
     }
 }
 
-/// When the next attempt may begin.
+/// Backoff state for the join attempts of one peer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Retry {
     not_before_us: u64,
@@ -76,7 +75,7 @@ impl Retry {
 }
 
 impl<R: Register> Member<R> {
-    /// The primary, with nothing else to do: admits a peer that can follow.
+    /// Admits a peer that can follow the log, if there is one. Called on an idle primary.
     pub(super) fn consider_admission(&mut self, now_us: u64, serving: Serving) {
         let candidate =
             self.preferred().find_map(|index| self.candidate(now_us, index, serving.backups));
@@ -100,7 +99,7 @@ impl<R: Register> Member<R> {
         eligible.then_some(Partner { state_transferred: true, ..partner })
     }
 
-    /// The present run of that peer, for the log that begins in epoch `log`.
+    /// Returns the peer's current incarnation as the partner for a log that starts in epoch `log`.
     pub(super) fn partner_at(
         &self,
         index: PeerIndex,
@@ -111,7 +110,7 @@ impl<R: Register> Member<R> {
         Some(Partner { id, index, workers, log, state_transferred: false, since_us })
     }
 
-    /// The primary, while it gives its state to `partner`.
+    /// Advances the state transfer to `partner`. Called on the primary.
     pub(super) fn poll_admission(
         &mut self,
         now_us: u64,
@@ -143,7 +142,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::AdmissionAbandoned { peer: partner.id.name, reason });
     }
 
-    /// The joining partner reports that it has restored all shards.
+    /// Returns whether the joining partner reports that it has restored all shards.
     pub(super) fn has_restored(&self, partner: Partner) -> bool {
         self.peers[partner.index]
             .heartbeat()
@@ -184,7 +183,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A spare: begins to join when the primary admits this run of it.
+    /// Starts joining if the primary has admitted this incarnation. Called on a spare.
     pub(super) fn consider_joining(&mut self, now_us: u64) {
         if self.drained {
             return;
@@ -194,8 +193,8 @@ impl<R: Register> Member<R> {
             let by_log = self.peers.differences(beat).is_empty();
             let compatible =
                 by_log || beat.switching_over && self.peers.can_restore_snapshots(beat);
-            // One attempt, one log: an epoch that this node has already tried is over, although the
-            // last heartbeat of a dead primary still offers it.
+            // Each attempt uses a new log. Skip an epoch that this node has already tried, even though the last
+            // heartbeat of a dead primary still offers it.
             let log = beat.log.filter(|&log| compatible && self.joins.last_attempt < log)?;
             // Views are ignored while a fence command runs. An older view may still list this node as in sync.
             self.partner_at(index, log, now_us).filter(|_| self.register.view().epoch >= log)
@@ -223,7 +222,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A joining node: in sync when the register says so, spare again when the attempt is over.
+    /// Becomes a backup once the register lists this joining node as in sync, or a spare if the attempt has ended.
     pub(super) fn poll_join(&mut self, now_us: u64, primary: Partner, report: &Report) {
         let view = self.register.view();
         if view.has(self.me) && view.primary == Some(primary.id) {
@@ -243,23 +242,24 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Whether a view that this joining node has not seen yet may rely on its state. If so, it keeps the state although
-    /// the primary is silent or has restarted.
+    /// Returns whether a view that this joining node has not seen yet may rely on its state. If so, the node keeps the
+    /// state even if the primary is unresponsive or has restarted.
     fn may_be_named(&self, now_us: u64, primary: Partner) -> bool {
         if !self.joins.restored {
             return false;
         }
-        // The primary's proposal can be decided until the register names another primary.
+        // The primary's proposal can still be accepted until the register names a different primary.
         if self.register.is_binding() {
             return self.register.view().primary == Some(primary.id);
         }
-        // In a pair only the primary's heartbeats carry that view, and only in a switchover does it drop its own state.
+        // In a pair, only the primary's heartbeats carry that view, and the primary drops its state only in a
+        // switchover.
         let switching_over =
             self.peers[primary.index].heartbeat().is_some_and(|beat| beat.switching_over);
         switching_over && !self.lone_start_elapsed(now_us)
     }
 
-    /// The register has this node, which joins `primary`, in the in-sync set.
+    /// Completes the join to `primary` after the register has added this node to the in-sync set.
     pub(super) fn finish_join(&mut self, now_us: u64, primary: Partner) {
         self.enter(now_us, Phase::Backup(Partner { since_us: now_us, ..primary }));
         let (epoch, primary) = (self.register.view().epoch, primary.id.name);
@@ -267,7 +267,7 @@ impl<R: Register> Member<R> {
     }
 }
 
-/// Each heartbeat addresses one run, so `admitting` means this one.
+/// Returns whether `beat` admits this incarnation. Each heartbeat is addressed to exactly one incarnation.
 fn admits_me(beat: &Heartbeat) -> bool {
     beat.state == NodeState::Primary && beat.admitting
 }

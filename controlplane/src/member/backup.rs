@@ -1,10 +1,9 @@
-//! A backup: when it takes over.
+//! The backup role and the rules for taking over.
 //!
-//! When the primary dies, its backups may have received different parts of the end of the log.
-//! Where packets wait for all of them, each backup holds everything that clients were told, so any
-//! of them may take over. The one whose change the register decides first does. It leaves the
-//! others out of the in-sync set, since they may have applied more of the log than it has, or less.
-//! They become spare and join again. Where packets wait for a majority, see `majority.rs`.
+//! When the primary dies, its backups may have received different amounts of the log. If the gate waits for all
+//! backups, each of them has the input for every released packet, so any of them may take over. The first one whose
+//! proposal the register accepts wins. It excludes the other backups from the in-sync set, because they may have
+//! applied more or less of the log. They become spares and rejoin. See `majority.rs` for the majority commit rule.
 
 use contract::{Mismatch, Report};
 
@@ -16,7 +15,7 @@ use crate::timeline::Timeline;
 use super::change::Intent;
 use super::{Member, Partner, Phase, Serving};
 
-/// A takeover without any packet to send counts as done after this time.
+/// A takeover that has no packets to send is considered complete after this time.
 const QUIET_TAKEOVER_US: u64 = 1_000_000;
 
 /// This node's last takeover.
@@ -38,12 +37,12 @@ impl Takeover {
 
 impl<R: Register> Member<R> {
     pub(super) fn poll_backup(&mut self, now_us: u64, primary: Partner, report: &Report) {
-        // After an own stall the primary may have served without us: see `quarantine.rs`.
+        // While this node was stalled, the primary may have served without it. See `quarantine.rs`.
         if self.quarantine.is_some() && !self.register.is_binding() {
             return;
         }
         if let Some(suspicion) = self.suspicion(now_us, primary)
-            // A backup that lets another one go first must still send it its tail.
+            // A backup that defers to another backup must still send it its log tail.
             && self.may_take_over(now_us, primary, suspicion, report)
             && !(suspicion == Suspicion::AllPathsSilent && self.defers_takeover(now_us, primary))
         {
@@ -51,8 +50,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The loss of one path alone is never a reason: the primary, which is heard on the other,
-    /// removes this node from the in-sync set if it has to.
+    /// Returns the reason to suspect the primary, if any. Losing a single path is never a reason: the primary is still
+    /// reachable on the other path, and removes this node from the in-sync set if necessary.
     fn suspicion(&self, now_us: u64, primary: Partner) -> Option<Suspicion> {
         let peer = &self.peers[primary.index];
         if peer.has_ended(primary.id) {
@@ -61,7 +60,8 @@ impl<R: Register> Member<R> {
         if peer.is_silent(now_us) {
             return Some(Suspicion::AllPathsSilent);
         }
-        // A successor that has not yet learned of the switchover, or that this node has quiesced, has not given up.
+        // A successor has not stepped down if it merely has not learned yet of the switchover, or that this node has
+        // quiesced.
         let stepped_down = peer.heartbeat().is_some_and(|beat| {
             let has_role =
                 matches!(beat.state, NodeState::Primary | NodeState::Forming | NodeState::Backup);
@@ -90,8 +90,9 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The register names this node as primary. If it has withdrawn meanwhile, it reports that, and peers may start
-    /// afresh. Other backups join again, since their logs may end elsewhere.
+    /// Starts serving after the register has named this node as primary. If the node has withdrawn in the meantime, it
+    /// reports that instead, and its peers may start fresh. Other backups rejoin, because their logs may differ in
+    /// length.
     pub(super) fn begin_takeover(&mut self, now_us: u64, suspicion: Suspicion) {
         if !matches!(self.phase, Phase::Backup(_)) {
             return;
@@ -101,7 +102,7 @@ impl<R: Register> Member<R> {
         timeline.epoch_won_us = now_us;
         let silent_us = now_us.saturating_sub(timeline.last_heartbeat_us);
         self.takeover.reported = false;
-        // There is nobody else to serve now.
+        // Cancel any drain, because no other node can serve now.
         self.drained = false;
         self.quarantine = None;
         self.enter(now_us, Phase::Primary(Serving::default()));
@@ -115,7 +116,7 @@ impl<R: Register> Member<R> {
             }
             return;
         }
-        // What was left of the log does not fit: the node that handed the service over holds it.
+        // If the remaining log cannot be applied, withdraw: the previous primary still holds the state.
         let diverged = report.digest_mismatch.is_some() || report.log_rejected;
         let claimed = report.serving_since_us.is_some();
         let has_backups =
@@ -134,7 +135,7 @@ impl<R: Register> Member<R> {
         }
         timeline.vip_claimed_us = report.serving_since_us.filter(|at_us| *at_us >= won_us);
         if let Some(claimed_us) = timeline.vip_claimed_us {
-            // The report is one loop late, and the log is always applied before the claim.
+            // The report lags by one iteration, and the log is always applied before the VIP is claimed.
             let applied_us = timeline.log_applied_us.unwrap_or(claimed_us);
             timeline.log_applied_us = Some(applied_us.min(claimed_us));
         }
@@ -149,7 +150,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The state here is not the primary's: leave the in-sync set, never take over.
+    /// Leaves the in-sync set because the local state differs from the primary's and must never be used for a takeover.
     pub(super) fn withdraw(&mut self, now_us: u64, mismatch: Option<Mismatch>) {
         let (event, reason) = match mismatch {
             Some(mismatch) => (Event::Diverged { mismatch }, SpareReason::Diverged),

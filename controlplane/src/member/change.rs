@@ -1,11 +1,11 @@
-//! Changes of the register: asked for, awaited, carried out.
+//! Proposing register changes and acting on their outcome.
 //!
-//! No call waits for the register. A change that was asked for may be decided at any time until its
-//! outcome is known. Until then this node keeps its role and decides nothing else. A change that
-//! was won is carried out even if its reason has passed: all other nodes act on it already.
+//! No call blocks on the register. A proposed change may be decided at any time until its outcome is known, so until
+//! then this node keeps its role and makes no other decision. An accepted change is applied even if its cause has gone
+//! away, because all other nodes are already acting on it.
 //!
-//! Every decision that rests on a peer's silence is such a change (`Intent::excludes_unresponsive_peer`), so
-//! a pair's fence runs in one place, before the compare-and-set.
+//! Every decision based on a peer being unresponsive is such a change (`Intent::excludes_unresponsive_peer`), so a
+//! pair's fence runs in a single place, just before the compare-and-set.
 
 use crate::events::{Event, Suspicion};
 use crate::identity::{NodeId, NodeName};
@@ -15,50 +15,51 @@ use crate::status::SwitchoverBy;
 use super::partners::LostBackups;
 use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
-/// A change whose outcome is not known yet.
+/// A proposed change whose outcome is not yet known.
 #[derive(Debug)]
 pub(super) struct PendingChange {
     next: View,
     pub intent: Intent,
     pub since_us: u64,
-    /// The delay has been logged.
+    /// Whether the delay has been logged.
     reported: bool,
-    /// The peer that this change leaves out is known to be off, as far as anybody can know.
+    /// Whether fencing is finished or unnecessary, so that the change may be sent to the register.
     pub fence_cleared: bool,
 }
 
-/// Why the register is to change, and what follows when it has.
+/// The purpose of a register change, which determines the action taken once it is accepted.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Intent {
     StartAlone {
-        /// A peer that is there, and with which no pair can be formed.
+        /// A reachable peer with which no pair can be formed.
         unpaired_peer: Option<NodeName>,
     },
-    /// With these. Their log begins with the change.
+    /// Form an in-sync set with these partners. Their logs start with this change.
     Form(Partners),
     TakeOver(Suspicion),
     Remove {
         lost: LostBackups,
     },
-    /// Continue without a removed backup that fell silent before it acknowledged its removal.
+    /// Continue without a removed backup that stopped responding before it acknowledged its removal.
     OpenGate,
-    /// Its log begins with the change.
+    /// Start a state transfer to this partner. Its log starts with this change.
     Admit(Partner),
     AddBackup(Partner),
-    /// Give the service to the partner, which holds the state or will when this node has quiesced.
+    /// Switch over to this partner, which holds the state or will once this node has quiesced.
     Switchover(Partner),
-    /// Serve alone after a switchover from that node, which cannot follow this node's log.
+    /// Serve alone after a switchover from this partner, which cannot follow this node's log.
     FinishSwitchover(Partner),
-    /// Serve on after all.
+    /// Remain primary after a failed switchover.
     RevertSwitchover,
-    /// Begin to give the service away, by snapshots.
+    /// Start a switchover by snapshot.
     StartSnapshotSwitchover(Partner),
-    /// Stay primary beside another one of the same epoch.
+    /// Remain primary after winning against another primary in the same epoch.
     WinTie,
 }
 
 impl Intent {
-    /// The peer is left out because it is not heard, which is no proof that it is not there.
+    /// Returns whether the change excludes a peer only because it is unresponsive, which does not prove that it is
+    /// down.
     fn excludes_unresponsive_peer(self) -> bool {
         match self {
             Intent::TakeOver(suspicion) => suspicion == Suspicion::AllPathsSilent,
@@ -84,10 +85,8 @@ impl Intent {
             Intent::Remove { .. } => "to remove a backup from the in-sync set",
             Intent::OpenGate => "to continue without the removed backup",
             Intent::Admit(_) => "to admit a peer",
-            Intent::AddBackup(_) => "to count a peer as in sync",
-            Intent::Switchover(_) | Intent::StartSnapshotSwitchover(_) => {
-                "to hand the service over"
-            }
+            Intent::AddBackup(_) => "to add a peer to the in-sync set",
+            Intent::Switchover(_) | Intent::StartSnapshotSwitchover(_) => "to switch over",
             Intent::RevertSwitchover | Intent::WinTie => "to stay primary",
         }
     }
@@ -106,7 +105,7 @@ impl<R: Register> Member<R> {
         self.poll_change(now_us);
     }
 
-    /// Looks whether the change that was asked for has an outcome, and acts on it.
+    /// Checks whether the pending change has been decided, and acts on the outcome.
     pub(super) fn poll_change(&mut self, now_us: u64) {
         let Some(mut change) = self.pending_change.take() else { return };
         if !change.fence_cleared {
@@ -146,7 +145,7 @@ impl<R: Register> Member<R> {
                 if let Intent::StartSnapshotSwitchover(partner) | Intent::Switchover(partner) =
                     change.intent
                 {
-                    self.note_failure(now_us, partner.id, "this node is not the primary any more");
+                    self.note_failure(now_us, partner.id, "this node is no longer the primary");
                 }
             }
             Proposal::Won => {
@@ -156,7 +155,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// How soon this node may switch its peer off, beside one that is about to do the same.
+    /// Returns this node's priority for fencing its peer, which may be about to fence this node too.
     fn fence_priority(&self) -> FencePriority {
         let Some((index, peer)) =
             self.peers.indices().next().map(|index| (index, &self.peers[index]))
@@ -206,7 +205,7 @@ impl<R: Register> Member<R> {
             }
             Intent::AddBackup(partner) => self.finish_admission(now_us, partner),
             Intent::Switchover(_) => self.on_switchover_decided(now_us),
-            // A node that has withdrawn meanwhile holds no state.
+            // A node that has withdrawn in the meantime holds no state.
             Intent::FinishSwitchover(_) if matches!(self.phase, Phase::Spare(_)) => {}
             Intent::FinishSwitchover(from) => self.become_successor(now_us, from),
             Intent::RevertSwitchover => self.set_activity(now_us, Activity::Idle),
@@ -217,8 +216,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A backup is not heard and may be primary by now: clients must not hear this node until
-    /// the register has said that it is not.
+    /// Returns whether an unresponsive backup may have become primary. If so, this node must send nothing to clients
+    /// until the register has ruled that out.
     pub(super) fn may_be_replaced(&self, now_us: u64) -> bool {
         let replaceable = self.pending_change.as_ref().is_some_and(|change| match change.intent {
             Intent::Remove { lost } => {
@@ -227,14 +226,14 @@ impl<R: Register> Member<R> {
                         !reason.is_final() && self.peers[backup.index].is_silent(now_us)
                     })
             }
-            // One that is heard says itself that it serves; until then clients' segments wait.
+            // A reachable successor reports when it starts serving. Until then, client segments are queued.
             Intent::Switchover(partner) => self.peers[partner.index].is_silent(now_us),
             _ => false,
         });
         self.register.is_binding() && replaceable
     }
 
-    /// The silent node that the change leaves out.
+    /// Returns the name of the unresponsive node that the change excludes.
     fn excluded_peer(&self, intent: Intent) -> NodeName {
         let primary = self.register.view().primary_name();
         match intent {
@@ -244,7 +243,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Changes what the primary does besides serving.
+    /// Sets the primary's current activity.
     pub(super) fn set_activity(&mut self, now_us: u64, activity: Activity) {
         if let Phase::Primary(serving) = self.phase {
             self.enter(now_us, Phase::Primary(Serving { activity, ..serving }));

@@ -1,4 +1,4 @@
-//! Operators' commands for a group that another node serves.
+//! Forwarding of operator commands to the node that serves a group.
 
 use super::Member;
 use crate::message::CHUNK_BYTES;
@@ -7,7 +7,7 @@ use crate::peers::CommandId;
 use crate::register::Register;
 
 impl<R: Register> Member<R> {
-    /// Sends a command to the group's primary. [`Self::take_command_outcome`] follows within a second.
+    /// Sends a command to the group's primary. [`Self::take_command_outcome`] returns the outcome within a second.
     ///
     /// Returns false if the command is too long, or no reachable primary runs this release.
     pub fn send_command(&mut self, now_us: u64, text: Vec<u8>) -> bool {
@@ -15,7 +15,7 @@ impl<R: Register> Member<R> {
         let primaries =
             self.peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
         let primary = primaries.max_by_key(|(_, beat)| beat.view.epoch);
-        // The last release would report the message as an intrusion.
+        // The previous release would log this message as an intrusion.
         let to =
             primary.filter(|(_, beat)| beat.log_version == log_version).map(|(index, _)| index);
         let Some(to) = to.filter(|_| text.len() <= CHUNK_BYTES) else { return false };
@@ -24,17 +24,17 @@ impl<R: Register> Member<R> {
         true
     }
 
-    /// Whether the primary has executed the last command, once that is known.
+    /// Returns whether the primary executed the last command, or `None` if the outcome is not yet known.
     pub fn take_command_outcome(&mut self) -> Option<bool> {
         self.peers.commands.take_outcome()
     }
 
-    /// The next command of a peer. Pass its outcome to [`Self::finish_command`].
+    /// Returns the next command received from a peer. Pass its outcome to [`Self::finish_command`].
     pub fn take_command(&mut self) -> Option<(CommandId, Vec<u8>)> {
         self.peers.commands.take_received()
     }
 
-    /// Reports to its sender whether a command was executed.
+    /// Notifies the sender of a command whether it was executed.
     pub fn finish_command(&mut self, id: CommandId, done: bool) {
         self.peers.commands.finish(id, done);
         self.dirty = true;

@@ -1,4 +1,4 @@
-//! A pair whose nodes can switch each other off: what waits for that, and what does not.
+//! Tests which decisions in a pair with a fence must wait for the peer to be powered off.
 
 use contract::{GateMode, Incarnation, Path, Report, Role, Transfer};
 
@@ -26,7 +26,7 @@ fn node(side: usize, incarnation: u64, now_us: u64) -> Node {
     Node { member, fence, role: Role::Spare, report: Report::default(), events: Vec::new() }
 }
 
-/// The paths of one direction that are down.
+/// The paths that are down in one direction.
 #[derive(Clone, Copy)]
 struct Cut {
     link: bool,
@@ -55,7 +55,7 @@ impl Pair {
         pair
     }
 
-    /// Node a has just added a restarted b to the in-sync set. The heartbeat that reports this is still in flight.
+    /// Returns a pair in which a has just added a restarted b to the in-sync set, with that heartbeat still in flight.
     fn adding_backup() -> Pair {
         let mut pair = Pair::formed();
         pair.nodes[1] = Some(node(1, 3, pair.now_us));
@@ -72,10 +72,17 @@ impl Pair {
     /// Starts the fence command that `side` has requested.
     #[track_caller]
     fn begin_fence(&mut self, side: usize) {
-        assert!(self.node(side).fence.requests.try_recv().expect("a fence request").begin());
+        assert!(
+            self.node(side)
+                .fence
+                .requests
+                .try_recv()
+                .expect("a fence request should be pending")
+                .begin()
+        );
     }
 
-    /// Ends that command. If it succeeds, the peer is off.
+    /// Completes the fence command of `side`. On success, the peer is powered off.
     fn end_fence(&mut self, side: usize, succeeds: bool) {
         self.nodes[1 - side].take_if(|_| succeeds);
         self.node(side).fence.outcomes[0].try_send(succeeds).unwrap();
@@ -104,7 +111,7 @@ impl Pair {
 
     #[track_caller]
     fn node(&mut self, side: usize) -> &mut Node {
-        self.nodes[side].as_mut().expect("runs")
+        self.nodes[side].as_mut().expect("node should be running")
     }
 
     fn happened(&mut self, side: usize, event: impl Fn(&Event) -> bool) -> bool {
@@ -129,7 +136,7 @@ fn takeover_waits_until_silent_primary_is_fenced() {
     pair.run_ms(2);
     assert_eq!(pair.node(1).role, Role::Backup);
     assert!(pair.happened(1, |event| matches!(event, Event::FenceFailed { .. })));
-    assert!(pair.node(1).fence.requests.try_recv().unwrap().begin(), "it is tried again");
+    assert!(pair.node(1).fence.requests.try_recv().unwrap().begin(), "the fence should be retried");
     pair.node(1).fence.outcomes[0].try_send(true).unwrap();
     pair.run_ms(2);
     assert_eq!(pair.node(1).role, Role::Primary(GateMode::Open));
@@ -141,7 +148,11 @@ fn gate_stays_closed_until_silent_backup_is_fenced() {
     pair.cut = [ALL; 2];
     pair.run_ms(500);
     assert_eq!(pair.node(0).role, Role::Primary(GateMode::Confirmed));
-    assert_eq!(pair.node(1).role, Role::Backup, "neither goes on before the other one is off");
+    assert_eq!(
+        pair.node(1).role,
+        Role::Backup,
+        "neither node may proceed before the other is fenced"
+    );
     let request = pair.node(0).fence.requests.try_recv().unwrap();
     assert!(request.begin() && request.priority.first);
     pair.node(0).fence.outcomes[0].try_send(true).unwrap();
@@ -235,7 +246,7 @@ fn node_does_not_start_alone_while_peer_fences_it() {
     pair.nodes[0] = None;
     pair.run_ms(3_200);
     pair.begin_fence(1);
-    // The command has found a off, and has not exited yet.
+    // The fence command has found node a powered off, but has not exited yet.
     pair.nodes[0] = Some(node(0, 3, pair.now_us));
     pair.run_ms(3_200);
     assert_eq!(pair.node(0).role, Role::Spare);

@@ -1,10 +1,9 @@
-//! The runs that may still hold connections.
+//! Tracks the incarnations that may still hold connections.
 //!
-//! A view outlives the runs that it names. Where the register binds all nodes, a node starts afresh
-//! only when every run in the in-sync set is proven to have ended or to hold nothing. The proof is
-//! a peer's answer to a message that was sent after the view was known: the peer has another run
-//! now, or reports that it holds nothing and has not asked to serve alone. A run under this node's
-//! own name has ended.
+//! A view outlives the incarnations that it names. With a binding register, a node starts fresh only after every
+//! incarnation in the in-sync set is proven to have ended or to hold no state. The proof is a peer's reply to a message
+//! sent after the view became known, showing either a new incarnation, or no state and no pending proposal to serve
+//! alone. Any other incarnation with this node's own name is known to have ended.
 
 use arrayvec::ArrayVec;
 use contract::{Epoch, Incarnation};
@@ -20,9 +19,9 @@ pub(super) struct Holders {
     /// The epoch of the newest view, and when this node learned of it.
     view_epoch: Epoch,
     view_since_us: u64,
-    /// The log has reported that this node waits for that run.
+    /// The incarnation that this node last logged as waiting for.
     awaited: Option<NodeId>,
-    /// An operator vouches that these runs have ended.
+    /// Incarnations that an operator has declared dead.
     assumed_ended: ArrayVec<Incarnation, MAX_IN_SYNC>,
 }
 
@@ -43,11 +42,11 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A run that may hold the connections, as far as anybody can know: the register names it,
-    /// and nothing proves that it has ended or dropped them.
+    /// Returns an incarnation that may still hold the connections: the register names it, and there is no proof that it
+    /// has ended or dropped them.
     ///
-    /// Only a sign of a peer that answers something that was sent after the view was known proves
-    /// anything: a run that was heard before may be older than the one in the view.
+    /// Only a reply to a message sent after the view became known counts as proof, because an incarnation seen earlier
+    /// may predate the one in the view.
     pub(super) fn possible_holder(&self) -> Option<NodeId> {
         let own = |node: &NodeId| node.name == self.me.name;
         self.register
@@ -58,7 +57,7 @@ impl<R: Register> Member<R> {
             .find(|node| !own(node) && !self.has_lost_state(node))
     }
 
-    /// Whether that run has provably lost its state.
+    /// Returns whether the incarnation `node` has provably lost its state.
     pub(super) fn has_lost_state(&self, node: &NodeId) -> bool {
         let proven = self.peers.peer_of(*node).is_some_and(|peer| {
             let stateless =
@@ -69,12 +68,13 @@ impl<R: Register> Member<R> {
         self.holders.assumed_ended.contains(&node.incarnation) || proven
     }
 
-    /// Whether a silent run may hold connections, which forbids a fresh start. A pair cannot know, and never waits.
+    /// Returns whether an unresponsive incarnation may hold connections, which prevents a fresh start. Always false in
+    /// a pair.
     pub(super) fn awaits_holder(&self) -> bool {
         self.register.is_binding() && self.possible_holder().is_some()
     }
 
-    /// Logs, once for each run, that this node waits for it.
+    /// Logs that this node is waiting for a possible holder, once per incarnation.
     pub(super) fn log_holder(&mut self, now_us: u64) {
         if !self.register.is_binding() || !self.lone_start_elapsed(now_us) {
             return;
@@ -88,9 +88,9 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Treats `incarnation` as dead without proof. A node that waits for it then starts afresh.
+    /// Treats `incarnation` as dead without proof, so that this node stops waiting for it and can start fresh.
     pub fn assume_ended(&mut self, incarnation: Incarnation) {
-        // The list has room for a whole in-sync set.
+        // The list has capacity for a whole in-sync set.
         let _full = self.holders.assumed_ended.try_push(incarnation);
     }
 }

@@ -1,24 +1,23 @@
-//! Moves the service when one node alone loses its service LAN while its link works: a cable, a
-//! port, or one direction of either.
+//! Triggers a switchover when only one node loses its service LAN while its link still works, for example when a cable
+//! or port fails in one or both directions.
 //!
-//! Silence of a peer on the LAN does not show at which end the fault is. So while the LAN is silent
-//! between a primary and a backup, in one direction or both, each of the two asks neighbours there
-//! for an answer (`io/lan_probe.rs` of the worker). An answer proves both directions of the node's
-//! own end. Received traffic, or sent traffic, proves only one. Heartbeats on the link report the
-//! result.
+//! Missing heartbeats on the LAN do not show which node has the fault. So while the LAN path between a primary and a
+//! backup is down in either direction, both nodes probe their neighbors (see `io/lan_probe.rs` in the worker). A
+//! response proves that the node's own LAN connection works in both directions, whereas received or sent traffic proves
+//! only one. The nodes report the result in their heartbeats on the link.
 //!
-//! Only the primary acts. If nobody has answered it for two detection timeouts, and a backup in
-//! sync had an answer within the last one, it gives the service to that backup by an ordinary
-//! switchover. So both stay in sync and nothing is lost. If neither gets an answer nothing happens:
-//! the fault is between them, and another node would be no better off. Where a binding register
-//! decides among several backups, one without its LAN lets another one ask first.
+//! Only the primary acts on the result. If its probes have gone unanswered for two detection timeouts, and an in-sync
+//! backup got a response within the last timeout, it performs an ordinary switchover to that backup, so both stay in
+//! sync and nothing is lost. If neither node gets a response, nothing changes, because the fault lies between them and
+//! a switchover would not help. With a binding register and several backups, a backup that has lost its LAN lets
+//! another backup propose a takeover first.
 //!
-//! In normal operation no neighbour is asked, and no packet costs anything.
+//! In normal operation no probes are sent, and there is no per-packet cost.
 //!
-//! A card without a carrier needs no such proof: its node has lost the LAN. Then the service moves
-//! within a detection timeout, to a backup that was heard on the LAN until then. A backup reports
-//! that its own carrier is gone at once, a primary acts only when that has lasted for a while. So a
-//! carrier that flaps moves nothing, and neither does a switch that fails for both nodes.
+//! Loss of carrier needs no probing: the node has lost the LAN. The service then moves within one detection timeout, to
+//! a backup that was reachable on the LAN until that point. A backup reports its own loss of carrier immediately,
+//! whereas a primary acts only after a debounce delay. So neither a flapping carrier nor a switch failure that affects
+//! both nodes causes a switchover.
 
 use contract::{LanResponses, MAX_PEERS, Path, PeerIndex, Report};
 
@@ -29,35 +28,34 @@ use crate::status::{LanState, SwitchoverBy};
 
 use super::{Member, Partner, Phase, Serving};
 
-/// Detection timeouts without an answer until the LAN counts as lost. After the first it no longer counts as working.
+/// Detection timeouts without a response until the LAN is considered lost. After one, it no longer counts as working.
 const LOST_TIMEOUTS: u64 = 2;
-/// How long a carrier must be gone to count: half a detection timeout, and this at the least. A
-/// backup's card is read, and its node heard, well within that.
+/// Minimum debounce delay for loss of carrier; half a detection timeout is used if that is longer. A backup polls its
+/// NIC and reports the result well within this time.
 const MIN_CARRIER_DEBOUNCE_US: u64 = 25_000;
-/// The pause after an attempt to give the service away; each further one doubles it, up to the
-/// second value.
+/// Backoff after the first switchover attempt. It doubles with each further attempt, up to `MAX_BACKOFF_US`.
 const INITIAL_BACKOFF_US: u64 = 1_000_000;
 const MAX_BACKOFF_US: u64 = 60_000_000;
-/// How long a node that was given the service keeps it, whatever becomes of its LAN.
+/// Time after a switchover during which the new primary keeps the service, even if its LAN fails.
 const HOLD_DOWN_US: u64 = 10_000_000;
 
-/// What a node knows of the service LAN at its own end.
+/// The state of this node's own connection to the service LAN.
 #[derive(Debug, Default)]
 pub(super) struct Lan {
     pub state: LanState,
-    /// Since when the card reports no carrier.
+    /// When the NIC started reporting no carrier.
     no_carrier_since_us: Option<u64>,
-    /// That has lasted for long enough to count.
+    /// Whether the loss of carrier has outlasted the debounce delay.
     no_carrier: bool,
-    /// The peers that were heard on the LAN when the carrier was lost.
+    /// The peers that were reachable on the LAN when the carrier was lost.
     reachable_before: [bool; MAX_PEERS],
-    /// The earliest time for a switchover because of the LAN.
+    /// The earliest time for the next switchover caused by a LAN failure.
     not_before_us: u64,
     attempts: u32,
 }
 
 impl Lan {
-    /// The service has just come here.
+    /// Starts the hold-down period after a switchover to this node.
     pub fn start_hold_down(&mut self, now_us: u64) {
         self.not_before_us = now_us + HOLD_DOWN_US;
     }
@@ -70,7 +68,7 @@ impl Lan {
 }
 
 impl<R: Register> Member<R> {
-    /// Records whether the LAN card has a carrier. At start the member assumes that it has.
+    /// Records whether the LAN NIC has a carrier. At startup, a carrier is assumed to be present.
     pub fn note_carrier(&mut self, now_us: u64, has_carrier: bool) {
         if has_carrier == self.lan.no_carrier_since_us.is_none() {
             return;
@@ -88,8 +86,8 @@ impl<R: Register> Member<R> {
         self.peers.expedite_heartbeat(now_us);
     }
 
-    /// When the loss of the carrier counts. `None` if there is a carrier, or if the card is wrong: heartbeats keep
-    /// arriving on the LAN.
+    /// Returns when the debounce delay for the loss of carrier ends. Returns `None` if there is a carrier, or if the
+    /// NIC's report is spurious because heartbeats keep arriving on the LAN.
     fn carrier_lost_us(&self) -> Option<u64> {
         let since_us = self.lan.no_carrier_since_us?;
         let debounce_us = MIN_CARRIER_DEBOUNCE_US.max(self.config.detection_timeout_us / 2);
@@ -98,17 +96,17 @@ impl<R: Register> Member<R> {
         (!is_spurious).then_some(since_us + debounce_us)
     }
 
-    /// When the loss of the carrier begins to count, if it has not yet.
+    /// Returns when the carrier debounce delay ends, or `u64::MAX` if none is running.
     pub(super) fn carrier_deadline_us(&self) -> u64 {
         self.carrier_lost_us().filter(|_| !self.lan.no_carrier).unwrap_or(u64::MAX)
     }
 
-    /// The LAN state for this node's heartbeats.
+    /// Returns the LAN state to report in this node's heartbeats.
     pub(super) fn local_lan_state(&self) -> LanState {
         if self.carrier_lost_us().is_some() { LanState::Silent } else { self.lan.state }
     }
 
-    /// Whether neighbours on the LAN are to be asked.
+    /// Returns whether the workers should probe neighbors on the LAN.
     pub(super) fn should_probe_lan(&self, now_us: u64) -> bool {
         let silent = |index: PeerIndex| self.peers.two_way_paths(index, now_us) == (true, false);
         self.config.lan_watch
@@ -121,8 +119,8 @@ impl<R: Register> Member<R> {
             }
     }
 
-    /// Updates the LAN state from carrier and probes. A lost LAN stays lost until it provably works, or the lost
-    /// carrier returns.
+    /// Updates the LAN state from the carrier and the probe results. A lost LAN stays lost until it is proven to work
+    /// or the carrier returns.
     pub(super) fn note_lan(&mut self, now_us: u64, report: &Report) {
         let no_carrier = self.carrier_lost_us().is_some_and(|at_us| now_us >= at_us);
         let had_no_carrier = std::mem::replace(&mut self.lan.no_carrier, no_carrier);
@@ -164,16 +162,16 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The LAN state in that peer's last heartbeat.
+    /// Returns the LAN state reported in the peer's last heartbeat.
     pub(super) fn peer_lan_state(&self, index: PeerIndex) -> LanState {
         self.peers[index].heartbeat().map_or(LanState::Untested, |beat| beat.lan)
     }
 
-    /// Whether the LAN works at that peer, while it carries nothing between the two.
+    /// Returns whether the peer's LAN connection works, given that the LAN path between the two nodes is down.
     pub(super) fn peer_lan_works(&self, index: PeerIndex) -> bool {
         match self.peer_lan_state(index) {
             LanState::Answers => true,
-            // It has had no reason to ask anybody yet.
+            // The peer has had no reason to probe yet.
             LanState::Untested => {
                 self.lan.no_carrier && self.lan.reachable_before[index.as_usize()]
             }
@@ -181,8 +179,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A primary whose LAN is lost gives the service to a backup whose LAN works, if there is one;
-    /// says whether it does.
+    /// Starts a switchover if this primary has lost its LAN and a backup's LAN works. Returns whether it started one.
     pub(super) fn try_lan_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
         let unanswered = self.lan.state == LanState::Silent && self.last_poll.report.lan.is_some();
         let lost = self.config.lan_watch && (self.lan.no_carrier || unanswered);
@@ -202,8 +199,8 @@ impl<R: Register> Member<R> {
         true
     }
 
-    /// A backup whose LAN is lost lets another one be first to take over, where the register decides
-    /// among several.
+    /// Returns whether this backup should let another backup take over first, because its own LAN is lost. Applies only
+    /// with a binding register.
     pub(super) fn defers_takeover(&self, now_us: u64, primary: Partner) -> bool {
         let peer = &self.peers[primary.index];
         let silent_us = now_us.saturating_sub(peer.last_seen_us().unwrap_or(0));

@@ -1,5 +1,5 @@
-//! A pair with two replication links: which one its log takes, and what the loss of one, in one way
-//! or both, of both, or again and again, changes beside that.
+//! Tests for a pair with two replication links: which link carries the log, and the effect of one-way, complete and
+//! repeated link failures.
 
 use std::collections::HashSet;
 
@@ -14,7 +14,7 @@ use crate::status::MemberStatus;
 const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
 const FIRST: Path = Path::Link(Link::First);
 const SECOND: Path = Path::Link(Link::Second);
-/// Half the detection timeout, and half a heartbeat for the nodes' different rhythm.
+/// Half the detection timeout, plus half a heartbeat interval for the phase offset between the nodes.
 const BOUND_MS: u64 = 28;
 
 struct Pair {
@@ -23,7 +23,7 @@ struct Pair {
     reports: [Report; 2],
     directives: [Option<Directive>; 2],
     events: [Vec<Event>; 2],
-    /// Paths, and who speaks there in vain.
+    /// The paths that drop datagrams, each with the affected sender.
     cut: HashSet<(Path, usize)>,
     sent: Vec<(usize, Path, Vec<u8>)>,
 }
@@ -77,7 +77,7 @@ impl Pair {
         }
     }
 
-    /// How many milliseconds until `until` holds.
+    /// Runs until `until` returns true, and returns the elapsed milliseconds.
     #[track_caller]
     fn run_until(&mut self, until: impl Fn(&Pair) -> bool) -> u64 {
         for ms in 0..1_000 {
@@ -86,7 +86,7 @@ impl Pair {
             }
             self.poll_once();
         }
-        panic!("not within a second");
+        panic!("condition not met within one second");
     }
 
     fn cut(&mut self, path: Path) {
@@ -97,7 +97,7 @@ impl Pair {
         self.directives[side].unwrap().role
     }
 
-    /// The link that each node's part of the log takes.
+    /// Returns the link on which each node sends its log traffic.
     fn links(&self) -> [Link; 2] {
         self.directives.map(|directive| directive.unwrap().logs[0].unwrap().link)
     }
@@ -106,7 +106,7 @@ impl Pair {
         self.members[side].status(self.now_us)
     }
 
-    /// Both are what they were, and nothing happened that is more than a link's affair.
+    /// Asserts that both nodes kept their roles and logged only link events.
     #[track_caller]
     fn assert_roles_unchanged(&self) {
         assert_eq!([self.role(0), self.role(1)], [CONFIRMED, Role::Backup]);
@@ -152,13 +152,13 @@ fn link_failover_takes_half_a_timeout_and_logs_once() {
             assert_eq!((peer.active_link, changes), (2, 1));
             assert!(!peer.link.heard && peer.second_link.unwrap().heard);
         }
-        // It comes back, and nothing needs to move.
+        // When the first link recovers, the log stays on the second link.
         pair.cut.clear();
         pair.run_ms(1_000);
         pair.assert_roles_unchanged();
         assert_eq!(pair.links(), [Link::Second; 2]);
         assert!(pair.events.iter().all(|events| events.len() == 2), "{:?}", pair.events);
-        // But it does when the other one is lost.
+        // The log moves back only when the second link fails.
         pair.cut(SECOND);
         let after_ms = pair.run_until(|pair| pair.links() == [Link::First; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
@@ -205,7 +205,7 @@ fn losing_all_links_removes_backup() {
         };
         assert!(pair.events[0].iter().any(removed), "{:?}", pair.events[0]);
         pair.run_ms(500);
-        assert_eq!(pair.role(1), Role::Spare, "and nobody takes over");
+        assert_eq!(pair.role(1), Role::Spare, "the removed backup must not take over");
     }
 }
 
@@ -239,7 +239,7 @@ fn flapping_link_causes_one_link_change() {
 #[test]
 fn link_is_kept_while_log_is_confirmed() {
     let mut pair = Pair::formed();
-    // Heartbeats of the first link wait behind a long queue; what is logged there is confirmed.
+    // Heartbeats on the first link are stuck in a long queue, but the log sent on it is still being confirmed.
     pair.cut(FIRST);
     for _ in 0..40 {
         pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
@@ -247,7 +247,7 @@ fn link_is_kept_while_log_is_confirmed() {
     }
     assert_eq!(pair.links()[0], Link::First);
     for ms in 0..=BOUND_MS {
-        assert!(ms < BOUND_MS, "the log is not confirmed any more");
+        assert!(ms < BOUND_MS, "the link should change once confirmations stop");
         pair.poll_once();
         if pair.links()[0] == Link::Second {
             break;

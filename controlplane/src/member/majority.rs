@@ -1,32 +1,31 @@
-//! Commit rule `quorum`: packets leave as soon as a majority of the in-sync set holds what they
-//! depend on. This file has the rules for a takeover, and for changes of the set.
+//! The majority commit rule (`quorum` in the configuration): packets are released as soon as a majority of the in-sync
+//! set holds their input. This module implements takeover and changes to the set under that rule.
 //!
-//! *Takeover.* A backup may lack a part of what clients were told.
+//! *Takeover.* A backup may lack part of the input that released packets depend on.
 //!
-//! 1. A backup that suspects the primary is *sealed*. It closes the log's sessions for good,
-//!    confirms nothing more, and reports that in its heartbeats.
-//! 2. Sealed backups of one view send each other what they keep of the log, and apply what they
-//!    lack.
-//! 3. Of n nodes m = n/2 + 1 are a majority. When n - m others have given this backup all that they
-//!    hold, it asks the register. Any m nodes and any n - m + 1 nodes have one in common, so
-//!    nothing that clients were told is missing.
+//! 1. A backup that suspects the primary becomes *frozen*. It permanently closes the log sessions, stops confirming,
+//!    and reports this in its heartbeats.
+//! 2. Frozen backups in the same view exchange their log tails and apply the records that they are missing.
+//! 3. A majority of n nodes is m = n/2 + 1. Once a backup has the tails of n - m other backups, it proposes the
+//!    takeover. Any m nodes and any n - m + 1 nodes have at least one node in common, so the backup has the input for
+//!    every released packet.
 //!
-//! The register comes last, so no node wins that lacks something. A wrong suspicion costs the
-//! backup a rejoin: the primary removes a sealed backup. A backup that cannot reach enough others
-//! waits (event `frozen_reason`). If the primary's run has ended, and so many others that no node
-//! can give the missing part, it drops its state, and the service begins anew without connections.
+//! The register is changed last, so a node with an incomplete log cannot win. A false suspicion costs the backup a
+//! rejoin, because the primary removes frozen backups. A backup that cannot reach enough other backups waits (event
+//! `frozen_reason`). If the primary and so many backups have restarted that no node can supply the missing records, the
+//! backup drops its state, and the service restarts without its connections.
 //!
-//! *Changes of the set.* A majority of the set in the register holds everything that has left, at
-//! any time.
+//! *Changes to the set.* At all times, a majority of the set stored in the register holds the input for every released
+//! packet.
 //!
-//! - *Removal.* The workers learn of the plan first. From then on packets wait for a majority of
-//!   the present set and for one of the rest. When a majority of the rest holds what had left
-//!   before, the register is asked. Both rules hold until it has decided. All lost backups leave in
-//!   one change: the rest may be this node alone, which holds everything, while a part of the lost
-//!   ones may lack something.
-//! - *Counting in.* The joining node holds everything that has left, so it adds to any majority. It
-//!   is counted in only when the others have confirmed the log up to its first milestone: it does
-//!   not keep earlier steps, and could not give them to others.
+//! - *Removal.* The workers are notified of the plan first. From then on, packets wait for a majority of the current
+//!   set and for a majority of the remaining nodes. The change is proposed once a majority of the remaining nodes holds
+//!   the input for all earlier packets, and both conditions apply until it is decided. All lost backups are removed in
+//!   a single change: this node alone holds the whole log, whereas an intermediate set that includes some lost backups
+//!   may not.
+//! - *Addition.* The joining node holds the input for every released packet, so it can count toward any majority. It is
+//!   added only after the other backups have confirmed the log up to its first watermark, because it does not retain
+//!   earlier steps and could not supply them to other backups.
 
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, Majority, PeerLog, Report, Votes, majority_of};
@@ -39,20 +38,19 @@ use super::change::Intent;
 use super::partners::LostBackups;
 use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
-/// A primary's plan to leave backups out, for which the register is not asked yet, or has not
-/// answered.
+/// A primary's plan to remove backups, which has not been proposed or not been decided yet.
 #[derive(Debug, Clone, Copy)]
 struct RemovalPlan {
-    /// Tells this plan from every other one.
+    /// Uniquely identifies this plan.
     number: u32,
     lost: LostBackups,
 }
 
-/// A backup confirms nothing more.
+/// The state of a backup that has stopped confirming the log.
 #[derive(Debug, Clone, Copy)]
 struct Frozen {
     since_us: u64,
-    /// The wait for the others has been logged.
+    /// Whether the wait for the other backups has been logged.
     reported: bool,
 }
 
@@ -60,12 +58,12 @@ struct Frozen {
 pub(super) struct MajorityState {
     frozen: Option<Frozen>,
     removal: Option<RemovalPlan>,
-    /// Removals that were planned so far.
+    /// Number of removal plans made so far.
     plans: u32,
 }
 
 impl MajorityState {
-    /// Drops what does not hold in the next phase.
+    /// Discards the state that does not apply to the new `phase`.
     pub fn enter(&mut self, phase: &Phase) {
         self.frozen = None;
         self.removal = self.removal.filter(|_| matches!(phase, Phase::Primary(_)));
@@ -73,13 +71,13 @@ impl MajorityState {
 }
 
 impl<R: Register> Member<R> {
-    /// How many other backups have to give what they hold before one may take over.
+    /// Returns how many other backups must send their log tails before a backup may take over.
     fn tails_needed(&self) -> usize {
         let nodes = self.register.view().in_sync.len();
         if self.config.by_majority { nodes.saturating_sub(majority_of(nodes)) } else { 0 }
     }
 
-    /// The backup suspects its primary. Whether it may ask to take over now.
+    /// Returns whether this backup, which suspects its primary, may propose a takeover now.
     pub(super) fn may_take_over(
         &mut self,
         now_us: u64,
@@ -123,14 +121,14 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::Frozen { primary: primary.id.name, suspicion });
     }
 
-    /// The other backups of the in-sync set.
+    /// Returns the other backups in the in-sync set.
     fn other_backups(&self, primary: Partner) -> ArrayVec<NodeId, MAX_PEERS> {
         let view = self.register.view();
         let others = view.in_sync.iter().filter(|node| **node != self.me && **node != primary.id);
         others.copied().take(MAX_PEERS).collect()
     }
 
-    /// That backup has given all that it holds, in the present view.
+    /// Returns whether the backup `node` has sent its entire log tail in the current view.
     fn has_sent_tail(&self, node: &NodeId, report: &Report) -> bool {
         let peer = self.peers.index_of(node.name);
         let id = peer.and_then(|index| self.peers[index].id());
@@ -138,7 +136,7 @@ impl<R: Register> Member<R> {
         id == Some(*node) && epoch == Some(self.register.view().epoch)
     }
 
-    /// The primary and too many backups are gone, so no node can supply what this one may lack.
+    /// Returns whether the primary and so many backups are lost that no node can supply the missing records.
     fn is_unrecoverable(&self, primary: Partner, needed: usize, report: &Report) -> bool {
         let can_supply =
             |node: &NodeId| self.has_sent_tail(node, report) || !self.has_lost_state(node);
@@ -151,14 +149,17 @@ impl<R: Register> Member<R> {
         self.majority.frozen.is_some()
     }
 
-    /// What a sealed backup waits for, in words.
+    /// Describes what this backup is waiting for, or returns `None` if it is not frozen.
     pub(super) fn frozen_reason(&self) -> Option<String> {
         let needed = self.tails_needed();
-        let what = "suspects the primary, and may not take over before it has what others hold";
-        self.majority.frozen.map(|_| format!("{what}: {needed} of the other backups in sync"))
+        let what =
+            "the primary is suspected to have failed; waiting for log tails before taking over";
+        self.majority.frozen.map(|_| {
+            format!("{what}: needed from {needed} of the other backups in the in-sync set")
+        })
     }
 
-    /// The majority part of a backup's directive.
+    /// Returns the part of a backup's directive that concerns the majority commit rule.
     pub(super) fn majority_directive(&self, primary: Partner) -> Majority {
         let mut tails = [None; MAX_PEERS];
         if !self.is_frozen() {
@@ -185,8 +186,8 @@ impl<R: Register> Member<R> {
         Majority { removal: 0, frozen: true, tails }
     }
 
-    /// The primary has backups to leave out: prepares that, and asks the register once a majority
-    /// of the rest holds all that has left.
+    /// Plans the removal of the `lost` backups, and proposes it once a majority of the remaining nodes holds the input
+    /// for all released packets.
     pub(super) fn prepare_removal(
         &mut self,
         now_us: u64,
@@ -195,7 +196,7 @@ impl<R: Register> Member<R> {
         report: &Report,
     ) {
         if let Activity::Admitting { partner, gated: true } = serving.activity {
-            // The joining node may lack what only the lost backups confirm.
+            // The joining node may lack records that only the lost backups have confirmed.
             self.abort_admission(now_us, partner, AbortReason::RemovalPending);
             return;
         }
@@ -215,17 +216,16 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Drops the removal plan.
     pub(super) fn clear_removal_plan(&mut self) {
         self.dirty |= self.majority.removal.take().is_some();
     }
 
-    /// The number of the removal plan, 0 for none.
+    /// Returns the number of the current removal plan, or 0 if there is none.
     pub(super) fn removal_number(&self) -> u32 {
         self.majority.removal.map_or(0, |removal| removal.number)
     }
 
-    /// In which sets that node's confirmation helps to make a majority.
+    /// Returns the sets in which the confirmations of `partner` count toward a majority.
     pub(super) fn votes(&self, serving: Serving, partner: Partner, required: bool) -> Votes {
         let in_sync = serving.backups.get(partner.index).is_some();
         let removing = matches!(serving.activity, Activity::Removing { .. });

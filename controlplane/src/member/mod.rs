@@ -1,29 +1,28 @@
-//! One node's part in the cluster: its role, and when that changes.
+//! The membership state machine, which decides this node's role in the cluster.
 //!
-//! | phase    | leaves it for | when |
-//! |----------|---------------|------|
-//! | Starting | Forming  | fresh peers with equal manifests answer on both paths, and rank lower |
-//! |          | Backup   | the peer proposed a view with this run in its in-sync set |
-//! |          | Primary  | no peer was received for the lone-start time, or none to pair with |
-//! |          | Spare    | the peer serves already |
-//! | Forming  | Primary  | all of them acknowledged the view |
-//! |          | Starting | one of them fell silent or restarted before it did |
-//! | Spare    | Joining  | the primary admits this run |
-//! |          | Starting | no peer was received for the lone-start time, or all have just started |
-//! | Joining  | Backup   | the primary counted it as in sync |
-//! |          | Spare    | the attempt failed |
-//! | Primary  | Backup   | a switchover: it gave the service to its backup |
-//! |          | Spare    | a newer view, or a rival of the same epoch that ranks higher |
-//! | Backup   | Primary  | takeover: all paths silent, or the primary's run ended; or a switchover |
-//! |          | Spare    | removed by the primary, or its state is not the primary's |
+//! | phase    | next phase | condition |
+//! |----------|------------|-----------|
+//! | Starting | Forming  | lower-ranked, newly started peers with equal manifests are reachable on both paths |
+//! |          | Backup   | a peer proposed a view with this incarnation in its in-sync set |
+//! |          | Primary  | no reachable or no compatible peer was found within the lone-start time |
+//! |          | Spare    | a peer is already serving |
+//! | Forming  | Primary  | all proposed backups acknowledged the view |
+//! |          | Starting | a proposed backup timed out or restarted before acknowledging |
+//! | Spare    | Joining  | the primary admitted this incarnation |
+//! |          | Starting | no peer was seen for the lone-start time, or all peers have just started |
+//! | Joining  | Backup   | the primary added this node to the in-sync set |
+//! |          | Spare    | the join failed |
+//! | Primary  | Backup   | switchover to a backup |
+//! |          | Spare    | a newer view exists, or a higher-ranked primary in the same epoch |
+//! | Backup   | Primary  | takeover (the primary timed out on all paths or restarted), or switchover |
+//! |          | Spare    | the primary removed this node, or its state diverged |
 //!
-//! A drained node is Spare until an operator ends that.
+//! A drained node stays Spare until an operator undrains it.
 //!
-//! [`Member::poll`] makes all decisions; [`Member::receive`] only stores what came. The rules of
-//! the phases are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`.
-//! `change.rs` asks the register, `quarantine.rs` handles a stall of this node, `majority.rs` the commit
-//! rule `quorum`, `lan.rs` a lost service LAN, `partners.rs` the nodes that share a log, and
-//! `holders.rs` the runs that may still hold connections.
+//! [`Member::poll`] makes all decisions; [`Member::receive`] only records incoming messages. The rules for each phase
+//! are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`. `change.rs` handles register
+//! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
+//! `partners.rs` the nodes that share a log, and `holders.rs` the incarnations that may still hold connections.
 
 mod admission;
 mod backup;
@@ -75,12 +74,12 @@ use reload::Reloads;
 pub use reload::{Offer, OfferMismatch, ReloadView};
 use switchover::{ActiveSwitchover, Switchovers};
 
-/// How often a node that has asked the register for a change looks for the answer.
+/// Interval at which the register is polled while a change is pending, in µs.
 const REGISTER_POLL_US: u64 = 500;
 
-/// The state machine of one node in one group. See the module's table.
+/// The state machine of one node in one group. The module documentation lists its transitions.
 ///
-/// Each part has private fields, and stands in the file with its rules.
+/// Each component has private fields and is defined in the file that implements its rules.
 #[derive(Debug)]
 pub struct Member<R = PairRegister> {
     config: MemberConfig,
@@ -89,9 +88,9 @@ pub struct Member<R = PairRegister> {
     peers: Peers,
     phase: Phase,
     phase_since_us: u64,
-    /// An operator took this node out.
+    /// Whether an operator has drained this node.
     drained: bool,
-    /// The register has not decided this change yet. Nothing else is decided until it has.
+    /// A change that the register has not decided yet. No other decision is made while it is pending.
     pending_change: Option<PendingChange>,
     quarantine: Option<Quarantine>,
     holders: Holders,
@@ -102,37 +101,37 @@ pub struct Member<R = PairRegister> {
     switchovers: Switchovers,
     takeover: Takeover,
     events: EventQueue,
-    /// Something changed since the last poll, so the next one decides anew.
+    /// Set when something has changed since the last poll, so the next poll must reevaluate.
     dirty: bool,
     last_poll: Poll,
 }
 
-/// What went into a poll, and what came of it.
+/// The input and result of a poll.
 #[derive(Debug)]
 struct Poll {
     at_us: u64,
     report: Report,
     directive: Directive,
-    /// Until then the same report gives the same directive.
+    /// The time until which the same report yields the same directive.
     wake_us: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
 enum Phase {
     Starting {
-        /// Since when a peer is heard that this node cannot pair with.
+        /// When this node first saw a peer that it cannot pair with.
         unpaired_since_us: Option<u64>,
     },
     Forming(Partners),
     Primary(Serving),
-    /// Follows the log of that primary.
+    /// Applying the log of the given primary.
     Backup(Partner),
-    /// Takes in the state of that primary.
+    /// Receiving a state transfer from the given primary.
     Joining(Partner),
     Spare(SpareReason),
 }
 
-/// How a primary serves.
+/// The state of the `Primary` phase.
 #[derive(Debug, Clone, Copy, Default)]
 struct Serving {
     /// The backups in the register's in-sync set.
@@ -140,23 +139,28 @@ struct Serving {
     activity: Activity,
 }
 
-/// What a primary does besides serving.
+/// The operation that a primary performs in addition to serving.
 #[derive(Debug, Clone, Copy, Default)]
 enum Activity {
     #[default]
     Idle,
-    /// The backup was removed from the register and has not acknowledged it. It might still take
-    /// over, so the gate stays closed for it. Not with a register that binds all.
-    Removing { partner: Partner, since_us: u64 },
-    /// Gives its state to the partner. `gated`: the partner has it, and the gate waits for it, too,
-    /// until the partner is known to have the log of all that left before.
-    Admitting { partner: Partner, gated: bool },
-    /// Gives the service away.
+    /// Waiting for a removed backup to acknowledge its removal. The backup could still take over, so the gate keeps
+    /// waiting for it. Not used with a binding register.
+    Removing {
+        partner: Partner,
+        since_us: u64,
+    },
+    /// Transferring the state to `partner`. `gated` is set once the partner has the state. The gate then also waits for
+    /// the partner, while it confirms the log for all previously released packets.
+    Admitting {
+        partner: Partner,
+        gated: bool,
+    },
     SwitchingOver(ActiveSwitchover),
 }
 
 impl Serving {
-    /// Each log that this primary writes, and whether the gate waits for it.
+    /// Returns each partner that this primary writes a log for, and whether the gate waits for it.
     fn logs(&self) -> impl Iterator<Item = (Partner, bool)> {
         let extra = match self.activity {
             Activity::Idle => None,
@@ -171,10 +175,10 @@ impl Serving {
 }
 
 impl Member<PairRegister> {
-    /// A freshly started node of a pair.
+    /// Creates the member for a newly started node of a pair.
     ///
     /// # Errors
-    /// A setting that cannot work.
+    /// Fails if the configuration is invalid.
     pub fn new(
         config: MemberConfig,
         identity: Identity,
@@ -185,10 +189,10 @@ impl Member<PairRegister> {
 }
 
 impl<R: Register> Member<R> {
-    /// A freshly started node whose views are kept by `register`.
+    /// Creates the member for a newly started node whose views are stored in `register`.
     ///
     /// # Errors
-    /// A setting that cannot work.
+    /// Fails if the configuration is invalid.
     pub fn with_register(
         config: MemberConfig,
         identity: Identity,
@@ -224,10 +228,10 @@ impl<R: Register> Member<R> {
         })
     }
 
-    /// Takes note of a datagram that came on `path`. Decisions follow in the next [`Self::poll`].
+    /// Records a datagram received on `path`. The next [`Self::poll`] acts on it.
     ///
     /// # Errors
-    /// The datagram is refused and counted; nothing changed.
+    /// Fails if the datagram is rejected. It is then counted and has no other effect.
     pub fn receive(
         &mut self,
         now_us: u64,
@@ -240,7 +244,8 @@ impl<R: Register> Member<R> {
             && let Some(newest) = peer.heartbeat()
         {
             let [ours, _] = self.peers.identity().manifests_for(Some(newest.log_version));
-            // A peer with another configuration may use another register, unless it is in our view and has only reloaded.
+            // A peer with a different configuration may use a different register, unless it is in our view and merely
+            // reloaded.
             let is_member = peer.id().is_some_and(|id| self.register.view().has(id));
             if !self.register.is_binding() || is_member || newest.config_digest == *ours.digest() {
                 self.register.observe(&newest.view);
@@ -249,10 +254,10 @@ impl<R: Register> Member<R> {
         Ok(())
     }
 
-    /// Decides, sends what is due through `emit`, and returns the directive. Call it in each loop, after
-    /// [`Self::receive`] and before any transmission.
+    /// Runs the state machine, sends due messages through `emit`, and returns the directive. Call this in every
+    /// iteration of the poll loop, after [`Self::receive`] and before transmitting anything.
     ///
-    /// Cheap when nothing happened.
+    /// The call is cheap if nothing has changed.
     pub fn poll(
         &mut self,
         now_us: u64,
@@ -312,13 +317,13 @@ impl<R: Register> Member<R> {
         same && !overdue && !stalled && !self.dirty && now_us < self.last_poll.wake_us
     }
 
-    /// Brings the phase in line with the register.
+    /// Updates the phase to match the register's view.
     fn reconcile(&mut self, now_us: u64) {
         self.resolve_view_conflict(now_us);
         let view = self.register.view();
         let is_named_primary = view.primary == Some(self.me);
         match self.phase {
-            // The register already holds the view for after this node has quiesced.
+            // The register already holds the view that applies once this node has quiesced.
             Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. })
                 if switchover.decided == Some(view.epoch) => {}
             Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. })
@@ -414,8 +419,8 @@ impl<R: Register> Member<R> {
         partner.log(self.peers[partner.index].link(), required, votes)
     }
 
-    /// The log that this node writes for `peer`, and whether the state comes in it and the service
-    /// behind that.
+    /// Returns the first epoch of the log that this node writes for `peer`, whether that log carries a state transfer,
+    /// and whether a switchover follows the transfer.
     fn log_for(&self, peer: PeerIndex) -> (Option<Epoch>, bool, bool) {
         let (backups, activity) = match self.phase {
             Phase::Forming(partners) => (partners, Activity::Idle),
@@ -447,8 +452,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The view of this node waits for a peer's acknowledgement, or the register was asked to let
-    /// it begin alone.
+    /// Returns whether this node's view still needs a peer's acknowledgment, or its proposal to start alone is pending.
     fn is_pending(&self) -> bool {
         let waits = matches!(
             self.phase,
@@ -503,35 +507,35 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Until when nothing happens here by itself, in microseconds. A datagram or a report may
-    /// need [`Self::poll`] earlier.
+    /// Returns the time of the next timer-driven action, in microseconds. A datagram or a new report may require an
+    /// earlier call to [`Self::poll`].
     #[must_use]
     pub fn next_deadline_us(&self) -> u64 {
         if self.dirty { self.last_poll.at_us } else { self.last_poll.wake_us }
     }
 
-    /// When to check the register again, so that a missing answer is logged.
+    /// Returns when to poll the register again, so that a missing response gets logged.
     fn register_deadline_us(&self) -> u64 {
         self.pending_change.as_ref().map_or(u64::MAX, |_| self.last_poll.at_us + REGISTER_POLL_US)
     }
 
-    /// Replaces the keys. The first one encrypts, and all of them decrypt.
+    /// Replaces the keys. The first key is used for encryption, and all keys are accepted for decryption.
     pub fn change_keys(&mut self, keys: KeyRing) {
         self.peers.change_keys(keys);
     }
 
-    /// The oldest event that was not taken yet, with the time at which it happened.
+    /// Removes and returns the oldest queued event and its timestamp.
     pub fn next_event(&mut self) -> Option<(u64, Event)> {
         self.events.pop()
     }
 
-    /// The newest view that this node knows.
+    /// Returns the newest view known to this node.
     #[must_use]
     pub fn view(&self) -> &crate::View {
         self.register.view()
     }
 
-    /// The directive of the last poll.
+    /// Returns the directive computed by the last poll.
     #[must_use]
     pub fn directive(&self) -> Directive {
         self.last_poll.directive

@@ -6,22 +6,22 @@ use contract::{Epoch, Link, MAX_PEERS, PeerIndex, PeerLog, Votes};
 use crate::events::Removal;
 use crate::identity::{NodeId, NodeName};
 
-/// The other end of a log: a backup or a joining node of a primary, or their primary.
+/// The remote endpoint of a log: a backup or joining node on the primary, and the primary on those nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Partner {
     pub id: NodeId,
     pub index: PeerIndex,
     pub workers: u16,
-    /// The epoch in which the log between the two began.
+    /// The epoch in which the log between the two nodes started.
     pub log: Epoch,
-    /// The state was handed over at the beginning of that log.
+    /// Whether the log started with a state transfer.
     pub state_transferred: bool,
-    /// When it became a partner in this role.
+    /// When the node became a partner in its current role.
     pub since_us: u64,
 }
 
 impl Partner {
-    /// Its entry in the directive.
+    /// Returns this partner's entry for the directive.
     pub fn log(&self, link: Link, required: bool, votes: Votes) -> PeerLog {
         PeerLog {
             epoch: self.log,
@@ -35,7 +35,7 @@ impl Partner {
     }
 }
 
-/// Some of the other nodes, by their places.
+/// A set of partners, indexed by peer index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Partners([Option<Partner>; MAX_PEERS]);
 
@@ -73,7 +73,7 @@ impl FromIterator<Partner> for Partners {
     }
 }
 
-/// Backups that are left out of the in-sync set, and why.
+/// Backups to remove from the in-sync set, each with its reason.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LostBackups([Option<(Partner, Removal)>; MAX_PEERS]);
 
@@ -99,12 +99,12 @@ impl LostBackups {
         self.iter().any(|(lost, _)| lost.index == partner.index)
     }
 
-    /// The name of the first one.
+    /// Returns the name of the first lost backup.
     pub fn first(self) -> Option<NodeName> {
         self.iter().next().map(|(partner, _)| partner.id.name)
     }
 
-    /// One of them is silent on all paths, so it may have taken over.
+    /// Returns whether any of the backups is unresponsive on all paths and so may have taken over.
     pub fn has_unresponsive(self) -> bool {
         self.iter().any(|(_, removal)| removal == Removal::AllPathsSilent)
     }

@@ -1,10 +1,10 @@
-//! Which nodes hold a group, and which of them serves it.
+//! Group placement: which nodes replicate a group, and which of them is its primary.
 //!
-//! The nodes stand in the order of their names. Each group begins that order one node further on, at its *home*.
-//! With `copies` a primary admits only so many nodes, in that order; the others stand by.
+//! Nodes are ordered by name. Each group rotates that order by one more node; the first node is the group's *home*. If
+//! `copies` is set, a primary admits only that many nodes, in this order, and the others are standbys.
 //!
-//! A group moves by itself only towards its home, so it cannot go round in a circle. If it keeps coming back, each
-//! attempt waits twice as long as the one before.
+//! A group moves automatically only toward its home node, so it cannot cycle between nodes. If it keeps leaving its
+//! home node again, the delay doubles with each attempt.
 
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, PeerIndex};
@@ -18,13 +18,13 @@ use crate::status::SwitchoverBy;
 
 use super::{Member, Partners, Phase, Serving};
 
-/// The wait doubles so often at most.
+/// Maximum number of times that the delay doubles.
 const MAX_DOUBLINGS: u32 = 6;
 
-/// A primary's attempts to give the group to its home.
+/// Tracks a primary's attempts to move the group back to its home node.
 #[derive(Debug, Default)]
 pub(super) struct Failback {
-    /// When the home was last unfit to serve, or was last given the group.
+    /// When the home node was last unable to serve, or when the last switchover to it started.
     wait_since_us: u64,
     attempts: u32,
     attempted_us: u64,
@@ -39,19 +39,19 @@ impl<R: Register> Member<R> {
         self.peers.iter().map(|peer| peer.name).chain([self.me.name])
     }
 
-    /// A node's position in this group's order; 0 is the home.
+    /// Returns a node's position in this group's order. The home node is at position 0.
     fn position(&self, name: NodeName) -> usize {
         let (nodes, before) =
             (self.names().count(), self.names().filter(|other| *other < name).count());
         (before + nodes - usize::from(self.config.group) % nodes) % nodes
     }
 
-    /// A single group has no home.
+    /// Returns the group's home node, or `None` if the cluster has only one group.
     pub(super) fn home(&self) -> Option<NodeName> {
         self.names().find(|name| self.has_groups() && self.position(*name) == 0)
     }
 
-    /// Whether this node becomes primary if it starts together with that peer.
+    /// Returns whether this node becomes primary if it starts at the same time as the peer.
     pub(super) fn wins_startup(&self, index: PeerIndex, beat: &Heartbeat) -> bool {
         match self.has_groups() {
             true => self.position(self.me.name) < self.position(self.peers[index].name),
@@ -59,7 +59,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The peers, in the order in which they become backups.
+    /// Returns the peers in the order in which they are chosen as backups.
     pub(super) fn preferred(&self) -> impl Iterator<Item = PeerIndex> {
         let mut indices: ArrayVec<_, MAX_PEERS> = self.peers.indices().collect();
         if self.has_groups() {
@@ -72,14 +72,15 @@ impl<R: Register> Member<R> {
         self.config.copies.map_or(MAX_PEERS, |copies| usize::from(copies).saturating_sub(1))
     }
 
-    /// Whether that peer may join. The home may always: the switchover to it removes the other backups.
+    /// Returns whether `copies` lets the peer join. The home node always may, as the switchover to it removes other
+    /// backups.
     pub(super) fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
         let is_home =
             self.config.home_after_us.is_some() && self.home() == Some(self.peers[index].name);
         backups.iter().count() < self.max_backups() || is_home
     }
 
-    /// Whether this node is spare only because the group has all its copies.
+    /// Returns whether this node is spare only because the group already has enough copies.
     pub(super) fn is_standby(&self, now_us: u64) -> bool {
         let is_compatible_primary = |(_, beat): (_, &Heartbeat)| {
             beat.state == NodeState::Primary && self.peers.differences(beat).is_empty()
@@ -94,7 +95,7 @@ impl<R: Register> Member<R> {
             && self.peers.reachable(now_us).any(is_compatible_primary)
     }
 
-    /// Begins the switchover to the home, once that has been fit for long enough. True: it began.
+    /// Starts a switchover to the home node once it has been healthy for long enough. Returns whether it started one.
     pub(super) fn try_failback(&mut self, now_us: u64, serving: Serving) -> bool {
         let (Some(after_us), Some(name)) = (self.config.home_after_us, self.home()) else {
             return false;
@@ -128,7 +129,7 @@ impl<R: Register> Member<R> {
         true
     }
 
-    /// See [`Directive::primary`](contract::Directive::primary). The one in the newest view counts.
+    /// Returns the value for [`Directive::primary`](contract::Directive::primary), preferring the newest view.
     pub(super) fn serving_peer(&self, now_us: u64) -> Option<PeerIndex> {
         if !self.has_groups() || matches!(self.phase, Phase::Primary(_)) {
             return None;
@@ -136,11 +137,12 @@ impl<R: Register> Member<R> {
         let primaries =
             self.peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
         let newest = primaries.max_by_key(|(_, beat)| beat.view.epoch).map(|(index, _)| index);
-        // In a switchover nobody calls itself primary for a moment. The one before keeps what comes.
+        // During a switchover there is briefly no primary. Keep forwarding to the previous one, which buffers the
+        // traffic.
         newest.or(self.last_poll.directive.primary)
     }
 
-    /// See [`Directive::differs`](contract::Directive::differs).
+    /// Returns the value for [`Directive::differs`](contract::Directive::differs).
     pub(super) fn differs_from_a_peer(&self, now_us: u64) -> bool {
         self.has_groups()
             && !self.state().holds_service()

@@ -1,4 +1,4 @@
-//! A primary: when it removes a backup, and when it yields to another primary.
+//! The primary role: removing backups and resolving conflicts with another primary.
 
 use std::cmp::Reverse;
 
@@ -15,12 +15,12 @@ use super::partners::LostBackups;
 use super::switchover::{ActiveSwitchover, Stage};
 use super::{Activity, Member, Partner, Phase, Serving};
 
-/// A peer that was heard within so many heartbeat intervals is alive.
+/// A peer seen within this many heartbeat intervals is considered alive.
 const RECENT_HEARTBEATS: u64 = 4;
 
 impl<R: Register> Member<R> {
     pub(super) fn poll_primary(&mut self, now_us: u64, serving: Serving, report: &Report) {
-        // The partner may have taken over during the stall. Only a binding register makes it safe to act.
+        // The partner may have taken over during the stall, so acting is safe only with a binding register.
         if self.quarantine.is_some() && !self.register.is_binding() {
             return;
         }
@@ -48,7 +48,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Asks the register to remove lost backups. A switchover watches the successor itself, and removes all others.
+    /// Proposes the removal of lost backups. A switchover monitors its successor separately and removes all other
+    /// backups.
     fn remove_lost_backups(&mut self, now_us: u64, serving: Serving, report: &Report) -> bool {
         let switchover = match serving.activity {
             Activity::SwitchingOver(switchover) if switchover.stage != Stage::Reverting => {
@@ -67,7 +68,8 @@ impl<R: Register> Member<R> {
         };
         let lost: LostBackups = others.filter_map(with_reason).collect();
         if self.config.by_majority && !lost.is_empty() {
-            // What has left must be held by a majority of the rest. The heir is one of it, and may be gone.
+            // A majority of the remaining nodes must hold all released input. That includes the successor, which may be
+            // lost.
             let aborted =
                 switchover.is_some_and(|to| self.abort_if_failed(now_us, serving, to, report));
             if !aborted {
@@ -92,7 +94,7 @@ impl<R: Register> Member<R> {
         self.propose(now_us, &others, Intent::Remove { lost: LostBackups::one(partner, removal) });
     }
 
-    /// Why the partner is to be removed from the in-sync set, if it is.
+    /// Returns the reason to remove `partner` from the in-sync set, if any.
     pub(super) fn removal_reason(
         &self,
         now_us: u64,
@@ -104,7 +106,7 @@ impl<R: Register> Member<R> {
             return Some(Removal::Restarted);
         }
         let beat = peer.heartbeat()?;
-        // The partner reports its old state until it learns that it was counted in, or handed the service over.
+        // The partner reports its previous state until it learns of its addition to the set, or of the switchover.
         let is_recent = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
         let older = beat.view.epoch < self.register.view().epoch;
         let unaware = match beat.state {
@@ -123,13 +125,12 @@ impl<R: Register> Member<R> {
         if let Some(for_us) = self.backup_timed_out(now_us, partner, report) {
             return Some(Removal::LogUnconfirmed { for_us });
         }
-        // A peer that is about to fall silent on all paths says nothing about the link.
+        // If the peer is about to time out on all paths, its silence does not indicate a link failure.
         let since_seen_us = now_us.saturating_sub(peer.last_seen_us()?);
         if since_seen_us > RECENT_HEARTBEATS * self.config.heartbeat_us {
             return None;
         }
-        // Without a link the log cannot pass; waiting for the first batch to prove it would
-        // only add its timeout to the pause.
+        // The log cannot be delivered without a link. Waiting for a batch to time out would only prolong the pause.
         if !peer.is_link_up(now_us) || !beat.link_up {
             return Some(Removal::LinkSilent);
         }
@@ -139,9 +140,9 @@ impl<R: Register> Member<R> {
         (for_us > peer.link_timeout_us()).then_some(Removal::LogUnconfirmed { for_us })
     }
 
-    /// The register has removed the partner from the in-sync set.
+    /// Completes the removal of `partner` after the register has accepted it.
     pub(super) fn finish_removal(&mut self, now_us: u64, partner: Partner, removal: Removal) {
-        // This node withdrew meanwhile, so no node holds the served state.
+        // This node has withdrawn in the meantime, so no node holds the state.
         if matches!(self.phase, Phase::Spare(_)) {
             return;
         }
@@ -151,7 +152,7 @@ impl<R: Register> Member<R> {
         self.quarantine = None;
         let serving = match self.phase {
             Phase::Primary(serving) => serving,
-            // One of those that were to form the set with this node.
+            // The removed node was one of the partners with which this node is forming the set.
             Phase::Forming(partners) => {
                 let remaining = partners.without(partner);
                 if !remaining.is_empty() {
@@ -163,7 +164,7 @@ impl<R: Register> Member<R> {
             _ => return,
         };
         let backups = serving.backups.without(partner);
-        // A silent peer was fenced before this change, if there is a fence.
+        // If a fence is configured, an unresponsive peer was fenced before this change.
         let is_out = self.register.is_binding()
             || removal == Removal::AllPathsSilent
             || self.cannot_take_over(partner);
@@ -181,8 +182,8 @@ impl<R: Register> Member<R> {
         self.log_open_gate(now_us, now_us);
     }
 
-    /// Whether the removed backup has provably restarted, dropped its state or learned of its removal. Any other state
-    /// in its last heartbeat proves nothing: a joining node may have become a backup since.
+    /// Returns whether the removed backup has provably restarted, dropped its state or learned of its removal. Any
+    /// other state in its last heartbeat proves nothing, because a joining node may have become a backup since.
     fn cannot_take_over(&self, partner: Partner) -> bool {
         let peer = &self.peers[partner.index];
         let epoch = self.register.view().epoch;
@@ -190,8 +191,8 @@ impl<R: Register> Member<R> {
         peer.has_ended(partner.id) || peer.heartbeat().is_some_and(is_out)
     }
 
-    /// How long packets have waited for a silent backup, if that is beyond `backup_timeout_us`. A binding register
-    /// refuses the takeover of a removed backup, so a wrong guess costs only a rejoin. In a pair nothing would.
+    /// Returns how long packets have waited for an unresponsive backup, if that exceeds `backup_timeout_us`. Only a
+    /// binding register stops a removed backup from taking over, so only then does a false positive cost just a rejoin.
     fn backup_timed_out(&self, now_us: u64, partner: Partner, report: &Report) -> Option<u64> {
         let timeout_us = self.config.backup_timeout_us.filter(|_| self.register.is_binding())?;
         let since_us = report.unconfirmed_since_us[partner.index.as_usize()]?
@@ -212,7 +213,7 @@ impl<R: Register> Member<R> {
         self.log_open_gate(now_us, since_us);
     }
 
-    /// The gate waits for nobody any more.
+    /// Logs that the gate has opened, unless it still waits for a partner.
     fn log_open_gate(&mut self, now_us: u64, since_us: u64) {
         let Phase::Primary(serving) = self.phase else { return };
         if serving.logs().any(|(_, counts)| counts) {
@@ -223,10 +224,10 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::GateOpened { epoch, waited_us });
     }
 
-    /// Two views of one epoch exist: both nodes changed their copy during a partition. A view
-    /// that still waits for an acknowledgement yields, since nobody was served under it; else the
-    /// node that ranks higher stays. Both nodes come to the same result. A peer that is silent is no
-    /// rival: what it said last may be of a view that was given up since.
+    /// Resolves two conflicting views of the same epoch, which arise when both nodes change their copy during a
+    /// partition. A view that is still unacknowledged loses, because no client was served under it. Otherwise the
+    /// higher-ranked node wins. Both nodes reach the same result. Unresponsive peers are ignored, because their last
+    /// heartbeat may carry a view that they have since discarded.
     pub(super) fn resolve_view_conflict(&mut self, now_us: u64) {
         if self.register.is_binding() {
             return;

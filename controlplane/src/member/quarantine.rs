@@ -1,20 +1,18 @@
-//! What a node does after its own poll loop stood still.
+//! Post-stall quarantine: how a node behaves after its own poll loop has stalled.
 //!
-//! While a node is frozen, descheduled or paused, a peer may have taken over or removed it, and its
-//! receive queue may only hold older messages. So after a stall a node of a pair neither serves nor
-//! takes over until the peer has answered a message that was sent after the stall; the answer
-//! carries the peer's view. Until then the node sends nothing on the service LAN, not even ARP, NDP
-//! or ICMP, except to its peers.
+//! While a node is stopped, descheduled or paused, a peer may have taken over or removed it, and its receive queue may
+//! contain only stale messages. After a stall, a node in a pair therefore neither serves nor takes over until the peer
+//! has replied to a message sent after the stall. The reply carries the peer's view. Until then, the node sends nothing
+//! on the service LAN except to its peers, not even ARP, NDP or ICMP.
 //!
-//! If the peer never answers, the length of the stall decides. After a short one the receive queues
-//! still hold everything: clients' frames may overflow the primary's LAN queue, and the log the
-//! backup's link queue, but each node has one path that carries little else than heartbeats. Had
-//! the peer changed the register, its message would arrive within one detection timeout after the
-//! stall. After a longer stall nothing is certain and the node stays out: no service is better than
-//! bytes that contradict what clients were told.
+//! If the peer never replies, the outcome depends on the length of the stall. After a short stall, no view change can
+//! have been missed: client frames may overflow the primary's LAN queue, and the log may overflow the backup's link
+//! queue, but each node has one path that carries little besides heartbeats. If the peer had changed the register, its
+//! message would arrive within one detection timeout after the stall. After a longer stall nothing is certain, so the
+//! node stays in quarantine: an outage is better than sending bytes that contradict what clients have already received.
 //!
-//! With a register that binds all nodes the length does not matter: the next change is won or lost
-//! there.
+//! With a binding register, the length of the stall is irrelevant, because the register accepts or rejects the next
+//! change.
 
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, Path};
@@ -25,15 +23,15 @@ use crate::register::Register;
 
 use super::{Activity, Member, Phase};
 
-/// A stall is short up to this many detection timeouts.
+/// Maximum length of a short stall, in detection timeouts.
 const SHORT_STALL_TIMEOUTS: u64 = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Quarantine {
-    /// End of the stall.
+    /// The time at which the stall ended.
     since_us: u64,
     stalled_us: u64,
-    /// What was missed can be read from the receive queues.
+    /// Whether all missed view changes are still in the receive queues, so the quarantine may end without a reply.
     can_expire: bool,
     stranded_reported: bool,
 }
@@ -52,7 +50,7 @@ impl<R: Register> Member<R> {
         self.peers.note_stall(now_us, gap_us);
         let quarantined = !contenders.is_empty();
         if quarantined {
-            // Every worker reports a stall, possibly in several polls. Overlaps count once.
+            // Every worker reports the stall, possibly in different polls. Count overlapping periods only once.
             let stalled_us = self.quarantine.map_or(gap_us, |quarantine| {
                 let added_us = gap_us.min(now_us.saturating_sub(quarantine.since_us));
                 quarantine.stalled_us.saturating_add(added_us).max(gap_us)
@@ -95,7 +93,8 @@ impl<R: Register> Member<R> {
             self.events.push(now_us, Event::QuarantineLifted { after_us });
             return;
         }
-        // A binding register needs no guess: the next proposal reveals what happened during the stall.
+        // With a binding register there is no need to guess: the next proposal reveals any change made during the
+        // stall.
         if self.register.is_binding() {
             return;
         }
@@ -112,7 +111,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The nodes that could have changed the register while this one stalled.
+    /// Returns the nodes that could have changed the register while this node was stalled.
     fn contenders(&self) -> ArrayVec<NodeId, MAX_PEERS> {
         match self.phase {
             Phase::Forming(partners) => partners.ids(),
@@ -127,7 +126,7 @@ impl<R: Register> Member<R> {
                 let others = self.register.view().in_sync.iter().filter(|node| **node != self.me);
                 others.copied().take(MAX_PEERS).collect()
             }
-            // The primary may have counted this node in, and removed it again.
+            // The primary may have added this node to the in-sync set and then removed it.
             Phase::Joining(primary) if self.joins.is_restored() => {
                 [primary.id].into_iter().collect()
             }

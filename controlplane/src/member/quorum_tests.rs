@@ -1,4 +1,4 @@
-//! The rules over a register that others keep: what waits for its answer, and what it decides.
+//! Membership tests with an external register: which actions wait for its decision, and what it decides.
 
 mod backup_timeout;
 mod majority;
@@ -55,7 +55,7 @@ fn gate_opens_only_after_removal_is_decided() {
     world.register_cut[A] = true;
     world.run_ms(2_000);
     assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
-    assert!(world.node(A).directive.silent, "b may serve by now");
+    assert!(world.node(A).directive.silent, "b may already be serving");
     world.register_cut[A] = false;
     world.run_ms(2);
     assert_eq!(world.role(A), Role::Primary(GateMode::Open));
@@ -72,7 +72,7 @@ fn decided_removal_needs_no_acknowledgment() {
         assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
         world.run_ms(1);
     }
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "at once");
+    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "the gate should open immediately");
     world.run_ms(5);
     assert!(matches!(world.role(B), Role::Spare | Role::Joining));
 }
@@ -157,7 +157,11 @@ fn gate_stays_closed_while_adding_backup_is_pending() {
     assert_eq!(world.role(B), Role::Primary(GateMode::Confirmed), "a may be in sync");
     world.register_cut[B] = false;
     world.run_ms(20);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open), "it was counted in, and removed");
+    assert_eq!(
+        world.role(B),
+        Role::Primary(GateMode::Open),
+        "a should have been added and then removed"
+    );
 }
 
 #[test]
@@ -184,7 +188,11 @@ fn stalled_backup_takes_over_if_register_accepts() {
     world.run_ms(1);
     world.report(B).stalled_for_us = 0;
     world.run_ms(200);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open), "however long the stall was");
+    assert_eq!(
+        world.role(B),
+        Role::Primary(GateMode::Open),
+        "the length of the stall should not matter"
+    );
     assert!(!world.node(B).directive.silent);
 }
 
@@ -198,7 +206,7 @@ fn restarted_node_waits_for_possible_state_holder() {
     assert!(world.reason(A).contains("--assume-ended 0000000000000002"), "{}", world.reason(A));
     let holder = id(B, 2);
     assert!(world.happened(A, |e| *e == Event::AwaitingHolder { holder }));
-    // Its end is proven by the next run of it.
+    // A new incarnation of b proves that the old one has ended.
     world.start(B, 8);
     world.run_ms(100);
     assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
@@ -236,7 +244,7 @@ fn removed_backup_waits_while_primary_may_be_alive() {
     world.start(B, 8);
     world.run_ms(10 * LONE_START_MS);
     assert_eq!(world.role(B), Role::Spare);
-    assert!(world.reason(B).contains("waits for a"), "{}", world.reason(B));
+    assert!(world.reason(B).contains("waiting for a "), "{}", world.reason(B));
     world.cut = false;
     world.run_ms(50);
     assert_eq!(world.role(B), Role::Joining);
@@ -248,10 +256,10 @@ fn spare_starts_fresh_after_all_holders_have_ended() {
     let now_us = world.now_us;
     world.report(A).unconfirmed_since_us[0] = Some(now_us);
     world.run_ms(60);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "b is removed");
+    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "b should have been removed");
     world.nodes[A] = None;
     world.run_ms(LONE_START_MS / 2);
-    assert_eq!(world.role(B), Role::Spare, "a may still run");
+    assert_eq!(world.role(B), Role::Spare, "a may still be running");
     world.start(A, 7);
     world.run_ms(100);
     assert!(world.happened(B, |e| matches!(e, Event::FreshStart { .. })));
@@ -259,7 +267,7 @@ fn spare_starts_fresh_after_all_holders_have_ended() {
     assert_eq!(world.role(B), Role::Backup);
 }
 
-/// That it starts, and holds nothing, says little of a node that has asked to serve.
+/// A node that has proposed to serve alone may become primary although it still reports `Starting`.
 #[test]
 fn peer_with_pending_lone_start_blocks_fresh_start() {
     let mut world = World { cut: true, responses_lost: [false, true, false], ..World::default() };
@@ -270,7 +278,7 @@ fn peer_with_pending_lone_start_blocks_fresh_start() {
         world.run_ms(1);
     }
     assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
-    // For a moment b is heard, which does not know the decision yet.
+    // Node a briefly receives heartbeats from b, which has not learned of the decision yet.
     world.cut = false;
     while !world.happened(A, |e| matches!(e, Event::PeerDiscovered { .. })) {
         world.run_ms(1);
@@ -293,10 +301,10 @@ impl World {
         command: &RoleCommand,
     ) -> Result<Accepted, RoleCommandError> {
         let now_us = self.now_us;
-        self.nodes[side].as_mut().expect("runs").member.command(now_us, command)
+        self.nodes[side].as_mut().expect("node should be running").member.command(now_us, command)
     }
 
-    /// A has asked for b to be the primary.
+    /// Returns a world in which a has started a switchover to b.
     fn switching_over() -> World {
         let mut world = World::formed();
         world.report(B).log_applied = true;
@@ -305,7 +313,7 @@ impl World {
         world
     }
 
-    /// The register has b as primary, and a rests: not all is confirmed.
+    /// Returns a world in which the register names b as primary, while a is quiescing with part of its log unconfirmed.
     fn quiescing() -> World {
         let mut world = World::switching_over();
         world.run_ms(10);
@@ -328,16 +336,20 @@ fn primary_serves_until_switchover_is_decided() {
     world.run_ms(2_000);
     let a = world.node(A).directive;
     assert_eq!((a.role, a.quiesce, a.silent), (Role::Primary(GateMode::Confirmed), 0, false));
-    assert!(world.reason(A).contains("to hand the service over"), "{}", world.reason(A));
+    assert!(world.reason(A).contains("to switch over"), "{}", world.reason(A));
     assert_eq!(world.command(A, &SWITCHOVER), Err(RoleCommandError::Busy));
     world.register_cut = [false; 3];
     world.run_ms(10);
     assert_ne!(world.node(A).directive.quiesce, 0);
     world.finish_quiescing();
     assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
-    assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1), id(B, 2)], "the proposer is first");
+    assert_eq!(
+        world.decided.in_sync.as_slice(),
+        [id(A, 1), id(B, 2)],
+        "the proposer should be listed first"
+    );
     assert_eq!(world.decided.primary, Some(id(B, 2)));
-    assert_eq!(world.decided.epoch, Epoch(2), "one change");
+    assert_eq!(world.decided.epoch, Epoch(2), "a switchover should take one register change");
 }
 
 #[test]
@@ -348,7 +360,11 @@ fn successor_serves_only_after_primary_has_quiesced() {
     world.cut = true;
     world.report(A).quiesced = true;
     world.run_ms(5);
-    assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Backup), "it was not heard");
+    assert_eq!(
+        (world.role(A), world.role(B)),
+        (Role::Backup, Role::Backup),
+        "b has not received the heartbeat from a yet"
+    );
     world.cut = false;
     world.run_ms(10);
     assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
@@ -361,7 +377,11 @@ fn switchover_is_reverted_if_primary_cannot_quiesce() {
     world.register_cut[A] = true;
     world.run_ms(150);
     let a = world.node(A).directive;
-    assert_eq!((a.role, a.quiesce), (Role::Primary(GateMode::Confirmed), 0), "it serves on");
+    assert_eq!(
+        (a.role, a.quiesce),
+        (Role::Primary(GateMode::Confirmed), 0),
+        "a should keep serving"
+    );
     assert!(world.reason(A).contains("to stay primary"), "{}", world.reason(A));
     assert_eq!(world.role(B), Role::Backup);
     world.register_cut[A] = false;
@@ -369,7 +389,7 @@ fn switchover_is_reverted_if_primary_cannot_quiesce() {
     assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1), id(B, 2)]);
     assert!(world.happened(A, |e| matches!(e, Event::SwitchoverFailed { .. })));
     assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Confirmed), Role::Backup));
-    // The next one goes well.
+    // The next switchover succeeds.
     world.command(A, &SWITCHOVER).unwrap();
     world.run_ms(10);
     world.finish_quiescing();
@@ -382,7 +402,11 @@ fn either_node_may_die_before_old_primary_quiesces() {
     world.nodes[A] = None;
     world.run_ms(300);
     assert_eq!(world.role(B), Role::Primary(GateMode::Open));
-    assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)], "it takes a change to serve alone");
+    assert_eq!(
+        world.decided.in_sync.as_slice(),
+        [id(B, 2)],
+        "serving alone requires a register change"
+    );
 
     let mut world = World::quiescing();
     world.nodes[B] = None;
@@ -414,7 +438,7 @@ fn either_node_may_die_after_old_primary_quiesces() {
     assert_eq!(world.role(A), Role::Primary(GateMode::Open));
 }
 
-/// It holds the state, and was told neither that it is in sync nor that it is to serve.
+/// The successor holds the state, but missed both its addition to the in-sync set and its promotion.
 #[test]
 fn uninformed_successor_waits_for_primary_to_quiesce() {
     let mut world = World::formed();
@@ -449,7 +473,7 @@ fn takeover_wins_against_undecided_switchover() {
     let mut world = World::switching_over();
     (world.register_cut[A], world.cut) = (true, true);
     world.run_ms(300);
-    assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)], "it took over");
+    assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)], "b should have taken over");
     assert_eq!(world.role(B), Role::Primary(GateMode::Open));
     assert!(world.node(A).directive.silent);
     world.register_cut[A] = false;
@@ -482,7 +506,7 @@ fn withdrawn_node_stays_spare_after_removal_is_decided() {
     world.register_cut[B] = true;
     world.run_ms(200);
     assert!(world.reason(B).contains("to remove a backup"), "{}", world.reason(B));
-    // What was left of the log does not fit.
+    // The remaining log cannot be applied.
     world.report(B).log_rejected = true;
     world.run_ms(2);
     assert_eq!(world.role(B), Role::Spare);
@@ -503,7 +527,7 @@ fn late_successor_does_not_serve_from_stale_view() {
     let switchover_view = world.decided.clone();
     world.cut = true;
     world.run_ms(200);
-    assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1)], "it took the service back");
+    assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1)], "a should have taken over again");
     world.nodes[A] = None;
     world.responses_lost[A] = true;
     world.start(A, 7);
@@ -512,7 +536,11 @@ fn late_successor_does_not_serve_from_stale_view() {
     assert!(world.happened(B, |e| matches!(e, Event::PeerRestarted { .. })));
     world.nodes[B].as_ref().unwrap().channels.views.send_replace(switchover_view);
     world.run_ms(20);
-    assert_ne!(world.role(B), Role::Primary(GateMode::Open), "clients know more than it does");
+    assert_ne!(
+        world.role(B),
+        Role::Primary(GateMode::Open),
+        "b lacks input that clients depend on"
+    );
     world.responses_lost[B] = false;
     world.run_ms(2);
     assert_eq!(world.role(B), Role::Spare);

@@ -1,9 +1,9 @@
-//! A reload: other services, pools and limits, without a new start.
+//! Reloading services, pools and limits without a restart.
 //!
-//! Each node reads its own file and offers the result: heartbeats carry its digests beside the current ones. When all
-//! nodes in sync offer the same, the primary adopts it and logs that to its shards. The others learn of it from the log
-//! and from heartbeats. So the log never names settings that a node has not read. Nodes of the previous release have
-//! another log version, and receive no offers.
+//! Each node reads its own file and offers the result by sending its digests in heartbeats, alongside the current ones.
+//! Once all in-sync nodes make the same offer, the primary adopts it and logs the change to its shards. The other nodes
+//! learn of it from the log and from heartbeats, so the log never refers to settings that a node has not read. Nodes
+//! running the previous release have a different log version and receive no offers.
 
 use std::sync::Arc;
 
@@ -21,28 +21,28 @@ use crate::status::ReloadStatus;
 
 use super::{Activity, Member, Phase, Serving};
 
-/// Offers to remember. The primary may adopt one that this node has since replaced.
+/// Number of offers to retain. The primary may adopt an offer that this node has since replaced.
 const MAX_OFFERS: usize = 4;
 
-/// A configuration that a node has read, and its workers know.
+/// A configuration that a node has read and passed to its workers.
 #[derive(Debug, Clone)]
 pub struct Offer {
-    /// As [`Identity::config`].
+    /// See [`Identity::config`].
     pub config: Manifest,
-    /// As [`Identity::content`].
+    /// See [`Identity::content`].
     pub content: Manifest,
-    /// As [`Identity::older`].
+    /// See [`Identity::older`].
     pub older: Option<LegacyManifests>,
 }
 
 impl Offer {
-    /// Its digests, for heartbeats.
+    /// Returns the configuration and content digests that heartbeats carry.
     #[must_use]
     pub fn digests(&self) -> [[u8; 32]; 2] {
         [*self.config.digest(), *self.content.digest()]
     }
 
-    /// Its number in the log: the same on all nodes, and never 0.
+    /// Returns the number that identifies this offer in the log. It is the same on all nodes and never 0.
     #[must_use]
     pub fn number(&self) -> u64 {
         let digest = blake3::hash(self.digests().as_flattened());
@@ -58,16 +58,16 @@ impl Offer {
 
 #[derive(Debug, Default)]
 pub(super) struct Reloads {
-    /// The newest is last.
+    /// This node's offers, oldest first.
     offers: ArrayVec<Offer, MAX_OFFERS>,
     /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
-    /// What each of the others offers instead.
+    /// The conflicting offer of each peer, if any.
     peer_offers: [PeerOffer; MAX_PEERS],
 }
 
 impl Reloads {
-    /// The text of this node's offer.
+    /// Returns the requested manifest of this node's newest offer.
     pub(super) fn offered(&self, kind: ManifestKind) -> Option<Manifest> {
         let offer = self.offers.last()?;
         Some(
@@ -77,7 +77,7 @@ impl Reloads {
     }
 }
 
-/// Another node's offer, fetched to be compared.
+/// A peer's offer, fetched for comparison.
 #[derive(Debug, Default)]
 struct PeerOffer {
     digests: [[u8; 32]; 2],
@@ -85,29 +85,29 @@ struct PeerOffer {
     texts: Vec<(Difference, Option<Arc<str>>)>,
 }
 
-/// Why a configuration that was read does not hold yet.
+/// The progress of a reload, including the nodes that block it.
 #[derive(Debug, Clone, Default)]
 pub struct ReloadView {
     /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
-    /// Nodes in sync that have read no other configuration.
+    /// In-sync nodes that have not read a new configuration.
     pub waits_for: Vec<NodeName>,
-    /// Nodes in sync that have read another one.
+    /// In-sync nodes that have read a different configuration.
     pub differs: Vec<OfferMismatch>,
 }
 
-/// What another node has read.
+/// A peer's offer that differs from this node's.
 #[derive(Debug, Clone)]
 pub struct OfferMismatch {
     pub node: NodeName,
-    /// Each difference, with this node's text and the other one's; `None`: that cannot be had.
+    /// Each difference, with the local text and the peer's text, which is `None` if it could not be fetched.
     pub texts: Vec<(Difference, Manifest, Option<Arc<str>>)>,
-    /// All of them are there.
+    /// Whether all fetches have finished.
     pub complete: bool,
 }
 
 impl<R: Register> Member<R> {
-    /// Adopts `offer` as soon as all nodes in sync have read the same. The workers already know it.
+    /// Adopts `offer` as soon as all in-sync nodes have made the same offer. The workers must already have it.
     pub fn offer(&mut self, now_us: u64, offer: Offer) {
         let reloads = &mut self.reloads;
         reloads.offers.retain(|known| known.digests() != offer.digests());
@@ -123,19 +123,19 @@ impl<R: Register> Member<R> {
         self.peers.expedite_heartbeat(now_us);
     }
 
-    /// The newest offer, unless it is in effect.
+    /// Returns the newest offer, unless it is already in effect.
     fn pending(&self) -> Option<&Offer> {
         self.reloads.offers.last().filter(|offer| !offer.matches(self.peers.identity()))
     }
 
-    /// The digests of the newest offer, for a heartbeat to that peer.
+    /// Returns the digests of the pending offer, to be sent in a heartbeat to the given peer.
     pub(super) fn offered_to(&self, index: PeerIndex) -> Option<[[u8; 32]; 2]> {
         let older = self.peers.identity().older.as_ref().map_or(0, |older| older.log_version);
         let supports_reload = self.peers[index].log_version().is_some_and(|log| log > older);
         self.pending().filter(|_| supports_reload).map(Offer::digests)
     }
 
-    /// The other nodes in sync, with their last heartbeats.
+    /// Returns the other in-sync nodes and their last heartbeats.
     fn others_in_sync(&self) -> impl Iterator<Item = (PeerIndex, Option<&Heartbeat>)> {
         let view = self.register.view();
         self.peers.indices().filter_map(move |index| {
@@ -144,7 +144,7 @@ impl<R: Register> Member<R> {
         })
     }
 
-    /// Whether the sender of `beat` offers the same, or has adopted it.
+    /// Returns whether the sender of `beat` has made or already adopted the same offer.
     fn agrees(&self, beat: &Heartbeat, offer: &Offer) -> bool {
         let digests = offer.digests();
         beat.offered == Some(digests) || [beat.config_digest, beat.content_digest] == digests
@@ -181,7 +181,7 @@ impl<R: Register> Member<R> {
                     true => {
                         self.reloads.offers.iter().find(|offer| Some(offer.digests()) == theirs)
                     }
-                    // There are no connections that would have to go on.
+                    // No node holds connections, so the offer can be adopted immediately.
                     false => newest,
                 }
             }
@@ -210,7 +210,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::Reloaded);
     }
 
-    /// Fetches what others have read instead, so that operators see the difference.
+    /// Fetches the peers' conflicting offers, so that operators can see the differences.
     fn fetch_peer_offers(&mut self) {
         let Some(ours) = self.pending().map(Offer::digests) else { return };
         let theirs: ArrayVec<_, MAX_PEERS> = self
@@ -239,7 +239,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The progress of a reload.
+    /// Returns the progress of the current reload.
     #[must_use]
     pub fn reload_view(&self) -> ReloadView {
         let mut view = ReloadView { current: self.reloads.current, ..ReloadView::default() };
@@ -265,7 +265,7 @@ impl<R: Register> Member<R> {
         view
     }
 
-    /// The same in short, while there is something to wait for.
+    /// Returns a summary of [`Self::reload_view`], or `None` if no reload is pending.
     pub(super) fn reload_status(&self) -> Option<ReloadStatus> {
         self.pending()?;
         let view = self.reload_view();

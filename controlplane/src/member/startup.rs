@@ -1,4 +1,4 @@
-//! From a fresh start to a role: form a pair with a fresh peer, serve alone, or stay spare.
+//! Choosing a role at startup: form a pair with a newly started peer, serve alone, or become a spare.
 
 use contract::PeerIndex;
 
@@ -46,14 +46,14 @@ impl<R: Register> Member<R> {
         let is_forming = |beat: &Heartbeat| {
             beat.state == NodeState::Forming && self.peers.differences(beat).is_empty()
         };
-        // Its proposal names us, or soon will.
+        // The forming peer's proposal includes this node, or soon will.
         if self.peers.reachable(now_us).any(|(_, beat)| is_forming(beat)) {
             return;
         }
         self.start_unpaired(now_us, unpaired_since_us);
     }
 
-    /// The peers that have just started, too, and fit; and whether this node ranks before all.
+    /// Returns the compatible peers that have also just started, and whether this node outranks all of them.
     fn ready_peers(&self, now_us: u64) -> (Partners, bool) {
         let log = self.register.view().epoch.next();
         let (mut ready, mut first) = (Partners::default(), true);
@@ -77,16 +77,16 @@ impl<R: Register> Member<R> {
         )
     }
 
-    /// Peers are heard, and with none of them a pair can be formed.
+    /// Handles startup when peers are reachable, but no pair can be formed with any of them.
     fn start_unpaired(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
         let Some(since_us) = unpaired_since_us else {
             self.phase = Phase::Starting { unpaired_since_us: Some(now_us) };
             return;
         };
         self.peers.report_mismatches(now_us, &mut self.events);
-        // A peer that is spare for good leaves the service to us, whatever our rank.
+        // A peer that will remain spare leaves the service to this node, regardless of rank.
         let has_precedence = |index, beat: &Heartbeat| {
-            // In a pair, a peer with a pending lone start is fencing this node, and serves afterwards.
+            // In a pair, a peer with a pending lone start is fencing this node and will serve afterwards.
             let is_fencing = beat.pending && !self.register.is_binding();
             beat.state != NodeState::Starting || self.peers.outranks(index, beat) && !is_fencing
         };
@@ -104,7 +104,7 @@ impl<R: Register> Member<R> {
         self.propose(now_us, &[], Intent::StartAlone { unpaired_peer: Some(peer_name) });
     }
 
-    /// Nothing of any peer was heard for the lone-start time.
+    /// Returns whether there has been no sign of any peer for the lone-start time.
     pub(super) fn lone_start_elapsed(&self, now_us: u64) -> bool {
         let served_us = self.last_poll.report.served_elsewhere_us.unwrap_or(0);
         let since_us = self.peers.alone_since_us().max(served_us);
@@ -112,8 +112,8 @@ impl<R: Register> Member<R> {
         self.peers.all_are_silent(now_us) && for_us > self.config.lone_start_us
     }
 
-    /// Whether no node holds the connections, so a spare may serve new ones. A binding register proves that; a pair
-    /// relies on silence.
+    /// Returns whether no node holds the connections, so that this spare may start serving new ones. A binding register
+    /// can prove this, whereas a pair relies on a timeout.
     pub(super) fn may_start_fresh(&self, now_us: u64) -> bool {
         let is_authoritative = self.register.is_binding() && self.register.view().primary.is_some();
         let no_holder = match is_authoritative {
@@ -123,18 +123,18 @@ impl<R: Register> Member<R> {
         no_holder && !self.drained
     }
 
-    /// All peers are heard, and each is a fresh run that holds nothing. So the state is gone, and the
-    /// nodes can form a pair at once.
+    /// Returns whether all peers are reachable and newly started. If so, the state is lost, and the nodes can form a
+    /// pair immediately.
     fn all_have_just_started(&self, now_us: u64) -> bool {
         let fresh = |beat: &Heartbeat| beat.state == NodeState::Starting && !beat.pending;
         self.peers.reachable(now_us).filter(|(_, beat)| fresh(beat)).count()
             == self.peers.iter().count()
     }
 
-    /// A spare begins as if it had just been started.
+    /// Returns this spare to the `Starting` phase, as if it had been restarted.
     pub(super) fn start_fresh(&mut self, now_us: u64) {
         let epoch = self.register.view().epoch;
-        // A reachable peer may have the old view, which would supersede a view of a lower epoch.
+        // Keep the view if a peer is reachable: its copy would supersede a new view with a lower epoch.
         if self.peers.all_are_silent(now_us) {
             self.register.reset();
         }
@@ -143,8 +143,8 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::FreshStart { epoch });
     }
 
-    /// The peer that is forming a pair with this run now. A view for a role that this run has since lost is no
-    /// invitation, since the state is gone. Nor is this node's own failed proposal.
+    /// Returns the peer that is currently forming a pair with this incarnation. Ignores this node's own failed
+    /// proposal, and any view that gives it a role that it has since lost, because it no longer has that state.
     pub(super) fn invitation(&self) -> Option<PeerIndex> {
         let view = self.register.view();
         let primary = view.primary.filter(|primary| view.has(self.me) && *primary != self.me)?;
@@ -154,8 +154,8 @@ impl<R: Register> Member<R> {
         (self.peers[index].id() == Some(primary) && forming(beat)).then_some(index)
     }
 
-    /// The peer proposed a view with this run in it. That both hold the same (empty) state is
-    /// proven by their manifests and by this run having just started.
+    /// Becomes the backup of a peer that proposed a view including this incarnation. Both nodes hold the same (empty)
+    /// state, because their manifests match and this incarnation has just started.
     pub(super) fn join(&mut self, now_us: u64, index: PeerIndex) {
         let Some(beat) = self.peers[index].heartbeat() else { return };
         if !self.peers.differences(beat).is_empty() {
@@ -169,7 +169,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::BecameBackup { epoch, primary });
     }
 
-    /// The proposer serves only after its peers report the same view: from then on they can take over.
+    /// Starts serving once all partners report the proposed view, because only then are they able to take over.
     pub(super) fn poll_forming(&mut self, now_us: u64, partners: Partners) {
         let view = self.register.view();
         let acknowledged = |partner: &Partner| {
@@ -192,7 +192,7 @@ impl<R: Register> Member<R> {
         let failed = |partner: Partner| Some((partner, self.forming_failed(now_us, partner)?));
         let Some((partner, removal)) = partners.iter().find_map(failed) else { return };
         if self.register.is_binding() {
-            // It is in the in-sync set already: it takes a change to leave it out.
+            // The partner is already in the in-sync set, so removing it requires a register change.
             let others = partners.without(partner).ids();
             self.propose(
                 now_us,
@@ -201,7 +201,7 @@ impl<R: Register> Member<R> {
             );
             return;
         }
-        // The peer may have joined before it fell silent, and then serves: listen afresh.
+        // The peer may have joined before it became unreachable, and would then serve. Restart the lone-start timer.
         if removal != Removal::Left {
             self.peers.restart_lone_start_timer(now_us);
         }

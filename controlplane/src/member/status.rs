@@ -1,4 +1,4 @@
-//! Makes the status for operators.
+//! Builds the member status shown to operators.
 
 use contract::{Directive, GateMode, Link, Path, PeerIndex, Role};
 
@@ -13,7 +13,7 @@ use crate::status::{Gate, MemberCounters, MemberStatus, PathStatus, PeerStatus, 
 use super::{Activity, Member, Phase, Serving};
 
 impl<R: Register> Member<R> {
-    /// What this node and its peer are, for operators.
+    /// Returns the status of this node and its peers.
     #[must_use]
     pub fn status(&self, now_us: u64) -> MemberStatus {
         let view = self.register.view();
@@ -79,8 +79,12 @@ impl<R: Register> Member<R> {
         if let Some(asked) = &self.pending_change {
             let for_ms = now_us.saturating_sub(asked.since_us) / 1_000;
             let what = asked.intent.description();
-            let action = if asked.fence_cleared { "asked the register" } else { "fences its peer" };
-            return Some(format!("{action} {what}, since {for_ms} ms: no answer yet"));
+            let action = if asked.fence_cleared {
+                "waiting for the register's approval"
+            } else {
+                "fencing the peer in order"
+            };
+            return Some(format!("{action} {what}: no response for {for_ms} ms"));
         }
         if matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_) | Phase::Joining(_))
             && self.awaits_holder()
@@ -89,27 +93,35 @@ impl<R: Register> Member<R> {
             return self.possible_holder().map(awaits_holder);
         }
         let text = match self.phase {
-            _ if self.quarantine.is_some() => "stood still itself and waits to hear its peer",
+            _ if self.quarantine.is_some() => {
+                "in quarantine after a local stall; waiting for the peer to respond"
+            }
             Phase::Starting { .. } if self.last_poll.report.first_group_differs => {
-                "waits, since this node differs from a peer: see group 0"
+                "waiting because this node does not match a peer: see group 0"
             }
             Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
                 match self.peers.saw_unknown_key(now_us) {
-                    true => "hears somebody on the link whose key it does not have",
-                    false => "listens for its peer",
+                    true => {
+                        "this node is receiving messages on the link that use a key it does not have"
+                    }
+                    false => "waiting for its peer",
                 }
             }
-            Phase::Starting { .. } => "waits to form a pair",
-            Phase::Forming(_) => "waits for its peer to acknowledge the pair",
+            Phase::Starting { .. } => "waiting to form a pair",
+            Phase::Forming(_) => "waiting for the peer to acknowledge the pair",
             Phase::Primary(serving) => match serving.activity {
                 Activity::Idle => return None,
-                Activity::Removing { .. } => "waits for the removed backup to acknowledge",
-                Activity::Admitting { .. } => "gives its state to a peer",
-                Activity::SwitchingOver(_) => "hands the service over to a peer",
+                Activity::Removing { .. } => {
+                    "waiting for the removed backup to acknowledge its removal"
+                }
+                Activity::Admitting { .. } => "transferring state to a peer",
+                Activity::SwitchingOver(_) => "switching over to a peer",
             },
-            Phase::Joining(_) => "takes in the state of the primary",
+            Phase::Joining(_) => "receiving state from the primary",
             Phase::Backup(_) => return self.frozen_reason(),
-            Phase::Spare(_) if self.is_standby(now_us) => "stands by: the group has all its copies",
+            Phase::Spare(_) if self.is_standby(now_us) => {
+                "on standby: the group already has enough copies"
+            }
             Phase::Spare(reason) => reason.description(),
         };
         Some(text.to_owned())

@@ -1,29 +1,28 @@
-//! A switchover: the primary gives the service to a peer and loses nothing. Also the drain, by
-//! which a node leaves the in-sync set while somebody works on it.
+//! Switchover, in which the primary passes the service to a peer without loss, and drain, which takes a node out of the
+//! in-sync set for maintenance.
 //!
-//! | at the primary | at that backup |
+//! | primary | successor |
 //! |---|---|
-//! | removes the other backups, if there are any; they join the new primary | |
-//! | | has applied what it has received: the rest would add to the pause |
-//! | one change of the register: the peer is primary, both are in sync | continues as backup |
-//! | quiesces: no more steps; all is confirmed, all has left; follows, and reports that | |
-//! | | receives that report, serves, and logs to the other one |
-//! | forwards what clients still send to it, for a second | |
+//! | removes any other backups, which later join the new primary | |
+//! | | applies the received log, because any backlog would prolong the pause |
+//! | changes the register: the successor is primary, and both are in sync | continues as backup |
+//! | stops stepping, waits until all packets are confirmed and sent, then reports that it is a backup | |
+//! | | receives that report, starts serving, and logs to the old primary |
+//! | forwards late client segments for one second | |
 //!
-//! A register outside the pair takes its time, so it is asked while clients are still served. After
-//! its decision the peer serves as soon as this node reports that it has quiesced, and not before.
-//! If this node falls silent instead, the peer asks the register like any backup. If the switchover
-//! fails, this node serves on and has the register name it again. So either node may die at any
-//! moment, and the other one takes over, as from any primary.
+//! An external register is slow, so the change is proposed while clients are still being served. After the decision,
+//! the successor starts serving only when this node reports that it has quiesced. If this node stops responding
+//! instead, the successor proposes a takeover like any backup. If the switchover fails, this node keeps serving and
+//! proposes itself as primary again. Either node may therefore die at any point, and the other takes over as usual.
 //!
-//! The register of a pair answers at once. It is changed after this node has quiesced. So a node
-//! that stands still before that has an older view than the peer that takes over from it.
+//! A pair's register decides immediately, and is changed only after this node has quiesced. A node that stalls before
+//! that point therefore has an older view than the peer that takes over from it.
 //!
-//! A peer with another log version cannot follow. It gets the state as snapshots while nobody
-//! serves, so connections survive an upgrade between releases that read each other's snapshots.
+//! A peer with a different log version cannot follow the log. It receives the state as snapshots while the service is
+//! paused, so connections survive an upgrade between releases with compatible snapshots.
 //!
-//! The new view always contains the former primary, as its proposer. If that node cannot follow the
-//! successor's log, it becomes spare, and the successor removes it with a second change before it serves.
+//! The new view always contains the old primary, as its proposer. If that node cannot follow the successor's log, it
+//! becomes spare, and the successor removes it with a second change before it starts serving.
 
 use contract::{Epoch, PeerIndex, Report, Transfer};
 
@@ -40,60 +39,60 @@ use super::change::Intent;
 use super::placement::Failback;
 use super::{Activity, Member, Partner, Phase, Serving, Takeover};
 
-/// How long a backup may be behind with the log: what is left of it adds to the pause.
+/// Maximum time for the successor to apply its log backlog, which would otherwise prolong the pause.
 const CATCH_UP_TIMEOUT_US: u64 = 1_000_000;
-/// A pause that clients hardly notice. A healthy backup confirms sooner.
+/// Maximum pause in a switchover by log. Clients barely notice it, and a healthy backup confirms sooner.
 const QUIESCE_TIMEOUT_US: u64 = 100_000;
-/// The longest pause that clients tolerate.
+/// Maximum pause in a switchover by snapshot, which is the longest that clients tolerate.
 const SNAPSHOT_TIMEOUT_US: u64 = 10_000_000;
-/// How long the network may still send to the former primary.
+/// How long the old primary forwards segments that the network still delivers to it.
 const FORWARDING_US: u64 = 1_000_000;
 
-/// A switchover under way, at the primary.
+/// The primary's state for a switchover in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ActiveSwitchover {
     pub partner: Partner,
     pub by: SwitchoverBy,
     pub stage: Stage,
     pub since_us: u64,
-    /// The epoch that names the partner as primary, until this node has quiesced.
+    /// The epoch that names the partner as primary, if the register decided before this node quiesced.
     pub decided: Option<Epoch>,
 }
 
 impl ActiveSwitchover {
-    /// The workers make no more steps.
+    /// Returns whether the workers have been directed to stop stepping.
     pub fn is_quiescing(&self) -> bool {
         self.stage == Stage::Quiescing
     }
 }
 
-/// How far a switchover is.
+/// The stage of a switchover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Serves, until the partner has applied what it has received.
+    /// Still serving, until the partner has applied the received log.
     CatchingUp,
-    /// Makes no more steps, until all is confirmed and has left.
+    /// No longer stepping, and waiting until the log is confirmed and all packets are sent.
     Quiescing,
-    /// The attempt failed: keeps serving until the register names this node again.
+    /// The attempt failed. This node keeps serving and waits for the register to name it as primary again.
     Reverting,
 }
 
-/// What a member knows of its switchovers.
+/// A member's switchover history.
 #[derive(Debug, Default)]
 pub(super) struct Switchovers {
-    /// Begun so far: the number of the order that the workers get.
+    /// Number of switchovers started so far. Also identifies the quiesce request in the directive.
     pub attempts: u32,
     pub last: Option<SwitchoverStatus>,
     pub failback: Failback,
-    /// When this node handed the service over last, and for which epoch.
+    /// The time and epoch of the last completed switchover away from this node.
     last_completed: Option<(u64, Epoch)>,
 }
 
 impl<R: Register> Member<R> {
-    /// Starts an operator's order. [`Self::status`] reports the outcome.
+    /// Starts executing an operator's command. [`Self::status`] reports the outcome.
     ///
     /// # Errors
-    /// Why it cannot be, or not now; nothing changed.
+    /// Fails without changing anything if the command is invalid or cannot be executed now.
     pub fn command(
         &mut self,
         now_us: u64,
@@ -138,7 +137,7 @@ impl<R: Register> Member<R> {
         Ok(Accepted::Began { attempt: self.start_switchover(now_us, serving, partner, by) })
     }
 
-    /// Begins to give the service to `partner`, and numbers the attempt.
+    /// Starts a switchover to `partner` and returns the attempt number.
     pub(super) fn start_switchover(
         &mut self,
         now_us: u64,
@@ -152,7 +151,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::SwitchoverBegan { to, by });
         match by {
             SwitchoverBy::Log => self.enter_switchover(now_us, partner, by),
-            // The peer takes the state in an epoch of its own, as any node that joins.
+            // The peer receives the state in a new epoch, like any joining node.
             SwitchoverBy::Snapshot => {
                 self.propose(
                     now_us,
@@ -164,7 +163,7 @@ impl<R: Register> Member<R> {
         attempt
     }
 
-    /// The next primary: the requested node, or the first that can serve.
+    /// Selects the next primary: the requested node, or else the first node that can serve.
     fn successor(
         &self,
         now_us: u64,
@@ -179,7 +178,7 @@ impl<R: Register> Member<R> {
         for index in backups.into_iter().chain(others) {
             match self.can_serve(now_us, serving, index) {
                 Ok(successor) => return Ok(successor),
-                // A state transfer is running, so the order may succeed later.
+                // A state transfer is running, so the command may succeed later.
                 Err(error @ (RoleCommandError::Busy | RoleCommandError::PeerNotInSync { .. })) => {
                     refused = Some(error);
                 }
@@ -189,7 +188,7 @@ impl<R: Register> Member<R> {
         Err(refused.unwrap_or(RoleCommandError::Busy))
     }
 
-    /// Whether that peer can be given the service, and how.
+    /// Checks whether the peer can become primary, and returns how it would get the state.
     fn can_serve(
         &self,
         now_us: u64,
@@ -199,7 +198,7 @@ impl<R: Register> Member<R> {
         let peer = self.peers[index].name;
         let backup = serving.backups.get(index);
         let (link_up, lan_up) = self.peers.two_way_paths(index, now_us);
-        // Where the service LAN carries nothing between the two, it has to work there.
+        // If the LAN path between the two nodes is down, the peer's own LAN connection must be known to work.
         let lan = lan_up || backup.is_some() && self.peer_lan_works(index);
         if self.quarantine.is_some() || !link_up || !lan {
             return Err(RoleCommandError::PeerUnreachable { peer });
@@ -222,7 +221,7 @@ impl<R: Register> Member<R> {
         self.set_activity(now_us, Activity::SwitchingOver(switchover));
     }
 
-    /// A peer that cannot follow the log and can take snapshots.
+    /// Returns the peer as a partner if it cannot follow the log but can restore this node's snapshots.
     fn snapshot_successor(
         &self,
         now_us: u64,
@@ -248,7 +247,7 @@ impl<R: Register> Member<R> {
         Ok(Partner { state_transferred: true, ..partner })
     }
 
-    /// The primary, while it gives the service away.
+    /// Advances a switchover in progress. Called on the primary.
     pub(super) fn poll_switchover(
         &mut self,
         now_us: u64,
@@ -286,7 +285,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The register names the partner as primary. This node follows it once it has quiesced.
+    /// Handles the register naming the partner as primary. This node becomes its backup after quiescing.
     pub(super) fn on_switchover_decided(&mut self, now_us: u64) {
         let Phase::Primary(Serving { activity: Activity::SwitchingOver(switchover), .. }) =
             self.phase
@@ -311,14 +310,14 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Whether this node can follow the successor's log. That requires the same log version, and each log of the
-    /// successor must map to one worker here.
+    /// Returns whether this node can follow the successor's log. This requires the same log version, and each of the
+    /// successor's logs must map to a single local worker.
     fn can_follow(&self, switchover: ActiveSwitchover) -> bool {
         switchover.by == SwitchoverBy::Log
             && self.peers.identity().workers <= switchover.partner.workers
     }
 
-    /// Whether the switchover has failed. Then this node keeps serving.
+    /// Aborts the switchover if it has failed, and returns whether it did. This node then keeps serving.
     pub(super) fn abort_if_failed(
         &mut self,
         now_us: u64,
@@ -343,8 +342,10 @@ impl<R: Register> Member<R> {
                     return true;
                 }
                 let (timeout_us, reason) = match stage {
-                    Stage::Quiescing => (QUIESCE_TIMEOUT_US, "the backup did not confirm in time"),
-                    _ => (CATCH_UP_TIMEOUT_US, "the backup is behind with the log"),
+                    Stage::Quiescing => {
+                        (QUIESCE_TIMEOUT_US, "the backup did not confirm the log in time")
+                    }
+                    _ => (CATCH_UP_TIMEOUT_US, "the backup is too far behind in applying the log"),
                 };
                 if elapsed_us <= timeout_us {
                     return false;
@@ -356,7 +357,7 @@ impl<R: Register> Member<R> {
                 if reason.is_none() && elapsed_us <= SNAPSHOT_TIMEOUT_US {
                     return false;
                 }
-                let slow = "it took too long to take the state in";
+                let slow = "the state transfer timed out";
                 self.note_failure(
                     now_us,
                     partner.id,
@@ -368,7 +369,7 @@ impl<R: Register> Member<R> {
         true
     }
 
-    /// Serves on.
+    /// Aborts the switchover and resumes serving.
     fn abort_switchover(&mut self, now_us: u64, switchover: ActiveSwitchover) {
         let activity = match switchover.decided {
             None => Activity::Idle,
@@ -387,7 +388,8 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::SwitchoverFailed { to: to.name, reason });
     }
 
-    /// This node has quiesced, and the register names the peer as primary: follow it, or start anew.
+    /// Steps down after this node has quiesced and the register names the successor. Becomes a backup if possible, or a
+    /// spare.
     pub(super) fn finish_switchover(&mut self, now_us: u64, switchover: ActiveSwitchover) {
         let (view, to) = (self.register.view(), switchover.partner);
         let (epoch, follows) = (view.epoch, view.has(self.me) && self.can_follow(switchover));
@@ -406,7 +408,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The former primary reports that it has quiesced, in the view that names this node.
+    /// Returns whether the old primary reports that it has quiesced, in the view that names this node as primary.
     pub(super) fn has_quiesced(&self, from: Partner) -> bool {
         let peer = &self.peers[from.index];
         let quiesced = |beat: &Heartbeat| {
@@ -416,8 +418,8 @@ impl<R: Register> Member<R> {
         peer.id() == Some(from.id) && peer.heartbeat().is_some_and(quiesced)
     }
 
-    /// The register names this joining node as successor of `from`. In a switchover by snapshots, `from` stopped before
-    /// it asked the register. Otherwise this node missed that it was counted in, and acts as a backup.
+    /// Handles a view that names this joining node as the successor of `from`. In a switchover by snapshot, `from`
+    /// quiesced before it proposed the view. Otherwise this node missed its addition to the set, and acts as a backup.
     pub(super) fn promote_joining_node(&mut self, now_us: u64, from: Partner) {
         let switching_over =
             self.peers[from.index].heartbeat().is_some_and(|beat| beat.switching_over);
@@ -428,7 +430,7 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// The register says that this node, which holds the state, is the primary, after `from`.
+    /// Becomes primary after the register has named this node, which holds the state, as the successor of `from`.
     pub(super) fn become_successor(&mut self, now_us: u64, from: Partner) {
         let view = self.register.view();
         let beat = self.peers[from.index].heartbeat();
@@ -439,8 +441,8 @@ impl<R: Register> Member<R> {
             return;
         }
         let epoch = view.epoch;
-        // Include runs that have ended: one may have taken over in a view that this node missed. Only a change of the
-        // register may drop it.
+        // Include incarnations that have ended, because one may have taken over in a view that this node missed. Only a
+        // register change may remove them.
         let others = view.in_sync.iter().filter(|id| **id != self.me);
         let backups = others.filter_map(|id| {
             let index = self.peers.index_of(id.name)?;
@@ -465,7 +467,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
     }
 
-    /// The new primary, to which this node forwards late segments.
+    /// Returns the new primary while this node should forward late segments to it.
     pub(super) fn forward_to(&self, now_us: u64) -> Option<PeerIndex> {
         let (completed_us, epoch) = self.switchovers.last_completed?;
         let is_recent = now_us.saturating_sub(completed_us) <= FORWARDING_US;
@@ -478,7 +480,7 @@ impl<R: Register> Member<R> {
         self.peers.indices().find(serves).filter(|_| is_recent && follows)
     }
 
-    /// Records when the successor first reports that it serves.
+    /// Records when the successor first reports that it is serving.
     pub(super) fn note_peer_serves(&mut self, now_us: u64) {
         let serves = self.forward_to(now_us).is_some();
         if let Some(last) = self.switchovers.last.as_mut().filter(|_| serves) {
@@ -486,7 +488,8 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// A drained node keeps its state until the primary has removed it, since a switchover to it may be under way.
+    /// Drains this node. It keeps its state until the primary has removed it, since a switchover to it may be in
+    /// progress.
     fn drain(&mut self, now_us: u64) -> Result<Accepted, RoleCommandError> {
         if self.drained {
             return Ok(Accepted::NothingToDo);

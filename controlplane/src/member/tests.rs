@@ -1,4 +1,4 @@
-//! The rules of single phases, told as short stories. `tests/pair` has the schedules of faults.
+//! Short scenario tests for the rules of each phase. Randomized fault schedules are in `tests/pair`.
 
 use arrayvec::ArrayVec;
 use contract::{
@@ -94,7 +94,11 @@ fn config_mismatch_is_refused_with_diff() {
     let diff = "- service[web].port = 8080\n+ service[web].port = 80\n";
     assert_eq!(pair.members[1].as_ref().unwrap().status(pair.now_us).refusals[0].diff, diff);
     pair.run_ms(3_100);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open), "it ranks higher and serves alone");
+    assert_eq!(
+        pair.role(0),
+        Role::Primary(GateMode::Open),
+        "the higher-ranked node should serve alone"
+    );
     assert_eq!(pair.role(1), Role::Spare);
     assert!(pair.happened(0, |e| e.severity() == Severity::Error && e.name() == "lone_start"));
 }
@@ -111,8 +115,8 @@ fn large_content_mismatch_is_refused_with_diff() {
     let mut pair = Pair::new(Some(a), Some(b));
     pair.run_ms(1_000);
     let refusals = pair.members[0].as_ref().unwrap().status(pair.now_us).refusals;
-    assert_eq!(refusals[0].what, "log version (ours 1, the peer's 2)");
-    assert_eq!(refusals[1].what, "files served");
+    assert_eq!(refusals[0].what, "log version (local 1, peer 2)");
+    assert_eq!(refusals[1].what, "served files");
     assert_eq!(refusals[1].diff.lines().count(), 2);
     assert!(refusals[1].diff.contains("dir/1500.html") && refusals[1].diff.contains("dir/700"));
 }
@@ -240,7 +244,7 @@ fn fresh_start_ignores_stale_view_of_dead_peer() {
     pair.sent.clear();
     pair.reports[1] = Report::default();
     pair.run_ms(MemberConfig::default().lone_start_us / 1000 + 1_000);
-    // The first start is epoch 1 again, as was the view that the peer spoke of last.
+    // The fresh start uses epoch 1 again, the same epoch as the peer's last reported view.
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     let starts = pair.events[1].iter().filter(|e| matches!(e, Event::LoneStart { .. }));
     assert_eq!(starts.count(), 1);
@@ -320,7 +324,7 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
         assert!(matches!(refused, Err(MessageError::UnknownNode(_))));
     });
     assert_eq!(b.receive(now_us, Path::Lan, b"garbage"), Err(MessageError::Malformed));
-    // Another run of the primary is heard; what the former one said is void from then on.
+    // Once a new incarnation of the primary is seen, messages from the previous one are rejected.
     pair.members[0] = Some(Member::new(MemberConfig::default(), identity("a", 7), now_us).unwrap());
     pair.run_ms(20);
     let b = pair.members[1].as_mut().unwrap();
@@ -342,7 +346,7 @@ fn late_datagram_does_not_revive_old_incarnation() {
     earlier.poll(pair.now_us, &Report::default(), &mut |_, _, bytes: &[u8]| {
         late.push(bytes.to_vec());
     });
-    // It names this run of b, which never got it; meanwhile a has been started again.
+    // The delayed datagrams are addressed to b's current incarnation. Node a restarts before they arrive.
     let now_us = pair.now_us;
     pair.members[0] = Some(Member::new(MemberConfig::default(), identity("a", 7), now_us).unwrap());
     pair.run_ms(50);
@@ -364,7 +368,7 @@ fn unacknowledged_proposal_does_not_create_primary() {
     }
     pair.members[1] = None;
     pair.run_ms(500);
-    assert_eq!(state(&pair), NodeState::Starting, "it listens afresh");
+    assert_eq!(state(&pair), NodeState::Starting, "a should return to Starting");
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
 }
@@ -383,9 +387,9 @@ fn deadline_covers_heartbeats_and_detection_timeout() {
     let Some(Event::TookOver { silent_us, .. }) =
         pair.events[1].iter().find(|e| matches!(e, Event::TookOver { .. })).cloned()
     else {
-        panic!("took over");
+        panic!("expected a takeover event");
     };
-    assert_eq!(silent_us, 50_001, "to the microsecond");
+    assert_eq!(silent_us, 50_001, "the timeout should be detected to the microsecond");
 }
 
 #[test]
@@ -395,17 +399,25 @@ fn key_mismatch_prevents_pairing_and_lone_start() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(outsider));
     pair.run_ms(5_000);
     for node in [0, 1] {
-        assert_eq!(pair.role(node), Role::Spare, "node {node} serves beside one that it hears");
+        assert_eq!(
+            pair.role(node),
+            Role::Spare,
+            "node {node} must not serve while it receives a peer's messages"
+        );
         let status = pair.members[node].as_ref().unwrap().status(pair.now_us);
         assert!(status.reason.unwrap().contains("key it does not have"));
         assert!(status.counters.unknown_key > 100);
         let logged = pair.events[node].iter();
         let logged = logged.filter(|e| matches!(e, Event::Intrusion { key: Some(_), .. })).count();
-        assert_eq!(logged, 1, "one line, however many datagrams");
+        assert_eq!(logged, 1, "expected one event for all rejected datagrams");
     }
     pair.members[0].as_mut().unwrap().change_keys(KeyRing::single("lab", b"other"));
     pair.run_ms(50);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed), "with the same key they pair");
+    assert_eq!(
+        pair.role(0),
+        Role::Primary(GateMode::Confirmed),
+        "the nodes should pair once their keys match"
+    );
     assert_eq!(pair.role(1), Role::Backup);
 }
 

@@ -1,22 +1,22 @@
-//! Carries an operator's command to the node that serves a group, and its outcome back. The command is opaque here.
+//! Forwards an operator command to a group's primary and returns the outcome. Commands are opaque to this module.
 //!
-//! The sender retransmits until it has the outcome. Its commands are numbered, so the receiver executes each once,
-//! and never an older one after a newer one.
+//! The sender retransmits a command until it receives the outcome. Commands are numbered, so the receiver executes each
+//! one only once, and never an older command after a newer one.
 
 use contract::{MAX_PEERS, PeerIndex};
 
 use crate::message::Body;
 
-/// The time between two transmissions of a command.
+/// Retransmission interval for a command.
 const RETRANSMIT_US: u64 = 50_000;
-/// A command without an outcome after this time has failed. The receiver may still have executed it.
+/// A command fails if no outcome arrives within this time. The receiver may still have executed it.
 const TIMEOUT_US: u64 = 1_000_000;
 
 /// Identifies a peer's command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandId {
     from: PeerIndex,
-    /// Tells the commands of a restarted peer from those of its predecessor.
+    /// Distinguishes the commands of a restarted peer from those of its previous incarnation.
     generation: u64,
     number: u64,
 }
@@ -43,14 +43,14 @@ struct Pending {
 struct Received {
     generation: u64,
     number: u64,
-    /// Waits to be executed.
+    /// The command, until it is taken for execution.
     text: Option<Vec<u8>>,
     outcome: Option<bool>,
     reply_due: bool,
 }
 
 impl Commands {
-    /// Starts to send a command. It replaces one that is still pending.
+    /// Queues a command for transmission, replacing any pending command.
     pub fn send(&mut self, now_us: u64, to: PeerIndex, text: Vec<u8>) {
         self.number += 1;
         self.pending = Some(Pending { to, text, due_us: now_us, until_us: now_us + TIMEOUT_US });
@@ -96,7 +96,7 @@ impl Commands {
         }
     }
 
-    /// Passes the messages that are due to `send`.
+    /// Calls `send` for each message that is due.
     pub(super) fn poll(&mut self, now_us: u64, mut send: impl FnMut(PeerIndex, Body<'_>)) {
         if self.pending.take_if(|pending| now_us >= pending.until_us).is_some() {
             self.outcome = Some(false);

@@ -1,28 +1,28 @@
-//! The failure detector of one path: how long a silence is still normal.
+//! The adaptive failure detector for a single path.
 
-/// Smoothing of the mean interval and of its deviation. Slower than an RTT estimator (RFC 6298):
-/// one late heartbeat must not blunt the detector for the next second.
+/// Smoothing factors for the mean interval and its deviation. They adapt more slowly than an RTT estimator (RFC 6298),
+/// so that one late heartbeat does not inflate the timeout for the next second.
 const MEAN_SHIFT: u32 = 3;
 const DEVIATION_SHIFT: u32 = 4;
-/// How many deviations above the mean are still normal.
+/// Number of deviations added to the mean interval to obtain the timeout.
 const DEVIATIONS: u64 = 4;
 
-/// Adaptive timeout over the arrivals of heartbeats on one path:
-/// mean + 4 · deviation, never below the floor nor above the ceiling. Times in microseconds.
+/// An adaptive timeout based on the heartbeat arrival times on one path: mean + 4 · deviation, clamped between the
+/// floor and the ceiling. All times are in microseconds.
 #[derive(Debug, Clone)]
 pub struct Detector {
     floor_us: u64,
     ceiling_us: u64,
-    /// Scaled by 2^MEAN_SHIFT and 2^DEVIATION_SHIFT, so that integers keep the fraction.
+    /// Fixed-point values, scaled by 2^MEAN_SHIFT and 2^DEVIATION_SHIFT respectively.
     mean_scaled: u64,
     deviation_scaled: u64,
     last_seen_us: Option<u64>,
-    /// Silence counts from here: the last arrival, or the end of a stall of our own.
+    /// The start of the timeout window: the last arrival, or the end of a local stall.
     silent_since_us: u64,
 }
 
 impl Detector {
-    /// `interval_us` is how often the peer is expected to send.
+    /// Creates a detector for a peer that is expected to send every `interval_us`.
     #[must_use]
     pub fn new(interval_us: u64, floor_us: u64, ceiling_us: u64) -> Detector {
         Detector {
@@ -35,10 +35,9 @@ impl Detector {
         }
     }
 
-    /// A heartbeat arrived.
     pub fn record_arrival(&mut self, now_us: u64) {
         if self.last_seen_us.is_some() {
-            // A longer gap than the ceiling was an outage, not a rhythm.
+            // A gap longer than the ceiling is an outage rather than jitter, so clamp it.
             let gap_us = now_us.saturating_sub(self.silent_since_us).min(self.ceiling_us);
             let deviation_us = gap_us.abs_diff(self.mean_scaled >> MEAN_SHIFT);
             self.mean_scaled += gap_us;
@@ -55,12 +54,12 @@ impl Detector {
         self.silent_since_us = self.silent_since_us.max(now_us);
     }
 
-    /// Forgets the rhythm: another run of the peer sends now.
+    /// Resets the detector for a new incarnation of the peer, keeping only the mean interval.
     pub fn reset(&mut self) {
         *self = Detector::new(self.mean_scaled >> MEAN_SHIFT, self.floor_us, self.ceiling_us);
     }
 
-    /// Silence longer than this is suspicious.
+    /// Returns the current timeout.
     #[must_use]
     pub fn timeout_us(&self) -> u64 {
         let mean_us = self.mean_scaled >> MEAN_SHIFT;
@@ -68,13 +67,13 @@ impl Detector {
         (mean_us + DEVIATIONS * deviation_us).clamp(self.floor_us, self.ceiling_us)
     }
 
-    /// Nothing was ever heard here, or not for longer than the timeout.
+    /// Returns whether the path has timed out or has never delivered a heartbeat.
     #[must_use]
     pub fn is_silent(&self, now_us: u64) -> bool {
         self.deadline_us().is_none_or(|deadline_us| now_us > deadline_us)
     }
 
-    /// Until when silence is normal. `None` when nothing was ever heard.
+    /// Returns when the path times out, or `None` if it has never delivered a heartbeat.
     #[must_use]
     pub fn deadline_us(&self) -> Option<u64> {
         self.last_seen_us.map(|_| self.silent_since_us.saturating_add(self.timeout_us()))
@@ -150,7 +149,7 @@ mod tests {
             let mut detector = Detector::new(5_000, FLOOR, CEILING);
             let mut now = 0u64;
             for gap in gaps {
-                now = now.wrapping_add(gap); // also a clock that jumps back
+                now = now.wrapping_add(gap); // Wrapping also simulates a clock that jumps backward.
                 detector.record_arrival(now);
                 prop_assert!((FLOOR..=CEILING).contains(&detector.timeout_us()));
             }

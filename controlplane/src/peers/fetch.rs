@@ -1,7 +1,7 @@
-//! Explains a refusal: fetches a peer's manifest and compares it with this node's.
+//! Fetches a peer's manifest and compares it with the local one, to report why the nodes cannot pair.
 //!
-//! Only a node that serves nothing asks, so the poll loop can afford to compare large manifests.
-//! The other side sends one chunk per request.
+//! Only a node that is not serving fetches manifests, so the poll loop can afford to compare large ones. The peer sends
+//! one chunk per request.
 
 use std::collections::VecDeque;
 
@@ -14,16 +14,16 @@ use crate::status::Refusal;
 
 use super::Peers;
 
-/// A request without an answer is repeated after this time.
+/// Retransmission interval for an unanswered request.
 const RETRANSMIT_US: u64 = 20_000;
-/// The peer is asked this often for one chunk.
+/// Maximum number of requests for one chunk.
 const MAX_REQUESTS: u32 = 100;
 
-/// The comparison with one run of the peer.
+/// The state of fetching manifests from one incarnation of a peer.
 #[derive(Debug, Default)]
 pub struct ManifestFetch {
     started: bool,
-    /// What is still to be fetched, with the digest that the peer stated.
+    /// The manifests still to be fetched, each with the digest that the peer advertised.
     wanted: VecDeque<(Difference, ManifestKind, [u8; 32])>,
     received: Vec<u8>,
     next_chunk: u32,
@@ -80,19 +80,19 @@ impl ManifestFetch {
         }
     }
 
-    /// One about these texts.
+    /// Creates a fetch for the `wanted` manifests.
     pub fn new(
         wanted: impl Iterator<Item = (Difference, ManifestKind, [u8; 32])>,
     ) -> ManifestFetch {
         ManifestFetch { started: true, wanted: wanted.collect(), ..ManifestFetch::default() }
     }
 
-    /// Nothing is left to be fetched.
+    /// Returns whether all manifests have been fetched.
     pub fn is_done(&self) -> bool {
         self.wanted.is_empty()
     }
 
-    /// The text that was fetched just now, if one was, or why there is none.
+    /// Takes the result of a fetch that has just finished: the manifest text, or a description of the failure.
     pub fn take(&mut self) -> Option<(Difference, Result<String, &'static str>)> {
         let outcome = self.outcome.take()?;
         let (what, _, digest) = self.wanted.pop_front()?;
@@ -101,18 +101,18 @@ impl ManifestFetch {
         self.requests = 0;
         self.next_request_us = 0;
         let text = match (outcome, String::from_utf8(received)) {
-            (Outcome::TooLarge, _) => Err("(too long to compare line by line)\n"),
+            (Outcome::TooLarge, _) => Err("(too large to compare line by line)\n"),
             (Outcome::Complete, Ok(text))
                 if *blake3::hash(text.as_bytes()).as_bytes() == digest =>
             {
                 Ok(text)
             }
-            _ => Err("(the peer's text could not be fetched; compare the files by hand)\n"),
+            _ => Err("(cannot fetch the peer's manifest; compare the files manually)\n"),
         };
         Some((what, text))
     }
 
-    /// The difference that was explained just now, if one was.
+    /// Takes the result of a fetch that has just finished, and returns its diff against the local manifest.
     fn take_diff(&mut self, [config, content]: [&Manifest; 2]) -> Option<(Difference, String)> {
         let (what, text) = self.take()?;
         let ours = if what == Difference::Content { content } else { config };
@@ -124,8 +124,8 @@ impl ManifestFetch {
     }
 }
 
-/// The chunk that a peer asks for, `None` if there is no such chunk. A manifest that is too long
-/// says so by having zero chunks.
+/// Builds the response to a chunk request, or returns `None` if the chunk does not exist. An oversized manifest is
+/// reported as having zero chunks.
 pub(super) fn chunk_response(
     kind: ManifestKind,
     manifest: &Manifest,
@@ -143,7 +143,7 @@ pub(super) fn chunk_response(
 }
 
 impl Peers {
-    /// The differences that were found.
+    /// Returns the mismatches found so far.
     pub fn refusals(&self) -> Vec<Refusal> {
         self.fetches.iter().flat_map(|fetch| fetch.refusals.clone()).collect()
     }
@@ -152,12 +152,12 @@ impl Peers {
         self.fetches = Default::default();
     }
 
-    /// Fetches what that peer offers for a reload.
+    /// Returns the fetch state for the manifests that the peer offers for a reload.
     pub fn offer_fetch(&mut self, index: PeerIndex) -> &mut ManifestFetch {
         &mut self.offer_fetches[index.as_usize()]
     }
 
-    /// Finds out what peers differ in, once for each run of them.
+    /// Determines and logs how each peer differs from this node, once per incarnation of the peer.
     pub fn report_mismatches(&mut self, now_us: u64, events: &mut EventQueue) {
         self.indices().for_each(|index| self.report_peer_mismatches(now_us, events, index));
     }

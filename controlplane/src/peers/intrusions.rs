@@ -1,27 +1,27 @@
-//! Reports datagrams that no peer sent: one log line, not one for each datagram.
+//! Rate-limited logging of datagrams that fail authentication.
 
 use contract::Path;
 
 use crate::events::Event;
 use crate::message::MessageError;
 
-/// Least time between two events, in µs: whoever floods a node must not flood its log.
+/// Minimum interval between two events, in µs, so that a flood of datagrams cannot flood the log.
 const INTERVAL_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Intrusions {
-    /// Refused since the last event.
+    /// Number of datagrams rejected since the last event.
     refused: u64,
     quiet_until_us: u64,
 }
 
 impl Intrusions {
-    /// Counts a refusal. Returns an event if one is due.
+    /// Counts a rejected datagram, and returns an event if one is due.
     pub fn note(&mut self, now_us: u64, path: Path, error: MessageError) -> Option<Event> {
         let key = match error {
             MessageError::UnknownKey(key) => Some(key),
             MessageError::Unauthentic => None,
-            // The peer itself may do these, or the network.
+            // The other errors can be caused by a legitimate peer or by the network.
             _ => return None,
         };
         self.refused += 1;

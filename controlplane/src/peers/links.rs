@@ -1,34 +1,32 @@
-//! Chooses one of two replication links for the datagrams to a peer. Only for nodes that both have
-//! two links.
+//! Selects the replication link for datagrams to a peer. Applies only if both nodes have two links.
 //!
-//! Heartbeats leave on all paths at once; the log and its confirmations use one link. The receiver
-//! measures, the sender decides. A node that received a heartbeat on one path knows that the other
-//! paths are behind, however slow, busy or frozen the sender is. [`Delays`] keeps count of that. Each
-//! heartbeat tells the sender which links have been behind for too long: 3.5 heartbeat intervals,
-//! but at most half the detection timeout less an interval.
+//! Heartbeats are sent on all paths at the same time, whereas the log and its confirmations use one link. The receiver
+//! measures the delay, and the sender selects the link. Once a heartbeat has arrived on one path, the other paths are
+//! known to lag, no matter how slow, busy or stalled the sender is. [`Delays`] tracks this lag. Each heartbeat reports
+//! the links that have lagged for longer than 3.5 heartbeat intervals, capped at half the detection timeout minus one
+//! interval.
 //!
-//! The sender's [`LinkSelector`] leaves its link when that one is behind, the other one is not, and the
-//! log does not flow there either: heartbeats may only wait behind a long queue. It does not go
-//! back before it must. So a link that fails in one direction is left in that direction only, two
-//! links that carry one direction each are enough, and a link that flaps is left once. The nodes
-//! need not agree, since each receives on both links at any time.
+//! The sender's [`LinkSelector`] switches links when the active link lags, the other link does not, and the log is not
+//! making progress either (heartbeats may merely be stuck in a long queue). It switches back only when it has to. As a
+//! result, a one-way failure affects only that direction, one working direction per link is enough, and a flapping link
+//! causes only one switch. The nodes need not agree on a link, because each always receives on both.
 //!
-//! For membership the links are one path: it is alive while one of them is.
+//! For membership purposes, the links form a single path, which is up as long as either link is.
 
 use contract::{Link, MAX_LINKS, Path};
 
-/// How far a link may be behind, in half heartbeat intervals: three heartbeats in a row may be missing.
+/// Maximum lag of a link, in half heartbeat intervals. This tolerates three consecutive lost heartbeats.
 const MAX_LAG_HALF_HEARTBEATS: u64 = 7;
 
-/// How long a link may be behind another path before it counts as lost. At usual heartbeat rates, detecting and
-/// reporting that takes less than half the detection timeout.
+/// Returns how long a link may lag another path before it is considered lost. At typical heartbeat rates, detecting and
+/// reporting the loss takes less than half the detection timeout.
 #[must_use]
 pub fn max_lag_us(heartbeat_us: u64, detection_timeout_us: u64) -> u64 {
     let limit_us = MAX_LAG_HALF_HEARTBEATS * heartbeat_us / 2;
     limit_us.min((detection_timeout_us / 2).saturating_sub(heartbeat_us)).max(heartbeat_us)
 }
 
-/// Since when each path is behind another one.
+/// Tracks when each path started to lag another path.
 #[derive(Debug, Default)]
 pub struct Delays {
     newest: [u64; Path::ALL.len()],
@@ -36,8 +34,8 @@ pub struct Delays {
 }
 
 impl Delays {
-    /// Message `seq` came on `path`. A path that brings old messages is slow, not lost: it counts
-    /// from the last of them.
+    /// Records the arrival of message `seq` on `path`. A path that delivers old messages is slow rather than lost, so
+    /// its lag is measured from the last arrival.
     pub fn record_arrival(&mut self, now_us: u64, path: Path, seq: u64) {
         let index = path.index();
         self.newest[index] = self.newest[index].max(seq);
@@ -50,12 +48,12 @@ impl Delays {
         }
     }
 
-    /// After a local stall, delays count from now.
+    /// Restarts all lag measurements after a local stall.
     pub fn restart(&mut self, now_us: u64) {
         self.since_us.iter_mut().flatten().for_each(|since_us| *since_us = now_us);
     }
 
-    /// The links that are behind for longer than `max_lag_us`.
+    /// Returns which links have lagged for longer than `max_lag_us`.
     #[must_use]
     pub fn lagging(&self, now_us: u64, max_lag_us: u64) -> [bool; MAX_LINKS] {
         Link::ALL.map(|link| {
@@ -65,21 +63,20 @@ impl Delays {
     }
 }
 
-/// The link in use. It changes only when it fails, so a flapping link causes one change.
+/// Selects the active link. It switches only when that link fails, so a flapping link causes only one change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkSelector {
     active: Link,
 }
 
 impl LinkSelector {
-    /// The link that is taken now.
     #[must_use]
     pub fn active(self) -> Link {
         self.active
     }
 
-    /// Leaves the link if the peer reports only this one as `lagging`, unless the log still `progressing`: heartbeats may wait
-    /// in a long queue. Returns whether the link changed.
+    /// Switches links if the peer reports only the active link as `lagging`, unless the log is still `progressing`, in
+    /// which case heartbeats may merely be stuck in a long queue. Returns whether the link changed.
     pub fn update(&mut self, lagging: [bool; MAX_LINKS], progressing: bool) -> bool {
         let other = self.active.other();
         let switch = lagging[self.active.index()] && !lagging[other.index()] && !progressing;
@@ -99,7 +96,7 @@ mod tests {
     const HEARTBEAT: u64 = 5_000;
     const MAX_LAG: u64 = 17_500;
 
-    /// Heartbeat `seq`, sent at its time, on these paths.
+    /// Delivers heartbeat `seq` on `paths` at its scheduled time, and returns that time.
     fn beat(delays: &mut Delays, seq: u64, paths: &[Path]) -> u64 {
         let now_us = seq * HEARTBEAT;
         for (late_us, path) in paths.iter().enumerate() {
@@ -128,7 +125,11 @@ mod tests {
         let mut now_us = 0;
         for seq in 1..=10 {
             now_us = beat(&mut delays, seq, &[SECOND, FIRST, Path::Lan]);
-            assert_eq!(delays.lagging(now_us + 2, 0), [false, false], "all is there after 2 µs");
+            assert_eq!(
+                delays.lagging(now_us + 2, 0),
+                [false, false],
+                "all paths deliver within 2 µs"
+            );
         }
         for seq in 11..=14 {
             assert_eq!(delays.lagging(now_us + HEARTBEAT, MAX_LAG), [false, false], "seq {seq}");

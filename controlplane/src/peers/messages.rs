@@ -10,7 +10,7 @@ use super::peer::SenderKind;
 use super::{ManifestFetch, Peers, fetch};
 
 impl Peers {
-    /// Takes a datagram, or refuses and counts it. Returns the sender, if it is that peer's newest heartbeat.
+    /// Accepts a datagram, or rejects and counts it. Returns the sender if the datagram is its newest heartbeat.
     pub fn receive(
         &mut self,
         now_us: u64,
@@ -24,8 +24,8 @@ impl Peers {
             if let Some(event) = self.intrusions.note(now_us, path, error) {
                 events.push(now_us, event);
             }
-            // On the link this may be a serving peer with other keys, so no lone start. On the LAN any host could send
-            // it.
+            // On a link, the sender may be a serving peer with different keys, so postpone the lone start. On the LAN,
+            // any host could have sent the message.
             let on_link = matches!(path, Path::Link(_));
             if on_link && matches!(error, MessageError::UnknownKey(_)) {
                 self.last_seen_us = now_us;
@@ -87,7 +87,7 @@ impl Peers {
                 return Ok(self.note_heartbeat(index, message.seq, heartbeat).then_some(index));
             }
             Body::ManifestRequest { which: kind, chunk } => {
-                // The peer repeats a request that finds no room.
+                // If the queue is full, drop the request; the peer will retransmit it.
                 let _ = self.responses.try_push((index, path, kind, chunk));
             }
             Body::ManifestChunk { which: kind, chunk, chunks, bytes } => {
@@ -109,24 +109,24 @@ impl Peers {
 
     fn note_heartbeat(&mut self, from: PeerIndex, seq: u64, heartbeat: Heartbeat) -> bool {
         if heartbeat.reply_requested {
-            // Soon, but a peer that keeps asking cannot make us flood it.
+            // Reply promptly, but limit the rate so that repeated requests cannot cause a flood of heartbeats.
             let soon_us = self.last_heartbeat_us + self.config.heartbeat_us / 8;
             self.next_heartbeat_us = self.next_heartbeat_us.min(soon_us);
         }
         let digests = |beat: &Heartbeat| [beat.config_digest, beat.content_digest];
-        // It has reloaded, so the differences that were found are out of date.
+        // The peer has reloaded, so any mismatches found earlier are out of date.
         if self[from].heartbeat().is_some_and(|before| digests(before) != digests(&heartbeat)) {
             self.fetches[from.as_usize()] = ManifestFetch::default();
         }
         self.peers[from.as_usize()].store_heartbeat(seq, heartbeat).is_some()
     }
 
-    /// Tell the peers at once: something changed that one of them waits for.
+    /// Schedules an immediate heartbeat, for a state change that a peer is waiting for.
     pub fn expedite_heartbeat(&mut self, now_us: u64) {
         self.next_heartbeat_us = now_us;
     }
 
-    /// True once for each round of heartbeats.
+    /// Returns whether a round of heartbeats is due, and if so schedules the next round.
     pub fn take_heartbeat_due(&mut self, now_us: u64) -> bool {
         let due = now_us >= self.next_heartbeat_us;
         if due {
@@ -137,7 +137,7 @@ impl Peers {
         due
     }
 
-    /// Sends the chunks that peers asked for, and this node's own requests.
+    /// Sends the manifest chunks that peers requested, and this node's own chunk requests.
     pub fn send_manifests(
         &mut self,
         now_us: u64,

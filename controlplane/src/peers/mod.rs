@@ -1,5 +1,5 @@
-//! The other nodes: their runs, the paths on which they are heard, and the messages to and from them. Knows no role
-//! and no register.
+//! Peer tracking: incarnations, path reachability and control messages. This module is independent of roles and of the
+//! register.
 
 mod commands;
 mod detector;
@@ -27,7 +27,7 @@ pub use fetch::ManifestFetch;
 use intrusions::Intrusions;
 pub use peer::Peer;
 
-/// Manifest chunks that are answered in one poll.
+/// Maximum number of manifest chunks sent in one poll.
 const MAX_RESPONSES: usize = 4;
 
 #[derive(Debug)]
@@ -35,12 +35,12 @@ pub struct Peers {
     config: MemberConfig,
     identity: Identity,
     peers: ArrayVec<Peer, MAX_PEERS>,
-    /// When any peer, known or not, was heard last; at first the start of this node.
+    /// When any peer, known or not, was last seen. Initially this node's start time.
     last_seen_us: u64,
-    /// When a message with an unknown key came on a link.
+    /// When a message with an unknown key last arrived on a link.
     unknown_key_us: Option<u64>,
     stall_end_us: u64,
-    /// Fetch each peer's configuration, and the one that it offers for a reload.
+    /// Fetches of each peer's current manifests and of the manifests that it offers for a reload.
     fetches: [ManifestFetch; MAX_PEERS],
     offer_fetches: [ManifestFetch; MAX_PEERS],
     responses: ArrayVec<(PeerIndex, Path, ManifestKind, u32), MAX_RESPONSES>,
@@ -82,7 +82,7 @@ impl Peers {
         }
     }
 
-    /// This node, as its peers know it.
+    /// Returns this node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -91,7 +91,8 @@ impl Peers {
         self.identity.keys = keys.for_group(self.config.group);
     }
 
-    /// After a reload. A peer that differed may fit now, and the other way round.
+    /// Replaces the manifests after a reload. Earlier comparisons with peers are discarded, as their results may
+    /// change.
     pub fn change_manifests(
         &mut self,
         config: Manifest,
@@ -111,7 +112,7 @@ impl Peers {
         self.peers.iter()
     }
 
-    /// This node stood still until now, so the silence of others counts from here.
+    /// Records a local stall that has just ended, and restarts all failure detection timeouts.
     pub fn note_stall(&mut self, now_us: u64, gap_us: u64) {
         self.counters.own_stalls += 1;
         self.counters.longest_stall_us = self.counters.longest_stall_us.max(gap_us);
@@ -119,34 +120,34 @@ impl Peers {
         self.peers.iter_mut().for_each(|peer| peer.restart_windows(now_us));
     }
 
-    /// The end of this node's last stall.
+    /// Returns when this node's last stall ended.
     pub fn stall_end_us(&self) -> u64 {
         self.stall_end_us
     }
 
-    /// Since when this node has listened without any sign of a peer.
+    /// Returns the start of the period in which this node has been running without seeing any peer.
     pub fn alone_since_us(&self) -> u64 {
         self.last_seen_us.max(self.stall_end_us)
     }
 
-    /// Starts that time again.
+    /// Restarts the period reported by [`Self::alone_since_us`].
     pub fn restart_lone_start_timer(&mut self, now_us: u64) {
         self.last_seen_us = now_us;
     }
 
-    /// Whether a message with an unknown key came on a link within the lone-start time.
+    /// Returns whether a message with an unknown key arrived on a link within the lone-start time.
     pub fn saw_unknown_key(&self, now_us: u64) -> bool {
         self.unknown_key_us
             .is_some_and(|at_us| now_us.saturating_sub(at_us) < self.config.lone_start_us)
     }
 
-    /// When the next heartbeat is due, or the next path falls silent.
+    /// Returns when the next heartbeat is due or the next path times out, whichever comes first.
     pub fn deadline_us(&self, now_us: u64) -> u64 {
         let silences = self.iter().filter_map(|peer| peer.deadline_us(now_us));
         silences.map(|at_us| at_us + 1).fold(self.next_heartbeat_us, u64::min)
     }
 
-    /// The places of all other nodes.
+    /// Returns the indices of all peers.
     pub fn indices(&self) -> impl Iterator<Item = PeerIndex> + use<> {
         PeerIndex::all().take(self.peers.len())
     }
@@ -155,12 +156,12 @@ impl Peers {
         self.indices().find(|index| self.peers[index.as_usize()].name == name)
     }
 
-    /// The node whose run `node` is, over all its runs.
+    /// Returns the peer with the same name as `node`, regardless of its incarnation.
     pub fn peer_of(&self, node: NodeId) -> Option<&Peer> {
         self.peers.iter().find(|peer| peer.name == node.name)
     }
 
-    /// The peers that are heard on any path, with their last heartbeats.
+    /// Returns the peers that are reachable on any path, with their last heartbeats.
     pub fn reachable(&self, now_us: u64) -> impl Iterator<Item = (PeerIndex, &Heartbeat)> {
         self.indices().filter_map(move |index| {
             let peer = &self[index];
@@ -168,12 +169,12 @@ impl Peers {
         })
     }
 
-    /// None of the peers is heard on any path.
+    /// Returns whether every peer has timed out on all paths.
     pub fn all_are_silent(&self, now_us: u64) -> bool {
         self.peers.iter().all(|peer| peer.is_silent(now_us))
     }
 
-    /// Whether the peer is heard, and hears this node, on a link and on the LAN.
+    /// Returns whether heartbeats are exchanged with the peer in both directions, as (on a link, on the LAN).
     pub fn two_way_paths(&self, index: PeerIndex, now_us: u64) -> (bool, bool) {
         let peer = &self[index];
         let Some(heartbeat) = peer.heartbeat() else { return (false, false) };
@@ -187,12 +188,12 @@ impl Peers {
         self.two_way_paths(index, now_us) == (true, true)
     }
 
-    /// This node wins ties against the peer: higher priority, then the smaller name.
+    /// Returns whether this node wins a tie against the peer. The higher priority wins, then the smaller name.
     pub fn outranks(&self, index: PeerIndex, beat: &Heartbeat) -> bool {
         (self.config.priority, self[index].name) > (beat.priority, self.identity.name)
     }
 
-    /// The differences that keep this node from pairing with the peer.
+    /// Returns the differences that prevent this node from pairing with the peer.
     pub fn differences(&self, peer: &Heartbeat) -> Vec<Difference> {
         let (ours, theirs) = (self.identity.log_version, peer.log_version);
         let log = (ours != theirs).then_some(Difference::LogVersion { ours, theirs });
@@ -204,7 +205,7 @@ impl Peers {
         [log, link, config, content].into_iter().flatten().collect()
     }
 
-    /// The peer differs in nothing but the version of its log, and reads our snapshots.
+    /// Returns whether the peer differs in at most its log version, and can read this node's snapshots.
     pub fn can_restore_snapshots(&self, peer: &Heartbeat) -> bool {
         let log = |what: &Difference| matches!(what, Difference::LogVersion { .. });
         peer.snapshot_version == self.identity.snapshot_version

@@ -1,4 +1,4 @@
-//! What a member knows of one peer: its run, the paths on which it is received, its last heartbeat.
+//! Per-peer state: the current incarnation, the state of each path, and the last heartbeat.
 
 use arrayvec::ArrayVec;
 use contract::{Incarnation, Link, MAX_LINKS, Path};
@@ -10,67 +10,67 @@ use crate::message::{Body, Heartbeat, Message, MessageError};
 use super::detector::Detector;
 use super::links::{Delays, LinkSelector, max_lag_us};
 
-/// Runs of the peer that have ended and may still have datagrams on the way.
+/// Number of previous incarnations to remember, because their datagrams may still be in flight.
 const MAX_STALE_INCARNATIONS: usize = 16;
 
-/// The peer, over all its runs.
+/// A peer, tracked across all of its incarnations.
 #[derive(Debug)]
 pub struct Peer {
     pub name: NodeName,
     current: Option<Verified>,
-    /// The run that our messages name as their receiver.
+    /// The incarnation to which this node addresses its messages.
     introduced: Option<Introduced>,
     stale: ArrayVec<Incarnation, MAX_STALE_INCARNATIONS>,
     paths: [PathState; Path::ALL.len()],
-    /// How many links this node has.
+    /// Number of links on this node.
     links: usize,
     delays: Delays,
     max_lag_us: u64,
     selector: LinkSelector,
 }
 
-/// A run that was heard, even if it does not know this node's run.
+/// The most recently seen incarnation of the peer, which may not know this node's incarnation yet.
 #[derive(Debug, Clone, Copy)]
 struct Introduced {
     incarnation: Incarnation,
-    /// The newest clock reading heard; what we echo.
+    /// The newest timestamp received from the peer, which this node echoes.
     sent_us: u64,
-    /// Known after its first heartbeat.
+    /// The log version, known once the first heartbeat has arrived.
     log_version: Option<u16>,
 }
 
-/// The run that is heard now and knows this run of ours.
+/// The peer's current incarnation, which has addressed this node's incarnation.
 #[derive(Debug)]
 struct Verified {
     incarnation: Incarnation,
-    /// When it became known.
+    /// When this incarnation was verified.
     since_us: u64,
     heartbeat: Option<Heartbeat>,
-    /// Of the newest heartbeat.
+    /// The sequence number of the newest heartbeat.
     seq: u64,
-    /// The newest of our clock readings that the peer has proven to have heard.
+    /// The newest local timestamp that the peer has echoed.
     echo_sent_us: u64,
 }
 
 #[derive(Debug)]
 struct PathState {
     detector: Detector,
-    /// Highest sequence number of the present run here.
+    /// The highest sequence number received on this path from the current incarnation.
     seq: u64,
-    /// The state in this path's last event.
+    /// Whether the last event for this path reported it as up.
     reported_up: bool,
-    /// When the path had been heard last, when that event was made.
+    /// The path's last arrival time when that event was logged.
     seen_at_report_us: Option<u64>,
 }
 
-/// What a datagram was for the membership.
+/// Classifies the sender of an accepted datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SenderKind {
-    /// The sender does not know this run of ours yet: proof of life of somebody, nothing more.
+    /// The sender does not know this node's incarnation yet, so the datagram only shows that some peer is alive.
     Introduction,
-    /// From the run that is known.
+    /// The sender is the current incarnation.
     KnownIncarnation,
-    /// The first message of a run; `replaces` an earlier one that was known.
+    /// The sender is a new incarnation. `replaces` is set if an earlier incarnation was known.
     NewIncarnation { replaces: bool },
 }
 
@@ -99,7 +99,7 @@ impl Peer {
         }
     }
 
-    /// Admits or refuses a message; accounts for the run and path that it came from.
+    /// Accepts or rejects a message, and updates the state of its incarnation and path.
     pub fn accept(
         &mut self,
         now_us: u64,
@@ -116,7 +116,7 @@ impl Peer {
             return Ok(SenderKind::Introduction);
         }
         self.introduce(sender, message);
-        // A message that does not name this run may be a replay, and must change nothing.
+        // A message that is not addressed to this incarnation may be a replay attack, so it must have no effect.
         if message.to != Some(me) {
             return Ok(SenderKind::Introduction);
         }
@@ -136,8 +136,8 @@ impl Peer {
         Ok(kind)
     }
 
-    /// Whether the sender began after the known run, and so may replace it. An earlier run cannot echo anything that
-    /// was sent since its successor became known.
+    /// Returns whether the sender started after the current incarnation and so may replace it. An earlier incarnation
+    /// cannot echo a timestamp that was sent after its successor became known.
     fn is_newer_incarnation(&self, message: &Message<'_>) -> bool {
         let echo_us = match &message.body {
             Body::Heartbeat(heartbeat) => heartbeat.echo_sent_us,
@@ -177,7 +177,7 @@ impl Peer {
         });
     }
 
-    /// Keeps a heartbeat of the present run, unless a newer one came on the other path first.
+    /// Stores a heartbeat from the current incarnation, unless a newer one has already arrived on another path.
     pub fn store_heartbeat(&mut self, seq: u64, heartbeat: Heartbeat) -> Option<&Heartbeat> {
         let current = self.current.as_mut()?;
         current.echo_sent_us = current.echo_sent_us.max(heartbeat.echo_sent_us);
@@ -188,7 +188,7 @@ impl Peer {
         Some(current.heartbeat.insert(heartbeat))
     }
 
-    /// The last heartbeat of the current run.
+    /// Returns the last heartbeat of the current incarnation.
     pub fn heartbeat(&self) -> Option<&Heartbeat> {
         self.current.as_ref()?.heartbeat.as_ref()
     }
@@ -198,7 +198,7 @@ impl Peer {
         Some(NodeId { name: self.name, incarnation })
     }
 
-    /// Another run than `node` is known: that one has ended.
+    /// Returns whether the incarnation `node` has ended, as shown by a different current incarnation.
     pub fn has_ended(&self, node: NodeId) -> bool {
         self.id().is_some_and(|present| present != node)
     }
@@ -207,7 +207,7 @@ impl Peer {
         self.introduced.map(|introduced| introduced.incarnation)
     }
 
-    /// The log version of the run that was heard last.
+    /// Returns the log version of the most recently seen incarnation.
     pub fn log_version(&self) -> Option<u16> {
         self.introduced?.log_version
     }
@@ -228,24 +228,23 @@ impl Peer {
         !self.detector(path).is_silent(now_us)
     }
 
-    /// At least one link has been heard within its timeout.
+    /// Returns whether at least one link has delivered a heartbeat within its timeout.
     pub fn is_link_up(&self, now_us: u64) -> bool {
         self.links().any(|link| self.is_up(Path::Link(link), now_us))
     }
 
-    /// How long the peer's links may be silent before they count as lost.
+    /// Returns how long the links to the peer may be silent before they are considered lost.
     pub fn link_timeout_us(&self) -> u64 {
         let timeouts = self.links().map(|link| self.detector(Path::Link(link)).timeout_us());
         timeouts.max().unwrap_or(u64::MAX)
     }
 
-    /// This node's links.
+    /// Returns this node's links.
     pub fn links(&self) -> impl Iterator<Item = Link> + use<> {
         Link::ALL.into_iter().take(self.links)
     }
 
-    /// The links on which the peer is heard later than elsewhere, or not at all, if there is a
-    /// choice.
+    /// Returns the links on which the peer's heartbeats arrive late or not at all. A node with one link reports none.
     pub fn lagging_links(&self, now_us: u64) -> [bool; MAX_LINKS] {
         match self.links {
             MAX_LINKS => self.delays.lagging(now_us, self.max_lag_us),
@@ -253,12 +252,12 @@ impl Peer {
         }
     }
 
-    /// The link for datagrams to this peer.
+    /// Returns the link used for datagrams to this peer.
     pub fn link(&self) -> Link {
         self.selector.active()
     }
 
-    /// Chooses the link again. Returns whether it changed.
+    /// Reevaluates the link selection, and returns whether the link changed.
     pub fn choose_link(&mut self, now_us: u64, unconfirmed_since_us: Option<u64>) -> bool {
         let beat = self.current.as_ref().and_then(|current| current.heartbeat.as_ref());
         let Some(beat) = beat.filter(|_| self.links == MAX_LINKS) else { return false };
@@ -267,7 +266,7 @@ impl Peer {
         self.selector.update(beat.lagging_links, progressing)
     }
 
-    /// No path has been heard within its timeout, or ever.
+    /// Returns whether every path has timed out or has never delivered a heartbeat.
     pub fn is_silent(&self, now_us: u64) -> bool {
         self.paths.iter().all(|path| path.detector.is_silent(now_us))
     }
@@ -276,7 +275,7 @@ impl Peer {
         self.paths.iter().filter_map(|path| path.detector.last_seen_us()).max()
     }
 
-    /// When the next path falls silent if nothing more is heard.
+    /// Returns when the next path times out if no further heartbeat arrives.
     pub fn deadline_us(&self, now_us: u64) -> Option<u64> {
         self.paths
             .iter()
@@ -285,14 +284,14 @@ impl Peer {
             .min()
     }
 
-    /// This node stood still until now: silence counts from here.
+    /// Restarts all timeout windows after a local stall.
     pub fn restart_windows(&mut self, now_us: u64) {
         self.paths.iter_mut().for_each(|path| path.detector.restart(now_us));
         self.delays.restart(now_us);
     }
 
-    /// Whether a path came up or fell silent since the last call. Only a heartbeat ends a silence; the grace time after
-    /// a local stall does not.
+    /// Returns `Some(is_up)` if the path has come up or gone down since the last call. Only a heartbeat brings a path
+    /// up; the grace period after a local stall does not.
     pub fn path_change(&mut self, path: Path, now_us: u64) -> Option<bool> {
         let is_up = self.is_up(path, now_us);
         let state = self.path_mut(path);

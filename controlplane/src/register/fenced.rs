@@ -1,9 +1,8 @@
-//! The pair's register with a fence: switches a silent peer off before this node continues without
-//! it.
+//! A pair register with a fence, which powers off an unresponsive peer before this node continues without it.
 //!
-//! A fence command that has started cannot be canceled. Until its outcome is known, the node ignores
-//! the peer's views in all groups. Otherwise it could acknowledge its own removal and drop its state,
-//! and the command would then switch off the only node that has it.
+//! A fence command cannot be canceled once it has started. Until its outcome is known, the node ignores the peer's
+//! views in all groups. Otherwise it could acknowledge its own removal and drop its state, and the command would then
+//! power off the only node that has the state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -13,36 +12,37 @@ use tokio::sync::mpsc;
 
 use super::{FenceStatus, Observation, PairRegister, Proposal, Register, View};
 
-/// How soon the peer is to be switched off.
+/// Determines how soon the peer is fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FencePriority {
-    /// This node outranks its peer. Both may fence at once, and one must survive.
+    /// Whether this node outranks its peer. Both nodes may fence at the same time, and one must survive.
     pub first: bool,
-    /// The peer's last run that this node heard. Without one it may be about to start.
+    /// The last incarnation of the peer that this node saw. If there is none, the peer may be about to start.
     pub incarnation: Option<Incarnation>,
 }
 
-/// The order to switch the peer off.
+/// A request to power off the peer.
 #[derive(Debug)]
 pub struct FenceRequest {
     pub group: u8,
     pub priority: FencePriority,
-    /// It was begun, or called off: whichever came first.
+    /// Set when the request is started or canceled, whichever happens first.
     settled: Arc<AtomicBool>,
     running: Arc<AtomicU8>,
 }
 
 impl FenceRequest {
-    /// Whether it was called off.
+    /// Returns whether the request was canceled.
     #[must_use]
     pub fn is_canceled(&self) -> bool {
         self.settled.load(Ordering::Acquire)
     }
 
-    /// Says whether it still holds. From then on it cannot be called off, and needs an outcome.
+    /// Starts the request, or returns false if it was canceled. A started request cannot be canceled and needs an
+    /// outcome.
     #[must_use]
     pub fn begin(&self) -> bool {
-        // Counted first, so that a register that fails to call it off sees it running.
+        // Increment first, so that a register whose cancellation fails always sees the request as running.
         self.running.fetch_add(1, Ordering::AcqRel);
         let is_canceled = self.settled.swap(true, Ordering::AcqRel);
         self.running.fetch_sub(is_canceled.into(), Ordering::AcqRel);
@@ -50,30 +50,30 @@ impl FenceRequest {
     }
 }
 
-/// A [`PairRegister`] whose node can switch its peer off before it goes on without it.
+/// A [`PairRegister`] whose node can power off its peer before continuing without it.
 #[derive(Debug)]
 pub struct FencedRegister {
     group: u8,
     pair: PairRegister,
     requests: mpsc::Sender<FenceRequest>,
     outcomes: mpsc::Receiver<bool>,
-    /// The order without an outcome.
+    /// The `settled` flag of the outstanding request, if any.
     outstanding: Option<Arc<AtomicBool>>,
-    /// The number of orders, of all groups, that have begun and whose outcome has not been read.
+    /// Number of started requests, across all groups, whose outcome has not been read yet.
     running: Arc<AtomicU8>,
 }
 
-/// The other end of a node's [`FencedRegister`]s, for whoever switches peers off.
+/// The channels through which the fence thread serves a node's [`FencedRegister`]s.
 #[derive(Debug)]
 pub struct FenceChannels {
-    /// An order for each time that the peer is to be switched off.
+    /// Receives a request each time the peer must be powered off.
     pub requests: mpsc::Receiver<FenceRequest>,
-    /// By group. Takes one outcome for each order that was begun: whether the peer is known to be off.
+    /// One sender per group. Each started request needs one outcome: whether the peer is known to be powered off.
     pub outcomes: Vec<mpsc::Sender<bool>>,
 }
 
 impl FencedRegister {
-    /// A register for each of a node's groups (at least one). They share the fence.
+    /// Creates a register for each of a node's groups (at least one). The registers share one fence.
     #[must_use]
     pub fn for_groups(groups: u8) -> (Vec<FencedRegister>, FenceChannels) {
         let (requests, requests_rx) = mpsc::channel(groups.into());
@@ -106,7 +106,7 @@ impl Register for FencedRegister {
             let settled = Arc::new(AtomicBool::new(false));
             let (group, running) = (self.group, Arc::clone(&self.running));
             let request = FenceRequest { group, priority, settled: Arc::clone(&settled), running };
-            // Nobody takes orders when the node is about to end.
+            // The send fails if the node is shutting down, because the receiver is gone.
             self.outstanding = self.requests.try_send(request).is_ok().then_some(settled);
             return FenceStatus::Pending;
         }
@@ -165,7 +165,10 @@ mod tests {
         assert!(!request.is_canceled() && register.cancel_fence());
         assert!(request.is_canceled() && !request.begin());
         assert_eq!(register.fence(SOON), FenceStatus::Pending);
-        assert!(channels.requests.try_recv().unwrap().begin(), "the next one counts");
+        assert!(
+            channels.requests.try_recv().unwrap().begin(),
+            "the next request should start normally"
+        );
     }
 
     #[test]
@@ -183,7 +186,7 @@ mod tests {
         assert_eq!(registers[1].observe(&newer), Observation::Adopted);
         assert!(
             !channels.requests.try_recv().unwrap().begin(),
-            "adopting a view cancels the order"
+            "adopting a view should cancel the request"
         );
         assert_eq!(registers[0].observe(&newer), Observation::Adopted);
     }
@@ -196,7 +199,7 @@ mod tests {
             assert_eq!(register.fence(SOON), FenceStatus::Pending);
             assert_eq!(register.fence(SOON), FenceStatus::Pending);
             assert!(channels.requests.try_recv().unwrap().begin());
-            assert!(!register.cancel_fence(), "it is too late");
+            assert!(!register.cancel_fence(), "a started request cannot be canceled");
             assert!(channels.requests.try_recv().is_err() && !register.refresh());
             channels.outcomes[0].try_send(outcome).unwrap();
             assert!(register.refresh());

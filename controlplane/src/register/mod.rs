@@ -1,10 +1,10 @@
-//! The register: decides which view (epoch, primary, in-sync set) holds.
+//! The register, which decides the current view (epoch, primary and in-sync set).
 //!
-//! It changes by compare-and-set on the epoch only. [`PairRegister`] is for two nodes without a
-//! third vote: each keeps a copy, and heartbeats exchange them. It cannot be both safe and live
-//! when all paths between two living nodes fail. It stays live, and the copies merge by epoch, then
-//! priority, when a path returns. [`QuorumRegister`] has a majority of voters or an etcd behind it
-//! and never has to choose: its views *bind* all nodes.
+//! The view changes only by compare-and-set on the epoch. [`PairRegister`] is for two nodes without a third vote: each
+//! node keeps a copy, and heartbeats exchange the copies. It cannot be both safe and live if all paths between two
+//! running nodes fail. It stays live, and the copies are merged by epoch and then by priority when a path recovers.
+//! [`QuorumRegister`] is backed by a quorum of voters or by etcd, and avoids this trade-off: its views are *binding* on
+//! all nodes.
 
 mod fenced;
 mod pair;
@@ -19,46 +19,46 @@ pub use pair::PairRegister;
 pub use quorum::{Change, QuorumChannels, QuorumRegister};
 pub use view::{MAX_IN_SYNC, View, ViewError};
 
-/// How a proposal went.
+/// The outcome of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proposal {
-    /// The register holds, or held, what was proposed.
+    /// The register accepted the proposed view.
     Won,
-    /// The outcome is not known yet. Propose the same again, and nothing that contradicts it: it
-    /// may come true long after.
+    /// The outcome is not yet known. Keep proposing the same view and nothing that contradicts it, because it may still
+    /// be accepted much later.
     Pending,
-    /// Another view stands; [`Register::view`] has it.
+    /// A different view was accepted, which [`Register::view`] returns.
     Lost,
 }
 
-/// Whether a peer that is not heard is known to be off.
+/// The progress of fencing an unresponsive peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceStatus {
-    /// It is, or nobody can tell and the register's user goes on without knowing.
+    /// The peer is powered off, or there is no fence and the caller proceeds without that guarantee.
     Cleared,
-    /// The fence command is running. Ask again.
+    /// The fence command is running. Poll again later.
     Pending,
-    /// It could not be switched off.
+    /// The peer could not be powered off.
     Failed,
 }
 
-/// What a peer's view means to ours.
+/// How a peer's view relates to the local view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Observation {
     Same,
-    /// The peer is behind; it will learn from our heartbeats.
+    /// The peer's view is older. The peer will learn the current view from our heartbeats.
     Older,
-    /// It was newer and is ours now.
+    /// The peer's view was newer and has been adopted.
     Adopted,
-    /// The same epoch with another content: both sides of a partition changed their copy.
+    /// The views have the same epoch but differ, because both sides of a partition changed their copy.
     Conflict,
-    /// This node is fencing the peer.
+    /// The view was ignored because this node is fencing the peer.
     Ignored,
 }
 
-/// A register as one member sees it. No call blocks.
+/// A member's interface to the register. No method blocks.
 pub trait Register {
-    /// The newest view that this node knows.
+    /// Returns the newest view known to this node.
     fn view(&self) -> &View;
 
     /// Adopts a view that was decided since the last call. Returns whether there was one.
@@ -66,40 +66,39 @@ pub trait Register {
         false
     }
 
-    /// Makes sure that the peer, which is not heard, is off, before a change leaves it out.
+    /// Ensures that the unresponsive peer is powered off before a change excludes it.
     fn fence(&mut self, _: FencePriority) -> FenceStatus {
         FenceStatus::Cleared
     }
 
-    /// The peer is heard again. False: it is being switched off already.
+    /// Cancels a fence request because the peer is reachable again. Returns false if fencing has already started.
     fn cancel_fence(&mut self) -> bool {
         false
     }
 
-    /// Replaces the view of epoch `expected` by `next`, whose epoch must be the one after it.
+    /// Replaces the view of epoch `expected` with `next`, which must have the following epoch.
     fn compare_and_set(&mut self, expected: Epoch, next: &View) -> Proposal;
 
-    /// Takes note of the view that a peer sent.
+    /// Processes a view received from a peer.
     fn observe(&mut self, peer: &View) -> Observation;
 
-    /// Gives up a view that lost against `winner`, which has the same epoch.
+    /// Discards the local view in favor of `winner`, which has the same epoch.
     fn yield_to(&mut self, winner: &View);
 
-    /// A node that holds nothing begins as if it had just been started. Where only the nodes
-    /// themselves know the views, its own copy is empty from then on: should a primary still
-    /// serve behind a partition, that one's epoch is the higher one.
+    /// Resets the register for a stateless node that starts fresh. If only the nodes store the view, this clears the
+    /// local copy, so that a primary still serving on the other side of a partition has the higher epoch.
     fn reset(&mut self);
 
-    /// Whether a view that was won holds for every node, also for one that is not heard: nobody
-    /// can act on an older view any more.
+    /// Returns whether an accepted view applies to every node, including unreachable ones, so that no node can act on
+    /// an older view.
     fn is_binding(&self) -> bool {
         false
     }
 }
 
-/// The register that a node's configuration asks for.
+/// The register selected by the node's configuration.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a node has one of them, as long as it runs")]
+#[expect(clippy::large_enum_variant, reason = "a node keeps its register for its whole lifetime")]
 pub enum AnyRegister {
     Pair(PairRegister),
     Fenced(FencedRegister),

@@ -1,4 +1,4 @@
-//! The register of two nodes without a third vote.
+//! The register for two nodes without a third vote.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use contract::Epoch;
 
 use super::{Observation, Proposal, Register, View};
 
-/// Both nodes keep the register, and exchange it in heartbeats.
+/// A register of which each node keeps a copy. Heartbeats exchange the copies.
 #[derive(Debug, Clone, Default)]
 pub struct PairRegister {
     view: View,

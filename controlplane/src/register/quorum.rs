@@ -1,45 +1,45 @@
-//! The member's end of a register outside the member: voters, or etcd.
+//! The member's interface to an external register, backed by Raft voters or etcd.
 //!
-//! The register runs on a thread of its own and may take its time. The poll loop only touches a
-//! mailbox in each direction and never waits for either.
+//! The register runs on its own thread and may be slow. The poll loop only accesses one channel in each direction, and
+//! never blocks on either.
 
 use contract::Epoch;
 use tokio::sync::{mpsc, watch};
 
 use super::{Observation, Proposal, Register, View};
 
-/// Changes on their way to the register. A member asks for one at a time.
+/// Capacity of the channel for proposed changes. A member proposes only one change at a time.
 const CHANGE_CAPACITY: usize = 4;
 
-/// A compare-and-set on its way to the register.
+/// A compare-and-set request for the register.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub expected: Epoch,
     pub next: View,
 }
 
-/// A register whose views were all decided by a majority, so that they bind every node.
+/// A register whose views are decided by a majority, and are therefore binding on every node.
 #[derive(Debug)]
 pub struct QuorumRegister {
     view: View,
     views: watch::Receiver<View>,
     changes: mpsc::Sender<Change>,
-    /// The change that was sent last.
+    /// The most recently sent proposal.
     sent: Option<View>,
 }
 
-/// The other end of a [`QuorumRegister`], for whoever keeps the register.
+/// The channels through which the register thread serves a [`QuorumRegister`].
 #[derive(Debug)]
 pub struct QuorumChannels {
-    /// Takes each view once it is decided, and only then.
+    /// Publishes views to the member. Only decided views may be sent.
     pub views: watch::Sender<View>,
-    /// What the member asks for. Each is to be pursued until a view of its epoch is decided: the
-    /// member asks only once, and does nothing else meanwhile.
+    /// The member's proposals. Each must be retried until a view for its epoch is decided, because the member sends it
+    /// only once and does nothing else in the meantime.
     pub changes: mpsc::Receiver<Change>,
 }
 
 impl QuorumRegister {
-    /// A register that begins with `view`, which was decided at some time.
+    /// Creates a register that starts with `view`, which must be a decided view but may be outdated.
     #[must_use]
     pub fn new(view: View) -> (QuorumRegister, QuorumChannels) {
         let (views, views_rx) = watch::channel(view.clone());
@@ -83,7 +83,7 @@ impl Register for QuorumRegister {
         Proposal::Pending
     }
 
-    /// A peer sends only what was decided, so it can be believed before our own voter has heard.
+    /// Peers send only decided views, so a peer's view can be adopted before the local voter has learned it.
     fn observe(&mut self, peer: &View) -> Observation {
         if *peer == self.view {
             return Observation::Same;
@@ -95,10 +95,10 @@ impl Register for QuorumRegister {
         if peer.epoch == self.view.epoch { Observation::Conflict } else { Observation::Older }
     }
 
-    /// Two decided views of one epoch cannot be: there is nothing to give up.
+    /// Does nothing, because there cannot be two decided views of the same epoch.
     fn yield_to(&mut self, _winner: &View) {}
 
-    /// What was decided stays.
+    /// Does nothing, because decided views are permanent.
     fn reset(&mut self) {}
 
     fn is_binding(&self) -> bool {
@@ -125,7 +125,7 @@ mod tests {
         }
         let proposed = channels.changes.try_recv().unwrap();
         assert_eq!(proposed, Change { expected: Epoch(0), next: next.clone() });
-        assert!(channels.changes.try_recv().is_err(), "it is asked for once");
+        assert!(channels.changes.try_recv().is_err(), "the change should be sent only once");
         assert!(!register.refresh());
         channels.views.send_replace(next.clone());
         assert!(register.refresh());

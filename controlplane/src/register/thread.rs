@@ -1,4 +1,4 @@
-//! The thread on which a voter or an etcd client runs. The member never uses it.
+//! The thread that runs a voter or an etcd client. The member does not use this module.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -11,13 +11,13 @@ use super::View;
 
 #[derive(Debug, Error)]
 pub enum ThreadError {
-    #[error("cannot start the register's thread: {0}")]
+    #[error("cannot start the register thread: {0}")]
     Start(io::Error),
-    #[error("the register's thread failed; its last words are above; please report this")]
+    #[error("the register thread panicked; see the panic message above and report this as a bug")]
     Panicked,
 }
 
-/// A thread that publishes a status `S` and may fail with `E`. It ends when this is dropped.
+/// A handle to a thread that publishes a status `S` and may fail with `E`. Dropping the handle stops the thread.
 #[derive(Debug)]
 pub struct Handle<S, E> {
     status: watch::Receiver<S>,
@@ -26,10 +26,10 @@ pub struct Handle<S, E> {
 }
 
 impl<S, E: From<ThreadError> + Send + 'static> Handle<S, E> {
-    /// Starts `run`, which must return when its channel closes.
+    /// Spawns a thread that calls `run`, which must return when its channel is closed.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// Fails if the thread cannot be created.
     pub fn spawn(
         status: watch::Receiver<S>,
         run: impl FnOnce(oneshot::Receiver<()>) -> Result<(), E> + Send + 'static,
@@ -52,7 +52,7 @@ impl<S, E: From<ThreadError> + Send + 'static> Handle<S, E> {
     /// Stops and joins the thread.
     ///
     /// # Errors
-    /// It had already failed.
+    /// Returns the thread's error if it had already failed.
     pub fn end(self) -> Result<(), E> {
         drop(self.stop);
         self.thread.join().map_err(|_| ThreadError::Panicked)?
@@ -60,12 +60,12 @@ impl<S, E: From<ThreadError> + Send + 'static> Handle<S, E> {
 }
 
 /// # Errors
-/// The system refuses the resources for a single-threaded runtime.
+/// Fails if the single-threaded runtime cannot be created.
 pub fn runtime() -> Result<Runtime, ThreadError> {
     runtime::Builder::new_current_thread().enable_all().build().map_err(ThreadError::Start)
 }
 
-/// Passes `decided` to the member, if it is newer than the last view.
+/// Publishes `decided` to the member if it is newer than the last published view.
 pub fn publish(views: &watch::Sender<View>, decided: &View) {
     if decided.epoch > views.borrow().epoch {
         views.send_replace(decided.clone());

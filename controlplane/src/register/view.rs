@@ -1,4 +1,4 @@
-//! The view, and its text form.
+//! The view and its JSON representation.
 
 use arrayvec::ArrayVec;
 use contract::{Epoch, Incarnation};
@@ -7,13 +7,13 @@ use thiserror::Error;
 
 use crate::identity::{NodeId, NodeName};
 
-/// The most nodes that can hold the state at once, the primary among them.
+/// Maximum size of the in-sync set, including the primary.
 pub const MAX_IN_SYNC: usize = 4;
 
-/// Version of the text form.
+/// Version of the JSON format.
 const VERSION: u16 = 1;
 
-/// The register's value. The default is a cluster that was never formed.
+/// The value stored in the register. The default represents a cluster that has never formed.
 ///
 /// A view identifies the node that proposed it: the first member of the in-sync set. So two nodes never propose equal
 /// views, and a node that finds its proposal in the register knows that its own compare-and-set succeeded.
@@ -25,21 +25,20 @@ pub struct View {
     pub in_sync: ArrayVec<NodeId, MAX_IN_SYNC>,
 }
 
-/// A text that is no view.
+/// The error returned for an invalid stored view.
 #[derive(Debug, Error)]
 pub enum ViewError {
-    #[error("the register's content is no view: {0}")]
+    #[error("invalid view in the register: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error(
-        "the register's content has version {0}, this release reads version {VERSION}; run the \
-         same release on all nodes"
+        "unsupported view version {0} in the register: expected {VERSION}; run the same release on all nodes"
     )]
     Version(u16),
-    #[error("the register's content names a run or a number of nodes that cannot be")]
+    #[error("invalid view in the register: it has an invalid incarnation or too many nodes")]
     Invalid,
 }
 
-/// The text form, as an operator may read it with the tools of a register.
+/// The JSON representation of a view, which operators can read with the register's own tools.
 #[derive(Serialize, Deserialize)]
 struct StoredView {
     version: u16,
@@ -51,12 +50,12 @@ struct StoredView {
 #[derive(Serialize, Deserialize)]
 struct StoredNode {
     name: NodeName,
-    /// 16 hexadecimal digits.
+    /// The incarnation, as 16 hexadecimal digits.
     run: String,
 }
 
 impl View {
-    /// The view after this one, with `proposer` as primary.
+    /// Returns the view for the next epoch, with `proposer` as primary.
     #[must_use]
     pub fn next(&self, proposer: NodeId, others: &[NodeId]) -> View {
         let members = [proposer].into_iter().chain(others.iter().copied());
@@ -67,7 +66,6 @@ impl View {
         }
     }
 
-    /// The primary's name, if there is one.
     #[must_use]
     pub fn primary_name(&self) -> Option<NodeName> {
         self.primary.map(|node| node.name)
@@ -78,7 +76,7 @@ impl View {
         self.in_sync.contains(&node)
     }
 
-    /// The view as JSON, for registers that keep text.
+    /// Serializes the view as JSON, for registers that store text.
     #[must_use]
     pub fn to_json(&self) -> String {
         let stored = StoredView {
@@ -87,13 +85,13 @@ impl View {
             primary: self.primary.map(StoredNode::from_id),
             in_sync: self.in_sync.iter().copied().map(StoredNode::from_id).collect(),
         };
-        serde_json::to_string(&stored).expect("plain data with string keys")
+        serde_json::to_string(&stored).expect("a view always serializes to JSON")
     }
 
-    /// Reads what [`Self::to_json`] wrote.
+    /// Parses the output of [`Self::to_json`].
     ///
     /// # Errors
-    /// The text is no JSON of that shape, of another version, or says what cannot be.
+    /// Fails if the text is not JSON of the expected shape, has a different version, or contains invalid values.
     pub fn from_json(text: &[u8]) -> Result<View, ViewError> {
         #[derive(Deserialize)]
         struct Versioned {

@@ -1,20 +1,20 @@
-//! What must hold at every moment, whatever fails.
+//! Invariants that must hold at all times, under any fault.
 
 use contract::{Directive, Epoch, GateMode, Role};
 
 use crate::history::History;
 use crate::world::{Node, Side};
 
-/// A primary hears of its successor within this time if any path works: a heartbeat interval, the
-/// slowest delivery, a turn of the loop, and a lost datagram.
+/// Maximum time for a primary to learn of its successor if any path works. It covers one heartbeat interval, the
+/// slowest delivery, one poll loop iteration and one lost datagram.
 const OVERLAP_US: u64 = 15_000;
 
 #[derive(Default)]
 pub struct Checker {
     pub history: History,
-    /// The highest epoch that was served in.
+    /// The highest epoch in which a node has served.
     epoch: Epoch,
-    /// Clients rely on the state, and no fault has happened since that could have destroyed it.
+    /// Whether clients rely on the state, and no fault since then could have destroyed it.
     pub state_must_survive: bool,
     must_rejoin: [bool; 2],
     last_role: [Option<Role>; 2],
@@ -28,8 +28,8 @@ impl Checker {
         self.last_role[side as usize] = None;
     }
 
-    /// No primary of a later epoch was seen. One that does not know yet that it was superseded
-    /// may hold less, and has nobody who confirms what it does.
+    /// Records `epoch` and returns whether it is the highest so far. A primary that has been superseded without
+    /// noticing may hold less input, but has no backup that confirms its log.
     pub fn is_newest(&mut self, epoch: Epoch) -> bool {
         let is_newest = epoch > self.epoch;
         self.epoch = self.epoch.max(epoch);
@@ -44,26 +44,32 @@ impl Checker {
         }
     }
 
-    /// Of those that wait for nobody, clients hear one: one that rests has nothing to say.
+    /// Asserts that at most one node sends to clients with an open gate. A silent or quiescing node sends nothing.
     pub fn check_one_open_gate(&self, nodes: [Option<&Node>; 2]) {
         let is_open = |node: &&Node| {
             let Directive { role, silent, quiesce, .. } = node.directive;
             role == Role::Primary(GateMode::Open) && !silent && quiesce == 0
         };
-        assert!(nodes.iter().flatten().filter(|node| is_open(node)).count() < 2, "two open gates");
+        assert!(
+            nodes.iter().flatten().filter(|node| is_open(node)).count() < 2,
+            "both nodes have an open gate"
+        );
     }
 
-    /// With a fence, a gate is open only if the peer is off or has no role.
+    /// Asserts that a gate is open only if the peer is powered off or has no role. Applies only with a fence.
     pub fn check_open_gate_is_exclusive(&self, nodes: [Option<&Node>; 2]) {
         let [Some(a), Some(b)] = nodes else { return };
         for (one, other) in [(a, b), (b, a)] {
             let is_open = one.directive.role == Role::Primary(GateMode::Open);
-            assert!(!is_open || !other.is_holder(), "a gate is open beside an unfenced peer");
+            assert!(
+                !is_open || !other.is_holder(),
+                "a gate is open although the peer has not been fenced"
+            );
         }
     }
 
-    /// A node that held a role and lost it gets one again only by joining: it is backup then, or
-    /// primary if it was given all of the state to be that.
+    /// Asserts that a node that lost its role gets a new one only by joining. It then becomes a backup, or the primary
+    /// if it received the entire state in a switchover.
     fn check_spare_promotion(&mut self, index: usize, node: &Node) {
         let role = node.directive.role;
         let before = self.last_role[index].replace(role);
@@ -75,7 +81,10 @@ impl Checker {
             self.must_rejoin[index] = role == Role::Joining;
             return;
         }
-        assert!(role == Role::Spare || !self.must_rejoin[index], "a spare became {role:?} again");
+        assert!(
+            role == Role::Spare || !self.must_rejoin[index],
+            "a spare became {role:?} without joining"
+        );
     }
 
     pub fn check_one_primary(&mut self, now_us: u64, awake: [Option<&Node>; 2], works: bool) {

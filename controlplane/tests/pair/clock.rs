@@ -1,8 +1,8 @@
-//! A node's clock, which is never quite right.
+//! A simulated node clock with drift and jumps.
 
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
-    /// It was right then.
+    /// The time at which the clock was accurate.
     set_us: u64,
     ahead_us: u64,
     drift_ppm: i64,

@@ -1,5 +1,5 @@
-//! An etcd for the world, and each node's way to it: requests and answers that are late or lost, an
-//! etcd that stands still or is gone. What it has written it never forgets.
+//! A simulated etcd and each node's connection to it. Requests and responses can be delayed or lost, and etcd can stall
+//! or go down, but it never loses a committed write.
 
 use std::collections::BTreeMap;
 
@@ -7,25 +7,25 @@ use contract::Epoch;
 use controlplane::{QuorumChannels, QuorumRegister, View};
 use etcd::{Operation, Proposer, Reply};
 
-/// How often a node looks. A watch would be quicker, which is less to test.
+/// Interval at which a node polls etcd. A watch would be faster, and would exercise fewer interleavings.
 const POLL_US: u64 = 50_000;
-/// How long a node waits for an answer.
+/// How long a node waits for a response.
 const TIMEOUT_US: u64 = 40_000;
-/// A pause after that.
+/// Delay before retrying a request that timed out.
 const RETRY_DELAY_US: u64 = 10_000;
 
 struct Client {
     incarnation: u64,
     proposer: Proposer,
     channels: QuorumChannels,
-    /// The request without an answer, and how long that is waited for.
+    /// The number and deadline of the outstanding request.
     outstanding: Option<(u64, u64)>,
     next_poll_us: u64,
     next_request_us: u64,
     paused_until_us: u64,
 }
 
-/// A request, or its answer, on its way.
+/// A request or its response in flight.
 struct InFlight {
     number: u64,
     client: usize,
@@ -37,11 +37,11 @@ struct InFlight {
 pub struct Etcd {
     random: u64,
     pub loss_percent: u64,
-    /// How long a few requests and answers take.
+    /// Maximum delay of the occasional slow request or response.
     pub max_delay_us: u64,
-    /// It has been killed.
+    /// Whether etcd has been killed.
     pub is_down: bool,
-    /// The way from that node is cut.
+    /// Whether each node's connection to etcd is cut.
     pub cut: [bool; 2],
     stalled_until_us: u64,
     value: Vec<u8>,
@@ -94,7 +94,7 @@ impl Etcd {
         register
     }
 
-    /// What it has sent stays under way.
+    /// Stops the node's client. Its requests remain in flight.
     pub fn crash(&mut self, index: usize) {
         self.clients[index] = None;
     }
@@ -105,7 +105,7 @@ impl Etcd {
         }
     }
 
-    /// etcd does nothing until then; what comes meanwhile waits.
+    /// Stalls etcd until `until_us`. Requests that arrive in the meantime are queued.
     pub fn stall(&mut self, until_us: u64) {
         self.stalled_until_us = until_us;
     }
@@ -171,7 +171,7 @@ impl Etcd {
         match request {
             Operation::Swap { expected: held, next } if *held == self.value => {
                 let before = self.decided.insert(next.epoch, next.clone());
-                assert!(before.is_none(), "two views of epoch {}", next.epoch);
+                assert!(before.is_none(), "two views were decided for epoch {}", next.epoch);
                 self.value = next.to_json().into_bytes();
                 Reply::Written
             }

@@ -1,20 +1,20 @@
-//! The fence commands of both nodes. They may be slow, fail, or race each other.
+//! Simulates the fence commands of both nodes, which may be slow, fail, or race with each other.
 
 use contract::Incarnation;
 use controlplane::{FenceChannels, FenceRequest, FencedRegister};
 
 use crate::world::Side;
 
-/// How a node's next command behaves.
+/// The behavior of a node's next fence command.
 #[derive(Debug, Clone, Copy)]
 pub struct Behavior {
-    /// How long the lower-ranking node waits before it starts the command.
+    /// How long the lower-ranked node waits before it starts the command.
     pub delay_us: u64,
-    /// When the command switches the peer off, counted from its start. `None`: never.
+    /// Time from the start of the command until the peer is powered off, or `None` if it never is.
     pub off_after_us: Option<u64>,
-    /// How much later it exits.
+    /// Additional time until the command exits.
     pub exits_after_us: u64,
-    /// It reports failure even if the peer is off.
+    /// Whether the command reports failure even if the peer is powered off.
     pub times_out: bool,
 }
 
@@ -34,11 +34,11 @@ enum Stage {
     Running { until_us: u64, succeeds: bool },
 }
 
-/// A power-off that is under way. It takes effect even if the node that requested it has died.
+/// A power-off in progress. It takes effect even if the node that requested it has died.
 pub struct PowerOff {
     pub target: Side,
     at_us: u64,
-    /// The requesting process, if it was primary or backup when the command started.
+    /// The requesting incarnation, if it was primary or backup when the command started.
     pub holder: Option<Incarnation>,
 }
 
@@ -63,13 +63,13 @@ impl Fences {
         self.threads[side as usize] = None;
     }
 
-    /// Takes one power-off that is due. Call it until there is none, before [`Self::step`].
+    /// Removes and returns a power-off that is due. Call this until it returns `None`, before [`Self::step`].
     pub fn next_power_off(&mut self, now_us: u64) -> Option<PowerOff> {
         let due = self.power_offs.iter().position(|off| off.at_us <= now_us)?;
         Some(self.power_offs.remove(due))
     }
 
-    /// Does the work of a node's fence thread.
+    /// Simulates one step of a node's fence thread.
     pub fn step(&mut self, now_us: u64, side: Side, holder: Option<Incarnation>) {
         let Some((channels, stage)) = &mut self.threads[side as usize] else { return };
         let Behavior { delay_us, off_after_us, exits_after_us, times_out } =

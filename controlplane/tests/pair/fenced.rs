@@ -1,4 +1,4 @@
-//! A pair with a fence. All checks apply, also in a partition.
+//! Tests for a pair with a fence. All invariants are checked, even during a partition.
 
 use contract::{GateMode, Role};
 
@@ -62,7 +62,7 @@ fn slow_backup_fence_loses_nothing_if_lan_recovers() {
     });
 }
 
-/// A limit of the fence: the lower-ranking node must wait longer than the other's command takes.
+/// Known limitation: the lower-ranked node's delay must be longer than the other node's fence command takes.
 #[test]
 fn racing_fences_power_off_both_nodes() {
     for_seeds(4, |world| {
@@ -75,7 +75,7 @@ fn racing_fences_power_off_both_nodes() {
     });
 }
 
-/// A limit of the fence: a node without the state cannot tell a dead primary from an unreachable one.
+/// Known limitation: a node without the state cannot distinguish a dead primary from an unreachable one.
 #[test]
 fn isolated_spare_fences_primary_and_starts_fresh() {
     for_seeds(4, |world| {

@@ -1,7 +1,7 @@
-//! What states are made of, and what clients were told of them.
+//! Models the history of inputs in each state, and which of them clients have observed.
 //!
-//! A state is a branch of inputs and how many of them it has. Who begins to serve goes on in a
-//! branch of its own, so two that serve at once part there, as the bytes that they send do.
+//! A state is a branch of inputs and a length. Each node that starts serving continues on its own branch, so two
+//! concurrent primaries diverge at that point, just like the bytes that they send.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use contract::Epoch;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct State {
     branch: usize,
-    /// Inputs.
+    /// Number of inputs.
     pub count: u64,
 }
 
 impl State {
-    /// What was before the inputs after the first `count`.
+    /// Returns the state after at most the first `count` inputs.
     pub fn prefix(self, count: u64) -> State {
         State { count: self.count.min(count), ..self }
     }
@@ -24,9 +24,9 @@ impl State {
 #[derive(Default)]
 pub struct History {
     branches: Vec<Branch>,
-    /// The root of the states that began empty in that epoch.
+    /// The root branch of the states that started empty in each epoch.
     roots: BTreeMap<Epoch, usize>,
-    /// By root.
+    /// The latest state that clients have observed, indexed by root branch.
     released: BTreeMap<usize, State>,
 }
 
@@ -36,7 +36,7 @@ struct Branch {
 }
 
 impl History {
-    /// An empty state of those that begin in this epoch.
+    /// Returns the empty state shared by all nodes that start in `epoch`.
     pub fn begin(&mut self, epoch: Epoch) -> State {
         let new = self.branches.len();
         let root = *self.roots.entry(epoch).or_insert(new);
@@ -46,28 +46,28 @@ impl History {
         State { branch: root, count: 0 }
     }
 
-    /// An empty state that shares nothing with any other.
+    /// Returns an empty state that shares no history with any other state.
     pub fn begin_unrelated(&mut self) -> State {
         let root = self.branches.len();
         self.branches.push(Branch { parent: None, root });
         State { branch: root, count: 0 }
     }
 
-    /// The same state, whose further inputs are its own.
+    /// Returns a copy of `state` whose further inputs go on a new branch.
     pub fn fork(&mut self, state: State) -> State {
         let root = self.branches[state.branch].root;
         self.branches.push(Branch { parent: Some(state), root });
         State { branch: self.branches.len() - 1, ..state }
     }
 
-    /// Clients hear what this state answers.
+    /// Records that clients have observed the output of `state`, and asserts that it is consistent with earlier output.
     pub fn release(&mut self, state: State) {
         let root = self.branches[state.branch].root;
         let released = *self.released.entry(root).or_insert(State { branch: root, count: 0 });
         let shared = self.shared(state, released);
         assert!(
             shared == state.count.min(released.count),
-            "clients were told {} inputs, and now {} others after the first {shared}",
+            "clients observed {} inputs, and now {} different inputs after the first {shared}",
             released.count,
             state.count - shared
         );
@@ -76,19 +76,19 @@ impl History {
         }
     }
 
-    /// Who serves from this state on must have all that clients were told.
+    /// Asserts that `state`, from which a new primary starts serving, contains every input that clients have observed.
     pub fn check_successor(&self, state: State) {
         let root = self.branches[state.branch].root;
         let Some(released) = self.released.get(&root) else { return };
         let held = self.shared(state, *released);
         assert!(
             held == released.count,
-            "begins with {held} inputs of {} that were told",
+            "the new primary has only {held} of the {} inputs that clients observed",
             released.count
         );
     }
 
-    /// How many inputs two states have in common.
+    /// Returns the number of inputs that two states have in common.
     fn shared(&self, one: State, other: State) -> u64 {
         let (mut old, mut young) = (one, other);
         while old.branch != young.branch {

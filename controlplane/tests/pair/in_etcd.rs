@@ -1,4 +1,4 @@
-//! The same world with a register in etcd: the promises are those of voters.
+//! Tests with the register in etcd, which must give the same guarantees as Raft voters.
 
 use contract::{GateMode, Role};
 use controlplane::RoleCommand;
@@ -7,7 +7,7 @@ use crate::switchover::{SWITCHOVER, assert_pair};
 use crate::world::{Fault, Side, World};
 use crate::{DETECTION_US, formed};
 
-/// A takeover or a removal has to be decided: a request that may be late, and once more.
+/// Time for a takeover or removal to be decided: one possibly delayed request, plus one retry.
 const DECISION_US: u64 = 250_000;
 
 fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
@@ -116,7 +116,7 @@ fn concurrent_faults_preserve_invariants() {
                 6 => cut_all_paths(world),
                 7 => world.command(side, SWITCHOVER),
                 8 => world.command(side, RoleCommand::Drain),
-                // Whoever serves alone holds the only state; its death ends all connections.
+                // A node that serves alone has the only copy of the state, so crashing it would drop all connections.
                 _ if serves_alone(world, side) => {}
                 _ => world.inject(Fault::Crash(side)),
             }
@@ -128,6 +128,6 @@ fn concurrent_faults_preserve_invariants() {
         }
         world.recover();
         world.run_us(6_000_000);
-        assert_eq!(primaries(world), 1, "somebody serves again");
+        assert_eq!(primaries(world), 1, "exactly one node should serve after recovery");
     });
 }

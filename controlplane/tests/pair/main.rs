@@ -1,8 +1,8 @@
-//! Two members in a simulated world: thousands of seeds, each a schedule of faults.
+//! Simulates two members under thousands of seeded fault schedules.
 //!
-//! Run one seed again with `PAIR_SEED=n cargo test -p controlplane --test pair`.
+//! Rerun a single seed with `PAIR_SEED=n cargo test -p controlplane --test pair`.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod checker;
 mod clock;
@@ -21,13 +21,13 @@ mod world;
 use contract::{GateMode, Role};
 use world::{Fault, LONE_START_US, Side, World};
 
-/// Detection ceiling, a heartbeat on the way, and the loop's period.
+/// Upper bound on failure detection: the detection ceiling, one heartbeat in flight, and one poll interval.
 const DETECTION_US: u64 = 115_000;
 
-/// So many times fewer worlds unless `scripts/test --all` asks for every one.
+/// The number of seeds is divided by this factor, except under `scripts/test --all`.
 const SEED_DIVISOR: u64 = 4;
 
-/// Runs `schedule` for many seeds, or for the one that the environment names.
+/// Runs `schedule` for up to `count` seeds, or only for the seed in `PAIR_SEED`.
 fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
     for_worlds(count, World::new, schedule);
 }
@@ -42,7 +42,7 @@ fn for_worlds(count: u64, make: impl Fn(u64) -> World, schedule: impl Fn(&mut Wo
     }
 }
 
-/// Tells what happened in a world that breaks a promise, and calls `stop` before all ends.
+/// Runs `schedule`. If it panics, calls `stop` and prints the world's trace before propagating the panic.
 fn run_world(seed: u64, world: &mut World, schedule: impl Fn(&mut World), stop: impl Fn()) {
     let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| schedule(world)));
     if let Err(panic) = outcome {
@@ -52,13 +52,17 @@ fn run_world(seed: u64, world: &mut World, schedule: impl Fn(&mut World), stop: 
     }
 }
 
-/// Both start at random moments and become a pair.
+/// Starts both nodes at random times and runs until they have formed a pair.
 fn formed(world: &mut World) -> (Side, Side) {
     world.start(Side::A);
     world.run_random_us(0, 400_000);
     world.start(Side::B);
     world.run_us(if world.has_store() { 2_000_000 } else { 60_000 });
-    assert_eq!(world.role(Side::A), Role::Primary(GateMode::Confirmed), "a ranks higher");
+    assert_eq!(
+        world.role(Side::A),
+        Role::Primary(GateMode::Confirmed),
+        "a ranks higher and should be primary"
+    );
     assert_eq!(world.role(Side::B), Role::Backup);
     world.run_random_us(100_000, 200_000);
     (Side::A, Side::B)
@@ -66,7 +70,7 @@ fn formed(world: &mut World) -> (Side, Side) {
 
 #[track_caller]
 fn assert_solo(world: &World, side: Side) {
-    assert_eq!(world.role(side), Role::Primary(GateMode::Open), "{side:?} serves alone");
+    assert_eq!(world.role(side), Role::Primary(GateMode::Open), "{side:?} should serve alone");
     assert!(!world.silent(side));
 }
 
@@ -136,7 +140,7 @@ fn faults_during_join_preserve_invariants() {
             2 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true }),
             3 => world.inject(Fault::LanDown { a_to_b: true, b_to_a: false }),
             4 => world.inject(Fault::Crash(a)),
-            // Unless the other one is in sync already, this ends all connections.
+            // Crashing the primary would drop all connections unless the other node is already in sync.
             _ if world.role(b) == Role::Primary(GateMode::Confirmed)
                 && world.role(a) == Role::Backup =>
             {
@@ -169,7 +173,7 @@ fn paused_primary_leaves_exactly_one_primary() {
         assert_eq!(primaries.iter().filter(|is| **is).count(), 1);
         let serving = if primaries[0] { a } else { b };
         assert!(!world.silent(serving));
-        assert!(pause_us < 110_000 || serving == b, "a long freeze is a takeover");
+        assert!(pause_us < 110_000 || serving == b, "a long pause should cause a takeover");
     });
 }
 
@@ -183,7 +187,7 @@ fn paused_backup_never_takes_over() {
         assert!(matches!(world.role(a), Role::Primary(_)));
         assert!(!matches!(world.role(b), Role::Primary(_)));
         world.run_us(1_500_000);
-        assert_eq!(world.role(b), Role::Backup, "it stayed, or has come back");
+        assert_eq!(world.role(b), Role::Backup, "b should have stayed in sync or rejoined");
     });
 }
 
@@ -191,12 +195,15 @@ fn paused_backup_never_takes_over() {
 fn backup_removed_while_paused_never_takes_over() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.ring_capacity = 8; // Clients' frames and log fill it before the peer decides anything.
+        world.ring_capacity = 8; // Client frames and the log fill the ring before the peer changes the view.
         world.inject(Fault::Pause(b, 300_000));
         world.run_random_us(150_000, 290_000);
         world.inject(Fault::Crash(a));
         world.run_us(800_000);
-        assert!(!matches!(world.role(b), Role::Primary(_)), "its state is old");
+        assert!(
+            !matches!(world.role(b), Role::Primary(_)),
+            "b must not take over with a stale state"
+        );
     });
 }
 
@@ -204,12 +211,15 @@ fn backup_removed_while_paused_never_takes_over() {
 fn primary_replaced_while_paused_never_resumes() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.ring_capacity = 8; // Clients' frames and log fill it before the peer decides anything.
+        world.ring_capacity = 8; // Client frames and the log fill the ring before the peer changes the view.
         world.inject(Fault::Pause(a, 300_000));
         world.run_random_us(150_000, 290_000);
         world.inject(Fault::Crash(b));
         world.run_us(800_000);
-        assert!(!matches!(world.role(a), Role::Primary(_)) || world.silent(a), "state is old");
+        assert!(
+            !matches!(world.role(a), Role::Primary(_)) || world.silent(a),
+            "a must not serve with a stale state"
+        );
     });
 }
 
@@ -225,7 +235,7 @@ fn backup_takes_over_if_primary_dies_in_short_stall() {
         world.inject(Fault::Crash(a));
         world.run_us(pause_us - before_us + 2 * DETECTION_US);
         let took_over = world.role(b) == Role::Primary(GateMode::Open);
-        assert_eq!(took_over, !removed, "unless the primary had served alone");
+        assert_eq!(took_over, !removed, "b should take over unless the primary served alone");
     });
 }
 
@@ -241,7 +251,7 @@ fn primary_resumes_if_backup_dies_in_short_stall() {
         world.inject(Fault::Crash(b));
         world.run_us(pause_us - before_us + 2 * DETECTION_US);
         let serves = world.role(a) == Role::Primary(GateMode::Open) && !world.silent(a);
-        assert_eq!(serves, !taken_over, "unless the backup had served");
+        assert_eq!(serves, !taken_over, "a should resume unless the backup took over");
     });
 }
 
@@ -256,7 +266,7 @@ fn link_loss_makes_the_backup_spare_and_the_primary_solo() {
         assert_eq!(world.role(b), Role::Spare);
         world.inject(Fault::Crash(a));
         world.run_us(LONE_START_US / 2);
-        assert_eq!(world.role(b), Role::Spare, "it has no state to take over with");
+        assert_eq!(world.role(b), Role::Spare, "b has no state and must not take over");
     });
 }
 
@@ -295,7 +305,7 @@ fn one_way_loss_on_all_paths_leaves_one_primary() {
 fn healed_partition_leaves_one_primary() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.checks_state = false; // Pair mode cannot keep both sides' promises in a partition.
+        world.checks_state = false; // In a partition, a pair cannot stay consistent with the clients of both nodes.
         world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
         world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
         world.run_random_us(10_000, 400_000);
@@ -329,7 +339,7 @@ fn consecutive_single_faults_preserve_invariants() {
                 0 => world.inject(Fault::Pause(side, length_us)),
                 1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == b }),
                 2 => world.inject(Fault::LanDown { a_to_b: side == a, b_to_a: true }),
-                // Whoever serves alone holds the only state; its death ends all connections.
+                // A node that serves alone has the only copy of the state, so crashing it would drop all connections.
                 3 if world.role(side) == Role::Primary(GateMode::Open) => return,
                 3 => world.inject(Fault::Crash(side)),
                 _ => {}
@@ -350,7 +360,7 @@ fn simultaneous_restart_forms_new_pair() {
         let (a, b) = formed(world);
         world.inject(Fault::Crash(a));
         world.inject(Fault::Crash(b));
-        world.checks_state = false; // The connections are lost by definition.
+        world.checks_state = false; // Restarting both nodes always loses the connections.
         world.run_random_us(0, 50_000);
         world.start(b);
         world.start(a);

@@ -1,4 +1,4 @@
-//! The same world with a witness: here nothing may be lost in a partition either.
+//! Tests with a witness, where nothing may be lost even during a partition.
 
 use contract::{GateMode, Role};
 use controlplane::RoleCommand;
@@ -8,7 +8,7 @@ use crate::trio::WITNESS;
 use crate::world::{Fault, Side, World};
 use crate::{DETECTION_US, formed};
 
-/// A takeover or a removal has to be decided: round trips and writes, some of which are late.
+/// Time for a takeover or removal to be decided: several round trips and disk writes, some of them delayed.
 const DECISION_US: u64 = 60_000;
 
 fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
@@ -61,7 +61,7 @@ fn witness_failure_does_not_disturb_pair() {
         world.run_us(1_000_000);
         assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
         assert_eq!(world.role(b), Role::Backup);
-        // The pair decides as long as both of it live.
+        // The two nodes form a quorum as long as both are running.
         world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
         world.run_us(3 * DETECTION_US + 1_000_000);
         assert!(serves_alone(world, a));
@@ -88,7 +88,8 @@ fn full_partition_leaves_one_primary() {
     for_seeds(40, |world| {
         let (a, b) = formed(world);
         cut_all_paths(world);
-        // The voters may be cut, too: one side from all, or nobody from the witness.
+        // Optionally partition the voters too: isolate one node, or separate the nodes while both still reach the
+        // witness.
         match world.random(0, 3) {
             0 => world.trio().isolate(a as usize),
             1 => world.trio().isolate(b as usize),
@@ -129,7 +130,7 @@ fn concurrent_faults_preserve_invariants() {
                 7 => cut_all_paths(world),
                 8 => world.command(side, SWITCHOVER),
                 9 => world.command(side, RoleCommand::Drain),
-                // Whoever serves alone holds the only state; its death ends all connections.
+                // A node that serves alone has the only copy of the state, so crashing it would drop all connections.
                 _ if serves_alone(world, side) => {}
                 _ => world.inject(Fault::Crash(side)),
             }
@@ -141,7 +142,7 @@ fn concurrent_faults_preserve_invariants() {
         }
         world.recover();
         world.run_us(6_000_000);
-        assert_eq!(primaries(world), 1, "somebody serves again");
+        assert_eq!(primaries(world), 1, "exactly one node should serve after recovery");
     });
 }
 
@@ -149,7 +150,7 @@ fn concurrent_faults_preserve_invariants() {
 fn simultaneous_restart_forms_new_pair() {
     for_seeds(30, |world| {
         let (a, b) = formed(world);
-        world.checks_state = false; // The connections are lost by definition.
+        world.checks_state = false; // Restarting both nodes always loses the connections.
         world.inject(Fault::Crash(a));
         world.inject(Fault::Crash(b));
         world.run_random_us(0, 50_000);

@@ -1,7 +1,7 @@
-//! Short schedules, dense with faults, over voters, etcd and a fence: the many that a claim of safety needs.
+//! Safety tests that run many short, fault-dense schedules with Raft voters, etcd and a fence.
 //!
-//! `PAIR_SCHEDULES=1000000 cargo test --release -p controlplane --test pair schedules` runs so many, on all
-//! cores; `PAIR_BASE=n` says which seed is the first.
+//! `PAIR_SCHEDULES=1000000 cargo test --release -p controlplane --test pair schedules` runs that many schedules on all
+//! cores. `PAIR_BASE=n` sets the first seed.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,25 +13,25 @@ use crate::fence::Behavior;
 use crate::switchover::SWITCHOVER;
 use crate::world::{Fault, Side, Tally, World};
 
-/// What a test run has time for.
+/// Number of schedules in a regular test run.
 const DEFAULT_SCHEDULES: u64 = 400;
-/// One of so many ends with a recovery, which takes far longer than the faults.
+/// Only one in this many schedules ends with a recovery, because recovery takes far longer than the faults.
 const RECOVERY_INTERVAL: u64 = 200;
-/// The longest delay of the register's messages, unless a schedule sets another.
+/// Maximum delay of the register's messages, unless a schedule overrides it.
 const DEFAULT_MAX_DELAY_US: u64 = 40_000;
-/// Seeds that found something, run first.
+/// Regression seeds, which are run first.
 const REGRESSIONS: [u64; 2] = [
-    // Was handed the service, by a run that took it back before it died, and served alone.
+    // A successor must not serve alone if the old primary reverted the switchover before it died.
     519_000,
-    // Was counted in and named primary without hearing of either, and served beside the old one.
+    // A node that misses its addition to the set and its promotion must not serve alongside the old primary.
     110_563,
 ];
 const REGRESSIONS_OVER_ETCD: [u64; 1] = [
-    // The same.
+    // Covers the same case as the previous seed.
     11_521,
 ];
 const REGRESSIONS_WITH_A_FENCE: [u64; 1] = [
-    // Started afresh in epoch 1, and was superseded by the old view of a peer that held nothing.
+    // A fresh start in epoch 1 must not be superseded by the old view of a stateless peer.
     7_791,
 ];
 /// The worker counts of both nodes. A primary with more workers cannot follow its successor.
@@ -70,11 +70,11 @@ fn run_many(make: fn(u64) -> World, regressions: &[u64]) {
     let rare = [tally.takeovers, tally.switchovers, tally.rejoins, tally.fresh_starts];
     assert!(
         count < DEFAULT_SCHEDULES || rare.iter().all(|times| *times > 0),
-        "too little happens: {tally:?}"
+        "the schedules did not cover every kind of role change: {tally:?}"
     );
 }
 
-/// The schedules of `count` seeds, on all cores. A failure ends all of them.
+/// Runs the schedules for `count` seeds on all cores, and stops at the first failure.
 fn run(make: fn(u64) -> World, base: u64, count: u64) -> Tally {
     let next = AtomicU64::new(0);
     let sum = Mutex::new(Tally::default());
@@ -91,7 +91,7 @@ fn run(make: fn(u64) -> World, base: u64, count: u64) -> Tally {
             crate::run_world(seed, &mut world, |world| schedule(seed, world), stop);
             own.add(&world.tally);
             if (number + 1).is_multiple_of(50_000) {
-                eprintln!("{} schedules begun, the last with seed {seed}", number + 1);
+                eprintln!("{} schedules started, most recently seed {seed}", number + 1);
             }
         }
         sum.lock().unwrap().add(&own);
@@ -104,7 +104,7 @@ fn run(make: fn(u64) -> World, base: u64, count: u64) -> Tally {
 }
 
 fn schedule(seed: u64, world: &mut World) {
-    // Quick to suspect and to begin, so that much is decided in little time.
+    // Use short timeouts, so that many decisions happen in little simulated time.
     let heartbeat_us = world.random(2, 4) * 1_500;
     world.config = MemberConfig {
         heartbeat_us,
@@ -128,7 +128,7 @@ fn schedule(seed: u64, world: &mut World) {
     if world.has_store() {
         world.store().set_impairment(loss_percent, max_delay_us);
     }
-    // Most are short. Some faults show only after a time.
+    // Most schedules are short, but some faults take time to have an effect.
     let (faults, pauses_us) = match world.random(0, 7) {
         0 => (12, [300, 8_000, 60_000, 180_000]),
         _ => (8, [100, 2_000, 12_000, 60_000]),
@@ -144,7 +144,7 @@ fn schedule(seed: u64, world: &mut World) {
     }
 }
 
-/// What the nodes are when the faults begin.
+/// Brings the nodes into a random initial state before faults are injected.
 fn set_up(world: &mut World) {
     let kind = world.random(0, 15);
     if kind == 0 {
@@ -156,9 +156,9 @@ fn set_up(world: &mut World) {
     match kind {
         0 => drop(world.run_until(1_500_000, |world| serves_alone(world, Side::A))),
         1 | 2 => world.run_random_us(0, 100_000),
-        _ => assert!(world.run_until(1_500_000, is_pair), "they form a pair"),
+        _ => assert!(world.run_until(1_500_000, is_pair), "the nodes should form a pair"),
     }
-    // Somebody comes back.
+    // Crash and restart one node, so that faults hit a join in progress.
     if (3..=7).contains(&kind) {
         let (dead, survivor) =
             if world.random(0, 1) == 0 { (SIDES[0], SIDES[1]) } else { (SIDES[1], SIDES[0]) };
@@ -188,7 +188,7 @@ fn inject_random_fault(world: &mut World) {
         2 => world.inject(Fault::PauseLoop(side, length_us)),
         3 => {
             let until_us = world.now_us + length_us;
-            world.note(format!("voter {from} stands still"));
+            world.note(format!("voter {from} stalled"));
             world.store().stall(from, until_us);
         }
         4 => world.inject(Fault::LinkDown { a_to_b, b_to_a }),
@@ -198,19 +198,19 @@ fn inject_random_fault(world: &mut World) {
             world.inject(Fault::LanDown { a_to_b, b_to_a });
         }
         8 | 9 => {
-            world.note(format!("voter {from} is cut off from {to}"));
+            world.note(format!("voter {from} was cut off from voter {to}"));
             world.store().cut(from, to);
         }
         10 => {
-            world.note(format!("voter {from} is cut off"));
+            world.note(format!("voter {from} was isolated"));
             world.store().isolate(from);
         }
         11 => {
-            world.note("the witness, or etcd, crashes");
+            world.note("the witness or etcd crashed");
             world.store().set_external_running(false);
         }
         12 | 13 => {
-            world.note(format!("voter {from} dies in its next write"));
+            world.note(format!("voter {from} will crash during its next write"));
             world.store().tear_next_write(from);
         }
         14 | 20 => world.inject(Fault::ClockJump(side, 10 * length_us)),
@@ -220,7 +220,7 @@ fn inject_random_fault(world: &mut World) {
     }
 }
 
-/// The node's fence command becomes slow, fails, or starts too early.
+/// Randomizes the node's fence command, so that it may be slow, fail, or start too early.
 fn change_fence(world: &mut World, side: Side) {
     let mut duration_us = || {
         let max_us = [2_000, 40_000, 400_000][world.random(0, 2) as usize];
@@ -234,7 +234,7 @@ fn change_fence(world: &mut World, side: Side) {
     world.fences().behavior[side as usize] = behavior;
 }
 
-/// Some of what is broken works again.
+/// Repairs a random subset of the faults.
 fn repair_some_faults(world: &mut World) {
     for side in SIDES {
         if !world.is_running(side) && world.random(0, 2) > 0 {
@@ -242,7 +242,7 @@ fn repair_some_faults(world: &mut World) {
         }
     }
     if world.has_store() && !world.store().is_external_running() && world.random(0, 1) == 0 {
-        world.note("the witness, or etcd, starts");
+        world.note("the witness or etcd restarted");
         world.store().set_external_running(true);
     }
     match world.random(0, 15) {
@@ -270,10 +270,10 @@ fn recover(world: &mut World) {
             |side: &&Side| matches!(world.role(**side), Role::Primary(_)) && !world.silent(**side);
         SIDES.iter().filter(is_primary).count() == 1
     };
-    assert!(world.run_until(10_000_000, serves), "somebody serves again");
+    assert!(world.run_until(10_000_000, serves), "exactly one node should serve after recovery");
 }
 
-/// An operator restarts the nodes that were switched off, or that a long stall has left in quarantine.
+/// Simulates an operator restarting the nodes that were fenced or are stuck in post-stall quarantine.
 fn restart_after_fencing(world: &mut World) {
     world.fences().behavior = [Behavior::WORKING; 2];
     world.run_us(1_500_000);

@@ -1,4 +1,4 @@
-//! Who keeps the register of a world, if not the pair alone.
+//! The external register of a simulated world: Raft voters or etcd.
 
 use contract::Epoch;
 use controlplane::{QuorumRegister, View};
@@ -6,14 +6,14 @@ use controlplane::{QuorumRegister, View};
 use crate::etcd::Etcd;
 use crate::trio::{Trio, WITNESS};
 
-#[expect(clippy::large_enum_variant, reason = "a world has one of them")]
+#[expect(clippy::large_enum_variant, reason = "each world has only one store")]
 pub enum Store {
     Voters(Trio),
     Etcd(Etcd),
 }
 
 impl Store {
-    /// Starts a node's part; its member's end of the register.
+    /// Starts a node's voter or etcd client, and returns the register for its member.
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
         match self {
             Store::Voters(trio) => trio.start_node(index),
@@ -24,7 +24,7 @@ impl Store {
     pub fn drift(&mut self, index: usize, ppm: i64) {
         match self {
             Store::Voters(trio) => trio.drift(index, ppm),
-            // No clock decides anything there.
+            // The etcd client makes no decisions based on time.
             Store::Etcd(_) => {}
         }
     }
@@ -43,7 +43,7 @@ impl Store {
         }
     }
 
-    /// Everything beside the nodes works and runs again.
+    /// Repairs the register's network, and restarts the witness or etcd.
     pub fn recover(&mut self) {
         match self {
             Store::Voters(trio) => trio.recover(),
@@ -58,7 +58,7 @@ impl Store {
         }
     }
 
-    /// Whether the node's part still runs: it may have died of its disk.
+    /// Returns whether the node's voter or etcd client is still running. A failed disk write may have killed it.
     pub fn is_running(&self, index: usize) -> bool {
         match self {
             Store::Voters(trio) => trio.is_running(index),
@@ -66,7 +66,7 @@ impl Store {
         }
     }
 
-    /// How much of what they say is lost, and how late some of it is.
+    /// Sets the loss rate and the maximum delay of the register's messages.
     pub fn set_impairment(&mut self, percent: u64, max_delay_us: u64) {
         match self {
             Store::Voters(trio) => (trio.loss_percent, trio.max_delay_us) = (percent, max_delay_us),
@@ -74,7 +74,7 @@ impl Store {
         }
     }
 
-    /// One of them, a node's part or what is beside the nodes, does nothing until then.
+    /// Stalls a node's voter or client until `until_us`. The index `WITNESS` selects the witness or etcd.
     pub fn stall(&mut self, index: usize, until_us: u64) {
         match self {
             Store::Etcd(etcd) if index == WITNESS => etcd.stall(until_us),
@@ -82,7 +82,7 @@ impl Store {
         }
     }
 
-    /// What one says does not reach the other one.
+    /// Drops all messages from `from` to `to`.
     pub fn cut(&mut self, from: usize, to: usize) {
         match self {
             Store::Voters(trio) => trio.cut[from][to] = true,
@@ -98,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Its process dies in its next write. etcd's writes are its own affair: it is just killed.
+    /// Crashes the voter during its next write. With etcd, whose writes are not modeled, this just kills etcd.
     pub fn tear_next_write(&mut self, index: usize) {
         match self {
             Store::Voters(trio) => trio.tear_next_write(index),
@@ -106,7 +106,7 @@ impl Store {
         }
     }
 
-    /// What is beside the nodes ends, or starts again.
+    /// Starts or stops the witness or etcd.
     pub fn set_external_running(&mut self, running: bool) {
         match self {
             Store::Voters(trio) if running => trio.start(WITNESS),
@@ -122,7 +122,7 @@ impl Store {
         }
     }
 
-    /// The ways work again.
+    /// Restores all network paths of the register.
     pub fn heal(&mut self) {
         match self {
             Store::Voters(trio) => trio.heal(),
@@ -130,7 +130,7 @@ impl Store {
         }
     }
 
-    /// The view that was decided in that epoch.
+    /// Returns the view decided for `epoch`.
     pub fn view(&self, epoch: Epoch) -> Option<&View> {
         match self {
             Store::Voters(trio) => trio.view(epoch),

@@ -1,4 +1,4 @@
-//! Switchovers and drains, with faults at any moment of them.
+//! Tests for switchovers and drains, with faults injected at any point.
 
 use contract::{GateMode, Role};
 use controlplane::RoleCommand;
@@ -12,7 +12,11 @@ pub const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
 #[track_caller]
 pub fn assert_pair(world: &World, primary: Side) {
     let roles = (world.role(primary), world.role(primary.other()));
-    assert_eq!(roles, (PAIRED, Role::Backup), "{primary:?} serves, the other one follows");
+    assert_eq!(
+        roles,
+        (PAIRED, Role::Backup),
+        "{primary:?} should be primary and the other node backup"
+    );
 }
 
 #[test]
@@ -78,7 +82,7 @@ fn rolling_upgrade_switches_over_by_snapshot() {
     for_seeds(100, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random(0, 2);
-        // The backup is upgraded.
+        // Upgrade the backup.
         world.inject(Fault::Crash(b));
         world.run_us(200_000);
         world.log_versions = [2; 2];
@@ -89,7 +93,7 @@ fn rolling_upgrade_switches_over_by_snapshot() {
         world.run_us(200_000);
         assert_solo(world, b);
         assert_eq!(world.role(a), Role::Spare);
-        // The other node, too.
+        // Upgrade the old primary.
         world.inject(Fault::Crash(a));
         world.run_us(200_000);
         world.start(a);
@@ -141,7 +145,7 @@ fn primary_never_mistakes_a_takeover_for_its_switchover() {
             world.command(a, SWITCHOVER);
             isolate_primary(world);
             assert!(world.run_until(2_000_000, |world| serves_alone(world, b)));
-            // It learns the new view from the register, and nothing from its peer.
+            // Node a learns the new view only from the register, not from its peer.
             world.recover_register();
             assert!(world.run_until(2_000_000, |world| world.role(a) == Role::Spare));
             assert_solo(world, b);
@@ -167,7 +171,7 @@ fn partition_during_snapshot_switchover_loses_nothing() {
             world.recover();
             world.run_us(1_500_000);
             assert!(serves_alone(world, a) != serves_alone(world, b));
-            assert_eq!(world.tally.fresh_starts, 1, "the connections survive");
+            assert_eq!(world.tally.fresh_starts, 1, "the connections should survive");
         });
     }
 }

@@ -1,5 +1,5 @@
-//! A register of three voters for the world: both nodes and a witness, with disks that tear and a
-//! network of their own.
+//! A simulated register with three voters: both nodes and a witness. The voters have their own network, and disks whose
+//! writes can be interrupted by a crash.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ fn name(index: usize) -> NodeName {
 #[derive(Default)]
 struct SimDisk {
     data: Option<Vec<u8>>,
-    /// The process dies in the middle of the next write, which is on the disk then, or not.
+    /// If set, the process crashes during the next write. The value determines whether that write is persisted.
     crash: Option<bool>,
 }
 
@@ -30,7 +30,7 @@ impl Disk for SimDisk {
             self.data = Some(memory.to_vec());
         }
         match crash {
-            Some(_) => Err(io::Error::other("died")),
+            Some(_) => Err(io::Error::other("simulated crash during a write")),
             None => Ok(()),
         }
     }
@@ -39,21 +39,21 @@ impl Disk for SimDisk {
 pub struct Trio {
     random: u64,
     pub loss_percent: u64,
-    /// How long a few messages take, the disk's part of it included.
+    /// Maximum delay of the occasional slow message, including disk latency.
     pub max_delay_us: u64,
     voters: [Option<Voter>; 3],
     disks: [SimDisk; 3],
     channels: [Option<QuorumChannels>; 2],
-    /// `cut[from][to]`
+    /// Whether each path is cut, indexed as `cut[from][to]`.
     pub cut: [[bool; 3]; 3],
     wire: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
     sent: u64,
     next_tick_us: [u64; 3],
     tick_us: [u64; 3],
     paused_until_us: [u64; 3],
-    /// Something happened since its last turn.
+    /// Whether each voter has had any input since it was last polled.
     has_work: [bool; 3],
-    /// Each view that was ever decided.
+    /// All views decided so far.
     decided: BTreeMap<Epoch, View>,
 }
 
@@ -97,17 +97,17 @@ impl Trio {
         self.has_work[index] = true;
     }
 
-    /// The voter's clock goes wrong by so much from now on.
+    /// Sets the drift of the voter's clock, in parts per million.
     pub fn drift(&mut self, index: usize, ppm: i64) {
         self.tick_us[index] = TICK_US.saturating_add_signed(TICK_US as i64 * -ppm / 1_000_000);
     }
 
-    /// The voter does nothing until then.
+    /// Pauses the voter until `until_us`.
     pub fn pause(&mut self, index: usize, until_us: u64) {
         self.paused_until_us[index] = until_us;
     }
 
-    /// Starts the voter of a node; its member's end of the register.
+    /// Starts a node's voter, and returns the register for its member.
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
         self.start(index);
         let view = self.voters[index].as_ref().unwrap().view(0).clone();
@@ -131,7 +131,7 @@ impl Trio {
         self.decided.get(&epoch)
     }
 
-    /// The voter's process dies in its next write. A node dies with it.
+    /// Crashes the voter during its next write. If the voter belongs to a node, that node crashes too.
     pub fn tear_next_write(&mut self, index: usize) {
         self.disks[index].crash = Some(self.random(0, 1) == 0);
     }
@@ -143,7 +143,7 @@ impl Trio {
         }
     }
 
-    /// All messages arrive again, and the witness runs.
+    /// Repairs the network and restarts the witness.
     pub fn recover(&mut self) {
         self.heal();
         if !self.is_running(WITNESS) {
@@ -156,7 +156,7 @@ impl Trio {
         self.disks.iter_mut().for_each(|disk| disk.crash = None);
     }
 
-    /// What the voters do in a moment; frozen ones nothing.
+    /// Delivers the messages that are due, and polls all voters that are not paused.
     pub fn step(&mut self, now_us: u64) {
         while let Some(first) = self.wire.first_entry() {
             if first.key().0 > now_us {
@@ -165,7 +165,7 @@ impl Trio {
             let (from, to, bytes) = first.remove();
             let resume_us = self.paused_until_us[to];
             if resume_us > now_us {
-                // It waits in the socket.
+                // The message stays in the socket buffer until the voter resumes.
                 self.sent += 1;
                 self.wire.insert((resume_us, self.sent), (from, to, bytes));
             } else if let Some(voter) = self.voters[to].as_mut() {
@@ -213,7 +213,7 @@ impl Trio {
         if let Some(voter) = &self.voters[index] {
             let view = voter.view(0);
             let first = self.decided.entry(view.epoch).or_insert_with(|| view.clone());
-            assert_eq!(*first, *view, "two views of one epoch");
+            assert_eq!(*first, *view, "two views were decided for one epoch");
         }
         for (to, bytes) in out {
             let to = (0..3).find(|other| name(*other) == to).unwrap();
@@ -228,7 +228,7 @@ impl Trio {
         let copies = if self.random(0, 49) == 0 { 2 } else { 1 };
         for _ in 0..copies {
             let late = self.random(0, 49) == 0;
-            // The disk's part of it included.
+            // The delay includes disk latency.
             let delay_us =
                 if late { self.random(2_000, self.max_delay_us) } else { self.random(100, 1_500) };
             self.sent += 1;

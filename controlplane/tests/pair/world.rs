@@ -1,4 +1,4 @@
-//! Two nodes, two paths, faults, and a model of the log that the members' decisions protect.
+//! Simulates two nodes, two paths, faults, and the replicated log that the members' decisions must protect.
 
 use std::collections::BTreeMap;
 
@@ -35,11 +35,11 @@ impl Side {
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
     Crash(Side),
-    /// For so many microseconds.
+    /// Pauses the node for the given number of microseconds.
     Pause(Side, u64),
-    /// The poll loop alone; the voter beside it goes on.
+    /// Pauses only the poll loop, while the node's voter keeps running.
     PauseLoop(Side, u64),
-    /// The node's clock goes forward by so many microseconds: its machine was suspended, say.
+    /// Advances the node's clock by the given number of microseconds, as after a machine suspend.
     ClockJump(Side, u64),
     LinkDown {
         a_to_b: bool,
@@ -49,43 +49,43 @@ pub enum Fault {
         a_to_b: bool,
         b_to_a: bool,
     },
-    /// Both paths work again.
+    /// Restores both paths.
     Heal,
-    /// The backup's state becomes another.
+    /// Makes the backup's state diverge from the primary's.
     Diverge(Side),
 }
 
-/// One process, with a model of the log: a count of inputs stands for the state.
+/// A simulated process. Its state is modeled as a count of logged inputs.
 pub struct Node {
     member: Member<AnyRegister>,
     pub incarnation: Incarnation,
     clock: Clock,
     pub directive: Directive,
-    /// By its own clock.
+    /// The time of the last poll, on the node's own clock.
     last_poll_us: u64,
     next_poll_us: u64,
     paused_until_us: u64,
     inbox: Vec<(Path, Payload)>,
     pub state: State,
-    /// Inputs that the peer confirmed in this session.
+    /// Number of inputs that the peer has confirmed in this session.
     confirmed: u64,
-    /// Inputs whose packets have left.
+    /// Number of inputs whose packets have been released.
     pub released: u64,
     unconfirmed_since_us: Option<u64>,
     diverged: bool,
-    /// A primary that gives its state away: inputs in the last snapshot, once that has left.
+    /// Number of inputs in the last snapshot of a state transfer, once the primary has sent it.
     snapshot_inputs: Option<u64>,
-    /// When that is.
+    /// When the last snapshot is sent.
     snapshot_at_us: u64,
-    /// Inputs whose packets had left when its gate closed for that.
+    /// Number of inputs that had been released when the gate closed for the joining node.
     closed_at: Option<u64>,
-    /// A joining node: it has got the snapshots.
+    /// Whether this joining node has received all snapshots.
     pub restored: bool,
 }
 
-/// A node that hears nobody for so long serves alone.
+/// A node that sees no peer for this long serves alone.
 pub const LONE_START_US: u64 = 600_000;
-/// How long the model's snapshots take.
+/// Duration of a simulated state transfer.
 const TRANSFER_US: u64 = 20_000;
 
 #[derive(Debug, Clone)]
@@ -95,11 +95,11 @@ enum Payload {
     Confirm { epoch: Epoch, from: Incarnation, to: Option<Incarnation>, count: u64 },
 }
 
-/// How often what the checks are about has happened.
+/// Counts how often each checked scenario occurred.
 #[derive(Debug, Default, Clone)]
 pub struct Tally {
     pub takeovers: u64,
-    /// Switchovers that came to their end.
+    /// Number of completed switchovers.
     pub switchovers: u64,
     pub rejoins: u64,
     pub fresh_starts: u64,
@@ -121,34 +121,34 @@ impl Tally {
 pub struct World {
     pub now_us: u64,
     pub loss_percent: u64,
-    /// What a frozen node's receive ring holds on each path; the rest is dropped.
+    /// Capacity of a paused node's receive ring on each path. Further datagrams are dropped.
     pub ring_capacity: usize,
-    /// Off where pair mode promises nothing.
+    /// Whether to check state consistency. Disabled in scenarios where a pair gives no guarantee.
     pub checks_state: bool,
-    /// Off where datagrams may take longer than a node may be heard beside its successor.
+    /// Whether to limit the overlap of two primaries. Disabled if datagram delays may exceed that limit.
     pub checks_overlap: bool,
-    /// How long a few datagrams take; 0: none that long.
+    /// Maximum delay of the occasional slow datagram, or 0 for the short default.
     pub max_delay_us: u64,
-    /// How far clocks of runs that start from now on are off, at most.
+    /// Maximum clock drift of nodes started from now on.
     pub drift_ppm: u64,
     pub config: MemberConfig,
-    /// What is simulated at once; a node's turns come up to about four times as far apart.
+    /// The simulation time step. A node's polls are up to about four steps apart.
     pub step_us: u64,
     pub trace: Vec<String>,
     pub tally: Tally,
-    /// Of the runs that start from now on.
+    /// The log versions of nodes started from now on.
     pub log_versions: [u16; 2],
     pub workers: [u16; 2],
     random: u64,
     incarnations: u64,
     nodes: [Option<Node>; 2],
-    /// In flight, by arrival.
+    /// Datagrams in flight, ordered by arrival time.
     wire: BTreeMap<(u64, u64), (Side, Path, Payload)>,
     sent: u64,
-    /// `down[path][sender]`
+    /// Whether each direction is down, indexed as `down[path][sender]`.
     down: [[bool; 2]; 2],
     checker: Checker,
-    /// Who keeps the register, if not the pair.
+    /// The external register, or `None` for a pair register.
     store: Option<Store>,
     fences: Option<Fences>,
 }
@@ -181,17 +181,17 @@ impl World {
         }
     }
 
-    /// A world where a witness helps the two.
+    /// Creates a world whose register has three voters, including a witness.
     pub fn with_witness(seed: u64) -> World {
         World { store: Some(Store::Voters(Trio::new(seed))), ..World::new(seed) }
     }
 
-    /// A world whose register is in etcd.
+    /// Creates a world whose register is in etcd.
     pub fn with_etcd(seed: u64) -> World {
         World { store: Some(Store::Etcd(Etcd::new(seed))), ..World::new(seed) }
     }
 
-    /// A world whose nodes can switch each other off.
+    /// Creates a world whose nodes can fence each other.
     pub fn with_fence(seed: u64) -> World {
         World { fences: Some(Fences::new()), ..World::new(seed) }
     }
@@ -201,7 +201,7 @@ impl World {
     }
 
     pub fn fences(&mut self) -> &mut Fences {
-        self.fences.as_mut().expect("a world with a fence")
+        self.fences.as_mut().expect("world has no fence")
     }
 
     pub fn has_store(&self) -> bool {
@@ -209,24 +209,24 @@ impl World {
     }
 
     pub fn store(&mut self) -> &mut Store {
-        self.store.as_mut().expect("a world whose register is not the pair's own")
+        self.store.as_mut().expect("world has no external register")
     }
 
     pub fn trio(&mut self) -> &mut Trio {
         match &mut self.store {
             Some(Store::Voters(trio)) => trio,
-            _ => panic!("a world without a witness"),
+            _ => panic!("world has no witness"),
         }
     }
 
     pub fn etcd(&mut self) -> &mut Etcd {
         match &mut self.store {
             Some(Store::Etcd(etcd)) => etcd,
-            _ => panic!("a world without etcd"),
+            _ => panic!("world has no etcd"),
         }
     }
 
-    /// Uniform in `low..=high` (splitmix64).
+    /// Returns a uniformly distributed number in `low..=high` (splitmix64).
     pub fn random(&mut self, low: u64, high: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -342,7 +342,7 @@ impl World {
         }
     }
 
-    /// Everything works and runs again.
+    /// Repairs all paths and the register, and restarts all stopped nodes.
     pub fn recover(&mut self) {
         self.inject(Fault::Heal);
         self.recover_register();
@@ -353,7 +353,7 @@ impl World {
         }
     }
 
-    /// The register answers again.
+    /// Makes the external register available again.
     pub fn recover_register(&mut self) {
         if let Some(store) = &mut self.store {
             store.recover();
@@ -366,7 +366,7 @@ impl World {
 
     #[track_caller]
     fn node(&self, side: Side) -> &Node {
-        self.nodes[side as usize].as_ref().expect("runs")
+        self.nodes[side as usize].as_ref().expect("node should be running")
     }
 
     pub fn role(&self, side: Side) -> Role {
@@ -377,12 +377,12 @@ impl World {
         self.node(side).directive.silent
     }
 
-    /// Whether the node is joining and has restored the snapshots.
+    /// Returns whether the node is joining and has restored the snapshots.
     pub fn has_restored(&self, side: Side) -> bool {
         self.role(side) == Role::Joining && self.node(side).restored
     }
 
-    /// An operator's order, which may be refused.
+    /// Sends an operator command to the node, which may reject it.
     pub fn command(&mut self, side: Side, command: RoleCommand) {
         let now_us = self.now_us;
         if let Some(node) = &mut self.nodes[side as usize]
@@ -413,7 +413,7 @@ impl World {
         }
     }
 
-    /// Runs for at most `max_us` until `condition` holds, and returns whether it does. It checks once per millisecond.
+    /// Runs for at most `max_us` until `condition` holds, checking once per millisecond. Returns whether it holds.
     pub fn run_until(&mut self, max_us: u64, condition: impl Fn(&World) -> bool) -> bool {
         self.poll_until(1_000, max_us, condition)
     }
@@ -461,9 +461,9 @@ impl World {
         }
         let now_us = self.now_us;
         while let Some(PowerOff { target, holder, .. }) = self.fences().next_power_off(now_us) {
-            self.note(format!("{target:?} is switched off"));
+            self.note(format!("{target:?} was powered off"));
             self.tally.power_offs += 1;
-            // A node that holds the state must keep it when it switches its peer off.
+            // A node that holds the state must keep it when it powers off its peer.
             if self.nodes.iter().flatten().any(|node| Some(node.incarnation) == holder) {
                 self.stop(target);
             } else {
@@ -483,20 +483,20 @@ impl World {
         let died = [Side::A, Side::B].map(|side| !store.is_running(side as usize));
         for side in [Side::A, Side::B] {
             if self.is_running(side) && died[side as usize] {
-                self.trace.push(format!("{} {side:?} died writing", self.now_us));
+                self.trace.push(format!("{} {side:?} crashed during a write", self.now_us));
                 self.crash(side);
             }
         }
     }
 
-    /// A role without the state that was there before: right only if nobody holds that any more.
+    /// Checks a node that assumes a role with an empty state. This is valid only if no node holds the previous state.
     fn check_fresh_start(&mut self, side: Side) {
         let Directive { epoch, role, .. } = self.node(side).directive;
         let mut began = Epoch::default();
         if let Some(store) = &self.store {
             let held = store.view_before(epoch).is_some_and(|view| {
                 self.nodes[side.other() as usize].as_ref().is_some_and(|node| {
-                    // An empty state is as good as another one.
+                    // An empty state can be replaced by another without loss.
                     let role = node.directive.role;
                     let serves = matches!(role, Role::Primary(_) | Role::Backup);
                     let holds = serves && node.state.count > 0;
@@ -505,7 +505,7 @@ impl World {
                     holds && in_sync
                 })
             });
-            assert!(!held, "{side:?} began afresh while the state was held");
+            assert!(!held, "{side:?} started fresh although its peer held the state");
             self.checker.started(side);
             began = epoch;
         }
@@ -513,7 +513,7 @@ impl World {
             assert!(!self.checker.state_must_survive, "the state was dropped without a crash");
         }
         let state = if self.has_fence() {
-            // The epochs of a pair start again.
+            // A pair's epochs restart from the beginning.
             self.checker.started(side);
             self.checker.history.begin_unrelated()
         } else {
@@ -522,12 +522,12 @@ impl World {
         if let Some(node) = &mut self.nodes[side as usize] {
             (node.state, node.released) = (state, 0);
         }
-        self.trace.push(format!("{} {side:?} begins afresh as {role:?}", self.now_us));
+        self.trace.push(format!("{} {side:?} started fresh as {role:?}", self.now_us));
     }
 
-    /// Who serves is the primary of a view that was decided, and was in the in-sync set before,
-    /// unless it was handed all there is. Who gives the service away serves, and waits for its
-    /// successor, in the view that names that one; until the successor does, which is alone in it.
+    /// Asserts that a serving node is the primary of a decided view, and was in sync beforehand unless it received the
+    /// entire state. During a switchover, the old primary may still serve in the view that names its successor, with
+    /// its gate closed, but only until the successor starts serving.
     fn check_right_to_serve(&self, side: Side, before: Role) {
         let Some(store) = &self.store else { return };
         let Node { directive, incarnation, .. } = self.node(side);
@@ -539,17 +539,20 @@ impl World {
         if let Some(view) = store.view(epoch) {
             let switching_over = matches!(before, Role::Primary(_)) && waits;
             let switching_over = switching_over && view_before.is_some_and(is_primary);
-            assert!(is_primary(view) || switching_over, "{side:?} serves in epoch {epoch}");
+            assert!(
+                is_primary(view) || switching_over,
+                "{side:?} is serving in epoch {epoch} but is not its primary"
+            );
             let alone = view.in_sync.len() == 1;
-            assert!(alone || waits, "{side:?} waits for nobody in epoch {epoch}");
+            assert!(alone || waits, "{side:?} has an open gate despite a backup in epoch {epoch}");
             let other = self.nodes[side.other() as usize].as_ref().map(|node| node.directive);
             let serves =
                 |other: &Directive| matches!(other.role, Role::Primary(_)) && other.epoch == epoch;
-            assert!(!other.as_ref().is_some_and(serves), "both serve in epoch {epoch}");
+            assert!(!other.as_ref().is_some_and(serves), "both nodes are serving in epoch {epoch}");
         }
         if let (Role::Backup, Some(view)) = (before, view_before) {
             let in_sync = view.in_sync.iter().any(|node| node.incarnation == *incarnation);
-            assert!(in_sync, "{side:?}, which was not in sync, took over in epoch {epoch}");
+            assert!(in_sync, "{side:?} took over in epoch {epoch} without being in sync");
         }
     }
 
@@ -560,7 +563,7 @@ impl World {
             }
             let (to, path, payload) = first.remove();
             if let Some(node) = &mut self.nodes[to as usize] {
-                // A frozen node's receive rings keep what came first and drop the rest.
+                // Once a paused node's receive ring is full, newer datagrams are dropped.
                 let waiting = node.inbox.iter().filter(|(other, _)| *other == path).count();
                 if waiting < self.ring_capacity {
                     node.inbox.push((path, payload));
@@ -569,7 +572,7 @@ impl World {
         }
     }
 
-    /// One turn of a node's poll loop.
+    /// Runs one iteration of a node's poll loop.
     fn poll_once(&mut self, side: Side) {
         let period_us = self.random(50, 4 * self.step_us - 100);
         let now_us = self.now_us;
@@ -743,7 +746,7 @@ impl Node {
         }
     }
 
-    /// What the worker does with the directive: log an input, ship the log, release packets.
+    /// Simulates a worker following the directive: logs an input, sends the log and releases packets.
     fn work(&mut self, now_us: u64, before: Directive, out: &mut Vec<(Path, Payload)>) {
         let Directive { role, silent, quiesce, logs: [log, ..], .. } = self.directive;
         let carries_state = log.is_some_and(|log| log.carries_state);
@@ -752,7 +755,7 @@ impl Node {
         if before.logs[0].map(|log| (log.epoch, log.incarnation))
             != log.map(|log| (log.epoch, log.incarnation))
         {
-            // A pair begins with equal states; who joins has nothing.
+            // The nodes of a new pair start with equal states, whereas a joining node starts empty.
             self.confirmed = if carries_state { 0 } else { self.state.count };
             self.unconfirmed_since_us = None;
             self.snapshot_inputs = None;

@@ -18,7 +18,7 @@ fn plaintext_frame() -> Vec<u8> {
     frame
 }
 
-/// The next datagram of a sealer.
+/// Seals the test frame with the next nonce, and returns the datagram.
 fn next(sealer: &mut Sealer, nonces: &mut Nonces) -> Vec<u8> {
     let mut datagram = plaintext_frame();
     let trailer = sealer.seal(nonces, &mut datagram);
@@ -40,7 +40,7 @@ fn payload_is_encrypted_and_round_trips() {
     let datagram = first(&protection);
     assert_eq!(datagram.len(), plaintext_frame().len() + SEAL_BYTES);
     assert!(!datagram.windows(6).any(|bytes| bytes == b"client"));
-    assert_eq!(frame::address_of(&datagram), Ok(address()), "readable, so that it can be told");
+    assert_eq!(frame::address_of(&datagram), Ok(address()), "the address should stay in plaintext");
     let mut opener = Opener::new(address(), &protection);
     assert_eq!(open(&mut opener, &datagram), Ok(plaintext_frame()));
 }
@@ -54,9 +54,12 @@ fn every_bit_flip_and_truncation_is_rejected() {
             let mut changed = datagram.clone();
             changed[offset] ^= 1 << (offset % 8);
             assert!(open(&mut opener, &changed).is_err(), "byte {offset}");
-            assert!(open(&mut opener, &datagram[..offset]).is_err(), "cut at {offset}");
+            assert!(open(&mut opener, &datagram[..offset]).is_err(), "truncated to {offset} bytes");
         }
-        assert!(open(&mut opener, &datagram).is_ok(), "refusals cost the real one nothing");
+        assert!(
+            open(&mut opener, &datagram).is_ok(),
+            "rejected datagrams must not affect the genuine one"
+        );
     }
 }
 
@@ -65,7 +68,10 @@ fn each_datagram_opens_once_even_if_reordered() {
     let protection = sealed_with(&[b"secret"]);
     let (mut sealer, mut nonces) = (Sealer::new(address(), &protection), Nonces::default());
     let datagrams: Vec<_> = (0..5).map(|_| next(&mut sealer, &mut nonces)).collect();
-    assert_ne!(datagrams[0], datagrams[1], "the same frame never looks the same");
+    assert_ne!(
+        datagrams[0], datagrams[1],
+        "sealing the same frame twice must give different datagrams"
+    );
     let mut opener = Opener::new(address(), &protection);
     for at in [0, 4, 2, 1, 3] {
         assert!(open(&mut opener, &datagrams[at]).is_ok(), "{at}");
@@ -74,7 +80,7 @@ fn each_datagram_opens_once_even_if_reordered() {
     nonces.0 += window::WIDTH;
     assert!(open(&mut opener, &next(&mut sealer, &mut nonces)).is_ok());
     let mut fresh = Opener::new(address(), &protection);
-    assert!(open(&mut fresh, &datagrams[0]).is_ok(), "the numbers are the session's own");
+    assert!(open(&mut fresh, &datagrams[0]).is_ok(), "each opener has its own replay window");
 }
 
 #[test]
@@ -102,7 +108,7 @@ fn wrong_key_cluster_or_address_is_rejected() {
     assert!(matches!(checksum, SealError::Checksum { .. }));
     let unencrypted = first(&Protection::Checksum);
     let opened = open(&mut Opener::new(address(), &protection), &unencrypted);
-    assert!(opened.is_err(), "what is not sealed is refused where seals are expected");
+    assert!(opened.is_err(), "an unencrypted datagram must be rejected when encryption is enabled");
 }
 
 #[test]
@@ -121,7 +127,7 @@ fn key_rotation_loses_no_datagrams() {
         assert!(open(&mut opener, &next(&mut sealer, &mut nonces)).is_ok());
     }
     for datagram in &late {
-        assert!(open(&mut opener, datagram).is_ok(), "either key opens until one is dropped");
+        assert!(open(&mut opener, datagram).is_ok(), "both keys should work until one is removed");
         assert!(matches!(open(&mut opener, datagram), Err(SealError::Replayed(_))));
     }
     opener.set_protection(&new);
@@ -147,5 +153,9 @@ fn key_generation_advances_and_previous_one_still_opens() {
         forged[CLEAR_BYTES] ^= 1;
         assert!(open(&mut opener, &forged).is_err());
     }
-    assert_eq!(opener.cached.len(), MAX_CACHED_KEYS, "guesses take no memory");
+    assert_eq!(
+        opener.cached.len(),
+        MAX_CACHED_KEYS,
+        "forged datagrams must not grow the key cache"
+    );
 }

@@ -1,9 +1,9 @@
-//! Detects datagrams that came before (RFC 4303 3.4.3): a window of 1984 numbers. As in RFC 6479 it
-//! moves over a ring of words, so nothing is ever shifted.
+//! Replay detection (RFC 4303 3.4.3) with a sliding window of 1984 nonces. As in RFC 6479, the window is a ring of
+//! words, so no bits are ever shifted.
 
 const WORDS: u64 = 32;
 const BITS: u64 = u64::BITS as u64;
-/// How many nonces the window covers. One word is always about to be reused.
+/// The number of nonces that the window covers. One word is excluded, because it is about to be reused.
 pub const WIDTH: u64 = (WORDS - 1) * BITS;
 
 #[derive(Debug, Clone, Default)]
@@ -13,7 +13,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether `nonce` is new. Numbers older than the window count as replays.
+    /// Returns whether `nonce` has not been received before. Nonces older than the window count as replays.
     pub fn admits(&self, nonce: u64) -> bool {
         let age = self.newest.saturating_sub(nonce);
         nonce > self.newest || (age < WIDTH && self.seen[word(nonce)] & bit(nonce) == 0)
@@ -54,9 +54,9 @@ mod tests {
         for nonce in [0, 5, 3, 4, 1, 2, 100, 99, WIDTH + 90] {
             assert!(window.admits(nonce), "{nonce}");
             window.mark_received(nonce);
-            assert!(!window.admits(nonce), "{nonce} again");
+            assert!(!window.admits(nonce), "{nonce} was accepted twice");
         }
-        assert!(!window.admits(90), "too old to be known");
+        assert!(!window.admits(90), "a nonce older than the window must be rejected");
         assert!(window.admits(91));
     }
 
@@ -66,7 +66,7 @@ mod tests {
             let (mut window, mut received) = (Window::default(), HashSet::new());
             let (mut base, mut newest) = (0, 0);
             for step in steps {
-                // Mostly near the newest, now and then far ahead.
+                // Stay near the newest nonce most of the time, with an occasional jump far ahead.
                 base += if step % 97 == 0 { step * 50 } else { 1 };
                 let nonce = base + step % 2_200;
                 let in_window = nonce > newest || newest - nonce < WIDTH;

@@ -1,55 +1,57 @@
-//! What a session did, and why it refused datagrams.
+//! Session statistics, and the reasons for rejecting datagrams.
 
 use crate::frame::FrameError;
 use crate::record::RecordError;
 use crate::seal::SealError;
 
-/// Why a datagram was refused. Each reason has a counter in [`SessionCounters`]. A confirmation
-/// that shares the datagram with refused data was still taken.
+/// The reason a datagram was rejected. Each reason has a counter in [`SessionCounters`]. A confirmation in the same
+/// datagram as rejected data is still applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
     #[error("the session is not open")]
     Closed,
-    #[error("not a frame: {0}")]
+    #[error("malformed frame: {0}")]
     Malformed(#[from] FrameError),
-    #[error("frame of channel {carried} came to channel {ours}")]
+    #[error("frame for channel {carried} received on channel {ours}")]
     Channel { carried: u16, ours: u16 },
-    #[error("frame of epoch {carried} is older than epoch {ours}")]
+    #[error("frame epoch {carried} is older than the current epoch {ours}")]
     StaleEpoch { carried: u64, ours: u64 },
-    #[error("frame of epoch {carried} is ahead of epoch {ours}")]
+    #[error("frame epoch {carried} is newer than the current epoch {ours}")]
     FutureEpoch { carried: u64, ours: u64 },
-    #[error("frame is from another run of the peer, or for another run of this node")]
+    #[error("frame belongs to a different incarnation of the peer or of this node")]
     Incarnation,
     #[error(transparent)]
     Seal(#[from] SealError),
-    #[error("frame has {length} bytes of payload, at most {limit} fit: the link's MTU differs")]
+    #[error(
+        "frame payload of {length} bytes exceeds the limit of {limit}: the nodes have different link MTUs"
+    )]
     FrameTooLong { length: usize, limit: usize },
-    #[error("frame {0} is already held")]
+    #[error("duplicate frame {0}")]
     Duplicate(u64),
     #[error("frame {sequence} is beyond the window, which ends at {end}")]
     BeyondWindow { sequence: u64, end: u64 },
-    #[error("frame {0} does not fit the log of batches that wait to be applied")]
+    #[error("no space for frame {0} in the buffer of unapplied batches")]
     NoRoom(u64),
-    #[error("confirmation of frames that were never sent")]
+    #[error("confirmation covers frames that were never sent")]
     ConfirmsUnsent,
-    #[error("batch is longer than {limit} bytes: this node is out of sync")]
+    #[error("batch exceeds {limit} bytes; this node is out of sync")]
     BatchTooLong { limit: usize },
-    #[error("batch is not made of records: {0}; this node is out of sync")]
+    #[error("malformed batch: {0}; this node is out of sync")]
     TornBatch(RecordError),
-    #[error("this node refused part of the log before and is out of sync until the next epoch")]
+    #[error("this node rejected an earlier batch and is out of sync until the next epoch")]
     OutOfSync,
 }
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// What a session did since it was made, over all its epochs.
+        /// A session's counters, accumulated over all epochs since its creation.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct SessionCounters {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl SessionCounters {
-            /// Each counter with its name, in the order of the list.
+            /// Iterates over the name and value of each counter, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
@@ -58,26 +60,26 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Data frames sent for the first time, and their payload.
+    /// Data frames sent, excluding retransmissions. `bytes_sent` counts their payload bytes.
     frames_sent,
     bytes_sent,
-    /// Data frames sent again, and how often the timer (not a gap report) was the reason.
+    /// Data frames retransmitted. `timeouts` counts expirations of the retransmission timer.
     frames_retransmitted,
     timeouts,
     batches_closed,
     batches_confirmed,
-    /// Times a record found no room in the window.
+    /// Records that could not be appended because the window was full.
     window_full,
-    /// Most frames that were unconfirmed at once.
+    /// Peak number of unconfirmed frames.
     window_high_water,
     confirms_sent,
     confirms_received,
-    /// Data frames accepted, and their payload; how many of them came out of order.
+    /// Data frames accepted. The next two counters are their payload bytes and the number that arrived out of order.
     frames_received,
     bytes_received,
     frames_out_of_order,
     batches_received,
-    /// Refused datagrams by reason, in the order of [`Rejected`].
+    /// Rejected datagrams. This counter and those that follow correspond to the variants of [`Rejected`].
     rejected_closed,
     rejected_malformed,
     rejected_version,

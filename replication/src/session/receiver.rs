@@ -1,4 +1,4 @@
-//! The receiving half: puts frames in order, passes on whole batches, makes confirmations.
+//! The receive side of a session. It reorders frames, delivers complete batches and generates confirmations.
 
 use arrayvec::ArrayVec;
 
@@ -9,19 +9,19 @@ use contract::BatchNumber;
 use super::config::SessionConfig;
 use super::counters::{Rejected, SessionCounters};
 
-/// Minimum interval between confirmations that only report gaps or duplicates.
+/// The minimum interval between confirmations that only report gaps or duplicates.
 const URGENT_INTERVAL_US: u64 = 100;
 
 /// A frame that arrived out of order.
 #[derive(Debug, Clone, Copy, Default)]
 struct Slot {
-    /// 0: the slot is empty.
+    /// The payload length in bytes, or 0 if the slot is empty.
     length: u32,
     batch_end: bool,
 }
 
-/// Frames below `delivery.expected` went to the log; some of those from there to `highest` are in
-/// the ring.
+/// The receiver state. Frames below `delivery.expected` have been delivered to the log. Frames between there and
+/// `highest` are buffered in the ring if they have arrived.
 #[derive(Debug)]
 pub(super) struct Receiver {
     slots: Box<[Slot]>,
@@ -29,7 +29,7 @@ pub(super) struct Receiver {
     payload_bytes: usize,
     highest: u64,
     delivery: Delivery,
-    /// What the last confirmation promised: room for frames below this one.
+    /// The credit limit in the last confirmation. Frames below this sequence number are guaranteed space.
     advertised_limit: u64,
     unconfirmed_bytes: usize,
     unconfirmed_since_us: Option<u64>,
@@ -54,7 +54,7 @@ impl Receiver {
         }
     }
 
-    /// Back to the state of a new receiver; the buffers stay.
+    /// Resets the receiver to its initial state, keeping its buffers allocated.
     pub(super) fn reset(&mut self) {
         self.slots.fill(Slot::default());
         self.highest = 0;
@@ -71,12 +71,12 @@ impl Receiver {
     }
 
     fn index(&self, sequence: u64) -> usize {
-        // The window is a power of two (asserted at construction).
+        // The window size is a power of two, as asserted at construction.
         sequence as usize & (self.slots.len() - 1)
     }
 
-    /// Frames below the returned one certainly find a slot and room in the log. It never falls:
-    /// a frame takes no more of the log than what is counted for it here.
+    /// Returns the sequence number below which every frame is guaranteed a slot and space in the log. The limit never
+    /// decreases, because a frame cannot use more log space than is budgeted for it here.
     fn limit(&self, log: &ReceivedLog) -> u64 {
         let in_log = log.free() / (self.payload_bytes + PREFIX_BYTES);
         self.delivery.expected + in_log.min(self.slots.len()) as u64
@@ -97,7 +97,7 @@ impl Receiver {
             let (length, limit) = (data.payload.len(), self.payload_bytes);
             return Err(Rejected::FrameTooLong { length, limit });
         }
-        // Each refusal below triggers an urgent confirmation, to update the sender.
+        // Each rejection below triggers an urgent confirmation to bring the sender up to date.
         if sequence < self.delivery.expected {
             self.urgent = true;
             return Err(Rejected::Duplicate(sequence));
@@ -159,7 +159,7 @@ impl Receiver {
     }
 }
 
-/// Timing and content of confirmations.
+/// Scheduling and building confirmations.
 impl Receiver {
     pub(super) fn confirm_due(
         &self,
@@ -188,13 +188,13 @@ impl Receiver {
         [delayed_us, urgent_us].into_iter().flatten().min()
     }
 
-    /// The last confirmation may be lost.
+    /// Schedules an immediate confirmation, because the last one may have been lost.
     pub(super) fn resend_confirmation(&mut self) {
         self.urgent = true;
         self.confirmed_at_us = None;
     }
 
-    /// Whether the sender may be stalled and can now get more credit.
+    /// Returns whether the sender may be low on credit and enough space has been freed to grant more.
     fn credit_update_due(&self, idle: bool, log: &ReceivedLog) -> bool {
         let window = self.slots.len() as u64;
         let remaining_credit = self.advertised_limit.saturating_sub(self.delivery.expected);
@@ -223,7 +223,7 @@ impl Receiver {
         gaps
     }
 
-    /// How many frames from `sequence` on are there, or are not.
+    /// Returns the length of the run of present or absent frames that starts at `sequence`.
     fn run_length(&self, sequence: u64, present: bool) -> u32 {
         let run = (sequence..self.highest)
             .take_while(|&sequence| (self.slots[self.index(sequence)].length != 0) == present)
@@ -240,11 +240,11 @@ impl Receiver {
     }
 }
 
-/// Hands frames in order to the log, and batches to its consumer.
+/// Delivers in-order frames to the log, and commits complete batches for its consumer.
 #[derive(Debug)]
 struct Delivery {
     max_batch_bytes: usize,
-    /// The next frame to hand on.
+    /// The sequence number of the next frame to deliver.
     expected: u64,
     mid_batch: bool,
     received: BatchNumber,
@@ -262,7 +262,7 @@ impl Delivery {
         }
     }
 
-    /// Hands on the frame `expected`.
+    /// Delivers the frame with sequence number `expected`.
     fn deliver(
         &mut self,
         payload: &[u8],
@@ -285,8 +285,8 @@ impl Delivery {
         Ok(())
     }
 
-    /// No room: the sender will try again. Anything else in an undamaged frame of the right peer
-    /// means that the log cannot be followed any more.
+    /// Converts a staging error to a rejection. A full log is temporary, and the sender will retry. Any other error in
+    /// an intact frame from the right peer means that this node can no longer follow the log.
     fn reject(&mut self, error: StageError) -> Rejected {
         match error {
             StageError::NoSpace => Rejected::NoRoom(self.expected),

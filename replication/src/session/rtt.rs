@@ -1,6 +1,6 @@
-//! Round-trip estimate and retransmission timeout, after RFC 6298 with bounds that fit a link.
+//! RTT estimation and retransmission timeout, based on RFC 6298 with bounds suited to the replication link.
 
-/// Smoothed round-trip time of one direction, in microseconds.
+/// The RTT estimator for one direction of a session. All times are in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rtt {
     smoothed_us: Option<u64>,
@@ -14,7 +14,7 @@ impl Rtt {
         Rtt { smoothed_us: None, variation_us: 0, min_timeout_us, max_timeout_us }
     }
 
-    /// RFC 6298 2.2 and 2.3. Samples of frames sent twice must not come here (Karn's rule).
+    /// Adds a sample (RFC 6298 2.2, 2.3). The caller must not sample retransmitted frames (Karn's algorithm).
     pub(super) fn sample(&mut self, rtt_us: u64) {
         match self.smoothed_us {
             None => {
@@ -33,8 +33,8 @@ impl Rtt {
         self.smoothed_us
     }
 
-    /// The timeout after `backoff` expiries in a row. Before the first sample it is twice the
-    /// floor.
+    /// Returns the timeout after `backoff` consecutive expirations. Before the first sample, the base timeout is twice
+    /// the minimum.
     pub(super) fn timeout_us(&self, backoff: u32) -> u64 {
         let base_us = match self.smoothed_us {
             None => 2 * self.min_timeout_us,
@@ -44,8 +44,8 @@ impl Rtt {
         (base_us << backoff.min(16)).min(self.max_timeout_us)
     }
 
-    /// The age at which a frame in a reported gap counts as lost, not as reordered or still in flight: 5/4 of a round
-    /// trip (compare RFC 9002 6.1.2).
+    /// Returns the age at which a frame in a reported gap is considered lost rather than reordered or still in flight.
+    /// This is 5/4 of the RTT (compare RFC 9002 6.1.2).
     pub(super) fn loss_delay_us(&self) -> u64 {
         const FLOOR_US: u64 = 50;
         let delay_us = self.smoothed_us.map_or(FLOOR_US, |smoothed_us| smoothed_us * 5 / 4);

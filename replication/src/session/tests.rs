@@ -1,4 +1,4 @@
-//! Two sessions and a link that loses, delays, doubles, damages, cuts and replays, in virtual time.
+//! Session tests in virtual time, over a link that drops, delays, duplicates, corrupts, truncates and replays.
 
 mod pair;
 
@@ -12,8 +12,8 @@ use contract::keys::KeyRing;
 
 use pair::{A, B, LinkFaults, Node, Pair, config, sealed, smallest_log};
 
-/// Sends `batches` in each direction that `both` asks for; checks that all arrive exactly once, in
-/// order, and are confirmed. Returns the virtual time it took.
+/// Sends `batches` batches from A to B, and also from B to A if `both` is set. Checks that every batch is delivered
+/// exactly once, in order, and is confirmed. Returns the elapsed virtual time.
 fn exchange(faults: LinkFaults, seed: u64, batches: usize, both: bool, pops: [usize; 2]) -> u64 {
     let mut pair = Pair::new(config(), faults, seed);
     let mut sent = [Vec::new(), Vec::new()];
@@ -26,10 +26,16 @@ fn exchange(faults: LinkFaults, seed: u64, batches: usize, both: bool, pops: [us
     }
     while !pair.settled(pops) {
         pair.tick(pops);
-        assert!(pair.now_us < 60_000_000, "seed {seed}: no end in sight");
+        assert!(pair.now_us < 60_000_000, "seed {seed}: the exchange did not finish in time");
     }
-    assert!(pair.nodes[1].applied == sent[0], "seed {seed}: a to b differs");
-    assert!(pair.nodes[0].applied == sent[1], "seed {seed}: b to a differs");
+    assert!(
+        pair.nodes[1].applied == sent[0],
+        "seed {seed}: B received different records than A sent"
+    );
+    assert!(
+        pair.nodes[0].applied == sent[1],
+        "seed {seed}: A received different records than B sent"
+    );
     for node in &pair.nodes {
         assert!(!node.session.is_out_of_sync());
         assert_eq!(node.session.unconfirmed_since_us(), None);
@@ -55,7 +61,7 @@ fn lossless_link_sends_every_frame_once() {
     let received = pair.nodes[1].session.counters();
     assert_eq!(received.frames_received, counters.frames_sent);
     assert_eq!(received.batches_received, counters.batches_confirmed);
-    assert!(received.confirms_sent < counters.frames_sent, "confirmations are cumulative");
+    assert!(received.confirms_sent < counters.frames_sent, "confirmations should be cumulative");
 }
 
 #[test]
@@ -63,7 +69,7 @@ fn confirmation_can_arrive_while_a_batch_is_open() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 2);
     let append = |pair: &mut Pair, body: u8| {
         let session = &mut pair.nodes[0].session;
-        session.append(0, RecordKind::Input, &[&[body; 100]]).expect("room");
+        session.append(0, RecordKind::Input, &[&[body; 100]]).expect("the window has space");
     };
     append(&mut pair, 1);
     pair.nodes[0].session.close_batch();
@@ -111,7 +117,10 @@ fn gap_report_triggers_retransmission_before_timeout() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 11);
     for i in 0..60_u8 {
         pair.wire.faults.lost = if i == 20 { 100 } else { 0 };
-        pair.nodes[0].session.append(0, RecordKind::Input, &[&[i; 100]]).expect("room");
+        pair.nodes[0]
+            .session
+            .append(0, RecordKind::Input, &[&[i; 100]])
+            .expect("the window has space");
         pair.nodes[0].session.close_batch();
         pair.tick([0, 10]);
     }
@@ -127,7 +136,10 @@ fn gap_report_triggers_retransmission_before_timeout() {
 fn fully_lost_burst_is_recovered_with_one_timeout() {
     let mut pair = Pair::new(config(), LinkFaults { lost: 100, ..LinkFaults::default() }, 12);
     for i in 0..30_u8 {
-        pair.nodes[0].session.append(0, RecordKind::Input, &[&[i; 100]]).expect("room");
+        pair.nodes[0]
+            .session
+            .append(0, RecordKind::Input, &[&[i; 100]])
+            .expect("the window has space");
         pair.nodes[0].session.close_batch();
     }
     pair.tick([0, 0]);
@@ -144,7 +156,7 @@ fn link_failover_retransmits_frames_immediately_once() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 14);
     let append = |pair: &mut Pair, value| {
         let session = &mut pair.nodes[0].session;
-        session.append(0, RecordKind::Input, &[&[value; 100]]).expect("room");
+        session.append(0, RecordKind::Input, &[&[value; 100]]).expect("the window has space");
         session.close_batch();
     };
     append(&mut pair, 0);
@@ -167,7 +179,7 @@ fn link_failover_retransmits_frames_immediately_once() {
 #[test]
 fn link_failover_resends_confirmation_immediately() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 15);
-    pair.nodes[0].session.append(0, RecordKind::Kick, &[]).expect("room");
+    pair.nodes[0].session.append(0, RecordKind::Kick, &[]).expect("the window has space");
     pair.nodes[0].session.close_batch();
     pair.tick([0, 1]);
     pair.wire.faults.lost = 100;
@@ -180,7 +192,7 @@ fn link_failover_resends_confirmation_immediately() {
     assert_eq!(pair.nodes[0].session.counters().frames_retransmitted, 0);
 }
 
-/// A pair whose consumer stands still until the sender may send no more.
+/// Returns a pair whose consumer has stalled for long enough to block the sender.
 fn stalled_pair(seed: u64) -> Pair {
     let mut pair = Pair::new(config(), LinkFaults::default(), seed);
     let mut sent = Vec::new();
@@ -200,7 +212,7 @@ fn new_credit_is_advertised_immediately() {
         pair.tick([0, 1_000]);
     }
     let probes = pair.nodes[0].session.counters().timeouts - probes;
-    assert_eq!(probes, 0, "the sender did not have to ask");
+    assert_eq!(probes, 0, "the sender should not have to probe for credit");
 }
 
 #[test]
@@ -210,7 +222,7 @@ fn sender_probes_when_the_credit_update_is_lost() {
     let mut sender = Session::new(config);
     sender.open(Epoch(1), A, B, &Protection::Checksum);
     let empty = smallest_log(&config);
-    // The peer says that it has room for no frame at all.
+    // The peer advertises zero credit.
     let zero_credit = Confirm { next: 0, credit: 0, gaps: [].into_iter().collect() };
     sender.sender.set_limit(0);
     sender
@@ -219,19 +231,19 @@ fn sender_probes_when_the_credit_update_is_lost() {
             &mut forged(address().reversed(), Some(&zero_credit), None),
             &mut smallest_log(&config),
         )
-        .expect("well formed");
-    sender.append(0, RecordKind::Kick, &[]).expect("room");
+        .expect("the confirmation is well formed");
+    sender.append(0, RecordKind::Kick, &[]).expect("the window has space");
     sender.close_batch();
     let nonces = &mut Nonces::default();
-    sender.poll_transmit(10, true, &empty, nonces, &mut |_| panic!("there is no room"));
-    let deadline_us = sender.next_deadline_us().expect("the timer runs");
+    sender.poll_transmit(10, true, &empty, nonces, &mut |_| panic!("sent a frame without credit"));
+    let deadline_us = sender.next_deadline_us().expect("the probe timer is running");
     let mut probes = 0;
     sender.poll_transmit(deadline_us, true, &empty, nonces, &mut |sending| {
         probes += 1;
         receiver.receive(deadline_us, &mut sending.to_vec(), &mut log).is_ok()
     });
     assert_eq!(probes, 1);
-    assert!(!log.is_empty(), "a question is a frame like any other");
+    assert!(!log.is_empty(), "the probe should be delivered like any other frame");
 }
 
 #[test]
@@ -253,12 +265,16 @@ fn stalled_consumer_blocks_the_sender_until_it_resumes() {
     let [a, b] = &pair.nodes;
     assert!(
         a.session.available_bytes() < config().max_batch_bytes,
-        "back-pressure reached the sender"
+        "backpressure should reach the sender"
     );
     assert!(!a.session.all_confirmed());
-    assert_eq!(a.session.confirmed(), b.log.received(), "confirmed is what the log holds");
+    assert_eq!(
+        a.session.confirmed(),
+        b.log.received(),
+        "exactly the batches in the peer's log should be confirmed"
+    );
     let probes = a.session.counters().frames_retransmitted + a.session.counters().timeouts;
-    assert!(probes < 1_000, "a full log is asked gently: {probes} times in 200 ms");
+    assert!(probes < 1_000, "too many probes of a full log: {probes} in 200 ms");
     while !pair.settled([0, 1]) {
         pair.tick([0, 50]);
     }
@@ -268,7 +284,7 @@ fn stalled_consumer_blocks_the_sender_until_it_resumes() {
 #[test]
 fn duplicate_frame_triggers_a_new_confirmation() {
     let mut pair = Pair::new(config(), LinkFaults { lost: 0, ..LinkFaults::default() }, 2);
-    pair.nodes[0].session.append(0, RecordKind::Kick, &[]).expect("room");
+    pair.nodes[0].session.append(0, RecordKind::Kick, &[]).expect("the window has space");
     pair.nodes[0].session.close_batch();
     pair.tick([0, 1]);
     pair.wire.faults.lost = 100;
@@ -283,7 +299,7 @@ fn duplicate_frame_triggers_a_new_confirmation() {
         pair.tick([0, 1]);
     }
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber(1));
-    assert_eq!(pair.nodes[1].applied.len(), 1, "delivered once");
+    assert_eq!(pair.nodes[1].applied.len(), 1, "the record should be delivered only once");
     assert!(pair.nodes[1].session.counters().rejected_duplicate > 0);
 }
 
@@ -291,8 +307,8 @@ fn duplicate_frame_triggers_a_new_confirmation() {
 fn batch_is_confirmed_only_when_fully_received() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 3);
     let big = vec![7; 3_000];
-    pair.nodes[0].session.append(0, RecordKind::Input, &[&big]).expect("room");
-    // Whole frames of the open batch travel already, its last one does not.
+    pair.nodes[0].session.append(0, RecordKind::Input, &[&big]).expect("the window has space");
+    // The full frames of the open batch are sent right away, but its last frame is held back.
     for _ in 0..100 {
         pair.tick([0, 10]);
     }
@@ -310,7 +326,10 @@ fn batch_is_confirmed_only_when_fully_received() {
 #[test]
 fn new_epoch_rejects_old_frames_and_drops_partial_batch() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 4);
-    pair.nodes[0].session.append(0, RecordKind::Input, &[&[1; 2_000]]).expect("room");
+    pair.nodes[0]
+        .session
+        .append(0, RecordKind::Input, &[&[1; 2_000]])
+        .expect("the window has space");
     for _ in 0..20 {
         pair.tick([0, 10]);
     }
@@ -332,12 +351,12 @@ fn new_epoch_rejects_old_frames_and_drops_partial_batch() {
     while !pair.settled([0, 1]) {
         pair.tick([0, 100]);
     }
-    assert_eq!(sent[0].0, 1, "positions start over");
+    assert_eq!(sent[0].0, 1, "batch numbers should restart at 1");
     assert!(pair.nodes[1].applied == sent);
 }
 
-/// A datagram from A to B as a well-meaning, confused or hostile peer might build it, for sessions
-/// without encryption: the number of a sealed one would have to be new each time.
+/// Builds an arbitrary datagram, as a correct, buggy or malicious peer might. It is unencrypted, because a sealed
+/// datagram would need a fresh nonce each time.
 fn forged(address: Address, confirm: Option<&Confirm>, data: Option<&Data<'_>>) -> Vec<u8> {
     let mut datagram = frame::encode(&address, confirm, data).to_vec();
     datagram.extend_from_slice(data.map_or(&[], |data| data.payload));
@@ -364,7 +383,9 @@ fn wrong_address_is_rejected_with_reason_and_counted() {
     let kick = header(0, RecordKind::Kick, 0);
     let data = Data { sequence: 0, batch_end: true, payload: &kick };
     let mut rejection = |address| {
-        session.receive(0, &mut forged(address, None, Some(&data)), &mut log).expect_err("refused")
+        session
+            .receive(0, &mut forged(address, None, Some(&data)), &mut log)
+            .expect_err("the address is wrong")
     };
     let newer = Address { epoch: Epoch(2), ..address() };
     assert_eq!(rejection(newer), Rejected::FutureEpoch { carried: 2, ours: 1 });
@@ -428,7 +449,9 @@ fn torn_batch_causes_out_of_sync_until_next_epoch() {
     let mut good = forged(address(), None, Some(&good));
     assert_eq!(session.receive(0, &mut good, &mut log), Err(Rejected::OutOfSync));
     let nonces = &mut Nonces::default();
-    session.poll_transmit(1_000, true, &log, nonces, &mut |_| panic!("nothing to confirm"));
+    session.poll_transmit(1_000, true, &log, nonces, &mut |_| {
+        panic!("an out-of-sync session sent a confirmation")
+    });
     assert!(log.is_empty());
 
     session.open(Epoch(2), B, A, &Protection::Checksum);
@@ -459,7 +482,7 @@ fn full_window_rejects_records_until_confirmed() {
     while pair.nodes[0].session.append(0, RecordKind::Input, &[&body]).is_ok() {
         appended += 1;
     }
-    assert!(appended > 30, "the window takes what it is made for: {appended}");
+    assert!(appended > 30, "the window was full after only {appended} records");
     assert_eq!(
         pair.nodes[0].session.append(0, RecordKind::Input, &[&body]),
         Err(AppendError::Full)
@@ -485,14 +508,18 @@ fn frame_refused_by_the_nic_is_offered_again() {
     let (mut receiver, mut log) = backup();
     let empty = smallest_log(&config());
     for i in 0..40_u8 {
-        sender.append(0, RecordKind::Input, &[&[i; 200]]).expect("room");
+        sender.append(0, RecordKind::Input, &[&[i; 200]]).expect("the window has space");
         sender.close_batch();
     }
     let mut delivered = 0;
     let mut now_us = 5;
     let nonces = &mut Nonces::default();
     sender.poll_transmit(now_us, false, &empty, nonces, &mut |_| false);
-    assert_eq!(sender.unconfirmed_since_us(), Some(5), "a dead NIC is seen as waiting");
+    assert_eq!(
+        sender.unconfirmed_since_us(),
+        Some(5),
+        "a frame blocked by the NIC should count as unconfirmed"
+    );
     while !sender.all_confirmed() {
         now_us += 10;
         let mut budget = 1;
@@ -506,7 +533,9 @@ fn frame_refused_by_the_nic_is_offered_again() {
             true
         });
         for mut datagram in wire {
-            receiver.receive(now_us, &mut datagram, &mut log).expect("in order, once");
+            receiver
+                .receive(now_us, &mut datagram, &mut log)
+                .expect("each frame arrives once and in order");
             delivered += 1;
         }
         let mut responses = Vec::new();
@@ -516,7 +545,7 @@ fn frame_refused_by_the_nic_is_offered_again() {
         });
         for mut response in responses {
             let mut unused = smallest_log(&config());
-            sender.receive(now_us, &mut response, &mut unused).expect("a confirmation");
+            sender.receive(now_us, &mut response, &mut unused).expect("the confirmation is valid");
         }
     }
     assert_eq!(delivered, 40);
@@ -529,7 +558,7 @@ fn deadline_covers_retransmission_and_delayed_confirmation() {
     sender.open(Epoch(1), A, B, &Protection::Checksum);
     let (mut receiver, mut log) = backup();
     assert_eq!(sender.next_deadline_us(), None);
-    sender.append(0, RecordKind::Kick, &[]).expect("room");
+    sender.append(0, RecordKind::Kick, &[]).expect("the window has space");
     sender.close_batch();
     assert_eq!(sender.next_deadline_us(), Some(0));
     let mut datagram = Vec::new();
@@ -539,9 +568,11 @@ fn deadline_covers_retransmission_and_delayed_confirmation() {
         true
     });
     assert_eq!(sender.next_deadline_us(), Some(100 + 2 * config().retransmit_min_us));
-    receiver.receive(150, &mut datagram, &mut log).expect("good");
+    receiver.receive(150, &mut datagram, &mut log).expect("the datagram is valid");
     assert_eq!(receiver.next_deadline_us(), Some(150 + config().confirm_delay_us));
-    receiver.poll_transmit(160, false, &log, nonces, &mut |_| panic!("not idle, not due"));
+    receiver.poll_transmit(160, false, &log, nonces, &mut |_| {
+        panic!("confirmed before the delay expired while not idle")
+    });
     let mut confirms = 0;
     receiver.poll_transmit(350, false, &log, nonces, &mut |_| {
         confirms += 1;
@@ -550,7 +581,7 @@ fn deadline_covers_retransmission_and_delayed_confirmation() {
     assert_eq!((confirms, receiver.next_deadline_us()), (1, None));
 }
 
-/// What a frame with a good checksum may say: anything near the truth, and far from it.
+/// Generates frames with a valid checksum and arbitrary fields, ranging from plausible to far out of range.
 fn forgeries() -> impl Strategy<Value = Vec<u8>> {
     let sequences = || prop_oneof![8 => 0..90_u64, 1 => any::<u64>()];
     let kicks = (1..20_usize).prop_map(|n| header(0, RecordKind::Kick, 0).repeat(n));
@@ -601,7 +632,7 @@ fn encrypted_session_counts_and_ignores_forged_frames() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 7);
     let other = Protection::Sealed(KeyRing::single("lab", b"other"));
     let send = |session: &mut Session, nonces: &mut Nonces| {
-        session.append(0, RecordKind::Kick, &[]).expect("room");
+        session.append(0, RecordKind::Kick, &[]).expect("the window has space");
         session.close_batch();
         let mut sent = Vec::new();
         session.poll_transmit(0, true, &smallest_log(&config()), nonces, &mut |sending| {
@@ -622,8 +653,12 @@ fn encrypted_session_counts_and_ignores_forged_frames() {
     assert!(matches!(result, Err(Rejected::Seal(SealError::UnknownKey(_)))));
     let result = session.receive(1, &mut forged, log);
     assert_eq!(result, Err(Rejected::Seal(SealError::Unauthentic)));
-    assert_eq!(session.last_received_us(), None, "nobody who matters was heard");
-    session.receive(1, &mut good.clone(), log).expect("the peer's own word");
+    assert_eq!(
+        session.last_received_us(),
+        None,
+        "rejected datagrams must not count as peer activity"
+    );
+    session.receive(1, &mut good.clone(), log).expect("the peer's datagram is authentic");
     let result = session.receive(1, &mut good.clone(), log);
     assert_eq!(result, Err(Rejected::Seal(SealError::Replayed(0))));
     let counters = session.counters();

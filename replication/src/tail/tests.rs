@@ -4,12 +4,12 @@ use super::*;
 
 const SHARDS: u16 = 3;
 
-/// A record as bytes.
+/// Encodes a record.
 fn bytes(shard: u16, kind: RecordKind, body: &[u8]) -> Vec<u8> {
     [&header(shard, kind, body.len() as u32)[..], body].concat()
 }
 
-/// The body of the step at a place: no two are alike.
+/// Returns a unique body for the step at a log position.
 fn body(position: u64) -> Vec<u8> {
     [&position.to_le_bytes()[..], &vec![7; (position % 5) as usize]].concat()
 }
@@ -24,10 +24,10 @@ fn watermark(position: u64, lsn: u64, held: u64) -> Vec<u8> {
 }
 
 fn observe(tail: &mut Tail, record: &[u8]) {
-    tail.observe(&Record::parse(record).expect("well formed").0);
+    tail.observe(&Record::parse(record).expect("the record is well formed").0);
 }
 
-/// All that `from` gives, in portions of so many records; what `to` makes a step of.
+/// Transfers `from` to `to` in rounds of `per_round` records. Returns the applied steps and whether it completed.
 fn transfer(from: &Tail, to: &mut Tail, per_round: usize) -> (Vec<Vec<u8>>, bool) {
     let (mut sender, mut receiver) = (TailSender::default(), TailReceiver::default());
     let mut steps = Vec::new();
@@ -41,7 +41,7 @@ fn transfer(from: &Tail, to: &mut Tail, per_round: usize) -> (Vec<Vec<u8>>, bool
             accepted
         });
         for record in &records {
-            let (record, _) = Record::parse(record).expect("well formed");
+            let (record, _) = Record::parse(record).expect("the record is well formed");
             if receiver.receive(to, &record) {
                 steps.push(record.body.to_vec());
             }
@@ -50,7 +50,7 @@ fn transfer(from: &Tail, to: &mut Tail, per_round: usize) -> (Vec<Vec<u8>>, bool
     (steps, receiver.is_complete())
 }
 
-/// What a worker logs in loops of so many steps each, and the number of loops held when each ends.
+/// Builds a log. Each pair is an iteration's step count and the number of further iterations that all nodes have.
 fn log(iterations: &[(u64, u64)]) -> Vec<Vec<u8>> {
     let (mut position, mut held, mut records) = (0, 0, Vec::new());
     for (lsn, (steps, newly_held)) in (1..).zip(iterations) {
@@ -64,14 +64,14 @@ fn log(iterations: &[(u64, u64)]) -> Vec<Vec<u8>> {
     records
 }
 
-/// The step that follows what these records tell.
+/// Returns the log position after `records`.
 fn end_position(records: &[Vec<u8>]) -> u64 {
     let steps = records.iter().filter(|record| record[2] == RecordKind::Input as u8);
     steps.count() as u64
 }
 
 proptest! {
-    /// Two nodes that have the log up to different records; none has less than what is held.
+    /// Two nodes have the log up to different records, and both have everything that the watermark reports as held.
     #[test]
     fn lagging_node_gets_each_missing_step_exactly_once(
         iterations in prop::collection::vec((0..5_u64, 0..3_u64), 1..30),
@@ -83,9 +83,9 @@ proptest! {
         source.begin(Some(0));
         ahead.iter().for_each(|record| observe(&mut source, record));
         prop_assert_eq!(source.position(), Some(end_position(ahead)));
-        // It had the loops that the giver was told are held by all.
+        // The lagging node has at least the iterations that the source's last watermark reports as held by all.
         let held = ahead.iter().rev().find_map(|record| {
-            Record::parse(record).expect("well formed").0.watermark()
+            Record::parse(record).expect("the record is well formed").0.watermark()
         });
         let held = held.map_or(0, |watermark| watermark.held.0) as usize;
         let min_position = end_position(&log(&iterations[..held]));
@@ -98,7 +98,7 @@ proptest! {
             let expected: Vec<_> = (lagging_position..end_position(ahead)).map(body).collect();
             prop_assert_eq!(steps, expected);
             prop_assert_eq!(target.position(), source.position());
-            // And the other way nothing comes.
+            // A transfer in the opposite direction yields no steps.
             let (steps, complete) = transfer(&target, &mut source, per_round);
             prop_assert!(steps.is_empty() && complete);
         }
@@ -112,7 +112,11 @@ fn steps_held_by_all_nodes_are_dropped() {
     for lsn in 1..1000 {
         observe(&mut tail, &step(lsn - 1));
         observe(&mut tail, &watermark(lsn, lsn, lsn.saturating_sub(2)));
-        assert!(tail.len() <= 2 * step(4).len(), "{} bytes after loop {lsn}", tail.len());
+        assert!(
+            tail.len() <= 2 * step(4).len(),
+            "{} bytes stored after iteration {lsn}",
+            tail.len()
+        );
     }
 }
 
@@ -128,14 +132,14 @@ fn gap_from_an_undersized_ring_is_detected() {
     target.begin(Some(0));
     observe(&mut target, &step(0));
     let (steps, complete) = transfer(&source, &mut target, 3);
-    assert!(steps.is_empty() && !complete, "nothing of what follows a gap is taken");
+    assert!(steps.is_empty() && !complete, "steps after a gap must not be applied");
     assert_eq!(target.position(), Some(1));
-    // A step longer than the ring.
+    // A step that is larger than the ring empties it.
     observe(&mut source, &bytes(0, RecordKind::Input, &[1; 200]));
     assert_eq!((source.position(), source.len()), (Some(20), 0));
 }
 
-/// The log of a node that joined counts from some milestone on.
+/// A node that has joined learns its log position from the first watermark it receives.
 #[test]
 fn joined_node_learns_position_from_first_watermark() {
     let mut joined = Tail::new(4096, 8);
@@ -144,7 +148,10 @@ fn joined_node_learns_position_from_first_watermark() {
     assert_eq!((joined.position(), joined.len()), (None, 0));
     let mut unpositioned = Tail::new(4096, 8);
     unpositioned.begin(None);
-    assert!(!transfer(&unpositioned, &mut joined, 5).1, "who knows no place gives nothing");
+    assert!(
+        !transfer(&unpositioned, &mut joined, 5).1,
+        "a tail without a position must not complete a transfer"
+    );
     observe(&mut joined, &watermark(40, 7, 7));
     observe(&mut joined, &step(40));
     assert_eq!(joined.position(), Some(41));
@@ -152,7 +159,7 @@ fn joined_node_learns_position_from_first_watermark() {
     other.begin(Some(0));
     (0..40).for_each(|position| observe(&mut other, &step(position)));
     assert_eq!(transfer(&joined, &mut other, 5), (vec![body(40)], true));
-    // It did not count for a while.
+    // A watermark that skips ahead, as after missed steps, resets the tail.
     observe(&mut joined, &watermark(50, 9, 7));
     assert_eq!((joined.position(), joined.len()), (Some(50), 0));
 }

@@ -17,7 +17,7 @@ fn row(local: &str, remote: &str, state: TcpState, service: &str) -> ConnRow {
     }
 }
 
-/// `web` from the same client, behind which a server has not answered yet.
+/// Returns the connection of `web` with a backend leg in SYN-SENT.
 fn relayed() -> ConnRow {
     let backend = BackendLeg {
         name: "pg1".into(),
@@ -107,18 +107,18 @@ fn error(expression: &str, column: usize, part: &str) {
 
 #[test]
 fn errors_point_at_the_column() {
-    error("port = 80", 1, "no test");
+    error("port = 80", 1, "invalid condition");
     error("sport = :80 and", 16, "missing");
-    error("sport 80", 7, "no comparison");
-    error("sport = 65536", 9, "no port");
+    error("sport 80", 7, "invalid operator");
+    error("sport = 65536", 9, "invalid port");
     error("src 10.0.0.0/33", 5, "prefix");
-    error("src 10.0.0", 5, "no address");
+    error("src 10.0.0", 5, "invalid address");
     error("src [fd00::1", 5, "bracket");
-    error("(state established", 19, "closing parenthesis");
-    error("state established)", 18, "no open parenthesis");
-    error("state open", 7, "no state");
-    error("service web or or", 16, "no test");
-    error("ä or service web", 1, "no test");
+    error("(state established", 19, "missing closing parenthesis");
+    error("state established)", 18, "unmatched closing parenthesis");
+    error("state open", 7, "invalid state");
+    error("service web or or", 16, "invalid condition");
+    error("ä or service web", 1, "invalid condition");
     error(&"(".repeat(200), MAX_DEPTH + 1, "deep");
     error(&"not ".repeat(200), 4 * MAX_DEPTH + 1, "deep");
 }

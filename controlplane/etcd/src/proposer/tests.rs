@@ -15,7 +15,7 @@ fn next_change(view: &View, primary: &str) -> Change {
     Change { expected: view.epoch, next: view.next(node(primary), &[]) }
 }
 
-/// A proposer that has read `view`.
+/// Returns a proposer that has read `view`.
 fn proposer_at(view: &View) -> Proposer {
     let mut proposer = Proposer::default();
     assert_eq!(proposer.next(), Some(Operation::Read));
@@ -33,7 +33,7 @@ fn change_is_retried_until_it_is_written() {
     let operation = Operation::Swap { expected: text(&old).unwrap(), next: change.next.clone() };
     for _unanswered in 0..3 {
         assert_eq!(proposer.next(), Some(operation.clone()));
-        assert_eq!(*proposer.view(), old, "nothing is decided before etcd says so");
+        assert_eq!(*proposer.view(), old, "the view must not change until etcd confirms the write");
     }
     proposer.handle_reply(&operation, Reply::Written);
     assert_eq!((proposer.next(), proposer.view()), (None, &change.next));
@@ -59,7 +59,7 @@ fn conflict_returns_the_decided_view() {
     let theirs = old.next(node("b"), &[]);
     proposer.handle_reply(&operation, Reply::Value(text(&theirs)));
     assert_eq!((proposer.next(), proposer.view()), (None, &theirs));
-    assert!(!proposer.is_pending(), "it has an outcome");
+    assert!(!proposer.is_pending(), "the change should no longer be pending");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn missing_or_deleted_key_is_never_recreated() {
     proposer.propose(next_change(&View::default(), "a"));
     proposer.handle_reply(&Operation::Read, Reply::Value(None));
     assert!(matches!(proposer.error(), Some(KeyError::Missing)));
-    assert_eq!(proposer.next(), None, "a change is no reason to make it");
+    assert_eq!(proposer.next(), None, "a proposal must not create the key");
     let view = View::default().next(node("a"), &[]);
     let mut proposer = proposer_at(&view);
     proposer.schedule_read();
@@ -116,8 +116,11 @@ fn older_rewritten_and_foreign_values_change_nothing() {
         assert_eq!((proposer.next(), proposer.view()), (Some(Operation::Read), &second));
         proposer.error().unwrap().to_string()
     };
-    assert!(error_for(text(&first)).contains("epoch 1, and 2 was decided"));
-    assert!(error_for(text(&first.next(node("b"), &[]))).contains("another view of epoch 2"));
+    assert!(error_for(text(&first)).contains("epoch 1, but epoch 2 was already decided"));
+    assert!(
+        error_for(text(&first.next(node("b"), &[])))
+            .contains("differs from the decided view of epoch 2")
+    );
     assert!(error_for(Some(b"hello".to_vec())).contains("no view"));
 }
 
@@ -128,7 +131,7 @@ fn value_older_than_the_proposal_base_is_rejected() {
     let mut proposer = Proposer::default();
     proposer.propose(next_change(&second, "b"));
     proposer.handle_reply(&Operation::Read, Reply::Value(text(&first)));
-    assert!(proposer.error().is_none(), "the question may be older than the change");
+    assert!(proposer.error().is_none(), "the read may have been sent before the proposal");
     assert_eq!(proposer.next(), Some(Operation::Read));
     proposer.handle_reply(&Operation::Read, Reply::Value(text(&first)));
     assert!(matches!(proposer.error(), Some(KeyError::RolledBack { .. })));

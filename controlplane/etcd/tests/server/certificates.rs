@@ -1,21 +1,21 @@
-//! An authority, and what it certifies, by openssl.
+//! Generates a test CA and certificates with openssl.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// In a folder that outlives all copies of this.
+/// A set of certificates in a directory, which must outlive all clones of this value.
 #[derive(Clone)]
 pub struct Certificates {
     directory: PathBuf,
 }
 
 impl Certificates {
-    /// An authority in an empty folder, with a certificate for `etcd` and one for `node`.
+    /// Creates a CA in an empty directory and issues certificates for `etcd` and `node`.
     pub fn generate(directory: &Path) -> Certificates {
         let this = Certificates { directory: directory.to_owned() };
         std::fs::create_dir_all(directory).unwrap();
         this.openssl("req -x509 -subj /CN=authority -keyout ca.key -out ca.pem");
-        // etcd's gateway is a client of etcd itself.
+        // etcd's gateway connects to etcd as a client, so this certificate also needs `clientAuth`.
         this.issue("etcd", "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth");
         this.issue("node", "extendedKeyUsage=clientAuth");
         this
@@ -48,7 +48,7 @@ impl Certificates {
         if arguments.starts_with("req") {
             command.args(["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]);
         }
-        let output = command.output().expect("openssl runs");
+        let output = command.output().expect("cannot run openssl");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -1,6 +1,6 @@
-//! Against etcd itself, Debian's: `scripts/setup` fetches it, `ETCD=…` names another.
+//! Tests against a real etcd. `scripts/setup` fetches Debian's build. Set `ETCD=…` to use another binary.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod certificates;
 mod process;
@@ -16,7 +16,7 @@ use etcd::{Identity, Tls};
 use process::Etcd;
 
 const KEY: &str = "/holdfast/lab/view";
-/// The request that is about it.
+/// The body of a request that refers to `KEY`.
 const KEY_REQUEST: &str = r#"{"key":"L2hvbGRmYXN0L2xhYi92aWV3"}"#;
 
 fn setup(ports: &[u16], key: &str) -> Setup {
@@ -30,7 +30,7 @@ fn setup(ports: &[u16], key: &str) -> Setup {
     }
 }
 
-/// One node's end of the register.
+/// One node's handle to the register.
 struct Node {
     me: NodeId,
     register: QuorumRegister,
@@ -49,10 +49,10 @@ impl Node {
         self.register.compare_and_set(next.epoch.previous(), next)
     }
 
-    /// The outcome of a change.
+    /// Proposes a view and waits for the outcome.
     fn change(&mut self, next: &View) -> Proposal {
         let mut outcome = Proposal::Pending;
-        wait_until("an outcome", || {
+        wait_until("the outcome of the proposal", || {
             outcome = self.propose(next);
             outcome != Proposal::Pending
         });
@@ -82,7 +82,7 @@ impl Node {
 fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up waiting for {description}");
+        assert!(Instant::now() < deadline, "timed out waiting for {description}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -97,13 +97,13 @@ fn nodes_agree_and_watch_reports_changes_promptly() {
     let outcomes = [a.propose(&ours), b.propose(&theirs), a.change(&ours), b.change(&theirs)];
     let won = outcomes.iter().filter(|outcome| **outcome == Proposal::Won).count();
     assert_eq!(won, 1, "{outcomes:?}");
-    wait_until("a watch", || b.thread.status().borrow().watching);
-    // By looks at the clock ten changes would take as many seconds.
+    wait_until("the watch to start", || b.thread.status().borrow().watching);
+    // With polling alone, ten changes would take ten seconds.
     let started = Instant::now();
     for _ in 0..10 {
         let next = a.next();
         assert_eq!(a.change(&next), Proposal::Won);
-        wait_until("the watch to tell", || b.epoch() == next.epoch.0);
+        wait_until("the watch to report the change", || b.epoch() == next.epoch.0);
     }
     assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
 }
@@ -111,7 +111,7 @@ fn nodes_agree_and_watch_reports_changes_promptly() {
 #[test]
 fn clusters_that_share_an_etcd_are_isolated() {
     let etcd = Etcd::start();
-    // Of different nodes, or what one writes could pass for the other's.
+    // Use different node names, or one cluster's writes could be mistaken for the other's.
     let clusters = [("a", "/holdfast/one/view"), ("z", "/holdfast/one/viewer")];
     let [mut one, mut other] = clusters.map(|(node, key)| {
         thread::create_key(&setup(&[etcd.port], key)).unwrap();
@@ -135,11 +135,11 @@ fn pending_change_survives_an_etcd_restart() {
     etcd.kill();
     let next = a.next();
     assert_eq!(a.propose(&next), Proposal::Pending);
-    wait_until("the loss to be known", || !a.problem().is_empty());
+    wait_until("the outage to be detected", || !a.problem().is_empty());
     assert_eq!(a.propose(&next), Proposal::Pending);
     etcd.restart();
     assert_eq!((a.change(&next), a.epoch()), (Proposal::Won, 2));
-    wait_until("all to be well", || a.is_healthy());
+    wait_until("the register to recover", || a.is_healthy());
 }
 
 #[test]
@@ -178,16 +178,16 @@ fn changes_stay_consistent_across_repeated_etcd_crashes() {
     let (wins, last) = (won.len(), won.iter().max().copied().unwrap_or_default());
     won.sort_unstable();
     won.dedup();
-    assert_eq!(won.len(), wins, "each epoch was won once");
+    assert_eq!(won.len(), wins, "each epoch must be won only once");
     let mut newcomer = Node::start("c", setup(&[etcd.port], KEY));
-    wait_until("all to know the end", || {
+    wait_until("all nodes to learn the final epoch", || {
         let [a, b] = &mut nodes;
         let end = newcomer.epoch();
-        // A node may not hear that its change was made before it hears of the next one.
+        // A node may learn of the next change before it learns that its own change succeeded.
         end >= last && (end, end) == (a.epoch(), b.epoch())
     });
     let end = newcomer.epoch();
-    assert!(end <= proposed, "{end} changes of {proposed} that were asked for");
+    assert!(end <= proposed, "{end} changes were decided, but only {proposed} were proposed");
 }
 
 #[test]
@@ -209,20 +209,24 @@ fn key_is_created_once_and_never_recreated() {
     let mut a = Node::start("a", setup.clone());
     let next = a.next();
     assert_eq!(a.propose(&next), Proposal::Pending);
-    wait_until("a word about the key", || a.problem().contains("--init"));
+    wait_until("the missing key to be reported", || a.problem().contains("--init"));
     thread::create_key(&setup).unwrap();
     assert_eq!(a.change(&next), Proposal::Won);
     assert!(matches!(thread::create_key(&setup), Err(RegisterError::Exists { .. })));
-    // While nobody has used it, it is as new, whoever made it.
+    // An unused key still counts as new, regardless of which node created it.
     let unused = Setup { key: "/holdfast/unused/view".into(), ..setup.clone() };
     thread::create_key(&unused).unwrap();
     thread::create_key(&unused).unwrap();
     etcd.request("/v3/kv/deleterange", KEY_REQUEST);
-    wait_until("a word about its loss", || a.problem().contains("deleted"));
+    wait_until("the deletion to be reported", || a.problem().contains("deleted"));
     let next = a.next();
     assert_eq!(a.propose(&next), Proposal::Pending);
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(a.propose(&next), Proposal::Pending, "nobody makes it again by himself");
+    assert_eq!(
+        a.propose(&next),
+        Proposal::Pending,
+        "a deleted key must not be recreated automatically"
+    );
 }
 
 #[test]
@@ -233,14 +237,18 @@ fn adding_a_group_creates_only_its_key() {
     let mut first = Node::start("a", setup.clone());
     assert_eq!(first.change(&first.next()), Proposal::Won);
     let mut second = Node::start("b", setup.for_group(1));
-    wait_until("a word about the key", || second.problem().contains("--init"));
+    wait_until("the missing key to be reported", || second.problem().contains("--init"));
     thread::create_group_keys(&setup, 2).unwrap();
     assert_eq!((second.change(&second.next()), second.epoch()), (Proposal::Won, 1));
     assert_eq!((first.change(&first.next()), first.epoch()), (Proposal::Won, 2));
     etcd.request("/v3/kv/deleterange", KEY_REQUEST);
     assert!(matches!(thread::create_group_keys(&setup, 2), Err(RegisterError::Exists { .. })));
     thread::create_group_keys(&setup, 3).unwrap();
-    assert_eq!(thread::probe(&setup).unwrap()[0].exists, Ok(false), "a lost key is not new");
+    assert_eq!(
+        thread::probe(&setup).unwrap()[0].exists,
+        Ok(false),
+        "a lost key must not be recreated"
+    );
 }
 
 #[test]
@@ -252,20 +260,20 @@ fn authenticates_and_renews_an_invalidated_token() {
     let authenticated = Setup { login: Some(login), ..anonymous.clone() };
     thread::create_key(&authenticated).unwrap();
     let outsider = Node::start("s", anonymous);
-    wait_until("a refusal", || outsider.problem().contains("refused"));
+    wait_until("the request to be refused", || outsider.problem().contains("refused"));
     let mut a = Node::start("a", authenticated);
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
-    // Simple tokens do not outlive the process.
+    // etcd's simple tokens do not survive a restart.
     etcd.kill();
     etcd.restart();
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
-    // etcd tells a watch of that with status 200.
-    wait_until("a watch with a new token", || a.thread.status().borrow().watching);
+    // On a watch, etcd reports the invalid token with status 200.
+    wait_until("the watch to restart with a new token", || a.thread.status().borrow().watching);
 }
 
-/// How a node reaches an etcd with these certificates, as somebody of those.
+/// Returns settings that trust `ca` and, if `client` is given, present that client certificate.
 fn tls_setup(port: u16, ca: &Certificates, client: Option<(&Certificates, &str)>) -> Setup {
     let identity = client.map(|(certificates, name)| Identity {
         certificate: certificates.cert_path(name),
@@ -299,8 +307,8 @@ fn mutual_tls_is_enforced_and_certificates_can_be_renewed() {
     let mut a = Node::start("a", valid);
     let next = a.next();
     assert_eq!(a.change(&next), Proposal::Won);
-    wait_until("a watch", || a.thread.status().borrow().watching);
-    // Another authority from now on, in the same files.
+    wait_until("the watch to start", || a.thread.status().borrow().watching);
+    // Overwrite the files with certificates from a different CA.
     etcd.kill();
     for file in ["ca.pem", "etcd.pem", "etcd.key", "node.pem", "node.key"] {
         let [from, to] = ["others", "ours"].map(|owner| directory.path().join(owner).join(file));

@@ -1,4 +1,4 @@
-//! An etcd process, in a folder of its own on ports of its own.
+//! Runs an etcd process with its own directory and ports.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use crate::certificates::Certificates;
 
-/// Where `scripts/setup` puts it if the machine has none.
+/// The path where `scripts/setup` installs etcd if the system has none.
 const FALLBACK_PATH: &str = "/usr/local/lib/holdfast/etcd";
 
 pub struct Etcd {
     pub port: u16,
     peer_port: u16,
     directory: tempfile::TempDir,
-    /// It speaks TLS alone, and to those alone who have a certificate of the same authority.
+    /// If set, etcd accepts only TLS clients that have a certificate from the same CA.
     certificates: Option<Certificates>,
     process: Option<Child>,
 }
@@ -32,7 +32,7 @@ impl Etcd {
         etcd
     }
 
-    /// A port that nobody listens on.
+    /// Returns an unused port.
     pub fn free_port() -> u16 {
         TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
     }
@@ -52,15 +52,15 @@ impl Etcd {
             command.arg("--key-file").arg(certificates.key_path("etcd"));
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        self.process = Some(command.spawn().expect("etcd starts: run scripts/setup"));
+        self.process = Some(command.spawn().expect("cannot start etcd; run scripts/setup"));
         let deadline = Instant::now() + Duration::from_secs(60);
         while self.try_request("/v3/kv/range", r#"{"key":"YQ=="}"#).is_none() {
-            assert!(Instant::now() < deadline, "etcd does not answer");
+            assert!(Instant::now() < deadline, "timed out waiting for etcd to start");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// SIGKILL.
+    /// Kills etcd with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill().unwrap();
@@ -68,7 +68,7 @@ impl Etcd {
         }
     }
 
-    /// From now on only root may ask, with the password "secret".
+    /// Enables authentication, with user "root" and password "secret".
     pub fn require_login(&self) {
         self.request("/v3/auth/user/add", r#"{"name":"root","password":"secret"}"#);
         self.request("/v3/auth/role/add", r#"{"name":"root"}"#);
@@ -76,9 +76,9 @@ impl Etcd {
         self.request("/v3/auth/enable", "{}");
     }
 
-    /// What etcd says to an operator.
+    /// Sends a request directly to etcd and returns the response body.
     pub fn request(&self, path: &str, body: &str) -> String {
-        self.try_request(path, body).expect("etcd answers")
+        self.try_request(path, body).expect("no response from etcd")
     }
 
     fn url(&self) -> String {
@@ -86,7 +86,7 @@ impl Etcd {
         format!("{scheme}://127.0.0.1:{}", self.port)
     }
 
-    /// Any answer is one: the caller knows what it asked for.
+    /// Returns the response body regardless of the HTTP status, or `None` if there is no response.
     fn try_request(&self, path: &str, body: &str) -> Option<String> {
         let mut curl = Command::new("curl");
         curl.args(["-s", "-m", "5", "-d", body, &format!("{}{path}", self.url())]);
@@ -95,7 +95,7 @@ impl Etcd {
             curl.arg("--cert").arg(certificates.cert_path("etcd"));
             curl.arg("--key").arg(certificates.key_path("etcd"));
         }
-        let output = curl.output().expect("curl runs");
+        let output = curl.output().expect("cannot run curl");
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }

@@ -1,14 +1,14 @@
-//! A model of the commit rule `quorum`, in the same manner: packets leave when a majority of the
-//! in-sync set holds what they depend on, so a backup that takes over asks others first
-//! (`member/majority.rs`, `WorkerLog` of the worker, `replication::gate`).
+//! A model of the majority commit rule (`quorum` in the configuration). Packets are released once a majority of the
+//! in-sync set holds the log that they depend on, so a backup must collect the logs of other backups before it takes
+//! over. See `member/majority.rs`, the worker's `WorkerLog`, and `replication::gate`.
 //!
-//! There are three or four nodes, and a register as in [`crate::Kind::Quorum`]. Nothing depends on
-//! time. A node may suspect another at any moment, and a message may arrive arbitrarily late, even
-//! after its sender has died.
+//! There are three or four nodes and a register like that of [`crate::Kind::Quorum`]. The model makes no timing
+//! assumptions. A node may suspect another at any moment, and a message may arrive arbitrarily late, even after its
+//! sender has crashed.
 //!
-//! Left out: restarts, drains, switchovers, and the end of a service whose holders have all ended.
-//! The code also counts a node in only when the others have confirmed its first position. That rule
-//! prevents a deadlock, not a loss.
+//! The model omits restarts, drains, switchovers, and the loss of all nodes that hold the state. The implementation
+//! also adds a node to the in-sync set only after the others have confirmed its first log position. That rule is
+//! omitted too, because it prevents a deadlock and not data loss.
 //!
 //! Start reading at `state.rs`, then `rules.rs`.
 
@@ -22,38 +22,38 @@ use stateright::{Model, Property};
 pub use state::World;
 use state::{Members, Node, Role};
 
-/// Rules of a majority that can be broken on purpose.
+/// A deliberately broken part of the majority commit rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum MajorityMutant {
-    /// A backup asks to take over without collecting the others' logs.
+    /// A backup proposes a takeover without collecting the logs of the other backups.
     AsksNobody,
-    /// A backup keeps confirming after it has shared its log.
+    /// A frozen backup keeps confirming after it has shared its log.
     ConfirmsSealed,
-    /// The primary removes backups before a majority of the rest holds all released inputs.
+    /// The primary removes backups before a majority of the remaining nodes holds all released inputs.
     LeavesOutTooEarly,
-    /// During a removal, a majority of the old set alone releases packets.
+    /// During a removal, a majority of only the old set is enough to release packets.
     PartsByTheOldRule,
-    /// During a removal, a majority of the new set alone releases packets.
+    /// During a removal, a majority of only the new set is enough to release packets.
     PartsByTheNewRule,
-    /// A node is counted in before it holds all released inputs.
+    /// A node is added to the in-sync set before it holds all released inputs.
     CountsInTooEarly,
-    /// During an admission, a majority of the old set alone releases packets.
+    /// During an admission, a majority of only the old set is enough to release packets.
     AdmitsByTheOldRule,
-    /// During an admission, a majority of the new set alone releases packets.
+    /// During an admission, a majority of only the new set is enough to release packets.
     AdmitsByTheNewRule,
 }
 
-/// The nodes, and the bounds of the search.
+/// The cluster size and the bounds of the search.
 #[derive(Debug, Clone, Copy)]
 pub struct Majority {
-    /// 3 or 4.
+    /// Number of nodes, 3 or 4.
     pub nodes: usize,
-    /// This many nodes, from the first, start in sync. The rest have no state.
+    /// Number of nodes, counted from the first, that start in sync. The others start without state.
     pub in_sync: usize,
     pub crashes: u8,
-    /// Inputs that clients send; at most 4.
+    /// Number of client inputs, at most 4.
     pub inputs: u8,
-    /// No change of the register goes beyond this epoch; at most 5.
+    /// The highest epoch that the register may reach, at most 5.
     pub epochs: u8,
     pub mutant: Option<MajorityMutant>,
 }
@@ -62,17 +62,17 @@ pub struct Majority {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Step {
     Crash(usize),
-    /// The primary logs and applies a client's segment, and sends it to all backups.
+    /// The primary logs and applies a client segment, and sends it to all backups.
     Input(usize),
     /// The node receives and confirms its primary's next input.
     Deliver(usize),
     /// The node's confirmation arrives.
     Confirm(usize),
-    /// The primary sends the answers that its gate releases.
+    /// The primary sends the responses that its gate releases.
     Release(usize),
-    /// The backup suspects its primary.
+    /// The backup suspects its primary and stops confirming.
     Freeze(usize),
-    /// A sealed backup shares its log with another one.
+    /// A frozen backup shares its log with another backup.
     ShareLog {
         from: usize,
         to: usize,
@@ -81,7 +81,7 @@ pub enum Step {
     /// The primary plans to remove these backups. An empty set cancels the plan.
     PlanRemoval(usize, Members),
     ProposeRemoval(usize),
-    /// The primary gives its state to a node that holds none.
+    /// The primary transfers its state to a node that has none.
     Admit {
         primary: usize,
         joining: usize,
@@ -98,22 +98,24 @@ impl fmt::Debug for Step {
         let name = |node: &usize| ["a", "b", "c", "d"][*node];
         match self {
             Step::Crash(node) => write!(f, "{} crashes", name(node)),
-            Step::Input(node) => write!(f, "a segment comes to {}", name(node)),
-            Step::Deliver(node) => write!(f, "log reaches {}", name(node)),
-            Step::Confirm(node) => write!(f, "confirmation of {} arrives", name(node)),
-            Step::Release(node) => write!(f, "{} answers", name(node)),
+            Step::Input(node) => write!(f, "{} receives a segment", name(node)),
+            Step::Deliver(node) => write!(f, "{} receives the next log entry", name(node)),
+            Step::Confirm(node) => write!(f, "confirmation from {} arrives", name(node)),
+            Step::Release(node) => write!(f, "{} releases responses", name(node)),
             Step::Freeze(node) => write!(f, "{} suspects its primary", name(node)),
-            Step::ShareLog { from, to } => write!(f, "{} gives to {}", name(from), name(to)),
-            Step::ProposeTakeover(node) => write!(f, "{} asks to take over", name(node)),
-            Step::PlanRemoval(node, lost) => {
-                write!(f, "{} means to leave out {lost:?}", name(node))
+            Step::ShareLog { from, to } => {
+                write!(f, "{} shares its log with {}", name(from), name(to))
             }
-            Step::ProposeRemoval(node) => write!(f, "{} asks to leave them out", name(node)),
+            Step::ProposeTakeover(node) => write!(f, "{} proposes a takeover", name(node)),
+            Step::PlanRemoval(node, lost) => write!(f, "{} plans to remove {lost:?}", name(node)),
+            Step::ProposeRemoval(node) => write!(f, "{} proposes the planned removal", name(node)),
             Step::Admit { primary, joining } => {
-                write!(f, "{} gives its state to {}", name(primary), name(joining))
+                write!(f, "{} transfers its state to {}", name(primary), name(joining))
             }
-            Step::ProposeAddition(node) => write!(f, "{} asks to count it in", name(node)),
-            Step::Commit(node) => write!(f, "the register takes what {} asked for", name(node)),
+            Step::ProposeAddition(node) => {
+                write!(f, "{} proposes adding the joining node", name(node))
+            }
+            Step::Commit(node) => write!(f, "the register commits the proposal of {}", name(node)),
             Step::Learn(node, epoch) => write!(f, "{} learns of epoch {epoch}", name(node)),
         }
     }
@@ -209,27 +211,31 @@ impl Model for Majority {
 
     fn properties(&self) -> Vec<Property<Majority>> {
         vec![
-            Property::always("no two answers contradict each other", |_, world: &World| {
+            Property::always("responses never contradict each other", |_, world: &World| {
                 !world.conflict
             }),
-            Property::always("who takes over has all that was told", |_, world: &World| {
-                !world.lost
-            }),
+            Property::always(
+                "a node that takes over holds all released inputs",
+                |_, world: &World| !world.lost,
+            ),
             Property::always("only a member of the in-sync set takes over", |_, world: &World| {
                 !world.usurped
             }),
             Property::sometimes(
-                "a backup takes over with what another gave",
+                "a backup takes over using another backup's log",
                 |_, world: &World| world.completed,
             ),
             Property::sometimes(
-                "a backup is left out, and the service goes on",
+                "the service continues after a backup is removed",
                 |_, world: &World| world.served_after_removal,
             ),
-            Property::sometimes("a node is counted in, and takes over", |model, world: &World| {
-                let joined = |index: usize| index >= model.in_sync && world.is_primary(index);
-                world.released.len() > 0 && (0..model.nodes).any(joined)
-            }),
+            Property::sometimes(
+                "a node joins the in-sync set and takes over",
+                |model, world: &World| {
+                    let joined = |index: usize| index >= model.in_sync && world.is_primary(index);
+                    world.released.len() > 0 && (0..model.nodes).any(joined)
+                },
+            ),
         ]
     }
 }

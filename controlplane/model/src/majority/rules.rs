@@ -1,11 +1,11 @@
-//! What each role may do: `controlplane/src/member/majority.rs`, and the gate.
+//! The transitions of each role. Models `controlplane/src/member/majority.rs` and the gate.
 
 use super::state::{Members, Node, PrimaryState, Role, World};
 use super::{Majority, MajorityMutant as Plant};
 use crate::state::Inputs;
 
 impl PrimaryState {
-    /// How many of `set` hold the first `count` inputs, the primary `index` among them.
+    /// Returns how many nodes in `set` hold the first `count` inputs, including the primary at `index`.
     fn holders(&self, index: usize, set: Members, count: u8) -> usize {
         set.iter().filter(|node| *node == index || self.confirmed[*node] >= count).count()
     }
@@ -16,7 +16,7 @@ impl PrimaryState {
 }
 
 impl Majority {
-    /// The backup takes the next input of its primary's log, and confirms it.
+    /// Delivers the next input of the primary's log to a backup, which confirms it.
     pub(super) fn deliver(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index].as_mut()?;
         let Role::Backup { primary, log, frozen, .. } = node.role else { return None };
@@ -28,8 +28,8 @@ impl Majority {
         Some(())
     }
 
-    /// `replication::gate`, `Votes`: an answer needs a majority of every set that the register may
-    /// hold.
+    /// Models `replication::gate` and `Votes`. A response needs a majority of every in-sync set that the register might
+    /// currently hold.
     pub(super) fn release(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index]?;
         let Role::Primary(primary_state) = node.role else { return None };
@@ -60,12 +60,12 @@ impl Majority {
         Some(())
     }
 
-    /// `Member::tails_needed`.
+    /// Models `Member::tails_needed`.
     fn needed(&self, in_sync: Members) -> usize {
         if self.has_mutant(Plant::AsksNobody) { 0 } else { in_sync.len() - in_sync.majority() }
     }
 
-    /// `Member::freeze`. Only a node in the view suspects its primary.
+    /// Models `Member::freeze`. Only a node that is in the view suspects its primary.
     pub(super) fn freeze(&self, world: &mut World, index: usize) -> Option<()> {
         let in_sync = world.view_of(&world.nodes[index]?).in_sync;
         let Role::Backup { frozen, .. } = &mut world.nodes[index].as_mut()?.role else {
@@ -76,7 +76,7 @@ impl Majority {
         Some(())
     }
 
-    /// Sealed backups of one view exchange their logs.
+    /// Shares a log between two frozen backups that have the same view.
     pub(super) fn share_log(&self, world: &mut World, from: usize, to: usize) -> Option<()> {
         let sender = world.nodes[from]?;
         let receiver = world.nodes[to].as_mut()?;
@@ -95,7 +95,7 @@ impl Majority {
         Some(())
     }
 
-    /// `Member::may_take_over`. The others join again.
+    /// Models `Member::may_take_over`. The other backups must rejoin afterward.
     pub(super) fn propose_takeover(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index]?;
         let Role::Backup { primary, frozen, gathered, .. } = node.role else { return None };
@@ -107,8 +107,8 @@ impl Majority {
         world.propose(index, index, Members::single(index), self.epochs)
     }
 
-    /// `Member::prepare_removal`. A plan cancels an admission that is not proposed yet. The primary
-    /// may drop a plan until it proposes it.
+    /// Models `Member::prepare_removal`. Planning a removal cancels any admission that has not been proposed yet. The
+    /// primary may cancel the removal until it has proposed it.
     pub(super) fn plan_removal(
         &self,
         world: &mut World,
@@ -134,7 +134,7 @@ impl Majority {
         world.propose(index, index, remaining, self.epochs)
     }
 
-    /// The primary's state as it is now; the log follows.
+    /// Transfers the primary's current state to a joining node, which then follows the log.
     pub(super) fn admit(&self, world: &mut World, index: usize, joining: usize) -> Option<()> {
         let primary = world.nodes[index].filter(|node| node.proposal.is_none())?;
         let Role::Primary(primary_state) = primary.role else { return None };
@@ -159,7 +159,7 @@ impl Majority {
         Some(())
     }
 
-    /// The joining node is counted in when it holds all released inputs.
+    /// Proposes adding the joining node to the in-sync set once it holds all released inputs.
     pub(super) fn propose_addition(&self, world: &mut World, index: usize) -> Option<()> {
         let node = world.nodes[index]?;
         let Role::Primary(PrimaryState { joining: Some(joining), confirmed, released, .. }) =

@@ -1,4 +1,4 @@
-//! The state of three or four nodes at one moment.
+//! The global state of the majority model.
 
 use std::fmt;
 
@@ -52,12 +52,12 @@ impl Members {
         (0..MAX_NODES).filter(move |index| self.contains(*index))
     }
 
-    /// `contract::majority_of`.
+    /// Models `contract::majority_of`.
     pub fn majority(self) -> usize {
         self.len() / 2 + 1
     }
 
-    /// All subsets, including the empty and the full one.
+    /// Returns all subsets, including the empty set and the full set.
     pub fn subsets(self) -> impl Iterator<Item = Members> {
         (0..=self.0).map(Members).filter(move |subset| subset.minus(self).is_empty())
     }
@@ -77,82 +77,81 @@ pub struct View {
     pub in_sync: Members,
 }
 
-/// A primary's knowledge and plans.
+/// The replication state and pending membership changes of a primary.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct PrimaryState {
-    /// The epoch in which its log began.
+    /// The epoch in which this primary's log began.
     pub log: u8,
-    /// Inputs that each backup has confirmed.
+    /// Number of inputs that each backup has confirmed.
     pub confirmed: [u8; MAX_NODES],
-    /// Inputs whose answers have left.
+    /// Number of inputs whose responses have been released.
     pub released: u8,
-    /// Backups that it plans to remove.
+    /// The backups that the primary plans to remove.
     pub leaving: Members,
-    /// Inputs whose answers had left when it made that plan.
+    /// Number of inputs that had been released when the removal was planned.
     pub released_at_plan: u8,
-    /// The node that has been given its state.
+    /// The joining node, which has received the primary's state.
     pub joining: Option<usize>,
 }
 
-/// A node's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     Primary(PrimaryState),
-    /// Includes a joining node, which is not in the view yet.
+    /// A backup, or a joining node that is not in the view yet.
     Backup {
         primary: usize,
         log: u8,
         frozen: bool,
-        /// The nodes that have shared their logs since this node learned its view.
+        /// The nodes that have shared their logs with this node since it learned its current view.
         gathered: Members,
-        /// Those logs held an input that this node lacked and clients knew.
+        /// Whether those logs contained a released input that this node was missing.
         gained: bool,
     },
-    /// It holds nothing.
+    /// A node that holds no state.
     Spare,
 }
 
-/// A process.
+/// A running node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Node {
     pub role: Role,
-    /// The epoch of the newest view that this node knows.
+    /// The epoch of the latest view known to this node.
     pub epoch: u8,
-    /// Its proposal, until it learns the decision.
+    /// The node's pending proposal, kept until the node learns the outcome.
     pub proposal: Option<View>,
     pub state: Inputs,
 }
 
-/// The whole state. Messages are indexed by their sender.
+/// The global state. Messages in flight are indexed by sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct World {
     pub nodes: [Option<Node>; MAX_NODES],
-    /// What each node, as a primary, has sent of its last log.
+    /// The most recent log that each node has sent as a primary.
     pub sent: [(u8, Inputs); MAX_NODES],
-    /// A confirmation in flight: its log and position.
+    /// The confirmation in flight from each node, as a log and a position.
     pub confirmations: [Option<(u8, u8)>; MAX_NODES],
     /// Undecided proposals.
     pub requests: [Option<View>; MAX_NODES],
     pub history: [View; MAX_EPOCHS],
     pub epoch: u8,
-    /// What clients know: every state that answers them must begin with this.
+    /// The inputs whose responses clients have received. Any state that serves clients must start with these.
     pub released: Inputs,
-    /// Two answers disagreed.
+    /// Whether two responses contradicted each other.
     pub conflict: bool,
-    /// A node took over without an input that clients know.
+    /// Whether a node took over while missing a released input.
     pub lost: bool,
-    /// A node outside the in-sync set took over.
+    /// Whether a node outside the in-sync set took over.
     pub usurped: bool,
-    /// A node took over after it had collected missing inputs from others.
+    /// Whether a node took over after collecting missing inputs from other backups.
     pub completed: bool,
-    /// A primary removed a backup, and answered a later input.
+    /// Whether a primary removed a backup and then responded to a later input.
     pub served_after_removal: bool,
     pub crashes_left: u8,
     pub inputs_left: u8,
 }
 
 impl World {
-    /// The first `in_sync` nodes hold the same, and the first of them serves.
+    /// Returns a world in which the first `in_sync` nodes have the same state and node 0 is the primary.
     pub fn formed(nodes: usize, in_sync: usize, crashes: u8, inputs: u8) -> World {
         let view = View { epoch: 1, primary: 0, in_sync: Members::first(in_sync) };
         let node = |index: usize| {
@@ -191,7 +190,7 @@ impl World {
         }
     }
 
-    /// The view that a node knows.
+    /// Returns the latest view known to `node`.
     pub fn view_of(&self, node: &Node) -> View {
         self.history[usize::from(node.epoch)]
     }
@@ -200,7 +199,7 @@ impl World {
         self.nodes[index].is_some_and(|node| matches!(node.role, Role::Primary(_)))
     }
 
-    /// A client's segment. Its number is unique across all primaries.
+    /// Applies a client segment. Its ID is unique across all primaries.
     pub fn apply_input(&mut self, index: usize) -> Option<()> {
         let node = self.nodes[index].as_mut()?;
         node.state.push(self.inputs_left << 2 | index as u8);
@@ -215,13 +214,13 @@ impl World {
             Role::Primary(primary_state) if primary_state.log == log => Some(primary_state),
             _ => None,
         });
-        // Nobody waits for it any more.
+        // The log's primary is gone, so the confirmation has no effect.
         let Some(primary_state) = primary else { return Some(()) };
         primary_state.confirmed[from] = primary_state.confirmed[from].max(count);
         Some(())
     }
 
-    /// Proposes a view. A node has one proposal at a time.
+    /// Proposes a view. A node can have only one pending proposal.
     pub fn propose(
         &mut self,
         index: usize,
@@ -233,14 +232,14 @@ impl World {
         let view = View { epoch: node.epoch + 1, primary, in_sync };
         (view.epoch <= epochs).then_some(())?;
         node.proposal = Some(view);
-        // An outdated proposal changes nothing.
+        // An outdated proposal has no effect.
         if self.epoch < view.epoch {
             self.requests[index] = Some(view);
         }
         Some(())
     }
 
-    /// A node's proposal takes effect, which outdates all others.
+    /// Commits a node's proposal, which makes all other proposals outdated.
     pub fn commit(&mut self, index: usize) -> Option<()> {
         let view = self.requests[index]?;
         let current = self.history[usize::from(self.epoch)];
@@ -281,7 +280,7 @@ impl World {
         Some(())
     }
 
-    /// A client receives the answer to these inputs.
+    /// Records that a client has received the response to these inputs.
     pub fn respond(&mut self, inputs: &Inputs) {
         if inputs.starts_with(&self.released) {
             self.released = *inputs;

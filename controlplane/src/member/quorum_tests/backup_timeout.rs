@@ -1,4 +1,4 @@
-//! A backup is removed before the detection timeout, if packets wait for it.
+//! Tests that a backup is removed before the detection timeout if packets are waiting for it.
 
 use contract::{GateMode, Role};
 

@@ -1,4 +1,4 @@
-//! Where packets leave as soon as a majority of the in-sync set holds what they depend on.
+//! Tests for the majority commit rule.
 
 use contract::{Epoch, GateMode, Role, Votes};
 
@@ -24,14 +24,14 @@ fn is_frozen(world: &World, side: usize) -> bool {
     world.node(side).directive.majority.frozen
 }
 
-/// The workers of that backup have all that the only one it exchanges with holds.
+/// Reports that the workers of backup `side` have received the log tail of the only other backup.
 fn finish_tail_exchange(world: &mut World, side: usize) {
     let tails = world.node(side).directive.majority.tails;
-    assert_eq!(tails.iter().flatten().count(), 1, "there is one to exchange with");
+    assert_eq!(tails.iter().flatten().count(), 1, "expected exactly one other frozen backup");
     world.report(side).exchanged = tails.map(|tail| tail.map(|log| log.epoch));
 }
 
-/// The workers of that primary say that a majority of the rest holds all that has left.
+/// Reports that a majority of the remaining nodes holds the input for all packets released by primary `side`.
 fn report_removal_ready(world: &mut World, side: usize) {
     world.report(side).removal_ready = world.node(side).directive.majority.removal;
 }
@@ -57,11 +57,11 @@ fn takeover_waits_for_another_backups_tail() {
     assert_eq!((of_b.epoch, of_c.epoch), (world.decided.epoch, world.decided.epoch));
     world.report(B).exchanged = [None, Some(Epoch(of_b.epoch.0 - 1)), None];
     world.run_ms(50);
-    assert_eq!(world.role(B), Role::Backup, "that was of an earlier view");
+    assert_eq!(world.role(B), Role::Backup, "an exchange from an earlier view must not count");
     finish_tail_exchange(&mut world, B);
     world.run_ms(50);
     assert_eq!(world.role(B), Role::Primary(GateMode::Open));
-    assert!(!is_in_sync(&world, C) && world.role(C) != Role::Backup, "it joins");
+    assert!(!is_in_sync(&world, C) && world.role(C) != Role::Backup, "c should have to rejoin");
     assert!(!is_frozen(&world, C));
 }
 
@@ -73,7 +73,7 @@ fn sole_survivor_of_three_waits_and_logs_it() {
     assert_eq!(world.role(B), Role::Backup);
     assert!(world.happened(B, |e| matches!(e, Event::AwaitingTails { needed: 1 })));
     assert!(world.reason(B).contains("1 of the other backups"), "{}", world.reason(B));
-    // What it may lack is gone with the runs that held it: the service begins anew.
+    // Once a and c restart, any records that b lacks are lost, so the service starts fresh.
     world.start(A, 4);
     world.start(C, 5);
     world.run_ms(100);
@@ -92,11 +92,11 @@ fn removal_is_proposed_after_remaining_nodes_catch_up() {
     let epoch = world.decided.epoch;
     world.nodes[C] = None;
     world.run_ms(200);
-    assert_eq!(world.decided.epoch, epoch, "nothing is asked for yet");
+    assert_eq!(world.decided.epoch, epoch, "no change should be proposed yet");
     assert_ne!(world.node(A).directive.majority.removal, 0);
     assert_eq!(votes(&world, C), Some(Votes { now: true, next: false }));
     assert_eq!(votes(&world, B), Some(Votes::steady(true)));
-    // The register does not answer: the votes stay what they are.
+    // The votes do not change until the register responds.
     world.responses_lost[A] = true;
     report_removal_ready(&mut world, A);
     world.run_ms(1);
@@ -106,7 +106,7 @@ fn removal_is_proposed_after_remaining_nodes_catch_up() {
     assert!(!is_in_sync(&world, C) && is_in_sync(&world, B));
     assert_eq!((world.role(A), votes(&world, C)), (CONFIRMED, None));
     assert_eq!(world.node(A).directive.majority.removal, 0);
-    // Of two nodes each holds what left: nobody else is asked.
+    // With two nodes, each has the input for all released packets, so no tail exchange is needed.
     world.nodes[A] = None;
     world.run_ms(200);
     assert_eq!(world.role(B), Role::Primary(GateMode::Open));
@@ -120,10 +120,10 @@ fn lost_backups_are_removed_in_one_change() {
     let first = world.node(A).directive.majority.removal;
     world.nodes[B] = None;
     world.run_ms(200);
-    assert_ne!(world.node(A).directive.majority.removal, first, "it is another plan");
+    assert_ne!(world.node(A).directive.majority.removal, first, "expected a new removal plan");
     world.report(A).removal_ready = first;
     world.run_ms(20);
-    assert_eq!(world.decided.in_sync.len(), 3, "the word on the first plan does not count");
+    assert_eq!(world.decided.in_sync.len(), 3, "a report for the first plan must not count");
     report_removal_ready(&mut world, A);
     world.run_ms(20);
     assert_eq!(world.decided.in_sync.len(), 1);
@@ -140,8 +140,12 @@ fn switchover_aborts_if_successor_dies_during_removal() {
     world.nodes[B] = None;
     world.run_ms(200);
     assert!(world.happened(A, |event| matches!(event, Event::SwitchoverFailed { .. })));
-    assert_eq!(votes(&world, B), Some(Votes { now: true, next: false }), "it is left out");
-    assert_eq!(votes(&world, C), Some(Votes::steady(true)), "it stays");
+    assert_eq!(
+        votes(&world, B),
+        Some(Votes { now: true, next: false }),
+        "b should be scheduled for removal"
+    );
+    assert_eq!(votes(&world, C), Some(Votes::steady(true)), "c should stay in the set");
     report_removal_ready(&mut world, A);
     world.run_ms(20);
     assert!(!is_in_sync(&world, B) && is_in_sync(&world, C));
@@ -158,7 +162,7 @@ fn false_suspicion_costs_a_rejoin() {
     world.run_ms(20);
     report_removal_ready(&mut world, A);
     world.run_ms(20);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "it serves on");
+    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "a should keep serving");
     for side in [B, C] {
         assert!(!is_in_sync(&world, side) && !is_frozen(&world, side));
         assert!(world.happened(side, |e| matches!(e, Event::BecameSpare { .. })));
@@ -172,7 +176,7 @@ fn drained_backup_keeps_state_until_removed() {
     let now_us = world.now_us;
     world.nodes[B].as_mut().unwrap().member.command(now_us, &RoleCommand::Drain).unwrap();
     world.run_ms(100);
-    assert_eq!(world.role(B), Role::Backup, "others may need what it holds");
+    assert_eq!(world.role(B), Role::Backup, "other backups may need the log tail of b");
     report_removal_ready(&mut world, A);
     world.run_ms(20);
     assert_eq!((world.role(B), is_in_sync(&world, B)), (Role::Spare, false));

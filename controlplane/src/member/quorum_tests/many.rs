@@ -1,4 +1,4 @@
-//! More than one backup.
+//! Tests with more than one backup.
 
 use contract::{GateMode, PeerLog, Role, Transfer};
 
@@ -28,7 +28,7 @@ fn run_until_joining(world: &mut World, side: usize) {
     }
 }
 
-/// Until the node that joins is in sync; its shards are handed over at once.
+/// Runs until the joining node is in sync. The simulated state transfer completes immediately.
 fn run_until_in_sync(world: &mut World, primary: usize, joining: usize) {
     for _ in 0..5_000 {
         world.run_ms(1);
@@ -79,7 +79,7 @@ fn backup_failure_leaves_other_backup_in_sync() {
     world.run_ms(200);
     assert_eq!((world.role(A), world.role(C)), (CONFIRMED, Role::Backup));
     assert!(is_in_sync(&world, C) && !is_in_sync(&world, B));
-    assert_eq!(world.node(C).directive.logs, before.logs, "its log goes on");
+    assert_eq!(world.node(C).directive.logs, before.logs, "the log for c should be unchanged");
     assert!(!world.happened(A, |e| matches!(e, Event::GateOpened { .. })));
 }
 
@@ -90,15 +90,20 @@ fn one_backup_takes_over_and_the_other_joins_it() {
     world.run_ms(100);
     let serves = |side: &usize| matches!(world.role(*side), Role::Primary(_));
     let primaries: Vec<usize> = [B, C].into_iter().filter(serves).collect();
-    let [primary] = primaries[..] else { panic!("{primaries:?} serve") };
+    let [primary] = primaries[..] else {
+        panic!("expected exactly one primary, got {primaries:?}")
+    };
     let other = B + C - primary;
-    assert!(!is_in_sync(&world, other), "it may have applied more than the new primary");
+    assert!(
+        !is_in_sync(&world, other),
+        "the other backup may have applied more of the log than the new primary"
+    );
     assert_ne!(world.role(other), Role::Backup);
     run_until_in_sync(&mut world, primary, other);
-    // And again, with whoever comes back.
+    // The restarted node joins too.
     world.start(A, 4);
     run_until_in_sync(&mut world, primary, A);
-    assert_eq!(world.role(other), Role::Backup, "undisturbed");
+    assert_eq!(world.role(other), Role::Backup, "the existing backup should be unaffected");
     assert_eq!(world.decided.in_sync.len(), 3);
     assert!(logs(&world, primary).iter().all(|log| log.required));
 }
@@ -114,8 +119,11 @@ fn backup_without_lan_defers_takeover() {
         world.nodes[A] = None;
         world.run_ms(100);
         let other = B + C - unplugged;
-        assert!(matches!(world.role(other), Role::Primary(_)), "{other} has its LAN");
-        // It takes over all the same if there is nobody better.
+        assert!(
+            matches!(world.role(other), Role::Primary(_)),
+            "node {other} has a working LAN and should take over"
+        );
+        // A backup without a LAN still takes over if there is no better candidate.
         let mut world = World::formed_of(3);
         world.unplugged[unplugged] = true;
         world.run_ms(500);
@@ -139,7 +147,7 @@ fn switchover_picks_backup_with_working_lan() {
             assert_eq!(member.command(now_us, &command), Ok(Accepted::Began { attempt: 1 }));
         }
         world.run_ms(500);
-        assert!(matches!(world.role(C), Role::Primary(_)), "ordered: {manual}");
+        assert!(matches!(world.role(C), Role::Primary(_)), "manual: {manual}");
     }
 }
 
@@ -153,13 +161,13 @@ fn node_joins_while_another_backup_is_in_sync() {
     let of_b = world.node(B).directive.logs;
     world.start(C, 3);
     run_until_joining(&mut world, C);
-    assert_eq!(world.role(A), CONFIRMED, "for the backup that it has");
+    assert_eq!(world.role(A), CONFIRMED, "the gate should still wait for the existing backup");
     let counting = |world: &World| logs(world, A).iter().filter(|log| log.required).count();
     assert_eq!((logs(&world, A).len(), counting(&world)), (2, 1));
     run_until_in_sync(&mut world, A, C);
     assert_eq!(counting(&world), 2);
     assert_eq!((world.role(B), world.node(B).directive.logs), (Role::Backup, of_b));
-    // One that had joined takes over as well as one of the first.
+    // A backup that joined later can take over just like an initial backup.
     (world.nodes[A], world.nodes[B]) = (None, None);
     world.run_ms(200);
     assert!(matches!(world.role(C), Role::Primary(_)));
@@ -176,7 +184,11 @@ fn backup_failure_does_not_disturb_a_join() {
     let log = logs(&world, C)[0];
     world.nodes[B] = None;
     world.run_ms(200);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "nobody else is in sync");
+    assert_eq!(
+        world.role(A),
+        Role::Primary(GateMode::Open),
+        "no backup is in sync, so the gate should open"
+    );
     assert!(world.happened(A, |e| matches!(e, Event::GateOpened { .. })));
     assert_eq!((world.role(C), logs(&world, C)[0]), (Role::Joining, log));
     run_until_in_sync(&mut world, A, C);
@@ -217,6 +229,6 @@ fn drain_is_busy_during_join_even_if_other_peer_is_down() {
     assert_eq!(
         member.command(now_us, &RoleCommand::Drain),
         Err(RoleCommandError::Busy),
-        "not: B is not heard"
+        "expected Busy, not an error about the unreachable b"
     );
 }

@@ -1,4 +1,4 @@
-//! Homes and copies.
+//! Tests for home nodes and the `copies` limit.
 
 use contract::{Role, Transfer};
 
@@ -12,7 +12,7 @@ use super::{A, B};
 const C: usize = 2;
 const WAIT_MS: u64 = 500;
 
-/// One group of as many as there are nodes.
+/// Returns an unstarted world for one group of a cluster that has one group per node.
 fn unstarted(nodes: u8, group: u8, copies: Option<u8>) -> World {
     let home_after_us = Some(WAIT_MS * 1_000);
     let config =
@@ -26,7 +26,7 @@ fn started(mut world: World) -> World {
     world
 }
 
-/// With workers that do at once what they are told.
+/// Advances the world by `ms`, simulating workers that complete every directive immediately.
 fn run_ms(world: &mut World, ms: u64) {
     for _ in 0..ms {
         for node in world.nodes.iter_mut().flatten() {
@@ -50,14 +50,14 @@ fn ms_until(world: &mut World, condition: impl Fn(&World) -> bool) -> u64 {
             run_ms(world, 1);
             condition(world)
         })
-        .expect("it happens within 5 s")
+        .expect("condition should be met within 5 s")
 }
 
 fn serves(world: &World, side: usize) -> bool {
     matches!(world.role(side), Role::Primary(_))
 }
 
-/// The in-sync set, the primary first.
+/// Returns the names of the in-sync nodes, starting with the primary.
 fn holders(world: &World) -> String {
     let mut in_sync = world.decided.in_sync.clone();
     in_sync.sort_by_key(|node| world.decided.primary != Some(*node));
@@ -138,7 +138,7 @@ fn standby_replaces_failed_node_and_only_home_returns() {
         world.start(dies, 9);
         for _ in 0..3_000 {
             run_ms(&mut world, 1);
-            assert!(holders(&world).len() >= 2, "never fewer copies on the way");
+            assert!(holders(&world).len() >= 2, "the number of copies must never drop");
         }
         assert_eq!(holders(&world), finally);
         assert!(serves(&world, B) && is_standby(&world, standby));

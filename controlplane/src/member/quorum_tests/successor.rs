@@ -1,4 +1,4 @@
-//! Switchovers to a successor that the primary cannot follow: it has fewer workers, or another log version.
+//! Tests switchovers to a successor that the primary cannot follow, due to fewer workers or a different log version.
 
 use contract::{GateMode, Report, Role, Transfer};
 
@@ -7,7 +7,7 @@ use super::{A, B, SWITCHOVER};
 use crate::events::Event;
 use crate::register::View;
 
-/// Node a has proposed b as primary, and the register has not received the proposal.
+/// Returns a world in which a has proposed b as primary, but the register has not received the proposal yet.
 fn proposed_by_log(workers: [u16; 3]) -> World {
     let mut world = World::formed_with(World { workers, ..World::default() });
     world.report(B).log_applied = true;
@@ -19,7 +19,7 @@ fn proposed_by_log(workers: [u16; 3]) -> World {
     world
 }
 
-/// The same after b has restored the snapshots of a.
+/// Like `proposed_by_log`, but for a switchover by snapshot, after b has restored the snapshots.
 fn proposed_by_snapshots() -> World {
     let mut world = World { log_versions: [1, 2, 2], ..World::default() };
     world.start(A, 1);
@@ -69,7 +69,7 @@ fn successor_serves_after_old_primary_is_removed() {
     }
 }
 
-/// An older primary leaves itself out of the view in a switchover by snapshots.
+/// A primary running an older release omits itself from the view in a switchover by snapshot.
 #[test]
 fn successor_accepts_the_view_of_an_older_primary() {
     let mut world = proposed_by_snapshots();

@@ -1,4 +1,4 @@
-//! Members over a register that others keep, joined by perfect paths that can be cut.
+//! Test harness: members with an external register, connected by lossless paths that can be cut.
 
 use contract::{Directive, GateMode, Incarnation, LanResponses, Path, PeerIndex, Report, Role};
 
@@ -26,27 +26,27 @@ pub struct Node {
     pub events: Vec<Event>,
 }
 
-/// Some members and a register that decides what reaches it.
+/// A set of members and a register that decides every proposal that reaches it.
 pub struct World {
     pub now_us: u64,
-    /// How many members there are.
+    /// Number of members.
     pub size: usize,
     pub nodes: [Option<Node>; MAX_NODES],
     pub decided: View,
-    /// The register hears no changes of that side, and is not heard.
+    /// Nodes that are cut off from the register in both directions.
     pub register_cut: [bool; MAX_NODES],
-    /// The register hears changes of that side, and is not heard.
+    /// Nodes whose proposals reach the register, but which receive no responses.
     pub responses_lost: [bool; MAX_NODES],
     pub cut: bool,
-    /// Sides whose service LAN carries nothing.
+    /// Nodes whose service LAN is down.
     pub unplugged: [bool; MAX_NODES],
-    /// Packets wait for a majority.
+    /// Whether the majority commit rule is used.
     pub by_majority: bool,
-    /// The other settings of all members.
+    /// The remaining settings, shared by all members.
     pub config: MemberConfig,
     pub workers: [u16; MAX_NODES],
     pub log_versions: [u16; MAX_NODES],
-    /// From, to.
+    /// Datagrams in flight, as (sender, receiver, path, bytes).
     pub sent: Vec<(usize, usize, Path, Vec<u8>)>,
 }
 
@@ -70,7 +70,7 @@ impl Default for World {
     }
 }
 
-/// The place of each other side among `side`'s peers.
+/// Returns the peers of `side`, ordered by peer index.
 fn others(side: usize, size: usize) -> impl Iterator<Item = usize> {
     (0..size).filter(move |other| *other != side)
 }
@@ -91,17 +91,17 @@ impl World {
         self.nodes[side] = Some(node);
     }
 
-    /// Both run, a serves and b is in sync.
+    /// Returns a world of two nodes, with a as primary and b in sync.
     pub fn formed() -> World {
         World::formed_of(2)
     }
 
-    /// All of so many run, a serves and the others are in sync.
+    /// Returns a world of `size` nodes, with a as primary and all others in sync.
     pub fn formed_of(size: usize) -> World {
         World::formed_with(World { size, ..World::default() })
     }
 
-    /// The same of a world in which nothing has happened yet.
+    /// Starts all nodes of a new `world`, and runs it until a is primary and all others are in sync.
     pub fn formed_with(mut world: World) -> World {
         let size = world.size;
         (0..size).for_each(|side| world.start(side, side as u64 + 1));
@@ -170,7 +170,7 @@ impl World {
 
     #[track_caller]
     pub fn node(&self, side: usize) -> &Node {
-        self.nodes[side].as_ref().expect("runs")
+        self.nodes[side].as_ref().expect("node should be running")
     }
 
     #[track_caller]
@@ -179,7 +179,7 @@ impl World {
     }
 
     pub fn report(&mut self, side: usize) -> &mut Report {
-        &mut self.nodes[side].as_mut().expect("runs").report
+        &mut self.nodes[side].as_mut().expect("node should be running").report
     }
 
     pub fn happened(&self, side: usize, event: impl Fn(&Event) -> bool) -> bool {

@@ -1,4 +1,4 @@
-//! Commands that a backup sends to its primary.
+//! Tests for commands that a backup forwards to its primary.
 
 use super::pair::{Pair, identity};
 use crate::config::MemberConfig;
@@ -14,7 +14,7 @@ fn send(pair: &mut Pair, text: &str) -> bool {
     member(pair, 1).send_command(now_us, text.into())
 }
 
-/// Loses what the members send in their next poll.
+/// Drops the datagrams that the members send in their next poll.
 fn lose_next_datagrams(pair: &mut Pair) {
     pair.run_ms(1);
     pair.sent.clear();
@@ -43,7 +43,11 @@ fn late_outcome_does_not_count_for_the_next_command() {
     let mut pair = Pair::formed();
     assert!(send(&mut pair, "drain"));
     pair.run_ms(1_100);
-    assert_eq!(member(&mut pair, 1).take_command_outcome(), Some(false), "it timed out");
+    assert_eq!(
+        member(&mut pair, 1).take_command_outcome(),
+        Some(false),
+        "the command should have timed out"
+    );
     let (first, _) = member(&mut pair, 0).take_command().unwrap();
 
     assert!(send(&mut pair, "undrain"));

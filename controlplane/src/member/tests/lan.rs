@@ -1,4 +1,4 @@
-//! The service LAN fails at one node, in one direction or both, while the link lives.
+//! Tests in which one node's service LAN fails in one or both directions while the link stays up.
 
 use contract::LanResponses;
 
@@ -9,15 +9,15 @@ const A: usize = 0;
 const B: usize = 1;
 const SERVING: Role = Role::Primary(GateMode::Confirmed);
 
-/// A pair whose neighbours answer who is reached by them and reaches them.
+/// A pair with LAN neighbors that respond to a node's probes if its LAN works in both directions.
 struct World {
     pair: Pair,
-    /// What each node says on the LAN comes through, and what is said to it.
+    /// Whether each node can transmit (`tx`) and receive (`rx`) on the LAN.
     tx: [bool; 2],
     rx: [bool; 2],
     neighbors: [u8; 2],
     unanswered_since_us: [Option<u64>; 2],
-    /// Cards that tell when their cable is out.
+    /// Whether the NICs report loss of carrier.
     reports_carrier: bool,
 }
 
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// The cards are read every 10 ms.
+    /// Returns a formed pair whose NICs are polled for carrier every 10 ms.
     fn with_carrier_detection() -> World {
         World { reports_carrier: true, ..World::formed() }
     }
@@ -69,7 +69,7 @@ impl World {
         self.pair.run_ms(1);
     }
 
-    /// How many milliseconds until `side` serves.
+    /// Runs until `side` is serving, and returns the elapsed milliseconds.
     #[track_caller]
     fn run_until_serving(&mut self, side: usize) -> u64 {
         for ms in 0..20_000 {
@@ -78,7 +78,7 @@ impl World {
             }
             self.poll_once();
         }
-        panic!("it never serves");
+        panic!("the node never started serving");
     }
 
     fn unplug(&mut self, side: usize) {
@@ -97,7 +97,7 @@ impl World {
         self.pair.members[side].as_ref().unwrap().status(self.pair.now_us).lan
     }
 
-    /// The directives that say to ask neighbours.
+    /// Returns whether each node's directive enables LAN probing.
     fn probe_lan(&self) -> [bool; 2] {
         self.pair.directives.map(|directive| directive.unwrap().probe_lan)
     }
@@ -116,9 +116,9 @@ fn unreachable_primary_switches_over_to_reachable_backup() {
         let mut world = World::formed();
         (world.tx[A], world.rx[A]) = (tx, rx);
         let after_ms = world.run_until_serving(B);
-        assert!((150..=180).contains(&after_ms), "{after_ms} ms, out {tx}, in {}", rx);
+        assert!((150..=180).contains(&after_ms), "{after_ms} ms, tx {tx}, rx {}", rx);
         world.run_ms(5);
-        assert_eq!(world.pair.role(A), Role::Backup, "both stay in sync");
+        assert_eq!(world.pair.role(A), Role::Backup, "both nodes should stay in sync");
         assert_eq!([world.lan(A), world.lan(B)], [LanState::Silent, LanState::Answers]);
         let names: Vec<_> = world.pair.events[A].iter().map(Event::name).collect();
         let expected = ["lan_lost", "leaves_lan", "switchover_began", "handed_over"];
@@ -126,13 +126,13 @@ fn unreachable_primary_switches_over_to_reachable_backup() {
         let peer = world.pair.members[B].as_ref().unwrap().status(world.pair.now_us);
         assert_eq!(peer.peers[0].lan_state, LanState::Silent);
         world.run_ms(60_000);
-        assert_eq!(world.pair.role(B), SERVING, "it stays there");
+        assert_eq!(world.pair.role(B), SERVING, "b should remain primary");
         world.plug_in(A);
         world.run_ms(200);
         assert_eq!(world.lan(A), LanState::Untested);
         assert_eq!((world.count(A, "lan_lost"), world.count(A, "lan_regained")), (1, 1));
         assert_eq!(world.count(B, "lan_lost"), 0);
-        assert_eq!(world.pair.role(B), SERVING, "there is no way back by itself");
+        assert_eq!(world.pair.role(B), SERVING, "the service must not move back automatically");
     }
 }
 
@@ -146,7 +146,7 @@ fn no_probes_while_lan_path_is_up() {
     world.assert_roles_unchanged();
     world.rx[A] = false;
     world.run_ms(70);
-    assert_eq!(world.probe_lan(), [true; 2], "both, whoever does not hear");
+    assert_eq!(world.probe_lan(), [true; 2], "both nodes should probe after a one-way failure");
     world.plug_in(A);
     world.run_ms(20);
     assert_eq!(world.probe_lan(), [false; 2]);
@@ -174,7 +174,7 @@ fn switch_failure_on_both_nodes_causes_no_switchover() {
     world.run_ms(30_000);
     world.assert_roles_unchanged();
     assert_eq!([world.lan(A), world.lan(B)], [LanState::Silent; 2]);
-    // The backup's port is the first to be back.
+    // The backup's port recovers first.
     world.plug_in(B);
     world.run_until_serving(B);
 }
@@ -197,7 +197,11 @@ fn no_switchover_to_backup_unreachable_on_link() {
     world.unplug(A);
     world.pair.cut[Path::Link(Link::First).index()] = true;
     world.run_ms(1_000);
-    assert_eq!(world.count(A, "switchover_began"), 0, "all paths are silent: a takeover");
+    assert_eq!(
+        world.count(A, "losing all paths should cause a takeover, not a switchover"),
+        0,
+        "all paths are silent: a takeover"
+    );
 }
 
 #[test]
@@ -211,7 +215,7 @@ fn alternating_lan_failures_cause_few_switchovers() {
         world.run_ms(500);
         moves = world.count(A, "handed_over") + world.count(B, "handed_over");
     }
-    assert!((2..=7).contains(&moves), "{moves} times in a minute");
+    assert!((2..=7).contains(&moves), "{moves} switchovers in one minute");
 }
 
 #[test]
@@ -221,7 +225,7 @@ fn failed_switchover_is_retried_with_backoff() {
     world.pair.reports[B].log_applied = false;
     world.run_ms(20_000);
     let began = world.count(A, "switchover_began");
-    assert!((3..=5).contains(&began), "{began} times");
+    assert!((3..=5).contains(&began), "{began} attempts");
     assert_eq!(world.count(A, "switchover_failed"), began);
     world.pair.reports[B].log_applied = true;
     world.run_until_serving(B);
@@ -238,7 +242,7 @@ fn manual_switchover_follows_same_lan_rule() {
     let began = world.pair.members[A].as_mut().unwrap().command(now_us, &command);
     assert_eq!(began, Ok(Accepted::Began { attempt: 1 }));
     world.run_until_serving(B);
-    // And is refused what nobody could use.
+    // A switchover to the node without a LAN is rejected.
     let now_us = world.pair.now_us;
     let back = world.pair.members[B].as_mut().unwrap().command(now_us, &command);
     assert!(matches!(back, Err(RoleCommandError::PeerUnreachable { .. })), "{back:?}");
@@ -273,13 +277,13 @@ fn carrier_loss_switches_over_within_detection_timeout() {
         let after_ms = world.run_until_serving(B);
         assert!((25..50).contains(&after_ms), "{after_ms} ms");
         world.run_ms(5);
-        assert_eq!(world.pair.role(A), Role::Backup, "both stay in sync");
+        assert_eq!(world.pair.role(A), Role::Backup, "both nodes should stay in sync");
         let names: Vec<_> = world.pair.events[A].iter().map(Event::name).collect();
         let expected = ["lan_lost", "leaves_lan", "switchover_began", "handed_over"];
         assert!(names.ends_with(&expected), "{names:?}");
         assert!(world.pair.happened(A, |event| event.to_string().contains("no carrier")));
         world.run_ms(60_000);
-        assert_eq!(world.pair.role(B), SERVING, "it stays there");
+        assert_eq!(world.pair.role(B), SERVING, "b should remain primary");
         world.plug_in(A);
         world.run_ms(200);
         assert_eq!((world.count(A, "lan_lost"), world.count(A, "lan_regained")), (1, 1));
@@ -309,12 +313,15 @@ fn spurious_carrier_loss_causes_no_switchover() {
     assert_eq!(world.count(A, "lan_lost"), 0);
     world.unplug(A);
     let after_ms = world.run_until_serving(B);
-    assert!((150..=180).contains(&after_ms), "{after_ms} ms, by what neighbours answer");
+    assert!(
+        (150..=180).contains(&after_ms),
+        "{after_ms} ms; the switchover should be triggered by probes"
+    );
 }
 
 #[test]
 fn carrier_loss_on_both_nodes_causes_no_switchover() {
-    // Both cards are read at their own times.
+    // The two NICs are polled at different times.
     for later_ms in [0, 3, 9] {
         let mut world = World::with_carrier_detection();
         world.unplug(A);
@@ -327,7 +334,7 @@ fn carrier_loss_on_both_nodes_causes_no_switchover() {
         world.run_until_serving(B);
         world.plug_in(A);
         world.run_ms(30_000);
-        assert_eq!(world.pair.role(B), SERVING, "it stays there");
+        assert_eq!(world.pair.role(B), SERVING, "b should remain primary");
     }
 }
 

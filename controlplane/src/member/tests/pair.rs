@@ -1,4 +1,4 @@
-//! Two members in virtual time.
+//! Test harness: two members running in virtual time.
 
 use contract::{Directive, GateMode, Path, PeerLog, Report, Role};
 
@@ -22,7 +22,7 @@ pub fn identity(name: &str, incarnation: u64) -> Identity {
     }
 }
 
-/// Two members joined by perfect paths that can be cut, and everything that happened.
+/// Two members connected by lossless paths that can be cut, with a record of their events.
 pub struct Pair {
     pub now_us: u64,
     pub members: [Option<Member>; 2],
@@ -30,7 +30,7 @@ pub struct Pair {
     pub directives: [Option<Directive>; 2],
     pub events: [Vec<Event>; 2],
     pub cut: [bool; Path::ALL.len()],
-    /// Nobody hears this side on the LAN.
+    /// Whether each side's transmissions on the LAN are dropped.
     pub lan_tx_down: [bool; 2],
     pub sent: Vec<(usize, Path, Vec<u8>)>,
 }
@@ -87,7 +87,7 @@ impl Pair {
         }
     }
 
-    /// The next datagram that `side` sends.
+    /// Runs until `side` sends a datagram, and returns it.
     pub fn next_from(&mut self, side: usize) -> (Path, Vec<u8>) {
         loop {
             self.run_ms(1);
@@ -98,12 +98,12 @@ impl Pair {
     }
 
     pub fn role(&self, side: usize) -> Role {
-        self.directives[side].expect("polled").role
+        self.directives[side].expect("member should have been polled").role
     }
 
-    /// The log that `side` shares with the other one.
+    /// Returns the log that `side` shares with its peer.
     pub fn log(&self, side: usize) -> Option<PeerLog> {
-        self.directives[side].expect("polled").logs[0]
+        self.directives[side].expect("member should have been polled").logs[0]
     }
 
     pub fn happened(&self, side: usize, event: impl Fn(&Event) -> bool) -> bool {

@@ -1,9 +1,9 @@
-//! A node comes back and is given the state.
+//! Tests for a restarted node that rejoins by state transfer.
 
 use super::*;
 use crate::role_command::RoleCommand;
 
-/// Node a has died, b serves alone and hears a run of a that has just begun.
+/// Returns a pair in which a has died and restarted, while b is serving alone.
 fn with_restarted_node() -> Pair {
     let mut pair = Pair::formed();
     pair.members[0] = None;
@@ -22,21 +22,24 @@ fn restarted_node_receives_state_and_becomes_backup() {
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     assert!(primary.carries_state && !primary.required);
     assert_eq!(pair.role(0), Role::Joining);
-    assert_eq!(primary.epoch, joining.epoch, "both open the same log");
-    // One end alone says too little.
+    assert_eq!(primary.epoch, joining.epoch, "both nodes should open the same log");
+    // The gate closes only when both nodes report completion.
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(20);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     pair.reports[0].transfer = Transfer::Complete;
     pair.run_ms(20);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
-    assert_eq!(pair.role(0), Role::Joining, "not before all that left is held");
+    assert_eq!(pair.role(0), Role::Joining, "a must first have the log for all released packets");
     pair.reports[1].transfer = Transfer::Settled;
     pair.run_ms(20);
     assert_eq!(pair.role(0), Role::Backup);
     let logs = [pair.log(0).unwrap(), pair.log(1).unwrap()];
-    assert!(logs[0].is_same(&joining) && logs[1].epoch == joining.epoch, "the log goes on");
-    // And it is worth as much as the first backup was.
+    assert!(
+        logs[0].is_same(&joining) && logs[1].epoch == joining.epoch,
+        "the same log should continue"
+    );
+    // The rejoined backup can take over just like the original one.
     pair.members[1] = None;
     pair.run_ms(200);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
@@ -51,7 +54,7 @@ fn joining_node_never_takes_over() {
     assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
     pair.members[1] = None;
     pair.run_ms(1_000);
-    assert_eq!(pair.role(0), Role::Spare, "nobody said that it is in sync");
+    assert_eq!(pair.role(0), Role::Spare, "a was never added to the in-sync set");
 }
 
 #[test]
@@ -59,7 +62,7 @@ fn node_stalled_while_being_added_does_not_take_over() {
     let mut pair = with_restarted_node();
     pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
     pair.run_ms(20);
-    // Its receive queue keeps the heartbeat that counts it in, and drops those that remove it.
+    // Node a's receive queue keeps the heartbeat that adds it to the set, and drops those that remove it.
     let stalled = pair.members[0].take();
     pair.reports[1].transfer = Transfer::Settled;
     pair.run_ms(1);
@@ -68,7 +71,7 @@ fn node_stalled_while_being_added_does_not_take_over() {
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     (pair.members, pair.sent) = ([stalled, None], queued);
     pair.run_ms(500);
-    assert_eq!(pair.role(0), Role::Backup, "its state is outdated");
+    assert_eq!(pair.role(0), Role::Backup, "a must not take over with a stale state");
 }
 
 #[test]
@@ -78,7 +81,7 @@ fn isolated_spare_starts_fresh_then_yields_to_primary() {
     pair.reports[0].transfer = Transfer::Failed;
     pair.run_ms(20);
     assert_eq!(pair.role(0), Role::Spare);
-    // Nothing is heard, but the primary lives.
+    // All paths are down, but the primary is still running.
     pair.cut = [true; 3];
     pair.reports = [Report::default(); 2];
     pair.run_ms(MemberConfig::default().lone_start_us / 1000 - 100);
@@ -89,7 +92,10 @@ fn isolated_spare_starts_fresh_then_yields_to_primary() {
     pair.cut = Default::default();
     pair.run_ms(50);
     let role = pair.role(0);
-    assert!(matches!(role, Role::Spare | Role::Joining), "what it served was its own: {role:?}");
+    assert!(
+        matches!(role, Role::Spare | Role::Joining),
+        "a should step down and discard its own state: {role:?}"
+    );
     assert!(matches!(pair.role(1), Role::Primary(_)));
 }
 
@@ -140,7 +146,7 @@ fn join_retry_uses_new_epoch_after_backoff() {
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     pair.reports[0].transfer = Transfer::Incomplete;
     pair.run_ms(500);
-    assert_eq!(pair.role(0), Role::Spare, "there is a pause");
+    assert_eq!(pair.role(0), Role::Spare, "the retry should wait for the backoff");
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Joining);
     assert!(pair.log(0).unwrap().epoch > first);
@@ -172,7 +178,7 @@ fn flapping_peer_is_admitted_with_growing_backoff() {
         pair.reports[1].digest_mismatch = (pair.role(1) == Role::Backup).then_some(mismatch);
     }
     let admissions = pair.events[0].iter().filter(|e| matches!(e, Event::AdmissionBegan { .. }));
-    assert!((3..=5).contains(&admissions.count()), "after 1, 2, 4 and 8 s");
+    assert!((3..=5).contains(&admissions.count()), "expected retries after 1, 2, 4 and 8 s");
 }
 
 #[test]
@@ -187,7 +193,7 @@ fn restarted_nodes_form_pair_immediately() {
     pair.members[1] = changed("b", 2);
     pair.run_ms(500);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Open), Role::Spare));
-    // Its connections end with it; new ones need not wait until both have listened for long.
+    // Restarting a drops its connections, so the nodes need not wait for the lone-start time.
     pair.members[0] = changed("a", 3);
     pair.run_ms(100);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Confirmed), Role::Backup));

@@ -1,4 +1,4 @@
-//! Nodes read their files again, one after the other.
+//! Tests in which the nodes reload their files one after the other.
 
 use contract::{GateMode, Report, Role, Transfer};
 
@@ -21,7 +21,7 @@ fn read(pair: &mut Pair, side: usize, config: &str) {
     pair.members[side].as_mut().unwrap().offer(now_us, offer(config));
 }
 
-/// Numbers of the settings that both go by.
+/// Returns the number of the settings in effect on each node.
 fn settings(pair: &Pair) -> [u64; 2] {
     pair.directives.map(|directive| directive.unwrap().settings)
 }
@@ -58,7 +58,7 @@ fn conflicting_offer_is_shown_as_diff() {
     let [(what, ours, Some(theirs))] = &differing.texts[..] else { panic!("{view:?}") };
     assert!(differing.complete && *what == Difference::Config);
     assert_eq!(difference(ours.text(), theirs), "- b = 2\n+ b = 3\n");
-    // One of them is mended.
+    // Fix the configuration of one node.
     read(&mut pair, 1, "a = 1\nb = 2\n");
     pair.run_ms(20);
     assert_eq!(settings(&pair), [offer("a = 1\nb = 2\n").number(); 2]);
@@ -74,7 +74,7 @@ fn new_primary_adopts_its_pending_offer() {
     pair.run_ms(500);
     assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
     assert_eq!(pair.directives[1].unwrap().settings, offer("new\n").number());
-    // The other one comes back with the file of before, and joins once it has read the new one.
+    // Node a restarts with the old file, and joins once it has read the new one.
     pair.members[0] = Pair::new(Some(identity("a", 3)), None).members[0].take();
     pair.run_ms(2_000);
     assert!(pair.happened(0, |event| matches!(event, Event::Refused { .. })));
@@ -97,7 +97,7 @@ fn offer_is_not_sent_to_previous_release() {
     (new.log_version, new.older) = (2, Some(older));
     let mut pair = Pair::new(Some(new), Some(identity("b", 2)));
     read(&mut pair, 0, "new\n");
-    // An unknown word would make the whole heartbeat worthless; `Pair` would fail at that.
+    // The previous release would reject a heartbeat with an unknown field, and `Pair` panics on rejections.
     pair.run_ms(100);
     assert!(pair.members[1].as_ref().unwrap().status(pair.now_us).peers[0].link.heard);
     let heartbeat =

@@ -1,4 +1,4 @@
-//! What an operator orders: switchover, drain, upgrade.
+//! Tests for operator commands: switchover, drain and upgrade.
 
 use super::*;
 use crate::identity::LegacyManifests;
@@ -28,13 +28,17 @@ fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
     assert_eq!(pair.role(1), Role::Backup, "steps may still be unconfirmed");
     pair.reports[0].quiesced = true;
     pair.run_ms(1);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Backup, Role::Backup), "nobody serves");
+    assert_eq!(
+        (pair.role(0), pair.role(1)),
+        (Role::Backup, Role::Backup),
+        "neither node should be serving yet"
+    );
     pair.reports[0].quiesced = false;
     pair.run_ms(3);
     let (old, new) = (pair.directives[0].unwrap(), pair.directives[1].unwrap());
     assert_eq!((old.role, new.role), (Role::Backup, Role::Primary(GateMode::Confirmed)));
     let logs = [pair.log(0).unwrap(), pair.log(1).unwrap()];
-    assert_eq!(logs.map(|log| log.epoch), [Epoch(2); 2], "a log of its own");
+    assert_eq!(logs.map(|log| log.epoch), [Epoch(2); 2], "the new primary should start a new log");
     assert_eq!(logs.map(|log| log.incarnation), [Incarnation(2), Incarnation(1)]);
     assert_eq!((old.forward_to, new.forward_to, old.quiesce), (Some(PeerIndex(0)), None, 0));
     let (old, new) = (status(&pair, 0), status(&pair, 1));
@@ -45,8 +49,12 @@ fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
     assert!(switchover.handed_over_us >= switchover.quiet_us && switchover.quiet_us.is_some());
     assert!(new.takeover.unwrap().planned);
     pair.run_ms(1_100);
-    assert_eq!(pair.directives[0].unwrap().forward_to, None, "the network knows by now");
-    // What the old primary holds is worth as much as what the new one does.
+    assert_eq!(
+        pair.directives[0].unwrap().forward_to,
+        None,
+        "forwarding should stop after one second"
+    );
+    // The old primary is now a full backup and can take over.
     pair.members[1] = None;
     pair.run_ms(200);
     assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
@@ -64,7 +72,7 @@ fn either_node_may_die_after_register_change() {
         pair.members[dead] = None;
         pair.sent.clear();
         pair.run_ms(300);
-        assert_eq!(pair.role(1 - dead), Role::Primary(GateMode::Open), "{dead} died");
+        assert_eq!(pair.role(1 - dead), Role::Primary(GateMode::Open), "after node {dead} died");
     }
 }
 
@@ -76,13 +84,17 @@ fn switchover_fails_if_backup_does_not_confirm() {
     pair.run_ms(110);
     let directive = pair.directives[0].unwrap();
     assert_eq!((directive.role, directive.quiesce), (Role::Primary(GateMode::Confirmed), 0));
-    assert_eq!(directive.epoch, Epoch(1), "the same log goes on");
+    assert_eq!(directive.epoch, Epoch(1), "the same log should continue");
     assert!(status(&pair, 0).switchover.unwrap().failed.is_some());
     assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 2 }));
     pair.run_ms(1);
     pair.members[1] = None;
     pair.run_ms(200);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open), "nobody is there to take it");
+    assert_eq!(
+        pair.role(0),
+        Role::Primary(GateMode::Open),
+        "a should serve alone after its successor died"
+    );
 }
 
 #[test]
@@ -92,13 +104,20 @@ fn primary_keeps_serving_while_backup_catches_up() {
     pair.run_ms(20);
     assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
     pair.run_ms(500);
-    assert_eq!(pair.directives[0].unwrap().quiesce, 0, "clients need not wait for it");
+    assert_eq!(
+        pair.directives[0].unwrap().quiesce,
+        0,
+        "traffic must not pause while the backup catches up"
+    );
     pair.reports[1].log_applied = true;
     pair.run_ms(10);
     assert_eq!(pair.directives[0].unwrap().quiesce, 1);
     pair.reports[1].log_applied = false;
     pair.run_ms(200);
-    assert!(command(&mut pair, 0, SWITCHOVER).is_ok(), "the first one failed");
+    assert!(
+        command(&mut pair, 0, SWITCHOVER).is_ok(),
+        "the first attempt should have failed by now"
+    );
     pair.run_ms(1_100);
     let failed = status(&pair, 0).switchover.unwrap().failed.unwrap();
     assert!(failed.contains("behind"), "{failed}");
@@ -193,7 +212,7 @@ fn old_primary_rejoins_successor_with_fewer_workers() {
     assert_eq!((pair.role(0), pair.role(1)), (Role::Joining, Role::Primary(GateMode::Open)));
 }
 
-/// Node a serves alone; b runs a release with another log, and snapshots of version `snapshots`.
+/// Returns a pair in which a serves alone, and b has a different log version and snapshot version `snapshots`.
 fn upgraded(snapshots: u16) -> Pair {
     upgraded_to(Identity { log_version: 2, snapshot_version: snapshots, ..identity("b", 2) })
 }
@@ -218,13 +237,13 @@ fn different_log_version_switches_over_by_snapshot() {
     assert_eq!((new.role, logs[1].epoch), (Role::Joining, logs[0].epoch));
     pair.reports[0] = Report { quiesced: true, transfer: Transfer::Complete, ..Report::default() };
     pair.run_ms(20);
-    assert_eq!(pair.role(1), Role::Joining, "it has not restored them");
+    assert_eq!(pair.role(1), Role::Joining, "b has not restored the snapshots yet");
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(10);
     assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Primary(GateMode::Open)));
     assert!(pair.directives[0].unwrap().forward_to.is_some());
     pair.run_ms(2_000);
-    assert_eq!(pair.role(0), Role::Spare, "it cannot follow");
+    assert_eq!(pair.role(0), Role::Spare, "a cannot follow the newer log");
 }
 
 #[test]

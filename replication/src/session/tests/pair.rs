@@ -1,4 +1,4 @@
-//! Two sessions and a link between them, in virtual time.
+//! A test harness that connects two sessions over a simulated link, in virtual time.
 
 use crate::record::HEADER_BYTES;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use super::*;
 pub const A: Incarnation = Incarnation(0xa);
 pub const B: Incarnation = Incarnation(0xb);
 
-/// SplitMix64: small, seeded, good enough to shake a link.
+/// SplitMix64, a small seeded generator that is good enough for injecting link faults.
 pub struct Random(u64);
 
 impl Random {
@@ -49,7 +49,7 @@ pub fn smallest_log(config: &SessionConfig) -> ReceivedLog {
     ReceivedLog::new(2 * (config.max_batch_bytes + 12) + 65_535, config.max_batch_bytes)
 }
 
-/// Chances in percent of each mishap, and the spread of the delay, which reorders.
+/// The probability of each link fault in percent, and the delay jitter, which causes reordering.
 #[derive(Clone, Copy, Default)]
 pub struct LinkFaults {
     pub lost: usize,
@@ -60,7 +60,7 @@ pub struct LinkFaults {
     pub jitter_us: usize,
 }
 
-/// Datagrams in flight, by arrival time, then by order of sending.
+/// The simulated link. Datagrams in flight are ordered by arrival time, then by send order.
 pub struct Wire {
     pub faults: LinkFaults,
     pub in_flight: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
@@ -135,7 +135,7 @@ impl Pair {
         }
     }
 
-    /// One poll loop of both nodes, 10 µs later. Node `i` applies up to `pops[i]` records.
+    /// Advances time by 10 µs and runs one poll loop iteration on both nodes. Node `i` applies up to `pops[i]` records.
     pub fn tick(&mut self, pops: [usize; 2]) {
         self.now_us += 10;
         let mut received = [0; 2];
@@ -146,7 +146,7 @@ impl Pair {
             let (to, mut datagram) = entry.remove();
             let node = &mut self.nodes[to];
             received[to] += 1;
-            // What is refused is the point of some tests; the outcome is checked at the end.
+            // Some tests cause rejections on purpose, and all of them check the outcome at the end.
             let _ = node.session.receive(self.now_us, &mut datagram, &mut node.log);
         }
         for (i, node) in self.nodes.iter_mut().enumerate() {
@@ -164,7 +164,7 @@ impl Pair {
         }
     }
 
-    /// Appends one random batch at node `from`, if the window lets it. Records of it go to `all`.
+    /// Appends a random batch at node `from`, as far as the window allows, and adds its records to `all`.
     pub fn append_batch(&mut self, from: usize, all: &mut Vec<(u64, u16, Vec<u8>)>) {
         let session = &mut self.nodes[from].session;
         for _ in 0..1 + self.random.below(6) {
@@ -181,7 +181,7 @@ impl Pair {
             let (first, second) = body.split_at(size / 3);
             let position = session
                 .append(shard, RecordKind::Input, &[first, second])
-                .expect("room() keeps its promise");
+                .expect("available_bytes() reported enough space");
             all.push((position.0, shard, body));
         }
         session.close_batch();
