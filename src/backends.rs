@@ -1,4 +1,4 @@
-//! `holdfast backends`: the servers behind the relays of a running node, and orders about them.
+//! `holdfast backends`: lists and controls the backends of a running node.
 
 use std::{
     io::{self, Write},
@@ -17,10 +17,10 @@ use crate::{
     text::{self, Table},
 };
 
-/// Lists the servers of all pools, or has the node follow an order about one.
+/// Lists the backends of all pools, or sends the node a command for one backend.
 ///
 /// # Errors
-/// No node answers or it refuses, the arguments don't fit together, or standard output can't be written.
+/// Fails if the arguments are invalid, the node is unreachable or rejects the command, or writing the output fails.
 pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     let command = backend_command(args)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
@@ -42,23 +42,27 @@ pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the arguments want of a server, if anything.
+/// Builds the backend command from the arguments. Returns `None` for `list`.
 fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>> {
     use BackendsAction::{Disable, Drain, Enable, List, Undrain, Weight};
     let weight = match (args.action, args.weight) {
         (List, _) => {
-            ensure!(args.backend.is_none(), "'list' shows all servers: leave POOL/BACKEND out");
+            ensure!(args.backend.is_none(), "'list' shows all backends: omit POOL/BACKEND");
             return Ok(None);
         }
-        (Weight, None) => bail!("which weight? holdfast backends weight POOL/BACKEND 0..256"),
+        (Weight, None) => {
+            bail!("missing weight; usage: holdfast backends weight POOL/BACKEND 0..256")
+        }
         (Weight, weight) => weight,
-        (_, Some(weight)) => bail!("{weight} is for 'holdfast backends weight POOL/BACKEND'"),
+        (_, Some(weight)) => bail!(
+            "unexpected argument {weight}: only 'holdfast backends weight POOL/BACKEND' takes a weight"
+        ),
         (Drain | Disable, None) => Some(0),
         (Undrain | Enable, None) => None,
     };
     let name = args.backend.as_deref().and_then(|name| name.split_once('/'));
     let (pool, backend) =
-        name.context("which server? Name it as POOL/BACKEND, such as postgres/pg1")?;
+        name.context("missing or invalid backend: expected POOL/BACKEND, e.g. postgres/pg1")?;
     let reset = args.action == Disable;
     Ok(Some(BackendCommand {
         pool: pool.to_owned(),
@@ -72,21 +76,21 @@ fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>
 fn describe(command: &BackendCommand) -> String {
     let BackendCommand { pool, backend, weight, reset, elsewhere } = command;
     let clients = match weight.unwrap_or_default() {
-        0 => "gets no new clients".to_owned(),
-        weight => format!("gets new clients by weight {weight}"),
+        0 => "receives no new connections".to_owned(),
+        weight => format!("receives new connections with weight {weight}"),
     };
     let connections = if *reset { "; its connections were reset" } else { "" };
     let missed = |UnreachedGroup { group, primary }: &UnreachedGroup| {
         let node = primary.as_deref().unwrap_or("its primary");
         format!(
-            "\nNOT in group {group}, whose primary was not reached: run the same command on {node}"
+            "\nNOT applied in group {group}: its primary is unreachable; run the same command on {node}"
         )
     };
     format!("{pool}/{backend} {clients}{connections}")
         + &elsewhere.iter().map(missed).collect::<String>()
 }
 
-/// A line for each server whose weight in a group is not the one in the table.
+/// Returns a line for each backend whose weight in some group differs from the weight shown in the table.
 fn weight_mismatches(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
     let mut text = String::new();
     for group in groups.iter().filter(|group| group.member.pair_in_sync || group.serving) {
@@ -106,7 +110,8 @@ fn weight_mismatches(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
 
 fn render(pools: &[PoolStatus]) -> String {
     if pools.is_empty() {
-        return "no pools: [[cluster.pool]] and a service of kind \"relay\" make one\n".into();
+        return "no pools are configured; add a [[cluster.pool]] and a service of kind \"relay\"\n"
+            .into();
     }
     let mut table = Table::with_headings(&[
         "POOL",
@@ -141,7 +146,7 @@ fn render(pools: &[PoolStatus]) -> String {
     table.render(0) + &pools.iter().map(|pool| replays(pool) + &refused(pool)).collect::<String>()
 }
 
-/// A line with the totals of a pool that has replay.
+/// Returns a line with the pool's replay totals, or an empty string if replay is off.
 fn replays(pool: &PoolStatus) -> String {
     let total = |name| Some(format!("{} {name}", text::count(*pool.counters.get(name)?)));
     let totals: Option<Vec<_>> =
@@ -160,7 +165,7 @@ fn weight(backend: &BackendStatus) -> String {
     format!("{}{}", backend.weight, if backend.backup { " backup" } else { "" })
 }
 
-/// `up`, or what is wrong; `-` without a check.
+/// Returns the health state and any failure reason, or `-` if the backend has no health check.
 pub fn health(backend: &BackendStatus) -> String {
     match &backend.health {
         None => "-".into(),
@@ -174,7 +179,7 @@ fn since(backend: &BackendStatus) -> String {
     for_us.map_or_else(|| "-".into(), text::duration_us)
 }
 
-/// What clients of a pool were refused for, a line for each reason, and what to do about it.
+/// Returns a line for each reason why the pool refused clients, with the count and a remedy.
 fn refused(pool: &PoolStatus) -> String {
     let line = |(name, count): (&String, &u64)| {
         let description = describe_counter(name).filter(|_| *count > 0)?;
@@ -183,30 +188,29 @@ fn refused(pool: &PoolStatus) -> String {
     pool.counters.iter().filter_map(line).collect()
 }
 
-/// Describes a pool's counter of clients that were not served. A node of another release may have more of
-/// them, whose names have to do.
+/// Describes a pool counter of clients that were not served. Unknown counters, which a node running another release may
+/// report, are described by their names.
 fn describe_counter(counter: &str) -> Option<String> {
     let description = match counter {
         "opened" | "retried" | "queued" | "covered" | "replayed" | "uncovered" => return None,
         "diverged" => {
-            "ended: the next backend's response differed, see the causes above. Give all backends the same content and file times"
+            "reset: the next backend's response differed (see the causes above). Make sure that all backends have the \
+             same content and file times"
         }
-        "no_backend" => "refused: no server took the connection. See HEALTH and FAILED above",
+        "no_backend" => "refused: no backend accepted the connection. See HEALTH and FAILED above",
         "no_port" => {
-            "refused: no port towards the servers was free, or no connection of the node. Name more \
-             addresses in the pool's 'source', or raise cluster.max_connections"
+            "refused: the node ran out of source ports or connection slots. Add addresses to the pool's 'source', or \
+             raise cluster.max_connections"
         }
         "queue_timeouts" => {
-            "refused: all servers stayed full for the pool's 'queue_ms'. Raise 'max_connections', or add \
-             a server"
+            "refused: all backends stayed full for the pool's 'queue_ms'. Raise 'max_connections', or add a backend"
         }
         "no_route" => {
-            "refused: no route has the server name that they asked for. Add it, or give the service a \
-             'pool' for all others"
+            "refused: no route matches the requested server name. Add a route, or give the service a default 'pool'"
         }
         "proxy_refused" => {
-            "refused: they came from an address in 'proxy_from' without a PROXY header, or the client in \
-             it may not come. Have the proxy send one, and see 'allow' and 'deny'"
+            "refused: a proxy in 'proxy_from' sent no PROXY header, or the client in the header is denied. Configure \
+             the proxy to send the header, and check 'allow' and 'deny'"
         }
         other => return Some(other.replace('_', " ")),
     };
@@ -223,7 +227,8 @@ mod tests {
     fn parse(line: &str) -> BackendsArgs {
         let command = BackendsArgs::augment_args(clap::Command::new("backends"));
         let words = std::iter::once("backends").chain(line.split_whitespace());
-        BackendsArgs::from_arg_matches(&command.get_matches_from(words)).expect("they fit")
+        BackendsArgs::from_arg_matches(&command.get_matches_from(words))
+            .expect("arguments are valid")
     }
 
     #[test]
@@ -238,9 +243,9 @@ mod tests {
         for (line, part) in [
             ("drain", "POOL/BACKEND"),
             ("drain pg1", "postgres/pg1"),
-            ("weight db/pg1", "which weight"),
+            ("weight db/pg1", "missing weight"),
             ("drain db/pg1 7", "weight POOL/BACKEND"),
-            ("list db/pg1", "leave"),
+            ("list db/pg1", "omit"),
         ] {
             let message = command_for(line).unwrap_err().to_string();
             assert!(message.contains(part), "{line}: {message}");
@@ -277,7 +282,7 @@ mod tests {
         assert_eq!(rows[1].join(" "), expected);
         assert_eq!(rows[2].join(" "), "db pg2 0 down: HTTP 503 3.0 s 0 0 0 0 B 0 B");
         let expected = [
-            "clients of db: 7,000 refused: no server took the connection. See HEALTH and FAILED above",
+            "clients of db: 7,000 refused: no backend accepted the connection. See HEALTH and FAILED above",
             "clients of db: 3 no such thing",
         ];
         assert_eq!(text.lines().skip(3).collect::<Vec<_>>(), expected);
@@ -296,7 +301,7 @@ mod tests {
             ..PoolStatus::default()
         }]);
         let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged; causes: 1 ETag, 2 POST\n";
-        assert!(text.contains(totals) && text.contains("clients of web: 1 ended"), "{text}");
+        assert!(text.contains(totals) && text.contains("clients of web: 1 reset"), "{text}");
         assert_eq!(text.matches("clients of").count(), 1, "{text}");
     }
 
@@ -307,7 +312,7 @@ mod tests {
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
         let pool = PoolStatus { name: "db".into(), counters, ..PoolStatus::default() };
         let text = render(&[pool]);
-        for part in ["2 refused: no route", "3 refused: they came from", "1 refused: all servers"] {
+        for part in ["2 refused: no route", "3 refused: a proxy in", "1 refused: all backends"] {
             assert!(text.contains(&format!("\nclients of db: {part}")), "{part}: {text}");
         }
     }

@@ -1,4 +1,4 @@
-//! `holdfast capture`: packets of a running node as a pcapng file.
+//! `holdfast capture`: writes a running node's packets to a pcapng file.
 
 use std::{
     fs::File,
@@ -28,20 +28,21 @@ use crate::{
     status, text,
 };
 
-/// Writes what the filter selects until a limit is reached or Ctrl-C is pressed.
+/// Captures the packets that match the filter until a limit is reached or Ctrl-C is pressed.
 ///
 /// # Errors
-/// The filter makes no sense, no node answers, another capture runs, or the file can't be written.
+/// Fails if the filter is invalid, the node is unreachable or already capturing, or the file cannot be written.
 pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
     let filter = conns::validate_filter(&args.filter)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     if args.write == Path::new("-") && io::stdout().is_terminal() {
-        let message = "standard output is a terminal: send it to a program, or name a file with -w";
+        let message =
+            "standard output is a terminal; pipe it to a program, or specify a file with -w";
         return Err(Failure::usage(message).into());
     }
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        flag::register(signal, Arc::clone(&stop)).context("cannot catch Ctrl-C")?;
+        flag::register(signal, Arc::clone(&stop)).context("cannot install the signal handler")?;
     }
     let request = CaptureRequest {
         filter,
@@ -68,15 +69,15 @@ pub fn capture(args: &CaptureArgs) -> anyhow::Result<ExitCode> {
     }
     let Contents { packets, lost } = file.contents;
     eprintln!(
-        "{} packets, {} in {:.1} s; {} more found no room",
+        "{} packets, {} in {:.1} s; {} more dropped because the capture buffer was full",
         text::count(packets),
         text::bytes(file.bytes),
         started.elapsed().as_secs_f64(),
         text::count(lost)
     );
-    // A reader that has seen enough is no problem.
+    // If the reader closed the pipe, `exit::report` treats this error as success.
     written.with_context(|| format!("cannot write {}", args.write.display()))?;
-    outcome.context("the node ended the capture; the file is whole up to there")?;
+    outcome.context("the node aborted the capture; the file is valid up to that point")?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -89,12 +90,12 @@ fn failure(error: &AdminError) -> Failure {
     }
 }
 
-/// A file that only ever holds whole blocks.
+/// A writer that emits only complete pcapng blocks.
 struct BlockWriter<'a> {
     path: &'a Path,
-    /// Made when the node has accepted the capture.
+    /// The output, which is opened once the node has accepted the capture.
     out: Option<Box<dyn Write>>,
-    /// The beginning of a block.
+    /// Buffered bytes of an incomplete block.
     partial: Vec<u8>,
     bytes: u64,
     contents: Contents,
@@ -141,7 +142,7 @@ mod tests {
             contents: Contents::default(),
         };
         file.write(&[]).unwrap();
-        assert!(!path.exists(), "the node has not answered yet");
+        assert!(!path.exists(), "file created before the node responded");
         for (index, byte) in sent.iter().enumerate() {
             file.write(&[*byte]).unwrap();
             let len = std::fs::read(&path).unwrap().len();

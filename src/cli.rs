@@ -1,4 +1,4 @@
-//! The command line and its help.
+//! Command-line definitions and help text.
 
 use std::path::PathBuf;
 
@@ -9,27 +9,27 @@ use replication::Incarnation;
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done, nothing wrong
-  1  a problem was found; it is on standard error
-  2  the command line is wrong
-  3  the node can't be reached on its admin socket";
+  0  success
+  1  a problem was found; see standard error
+  2  invalid command line
+  3  the node's admin socket is unreachable";
 
 const MAIN_HELP: &str = "\
-To see it work on one machine, as root: holdfast try
+To see a demo on a single machine, run as root: holdfast try
 
-First steps on a machine:
-  holdfast doctor -c node.toml     what is missing here, and the command that fixes it
-  holdfast check -c node.toml      is the file right, and what would run
+Getting started:
+  holdfast doctor -c node.toml     check this machine and suggest fixes
+  holdfast check -c node.toml      validate the configuration and print a summary
   holdfast run -c node.toml        run the node in the foreground
-  holdfast status                  who serves, is the peer in sync
-  holdfast events                  what happened
+  holdfast status                  show the node's role and whether its peer is in sync
+  holdfast events                  list recent events
   holdfast conns state established sport = :80
-  holdfast switchover --wait       let the other node serve
+  holdfast switchover --wait       make the other node primary
 
-Run the same on the second machine with its own node.toml: the [cluster] part must be the same on
-both, word for word.";
+Repeat these steps on the second machine with its own node.toml. The [cluster] section must be
+identical on both nodes.";
 
-/// A TCP appliance whose connections survive the machine that serves them.
+/// A TCP proxy and load balancer whose connections survive the failure of a node.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast", version, propagate_version = true, arg_required_else_help = true)]
 #[command(after_help = MAIN_HELP, after_long_help = format!("{MAIN_HELP}\n\n{EXIT_CODES}"))]
@@ -57,12 +57,12 @@ pub enum Command {
     Reload(ReloadArgs),
     Keys(KeysArgs),
     Profiles(ProfilesArgs),
-    /// See a pair survive on this machine alone
+    /// Run a failover demo on this machine
     ///
-    /// Makes two nodes and clients in network namespaces, kills the node that serves while they are busy, and
-    /// shows what they noticed. Takes two minutes, and leaves nothing behind. Needs root.
+    /// Starts two nodes and their clients in network namespaces, kills the primary under load, and shows the effect on
+    /// the clients. Takes two minutes and cleans up afterward. Requires root.
     Try {
-        /// Give each node's machine a web server, and lose a whole machine during a download
+        /// Run a web server alongside each node, and fail an entire machine during a download
         #[arg(long)]
         replay: bool,
     },
@@ -71,21 +71,21 @@ pub enum Command {
     Man(ManArgs),
 }
 
-/// Make a cluster on this machine alone, to try things out
+/// Run a test cluster on this machine
 ///
-/// Nodes and clients run in network namespaces. `holdfast lab help` lists the commands. Needs root.
+/// Nodes and clients run in network namespaces. `holdfast lab help` lists the commands. Requires root.
 #[derive(Debug, Args)]
 #[command(
     disable_help_flag = true,
     after_help = "\
 Examples:
-  holdfast lab up && holdfast lab start     two nodes
+  holdfast lab up && holdfast lab start     start two nodes
   holdfast lab exec client curl http://10.77.0.100/
-  holdfast lab kill a                       the other one goes on
-  holdfast lab down                         leaves nothing behind"
+  holdfast lab kill a                       kill node a; the other node takes over
+  holdfast lab down                         remove the lab"
 )]
 pub struct LabArgs {
-    /// What to do: up, start, status, kill, exec, down and others
+    /// Lab command, such as up, start, status, kill, exec or down
     #[arg(value_name = "COMMAND", trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<String>,
 }
@@ -93,24 +93,24 @@ pub struct LabArgs {
 /// Check whether this machine is ready to run a node
 ///
 /// Checks hugepages, drivers, interfaces, offloads, cores, clock, permissions, DPDK and addresses.
-/// Changes nothing without --fix. Each finding comes with what mends it, also after a boot.
+/// Makes no changes without --fix. Each finding includes a fix that persists across reboots.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  holdfast doctor                  what any node needs
-  holdfast doctor -c node.toml     and what this node needs
-  holdfast doctor -c node.toml --fix     ready for the node, now and after each boot
+  holdfast doctor                  check the general requirements
+  holdfast doctor -c node.toml     also check this node's requirements
+  holdfast doctor -c node.toml --fix     prepare the machine, now and on every boot
   holdfast doctor -c node.toml --json | jq '.findings[] | select(.severity == \"error\")'
 
-Exit code 1 when a finding is an error; warnings and notes give 0.")]
+Exits with 1 if any finding is an error, and with 0 if there are only warnings and notes.")]
 pub struct DoctorArgs {
-    /// The node's configuration; without it only the machine itself is checked
+    /// Node configuration file; if omitted, only the machine is checked
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Change what is in the way: interfaces, offloads, drivers of cards, modules, hugepages, modes of secret files
+    /// Fix problems with interfaces, offloads, NIC drivers, modules, hugepages and the permissions of secret files
     #[arg(long, requires = "config")]
     pub fix: bool,
-    /// With --fix: give the node this card though the machine is reached through it
+    /// With --fix, assign this NIC to the node even though the host uses it for its own connectivity
     #[arg(long, value_name = "DEVICE", requires = "fix")]
     pub take: Vec<String>,
     /// Print JSON
@@ -118,56 +118,55 @@ pub struct DoctorArgs {
     pub json: bool,
 }
 
-/// Check a configuration and print what would run
+/// Validate a configuration and print a summary
 ///
-/// Reads the file and the content folders that it names; touches no device.
+/// Reads the file and the content directories that it refers to. Does not access any device.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast check -c node.toml
-  holdfast check -c node.toml --json | jq -r .manifest_digest    the same on both nodes?
+  holdfast check -c node.toml --json | jq -r .manifest_digest    must match on both nodes
   diff <(ssh a holdfast check -c node.toml --manifest) \\
-       <(ssh b holdfast check -c node.toml --manifest)           what differs?
+       <(ssh b holdfast check -c node.toml --manifest)           show the differences
 
-Exit code 1 when the file is wrong; all that is wrong is listed at once.")]
+Exits with 1 if the configuration is invalid. All errors are listed together.")]
 pub struct CheckArgs {
-    /// The node's configuration
+    /// Node configuration file
     #[arg(short, long, value_name = "FILE")]
     pub config: PathBuf,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Print only the lines that two nodes compare when they meet
+    /// Print only the manifest: the settings and files that nodes compare when they connect
     #[arg(long, conflicts_with = "json")]
     pub manifest: bool,
 }
 
 /// Run a node in the foreground
 ///
-/// Ends with SIGTERM or SIGINT (exit code 0); at SIGHUP it does what `holdfast reload` does.
-/// Logs to standard error as [log] says. A node whose configuration or files differ from its peer's
-/// does not end: it stays a spare and says why.
+/// SIGTERM or SIGINT stops the node (exit code 0). SIGHUP has the same effect as `holdfast reload`. Logs go to standard
+/// error, as configured in [log]. If its configuration or files differ from its peer's, the node keeps running as a
+/// spare and reports the difference.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast run -c /etc/holdfast/node.toml
   holdfast run -c node.toml --log-level info,worker=debug
 
-Needs root, or CAP_NET_RAW, CAP_NET_ADMIN and CAP_IPC_LOCK; `holdfast doctor` says what is
+Requires root, or CAP_NET_RAW, CAP_NET_ADMIN and CAP_IPC_LOCK; `holdfast doctor` reports what is
 missing.")]
 pub struct RunArgs {
-    /// The node's configuration
+    /// Node configuration file
     #[arg(short, long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Instead of [log] level: error, warn, info, debug, trace, or e.g. info,worker=debug
+    /// Log level, overriding log.level: error, warn, info, debug, trace, or e.g. info,worker=debug
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Make the memory of this node's vote, or the cluster's key in etcd; once, when the register is
-    /// new
+    /// Create this node's Raft state, or the cluster's key in etcd; use only once, for a new register
     #[arg(long)]
     pub init: bool,
-    /// Treat this run of a node as dead; only if its machine is gone for good. `status` names the run
-    #[arg(long, value_name = "RUN", value_parser = parse_incarnation)]
+    /// Treat this incarnation of a node as dead; use only if its machine is permanently lost. `status` shows the ID
+    #[arg(long, value_name = "INCARNATION", value_parser = parse_incarnation)]
     pub assume_ended: Vec<Incarnation>,
 }
 
@@ -176,26 +175,26 @@ fn parse_incarnation(text: &str) -> Result<Incarnation, String> {
     number.map(Incarnation).ok_or_else(|| "expected up to 16 hexadecimal digits".into())
 }
 
-/// Run a witness: the third vote about who is primary
+/// Run a witness, which casts the third vote on which node is primary
 ///
-/// Small enough for any machine that neither node depends on: it keeps a vote and no connections,
-/// and needs no DPDK and no privileges. Its file has [cluster] name and secret, [register] as the
-/// nodes have it, and [witness] name.
+/// A witness can run on any machine that neither node depends on. It stores only its vote, handles no connections, and
+/// needs neither DPDK nor privileges. Its file contains the name and secret in [cluster], the same [register] section
+/// as the nodes, and its name in [witness].
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  holdfast witness -c witness.toml --init     the first time
-  holdfast witness -c witness.toml            from then on
+  holdfast witness -c witness.toml --init     first start
+  holdfast witness -c witness.toml            subsequent starts
 
-Ends with SIGTERM or SIGINT (exit code 0), or when its memory cannot be saved (exit code 1).")]
+Exits with 0 on SIGTERM or SIGINT, and with 1 if its state cannot be saved.")]
 pub struct WitnessArgs {
-    /// The witness's configuration
+    /// Witness configuration file
     #[arg(short, long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Instead of [log] level: error, warn, info, debug, trace, or e.g. info,quorum=debug
+    /// Log level, overriding log.level: error, warn, info, debug, trace, or e.g. info,quorum=debug
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Make the memory of this vote; once, when a cluster's register is new
+    /// Create the witness's Raft state; use only once, for a new register
     #[arg(long)]
     pub init: bool,
 }
@@ -203,22 +202,22 @@ pub struct WitnessArgs {
 /// The admin socket of a running node.
 #[derive(Debug, Args)]
 pub struct SocketArgs {
-    /// Admin socket; the only one in /run/holdfast when absent
+    /// Admin socket; defaults to the only socket in /run/holdfast
     #[arg(short, long, env = "HOLDFAST_SOCKET", value_name = "PATH")]
     pub socket: Option<PathBuf>,
 }
 
-/// The node that an order is for.
+/// Options that select the node to send a command to.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
-    /// The configuration of the node that is meant, in place of its socket
+    /// Node configuration file, as an alternative to --socket
     #[arg(short, long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
 
-/// Show a running node: role, peer, connections, memory, last takeover; or its latencies
+/// Show a node's role, peers, connections, memory and last takeover, or its latencies
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -228,14 +227,14 @@ Examples:
   holdfast status --latency --reset; sleep 10; holdfast status --latency
   holdfast status --latency --json | jq .all.rx_to_tx_ns.p99
 
-Exit code 3 when no node answers on the socket.")]
+Exits with 3 if no node responds on the socket.")]
 pub struct StatusArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Print again every so many seconds, until Ctrl-C
+    /// Repeat at this interval until Ctrl-C
     #[arg(
         short,
         long,
@@ -245,40 +244,40 @@ pub struct StatusArgs {
         default_missing_value = "1"
     )]
     pub watch: Option<f64>,
-    /// Exit with 1 unless there is a backup, and all that are in sync agree on that
+    /// Exit with 1 unless there is a backup and all in-sync nodes agree on that
     #[arg(long, conflicts_with_all = ["watch", "latency"])]
     pub check: bool,
-    /// Print histograms instead: rx to tx, gate, link round trip, poll duration, batch size
+    /// Print latency histograms instead: RX to TX, gate, link round trip, poll duration, batch size
     #[arg(short, long)]
     pub latency: bool,
-    /// Print the histograms of each core, too
+    /// Also print the histograms of each core
     #[arg(long, requires = "latency")]
     pub per_core: bool,
-    /// Begin the histograms anew after printing them
+    /// Reset the histograms after printing them
     #[arg(long, requires = "latency")]
     pub reset: bool,
 }
 
-/// Watch a running node: who serves, traffic, connections, latency, services, servers, last events
+/// Show a live view of a node's role, traffic, connections, latency, services, backends and events
 ///
-/// Fills the terminal and asks the node again every second. The bars show the last five minutes, from the start of this
-/// command on. While the node does not answer, the last picture stays, and the first line says so.
+/// Runs full screen and refreshes every second. The graphs show up to five minutes of history, collected since the
+/// command started. If the node stops responding, the last data stays on screen with a notice in the first line.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Keys:
-  q, Esc, Ctrl-C                   end
-  Up, Down, Page Up, Page Down     scroll what does not fit
+  q, Esc, Ctrl-C                   quit
+  Up, Down, Page Up, Page Down     scroll
 
 Examples:
   holdfast top
   holdfast top -s /run/holdfast/a.sock --interval 5
   NO_COLOR=1 holdfast top
 
-It needs a terminal: scripts take `holdfast status --json`.")]
+Requires a terminal. In scripts, use `holdfast status --json`.")]
 pub struct TopArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
-    /// Time between two questions, 1 to 60; the bars reach back 300 times as long
+    /// Refresh interval, 1 to 60; the graphs cover 300 intervals
     #[arg(
         long,
         value_name = "SECONDS",
@@ -290,20 +289,20 @@ pub struct TopArgs {
 
 /// List connections, like ss
 ///
-/// A filter is made of conditions, joined by `and`, `or`, `not` and parentheses. Between two
-/// conditions `and` may be left out.
+/// A filter consists of conditions combined with `and`, `or`, `not` and parentheses. The `and` between two conditions
+/// is optional.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Filters (src and sport are the service's side, dst and dport the client's):
+Filters (src and sport refer to the service, dst and dport to the client):
   state established       a TCP state, or: all connected synchronized
   sport = :80             a port; also != < <= > >=
   dport = :40000
-  src 192.0.2.100         an address, also with /PREFIX or :PORT
+  src 192.0.2.100         an address, optionally with /PREFIX or :PORT
   dst [2001:db8::1]:40000
-  service web             the name of a service
+  service web             a service name
 
-A relayed connection is one row. STATE, RECV-Q and SEND-Q are the client's, and behind the slash those
-of the connection to the server. Filters find it by the addresses, ports and state of either.
+A relayed connection is shown as one row. STATE, RECV-Q and SEND-Q have the form client/backend.
+Filters match the addresses, ports and state of either side.
 
 Examples:
   holdfast conns
@@ -312,67 +311,67 @@ Examples:
   holdfast conns 'service web and not (dst 10.0.0.0/8 or dport < 1024)'
   holdfast conns --json state time-wait | jq length
 
-Exit code 2 when the filter is wrong, 3 when no node answers.")]
+Exits with 2 if the filter is invalid, and with 3 if no node responds.")]
 pub struct ConnsArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Rows at most; 1000 when absent, all with --json
+    /// Maximum number of rows [default: 1000, or all with --json]
     #[arg(short = 'n', long, value_name = "ROWS")]
     pub limit: Option<usize>,
-    /// What to list; see below
+    /// Filter expression; see below
     #[arg(value_name = "FILTER")]
     pub filter: Vec<String>,
 }
 
-/// Capture packets of the service LAN into a file for Wireshark
+/// Capture packets on the service LAN to a pcapng file
 ///
-/// Shows what the node receives and sends, and what it drops with the reason as a comment. One
-/// capture runs at a time.
+/// Captures the packets that the node receives and sends. Dropped packets have the reason attached as a comment. Only
+/// one capture can run at a time.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The filter is that of `holdfast conns`, without `state`. It selects packets by their own addresses, so a
-relay's packets to a server have to be asked for: dst 10.0.5.11
+Filters are the same as for `holdfast conns`, except for `state`. They match each packet's own addresses,
+so a relay's backend traffic must be selected explicitly: dst 10.0.5.11
 
 Examples:
   holdfast capture -w out.pcapng
   holdfast capture -w out.pcapng --duration 10 dst 10.77.0.9
   holdfast capture -w - service web | tcpdump -n -r -
   holdfast capture -w - service web | wireshark -k -i -
-  tshark -r out.pcapng -Y frame.comment        what was dropped, and why
+  tshark -r out.pcapng -Y frame.comment        list dropped packets with the reason
 
-Ctrl-C ends it; the file is whole. A summary is on standard error. Exit code 1 while another capture
-runs, 2 when the filter is wrong, 3 when no node answers.")]
+Ctrl-C stops the capture and leaves a valid file. A summary is printed to standard error. Exits with 1
+if another capture is running, 2 if the filter is invalid, and 3 if no node responds.")]
 pub struct CaptureArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
-    /// The pcapng file to write; - for standard output
+    /// Output file in pcapng format, or - for standard output
     #[arg(short, long, value_name = "FILE")]
     pub write: PathBuf,
-    /// End after so many seconds, a day at most
+    /// Stop after this many seconds, at most one day
     #[arg(long, value_name = "SECONDS", default_value_t = 60,
         value_parser = clap::value_parser!(u64).range(1..=capture::MAX_SECONDS))]
     pub duration: u64,
-    /// End before the file is longer, 4096 bytes to 1 TiB; by default 100 MiB
+    /// Stop before the file exceeds this size, 4096 bytes to 1 TiB [default: 100 MiB]
     #[arg(long, value_name = "BYTES", default_value_t = 100 << 20, hide_default_value = true,
         value_parser = clap::value_parser!(u64).range(capture::MIN_BYTES..=capture::MAX_BYTES))]
     pub max_bytes: u64,
-    /// End after so many packets
+    /// Stop after this many packets
     #[arg(short = 'c', long, value_name = "PACKETS", value_parser = clap::value_parser!(u64).range(1..))]
     pub max_packets: Option<u64>,
-    /// Bytes of each packet at most, 74 to 65535; by default all
+    /// Maximum bytes to capture per packet, 74 to 65535 [default: the whole packet]
     #[arg(long, value_name = "BYTES", default_value_t = capture::MAX_SNAPLEN, hide_default_value = true,
         value_parser = clap::value_parser!(u32)
             .range(i64::from(capture::MIN_SNAPLEN)..=i64::from(capture::MAX_SNAPLEN)))]
     pub snaplen: u32,
-    /// Which packets; all when absent
+    /// Filter expression; if omitted, all packets are captured
     #[arg(value_name = "FILTER")]
     pub filter: Vec<String>,
 }
 
-/// List the servers behind relays, with their health, connections, failures and bytes
+/// List backends with their health, connections, failures and traffic, or drain or reweight one
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -381,46 +380,46 @@ Examples:
   holdfast backends drain postgres/pg1
   holdfast backends weight postgres/pg1 5
 
-A command reaches all groups from any node, and lasts until all nodes have stopped. Exit code 1 when it is
-refused or misses a group, 3 when no node answers on the socket.")]
+A command sent to any node applies to all groups and stays in effect until all nodes have stopped. Exits
+with 1 if it is rejected or does not reach a group, and with 3 if no node responds on the socket.")]
 pub struct BackendsArgs {
-    /// What to do
+    /// Action to perform
     #[arg(value_enum, default_value_t = BackendsAction::List)]
     pub action: BackendsAction,
-    /// The server
+    /// Backend to act on
     #[arg(value_name = "POOL/BACKEND")]
     pub backend: Option<String>,
-    /// Its share of new clients, 0 to 256
+    /// Relative share of new connections, 0 to 256
     #[arg(value_name = "WEIGHT", value_parser = clap::value_parser!(u16).range(0..=256))]
     pub weight: Option<u16>,
     #[command(flatten)]
     pub socket: SocketArgs,
-    /// Print JSON, an array of pools
+    /// Print JSON (an array of pools)
     #[arg(long)]
     pub json: bool,
 }
 
-/// What `holdfast backends` does.
+/// The actions of `holdfast backends`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BackendsAction {
-    /// List all servers
+    /// List all backends
     List,
-    /// Send no new clients; connections go on
+    /// Stop sending new connections to the backend; existing connections continue
     Drain,
-    /// Send new clients again, by the configured weight
+    /// Restore the backend's configured weight
     Undrain,
-    /// Send no new clients, and reset the connections
+    /// Stop sending new connections to the backend, and reset its existing connections
     Disable,
-    /// The same as undrain
+    /// Alias for undrain
     Enable,
-    /// Send another share of new clients
+    /// Set the backend's weight
     Weight,
 }
 
 /// Print the last 1000 events of a running node, oldest first
 ///
-/// Events are changes of roles, peers and paths, servers behind relays that go down or come back, and
-/// clients that none of them took, with their time in UTC. The node's log has them, too, and more.
+/// Events include role, peer and path changes, backends going down or up, and clients that no backend accepted. Times
+/// are in UTC. The node's log contains these events and more.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -428,22 +427,22 @@ Examples:
   holdfast events --follow
   holdfast events --json | jq -r 'select(.severity == \"error\") | .text'
 
-Exit code 3 when no node answers on the socket.")]
+Exits with 3 if no node responds on the socket.")]
 pub struct EventsArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
-    /// Print JSON, one object for each event
+    /// Print JSON, one object per event
     #[arg(long)]
     pub json: bool,
-    /// Print new events as they come, until Ctrl-C
+    /// Keep printing new events until Ctrl-C
     #[arg(short, long)]
     pub follow: bool,
 }
 
-/// Whether to wait for what was ordered.
+/// The option to wait for a command to complete.
 #[derive(Debug, Args)]
 pub struct WaitArgs {
-    /// Wait until it is done, by default 30 s at most
+    /// Wait for completion, for at most this many seconds (30 if no value is given)
     #[arg(
         short,
         long,
@@ -455,12 +454,11 @@ pub struct WaitArgs {
     pub wait: Option<f64>,
 }
 
-/// Give the service to the other node, and lose nothing
+/// Make another node primary without losing connections
 ///
-/// Run it at the primary. The other node goes on where this one stops, and this one becomes its
-/// backup: both stay in sync, and clients notice nothing. A peer whose release has another log
-/// version receives the state as snapshots, which takes longer. With --wait a peer that is still being
-/// given the state is waited for, too.
+/// Run this command on the primary. The peer becomes primary and this node becomes its backup. Both stay in sync, and
+/// clients are unaffected. A peer with a different log version receives the state as snapshots, which takes longer.
+/// With --wait, the command also waits for a peer's ongoing state transfer.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -469,33 +467,32 @@ Examples:
   holdfast switchover --group 1 --wait
   holdfast status --json | jq .details.member.switchover
 
-Exit code 1 when the node refuses, or with --wait when the service stays where it is.")]
+Exits with 1 if the node rejects the command or, with --wait, if the switchover does not happen.")]
 pub struct SwitchoverArgs {
     #[command(flatten)]
     pub node: NodeArgs,
-    /// The node that shall serve; nothing happens if it does already
+    /// Node to make primary; no effect if it already is
     #[arg(long, value_name = "NODE")]
     pub to: Option<NodeName>,
-    /// Move only this group, counted from 0 [default: all that the node serves]
+    /// Switch over only this group, numbered from 0 [default: all groups for which this node is primary]
     #[arg(long, value_name = "N")]
     pub group: Option<u8>,
     #[command(flatten)]
     pub wait: WaitArgs,
 }
 
-/// Take a node out of the pair for maintenance
+/// Take a node out of service for maintenance
 ///
-/// A primary hands its service over first. The node then leaves the in-sync set and stays out until
-/// `holdfast undrain`, or until it is started again. Meanwhile the other node serves alone. With --wait
-/// a peer that is still being given the state, or restarts, is waited for, too; one that is not heard
-/// is not.
+/// A primary performs a switchover first. The node then leaves the in-sync set until `holdfast undrain` or a restart,
+/// and the other node runs without a backup. With --wait, the command also waits for a peer that is restarting or
+/// receiving a state transfer, but not for an unresponsive peer.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast drain --wait
-  holdfast drain --wait=60 -c /etc/holdfast/node.toml      what the package's unit does before it stops a node
+  holdfast drain --wait=60 -c /etc/holdfast/node.toml      as run by the systemd unit before it stops a node
 
-Exit code 1 when the node refuses: its end would end all connections.")]
+Exits with 1 if the node rejects the command because stopping it would drop all connections.")]
 pub struct DrainArgs {
     #[command(flatten)]
     pub node: NodeArgs,
@@ -503,7 +500,7 @@ pub struct DrainArgs {
     pub wait: WaitArgs,
 }
 
-/// Let a drained node into the pair again
+/// Return a drained node to service
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -517,8 +514,8 @@ pub struct UndrainArgs {
 
 /// Show what happens to connections when another release takes over
 ///
-/// Another binary, or a peer, may understand the running node's log (clients notice nothing), its
-/// snapshots (clients wait for the transfer), or neither (connections end).
+/// Another binary or a peer may be compatible with the running node's log (clients are unaffected), only with its
+/// snapshots (clients wait for the state transfer), or with neither (connections are lost).
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -526,38 +523,37 @@ Examples:
   holdfast upgrade-check --peer
   holdfast upgrade-check ./holdfast --json | jq -r .way
 
-Exit code 1 when connections would end.")]
+Exits with 1 if connections would be lost.")]
 pub struct UpgradeCheckArgs {
     #[command(flatten)]
     pub socket: SocketArgs,
-    /// The new release; this binary when absent
+    /// Binary of the new release [default: this binary]
     #[arg(value_name = "BINARY", conflicts_with_all = ["peer", "print"])]
     pub binary: Option<PathBuf>,
-    /// Compare with the release that the peer runs; of several, with one that differs
+    /// Compare with the peer's release; if there are several peers, with one whose release differs
     #[arg(long, conflicts_with = "print")]
     pub peer: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Print what this binary understands, and ask no node
+    /// Print the format versions of this binary without contacting a node
     #[arg(long)]
     pub print: bool,
 }
 
-/// Change services, pools and limits while connections are open
+/// Change services, pools and limits without dropping connections
 ///
-/// The node reads its configuration and the files of its `http` services again. That holds once all nodes in
-/// sync have read the same: change the files on each node, then run this on each. Open connections go on
-/// by what they began with. The node also takes the log's level and reads its key file again. What else has
-/// changed is refused.
+/// The node rereads its configuration and the files of its `http` services. The change takes effect once all in-sync
+/// nodes have loaded the same version, so update the files and run this command on every node. Open connections keep
+/// their original settings. The node also applies the log level and rereads its key file. Any other change is rejected.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast reload
-  holdfast reload --wait           until the other nodes have read the same
+  holdfast reload --wait           wait until the other nodes have loaded the same version
   holdfast reload --json | jq .holds
 
-Exit code 1 when the files are wrong, or differ from what another node has read, or keys can't be used.")]
+Exits with 1 if the files are invalid or differ from another node's, or if the keys cannot be used.")]
 pub struct ReloadArgs {
     #[command(flatten)]
     pub node: NodeArgs,
@@ -568,13 +564,13 @@ pub struct ReloadArgs {
     pub json: bool,
 }
 
-/// Show the keys that a running node shares with its peer, or read them again
+/// Show or reload the keys that a running node shares with its peers
 ///
-/// A key is shown by a name that does not reveal it. The first key of node.key_file seals what
-/// the node sends; each of them opens what comes.
+/// Keys are shown by an ID that does not reveal them. The node encrypts with the first key in node.key_file, and
+/// decrypts with any of them.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-To change the key without a pause, with both nodes running:
+To rotate the key without interruption, with both nodes running:
   1. add the new key as the last line of both files, then on each node:  holdfast keys reload
   2. make it the first line of both files, then on each node:            holdfast keys reload
   3. remove the old key from both files, then on each node:              holdfast keys reload
@@ -584,9 +580,9 @@ Examples:
   holdfast keys reload -s /run/holdfast/a.sock
   holdfast keys --json | jq -r '.peers.b[0]'
 
-Exit code 1 when the keys of the file can't be used, or would separate the nodes.")]
+Exits with 1 if the keys in the file are invalid or would prevent the nodes from communicating.")]
 pub struct KeysArgs {
-    /// What to do
+    /// Action to perform
     #[arg(value_enum, default_value_t = KeysAction::Show)]
     pub action: KeysAction,
     #[command(flatten)]
@@ -594,24 +590,24 @@ pub struct KeysArgs {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Reload even if the nodes could not communicate any more
+    /// Reload even if the nodes would no longer be able to communicate
     #[arg(long)]
     pub force: bool,
 }
 
-/// What `holdfast keys` does.
+/// The actions of `holdfast keys`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum KeysAction {
-    /// Show the keys here and at the peer
+    /// Show the keys of this node and its peers
     Show,
-    /// Read node.key_file again and use it from now on
+    /// Reread node.key_file and start using its keys
     Reload,
 }
 
-/// List the hardware profiles and the cards of this machine, or show one
+/// List the hardware profiles and this machine's NICs, or show one profile
 ///
-/// A profile holds what a kind of NIC needs: EAL arguments, queues, offloads, idle strategy,
-/// timers. To change single values, put them into a file and name it as node.profile_file.
+/// A profile contains the settings for one type of NIC: EAL arguments, queues, offloads, idle strategy and timers. To
+/// override individual values, put them in a file and set node.profile_file to its path.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -626,7 +622,7 @@ pub struct ProfilesArgs {
     pub json: bool,
 }
 
-/// Print the completions of a shell
+/// Print a shell completion script
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -634,17 +630,17 @@ Examples:
   holdfast completions zsh > /usr/local/share/zsh/site-functions/_holdfast
   holdfast completions fish > ~/.config/fish/completions/holdfast.fish")]
 pub struct CompletionsArgs {
-    /// The shell to print them for
+    /// Shell to generate completions for
     pub shell: clap_complete::Shell,
 }
 
-/// Print the manual page, or write one for each command into a folder
+/// Print the man page, or write one page per command to a directory
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast man | man -l -
   holdfast man /usr/local/share/man/man1")]
 pub struct ManArgs {
-    /// Folder for holdfast.1, holdfast-run.1 and so on
+    /// Output directory for holdfast.1, holdfast-run.1 and so on
     pub dir: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `holdfast conns`: the connections of a running node, in the manner of `ss`.
+//! `holdfast conns`: lists the connections of a running node, like `ss`.
 
 use std::{
     fmt::Display,
@@ -15,15 +15,15 @@ use crate::{
     text::{self, Table},
 };
 
-/// Rows of a table that somebody might still read.
+/// Default row limit for table output.
 const TABLE_ROWS: usize = 1000;
-/// More than a node can hold.
+/// Default row limit for JSON output, intended to include all connections.
 const ALL_ROWS: usize = 1_000_000;
 
-/// Lists the connections that the filter selects.
+/// Lists the connections that match the filter.
 ///
 /// # Errors
-/// The filter makes no sense, no node answers, or standard output can't be written.
+/// Fails if the filter is invalid, the node is unreachable, or writing the output fails.
 pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
     let expression = validate_filter(&args.filter)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
@@ -34,10 +34,10 @@ pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A filter from the command line. The node would refuse a wrong one too; this works without a node.
+/// Joins and validates a filter from the command line, so that errors are reported without contacting a node.
 ///
 /// # Errors
-/// It is wrong; the message shows where.
+/// Fails if the filter is invalid. The message marks the position of the error.
 pub fn validate_filter(words: &[String]) -> Result<String, Failure> {
     let expression = words.join(" ");
     match Filter::parse(&expression) {
@@ -45,15 +45,13 @@ pub fn validate_filter(words: &[String]) -> Result<String, Failure> {
         Err(error) => {
             let marker = " ".repeat(error.column.saturating_sub(1));
             let message = error.message;
-            Err(Failure::usage(format!(
-                "the filter is wrong: {message}\n  {expression}\n  {marker}^"
-            )))
+            Err(Failure::usage(format!("invalid filter: {message}\n  {expression}\n  {marker}^")))
         }
     }
 }
 
 fn render(page: &ConnPage) -> String {
-    // Without relays their column is left out.
+    // Omit the columns that apply to none of the rows.
     let relayed = page.rows.iter().any(|row| row.backend.is_some());
     let forwarded = page.rows.iter().any(|row| row.forwarded);
     let terminated = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
@@ -74,7 +72,7 @@ fn render(page: &ConnPage) -> String {
     let mut table = Table::with_headings(&columns.into_iter().filter(shown).collect::<Vec<_>>());
     for row in &page.rows {
         let backend = row.backend.as_deref();
-        // Both ends of a forwarded one have the same state, and what an end keeps is not known.
+        // A forwarded connection has a single state, and the node cannot see the endpoints' queues.
         let leg = backend.filter(|_| !row.forwarded);
         let known = |text: String| if row.forwarded { "-".into() } else { text };
         let cells = [
@@ -99,11 +97,15 @@ fn render(page: &ConnPage) -> String {
     }
     let shown = page.rows.len() as u64;
     let more = page.matched.saturating_sub(shown);
-    let suffix = if more > 0 { format!(", {more} more with --limit") } else { String::new() };
+    let suffix = if more > 0 {
+        format!(" ({more} more match; raise --limit to show them)")
+    } else {
+        String::new()
+    };
     format!("{}{shown} of {} connections{suffix}\n", table.render(0), page.total)
 }
 
-/// The client's address, and behind it that of a proxy in front.
+/// Formats the client's address, followed by that of its proxy, if any.
 fn remote(row: &ConnRow) -> String {
     match row.client {
         Some(client) => format!("{client} via {}", row.remote),
@@ -111,7 +113,7 @@ fn remote(row: &ConnRow) -> String {
     }
 }
 
-/// What is true of the client's connection, and behind a slash of the one to the server.
+/// Formats a value as `client/backend`, or just `client` if there is no backend leg.
 fn both(client: impl Display, backend: Option<impl Display>) -> String {
     backend.map_or_else(|| client.to_string(), |backend| format!("{client}/{backend}"))
 }
@@ -251,7 +253,7 @@ mod tests {
         assert_eq!(last[..3], ["REPLAY", "replayed", "-"]);
     }
 
-    /// Programs read these since before there were relays.
+    /// External programs depend on these fields, which predate relays.
     #[test]
     fn connection_json_fields_are_stable() {
         let json = serde_json::to_value(row()).unwrap();
@@ -264,7 +266,7 @@ mod tests {
         assert_eq!(json, expected);
         let mut relayed = serde_json::to_value(relayed()).unwrap();
         let backend = relayed.as_object_mut().and_then(|row| row.remove("backend")).unwrap();
-        assert_eq!(relayed, expected, "the client's are where they were");
+        assert_eq!(relayed, expected, "the client's fields must stay at the top level");
         assert_eq!(backend["remote"], "10.0.5.11:5432");
     }
 }

@@ -1,6 +1,5 @@
-//! Reads the folders that `http` services serve into one unchanging [`Content`]. After this no file
-//! is ever looked at again: what changes on disk is served after the next start or reload. What no URL could
-//! name, or may not lead to, is left out.
+//! Loads the directories of the `http` services into an immutable [`Content`]. Files are not accessed afterward, so
+//! changes on disk take effect only at the next start or reload. Entries that no URL can or should reach are skipped.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,98 +17,77 @@ use rustix::io::Errno;
 
 use crate::config::ContentRoot;
 
-/// Files of all roots together that are still reasonable to hold in memory.
+/// Maximum number of files across all roots, since all are held in memory.
 const MAX_FILES: usize = 1 << 20;
 
-/// Why a folder cannot be served.
+/// An error loading a content directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The system refused.
-    #[error("can't read {}: {source}; make it readable, or remove it from the content", path.display())]
-    Read {
-        /// File or folder.
-        path: PathBuf,
-        /// The system's words.
-        source: io::Error,
-    },
-    /// Another process wrote to a file while it was read.
+    /// An I/O error.
+    #[error("cannot read {}: {source}; make it readable, or remove it from the content directory", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    /// Another process modified a file while it was being read.
     #[error(
-        "{} changed while it was read; start again when nothing writes to the content any more",
+        "{} changed while it was being read; try again when nothing is writing to the content directory",
         path.display()
     )]
-    Changed {
-        /// The file.
-        path: PathBuf,
-    },
-    /// Out of proportion.
-    #[error("{} and the roots before it hold more than {MAX_FILES} files; serve a smaller folder", path.display())]
+    Changed { path: PathBuf },
+    /// The roots contain too many files.
+    #[error("{} and the preceding roots contain more than {MAX_FILES} files; serve a smaller directory", path.display())]
     TooMany {
-        /// The content's folder.
+        /// The root directory in which the limit was exceeded.
         path: PathBuf,
     },
-    /// The files make no content.
+    /// The engine rejected the set of files.
     #[error(transparent)]
     Content(#[from] ContentError),
 }
 
-/// Something in a folder that is not served, and why. Names are quoted: they may hold anything.
+/// A directory entry that is not served. Messages quote the path, since it may contain any character.
 #[derive(Debug, thiserror::Error)]
 pub enum Skipped {
-    /// URLs can't name it.
+    /// The name cannot be used in a URL.
     #[error(
-        "{path:?} is not served, since its name is not UTF-8 or has control characters; rename it"
+        "{path:?} is not served: its name is not UTF-8 or contains control characters; rename it"
     )]
-    Name {
-        /// File or folder.
-        path: PathBuf,
-    },
+    Name { path: PathBuf },
     /// A device, pipe or socket.
-    #[error("{path:?} is not served, since it is neither a file nor a folder")]
-    Kind {
-        /// What was found.
-        path: PathBuf,
-    },
-    /// An editor's lock file is one.
-    #[error("{path:?} is not served, since it is a symbolic link that leads nowhere")]
-    Dangling {
-        /// The link.
-        path: PathBuf,
-    },
-    /// The way out of the folder.
+    #[error("{path:?} is not served: it is neither a regular file nor a directory")]
+    Kind { path: PathBuf },
+    /// A dangling symbolic link, such as an editor's lock file.
+    #[error("{path:?} is not served: it is a dangling symbolic link")]
+    Dangling { path: PathBuf },
+    /// A symbolic link that points outside the root.
     #[error(
-        "{path:?} is not served, since it is a symbolic link that leads to {target:?}, outside of {root:?}; \
-         copy the target into the folder"
+        "{path:?} is not served: it is a symbolic link to {target:?}, which is outside {root:?}; copy the target into \
+         the directory"
     )]
     Outside {
-        /// The link.
         path: PathBuf,
-        /// Where it leads.
+        /// The resolved target of the link.
         target: PathBuf,
-        /// The content's folder.
+        /// The root directory.
         root: PathBuf,
     },
-    /// Links that lead to a folder around them.
-    #[error("{path:?} is not served, since it leads back to a folder that it lies in")]
-    Loop {
-        /// The folder reached again.
-        path: PathBuf,
-    },
+    /// A symbolic link that points to itself or to one of its parent directories.
+    #[error("{path:?} is not served: it is a symbolic link loop")]
+    Loop { path: PathBuf },
 }
 
 /// A file to be read.
 #[derive(Debug)]
 struct Found<'a> {
     root: &'a ContentRoot,
-    /// URL path below the root.
+    /// The URL path relative to the root.
     url_path: String,
     path: PathBuf,
 }
 
-/// Reads and hashes every file below the folders, on all cores. Symbolic links are followed as long
-/// as they stay within their folder. Gives `on_skipped` what is left out.
+/// Reads and hashes all files under the roots, using all cores. Follows symbolic links that stay within their root.
+/// Calls `on_skipped` for each entry that is not served.
 ///
 /// # Errors
-/// The first file or folder that can't be read, with the reason.
+/// Returns an error for the first file or directory that cannot be read.
 pub fn load(
     roots: &[ContentRoot],
     mut on_skipped: impl FnMut(Skipped),
@@ -141,8 +119,8 @@ pub fn load(
     Ok(Content::new(files)?)
 }
 
-/// The pages that folders of `root` answer with. The release before this one lists hidden files, too,
-/// and its pages keep their numbers.
+/// Returns the directory listings for `root`. The previous release also lists hidden files, so its pages are kept,
+/// hidden, to preserve their numbers.
 fn directory_listings(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
     let files = || files.iter().copied();
     let all = listings(root, files());
@@ -154,8 +132,7 @@ fn directory_listings(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
     all.into_iter().map(SourceFile::hidden).chain(visible).collect()
 }
 
-/// Whether a name in this URL path begins with a dot. What is to be found by everybody lies in
-/// `/.well-known/` (RFC 8615).
+/// Returns whether any component of the URL path begins with a dot, except for `/.well-known/` (RFC 8615).
 fn has_dotfile(url_path: &str) -> bool {
     let well_known = url_path.strip_prefix("/.well-known").filter(|rest| rest.starts_with('/'));
     well_known.unwrap_or(url_path).contains("/.")
@@ -163,16 +140,16 @@ fn has_dotfile(url_path: &str) -> bool {
 
 struct Walk<'a, 'f> {
     root: &'a ContentRoot,
-    /// The root's folder without symbolic links.
+    /// The canonical path of the root directory.
     real: &'f Path,
-    /// Folders that the walk is in, without symbolic links.
+    /// The canonical paths of the directories currently being traversed.
     ancestors: HashSet<PathBuf>,
     found: &'f mut Vec<Found<'a>>,
     skipped: &'f mut Vec<Skipped>,
 }
 
 impl Walk<'_, '_> {
-    /// Collects the files below `folder`, whose URL path is `url_path`.
+    /// Collects the files under `directory`, whose URL path is `url_path`.
     fn directory(&mut self, directory: &Path, url_path: &str) -> Result<(), LoadError> {
         let real = fs::canonicalize(directory).map_err(|error| read_error(directory, error))?;
         if !self.ancestors.insert(real.clone()) {
@@ -197,7 +174,7 @@ impl Walk<'_, '_> {
                     self.skipped.push(Skipped::Dangling { path });
                     return Ok(());
                 }
-                // A link that leads to itself is one, too.
+                // A link that points to itself is also a loop.
                 Err(error) if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
                     self.skipped.push(Skipped::Loop { path });
                     return Ok(());
@@ -231,7 +208,7 @@ impl Walk<'_, '_> {
     }
 }
 
-/// Threads take one file after the other: a folder of many files keeps all cores busy.
+/// Reads the files in parallel. The threads share a work queue, which keeps all cores busy.
 fn read_all(found: &[Found<'_>]) -> Result<Vec<SourceFile>, LoadError> {
     let next = AtomicUsize::new(0);
     let work = || {
@@ -246,7 +223,7 @@ fn read_all(found: &[Found<'_>]) -> Result<Vec<SourceFile>, LoadError> {
         let readers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         let mut files = Vec::with_capacity(found.len());
         for reader in readers {
-            files.extend(reader.join().expect("reading a file does not panic")?);
+            files.extend(reader.join().expect("reader thread panicked")?);
         }
         Ok(files)
     })
@@ -256,7 +233,7 @@ fn read(found: &Found<'_>) -> Result<SourceFile, LoadError> {
     let read_error = |error| read_error(&found.path, error);
     let mut file = File::open(&found.path).map_err(read_error)?;
     let before = file.metadata().map_err(read_error)?;
-    // One byte more than the file has, so that the end is seen without growing the buffer.
+    // Reserve one extra byte, so that detecting EOF does not grow the buffer.
     let size = usize::try_from(before.len()).unwrap_or(usize::MAX);
     let mut bytes = Vec::new();
     bytes.try_reserve_exact(size.saturating_add(1)).map_err(|error| read_error(error.into()))?;
@@ -343,7 +320,7 @@ mod tests {
         assert!(finds(&without, "/.well-known/acme-challenge/x") && finds(&without, "/a/b"));
         let list = without.bytes(without.lookup("www", b"/a/").unwrap());
         assert!(!str::from_utf8(list).unwrap().contains("htaccess"));
-        // The release before compares and numbers what it has always had.
+        // The manifest for the previous release must still include the hidden files.
         assert!(without.older_manifest().eq(all.manifest()));
     }
 
@@ -389,6 +366,6 @@ mod tests {
     #[test]
     fn errors_name_the_path_and_the_cause() {
         let error = load(&[root(Path::new("/nowhere/at/all"))]).unwrap_err().to_string();
-        assert!(error.starts_with("can't read /nowhere/at/all: No such file"), "{error}");
+        assert!(error.starts_with("cannot read /nowhere/at/all: No such file"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Shell completions and manual pages, made from the command line itself.
+//! Shell completions and manual pages, generated from the command-line definition.
 
 use std::{
     fs,
@@ -11,27 +11,27 @@ use clap::CommandFactory;
 
 use crate::cli::{Cli, CompletionsArgs, ManArgs};
 
-/// `holdfast completions`
+/// Runs `holdfast completions`, which prints a shell completion script.
 ///
 /// # Errors
-/// Standard output can't be written.
+/// Fails if writing to standard output fails.
 pub fn completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
-    // Rendered first: the generator panics when its output is closed (`… | head`).
+    // Render into a buffer first, because the generator panics if its output is closed (`… | head`).
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "holdfast", &mut text);
     io::stdout().write_all(&text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// `holdfast man`
+/// Runs `holdfast man`, which prints the manual page or writes all pages to a directory.
 ///
 /// # Errors
-/// The folder or standard output can't be written.
+/// Fails if writing to the directory or to standard output fails.
 pub fn man(args: &ManArgs) -> anyhow::Result<ExitCode> {
     if let Some(dir) = &args.dir {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         clap_mangen::generate_to(Cli::command(), dir)
-            .with_context(|| format!("cannot write manual pages into {}", dir.display()))?;
+            .with_context(|| format!("cannot write manual pages to {}", dir.display()))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut text = Vec::new();

@@ -1,4 +1,4 @@
-//! `holdfast events`: what happened at a running node.
+//! `holdfast events`: prints the event history of a running node.
 
 use std::{
     io::{self, Write},
@@ -11,15 +11,15 @@ use admin::{AdminClient, AdminError, EventRecord};
 
 use crate::{cli::EventsArgs, node_socket, status, text};
 
-/// More than a node keeps.
+/// A query limit that exceeds the number of events a node retains.
 pub const ALL: usize = 1_000_000;
-/// Time between two questions of `--follow`.
+/// Polling interval of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Prints the events that the node keeps, and with `--follow` those that come.
+/// Prints the events that the node has retained and, with `--follow`, new events as they occur.
 ///
 /// # Errors
-/// No node answers, or standard output can't be written.
+/// Fails if the node does not respond or writing to standard output fails.
 pub fn events(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let fetch = |after| client.events(after, ALL);
@@ -41,8 +41,8 @@ pub fn events(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The events after `last`. `fetch` gives those with a number above its argument. Each run of a node
-/// counts from 1, so `last` itself shows whether this is still the same run.
+/// Returns the events after `last`. `fetch` returns the events with a sequence number above its argument. Numbering
+/// restarts at 1 with each incarnation, so `last` is fetched again to detect a restart.
 pub fn events_after(
     last: Option<&EventRecord>,
     fetch: impl Fn(u64) -> Result<Vec<EventRecord>, AdminError>,
@@ -54,7 +54,7 @@ pub fn events_after(
             records.remove(0);
             Ok(records)
         }
-        // The node does not keep `last` any more: some events are lost.
+        // The node has already evicted `last`, so some events were missed.
         Some(first) if first.seq > last.seq => Ok(records),
         _ => fetch(0),
     }
@@ -69,7 +69,7 @@ fn line(record: &EventRecord) -> String {
     )
 }
 
-/// An event's text, behind its group if it has one.
+/// Returns an event's text, prefixed with its group if it has one.
 pub fn with_group(record: &EventRecord) -> String {
     record.group.map(|group| format!("group {group}: ")).unwrap_or_default() + &record.text
 }
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(
             events_after(Some(&run[0]), fetch(&run[2..])).unwrap(),
             run[2..],
-            "the second is lost"
+            "the second event was missed"
         );
         let next = [record(1, 40), record(2, 50)];
         assert_eq!(events_after(Some(&run[1]), fetch(&next)).unwrap(), next);

@@ -1,15 +1,15 @@
-//! How a command ends.
+//! Exit codes and error reporting.
 
 use std::{io, process::ExitCode};
 
-/// Something was wrong; standard error says what.
+/// General failure. The details are printed to standard error.
 pub const PROBLEM: u8 = 1;
-/// The command line can't be understood.
+/// The command line is invalid.
 pub const USAGE: u8 = 2;
-/// No node answers on the admin socket.
+/// No node responds on the admin socket.
 pub const UNREACHABLE: u8 = 3;
 
-/// An error that ends the command with a code of its own.
+/// An error that terminates the command with a specific exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
@@ -18,21 +18,21 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// No node answers.
+    /// Creates the error for a node that does not respond.
     pub fn unreachable(message: impl Into<String>) -> Self {
         Self { code: UNREACHABLE, message: message.into() }
     }
 
-    /// The command line can't be understood.
+    /// Creates the error for an invalid command line.
     pub fn usage(message: impl Into<String>) -> Self {
         Self { code: USAGE, message: message.into() }
     }
 }
 
-/// Prints `error` with its causes and gives the exit code for it.
+/// Prints `error` with its causes and returns the matching exit code.
 pub fn report(error: &anyhow::Error) -> ExitCode {
     if is_closed_pipe(error) {
-        // `holdfast conns | head` has seen enough: that is no problem of ours.
+        // The reader closed the pipe, as in `holdfast conns | head`. This is not an error.
         return ExitCode::SUCCESS;
     }
     eprintln!("holdfast: {}", format_error(error));
@@ -40,7 +40,7 @@ pub fn report(error: &anyhow::Error) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// An error and its causes. Many messages name their cause themselves: it appears only once.
+/// Formats an error and its causes, skipping any cause that an earlier message already includes.
 fn format_error(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {

@@ -1,4 +1,4 @@
-//! Throughput and latency of the last minutes, for the status page and `holdfast top`.
+//! Recent throughput and latency samples, for the status page and `holdfast top`.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -9,26 +9,26 @@ use std::{
 use admin::{Distribution, LatencyReport, Status};
 use serde::Serialize;
 
-/// Samples that are kept.
+/// Maximum number of samples retained.
 pub const SAMPLES: usize = 300;
 
-/// What happened since the sample before.
+/// Measurements for the interval since the previous sample.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Sample {
     pub unix_ms: u64,
     pub connections: u64,
-    /// Bytes a second on the service LAN.
+    /// Bytes per second on the service LAN.
     pub received: u64,
     pub sent: u64,
-    /// Packets a second there.
+    /// Packets per second on the service LAN.
     pub packets_received: u64,
     pub packets_sent: u64,
-    /// From a segment's arrival to the answer's departure; absent without any.
+    /// Latency from receiving a segment to sending the response, or `None` if there was no such traffic.
     pub p50_ns: Option<u64>,
     pub p99_ns: Option<u64>,
 }
 
-/// Counts at one time, to be compared with the next.
+/// Counter values at one point in time, from which the next sample's differences are computed.
 #[derive(Default)]
 struct Totals {
     now_us: u64,
@@ -36,16 +36,16 @@ struct Totals {
     sent: u64,
     packets_received: u64,
     packets_sent: u64,
-    /// Packets by the upper end of their bucket.
+    /// Packet counts, keyed by the upper bound of their latency bucket.
     latencies: HashMap<u64, u64>,
 }
 
-/// All samples, the oldest first.
+/// The retained samples, oldest first.
 #[derive(Default)]
 pub struct History(Mutex<(Option<Totals>, VecDeque<Sample>)>);
 
 impl History {
-    /// Adds the node's current status.
+    /// Records a sample from the node's current status.
     pub fn add(&self, status: &Status, latency: &LatencyReport) {
         let counter = |name: &str| {
             let counters = status.workers.iter().filter_map(|worker| worker.counters.get(name));
@@ -88,7 +88,7 @@ fn sample(before: &Totals, now: &Totals, connections: u64) -> Sample {
         let rate = u128::from(now.saturating_sub(before)) * 1_000_000 / u128::from(elapsed_us);
         u64::try_from(rate).unwrap_or(u64::MAX)
     };
-    // Somebody may have reset the histograms since: then all of them is new.
+    // If the histograms were reset since the previous sample, all of their counts are new.
     let is_reset = before.latencies.iter().any(|(end, count)| now.latencies.get(end) < Some(count));
     let deltas = now.latencies.iter().map(|(&end, &count)| {
         let known = if is_reset { 0 } else { before.latencies.get(&end).copied().unwrap_or(0) };

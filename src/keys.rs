@@ -1,4 +1,4 @@
-//! `holdfast keys`: what a node shares with its peer, and how that is changed while it runs.
+//! `holdfast keys`: shows the keys that a node shares with its peers, and reloads them at run time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +17,10 @@ use crate::{
     text::Table,
 };
 
-/// Shows the keys, or has the node read them again first.
+/// Prints the keys, after making the node reload them if requested.
 ///
 /// # Errors
-/// No node answers, its keys can't be used, or standard output can't be written.
+/// Fails if the node does not respond, its keys are unusable, or writing to standard output fails.
 pub fn keys(args: &KeysArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     if args.action == KeysAction::Reload {
@@ -39,11 +39,11 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What `--json` prints: names of keys, of each node the one that it seals with first.
+/// The `--json` output: each node's key names, starting with the key that it encrypts with.
 #[derive(Serialize)]
 struct Keys<'a> {
     node: &'a [String],
-    /// By the names of the other nodes.
+    /// The keys of each peer, by node name.
     peers: BTreeMap<&'a str, &'a [String]>,
 }
 
@@ -68,8 +68,8 @@ fn render(member: &MemberStatus) -> String {
 
 fn key_usage(keys: &[String], key: &String) -> String {
     match keys.iter().position(|other| other == key) {
-        Some(0) => "seals and opens".into(),
-        Some(_) => "opens".into(),
+        Some(0) => "encrypt and decrypt".into(),
+        Some(_) => "decrypt only".into(),
         None => "-".into(),
     }
 }

@@ -1,4 +1,4 @@
-//! `holdfast lab` and `holdfast try`: the scripts that make a cluster on one machine, without the sources.
+//! `holdfast lab` and `holdfast try`: run a cluster on one machine using embedded scripts, without a source tree.
 
 use std::{
     env,
@@ -18,7 +18,7 @@ use signal_hook::{
 
 use crate::cli::LabArgs;
 
-/// The scripts that run, and what they read.
+/// The embedded scripts and the files that they source.
 const SCRIPTS: [(&str, &str); 9] = [
     ("lab", include_str!("../scripts/lab")),
     ("demo", include_str!("../scripts/demo")),
@@ -31,26 +31,26 @@ const SCRIPTS: [(&str, &str); 9] = [
     ("replay-drill.d/machines.sh", include_str!("../scripts/replay-drill.d/machines.sh")),
 ];
 
-/// `holdfast lab`
+/// Runs `holdfast lab`.
 ///
 /// # Errors
-/// The scripts can't be written or run.
+/// Fails if the scripts cannot be unpacked or started.
 pub fn lab(args: &LabArgs) -> anyhow::Result<ExitCode> {
     run("lab", &args.arguments)
 }
 
-/// `holdfast try`
+/// Runs `holdfast try`.
 ///
 /// # Errors
-/// The scripts can't be written or run.
+/// Fails if the scripts cannot be unpacked or started.
 pub fn demo(replay: bool) -> anyhow::Result<ExitCode> {
     run("demo", replay.then(|| "--replay".to_owned()).as_slice())
 }
 
-/// Runs a script with the programs that lie beside this one.
+/// Runs a script, pointing it at the binaries in the same directory as this executable.
 fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
-    let mut signals = Signals::new([SIGINT, SIGTERM]).context("cannot catch signals")?;
-    let executable = env::current_exe().context("cannot find out where this program is")?;
+    let mut signals = Signals::new([SIGINT, SIGTERM]).context("cannot install signal handlers")?;
+    let executable = env::current_exe().context("cannot determine the path of this executable")?;
     let programs = executable.parent().unwrap_or(Path::new("/"));
     let scripts = Scripts::unpack()?;
     let mut script = Command::new("bash")
@@ -59,7 +59,7 @@ fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
         .env("HOLDFAST_BIN", programs)
         .spawn()
         .context("cannot run bash")?;
-    // It cleans up, and sets the exit code. The terminal sends it Ctrl-C directly.
+    // The script cleans up and sets the exit code. It receives Ctrl-C directly from the terminal.
     let process = Pid::from_child(&script);
     thread::spawn(move || {
         for _ in signals.forever().filter(|signal| *signal == SIGTERM) {
@@ -70,15 +70,15 @@ fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
 
-/// A folder with the scripts, for as long as one of them runs.
+/// A temporary directory that holds the scripts and is removed on drop.
 struct Scripts(PathBuf);
 
 impl Scripts {
     fn unpack() -> anyhow::Result<Scripts> {
-        // Programs may not be run from each system's /tmp or /run.
+        // Some systems mount /tmp and /run with `noexec`.
         let directory = PathBuf::from(format!("/var/tmp/holdfast-scripts-{}", std::process::id()));
-        let context = || format!("cannot write the lab's scripts to {}", directory.display());
-        // Nobody else can have made it, nor write into it.
+        let context = || format!("cannot write the lab scripts to {}", directory.display());
+        // Creation fails if the directory exists, and the mode prevents other users from writing to it.
         DirBuilder::new().mode(0o700).create(&directory).with_context(context)?;
         let scripts = Scripts(directory.clone());
         for (name, text) in SCRIPTS {

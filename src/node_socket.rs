@@ -1,4 +1,4 @@
-//! Which admin socket a question goes to.
+//! Selects the admin socket that a command connects to.
 
 use std::{
     fs,
@@ -13,13 +13,13 @@ use crate::{
     exit::{self, Failure},
 };
 
-/// Where nodes put their admin sockets by default.
+/// The default directory for admin sockets.
 const DIRECTORY: &str = "/run/holdfast";
 
-/// The socket named on the command line or in `HOLDFAST_SOCKET`, or the only one there is.
+/// Returns the socket given on the command line or in `HOLDFAST_SOCKET`, or else the only socket that exists.
 ///
 /// # Errors
-/// None is named, and there is none or more than one.
+/// Fails if no socket is specified and the default directory does not contain exactly one.
 pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
     match &args.socket {
         Some(socket) => Ok(socket.clone()),
@@ -27,10 +27,10 @@ pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
     }
 }
 
-/// The socket of the node that an order is for.
+/// Returns the socket of the node that a command is addressed to.
 ///
 /// # Errors
-/// As [`choose`], or its configuration names none.
+/// Fails like [`choose`], or if the socket path cannot be determined from the configuration file.
 pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
     match &args.config {
         Some(file) => configured(file),
@@ -38,11 +38,11 @@ pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
     }
 }
 
-/// The socket path in the configuration. Whatever else is wrong in it must not keep a node from
-/// handing its service over.
+/// Reads the socket path from a configuration file. Other errors in the file are ignored, because they must not prevent
+/// a switchover.
 fn configured(file: &Path) -> Result<PathBuf, Failure> {
     let failure = |problem: String| {
-        let message = format!("{}: {problem}; name the node's socket with -s", file.display());
+        let message = format!("{}: {problem}; specify the node's socket with -s", file.display());
         Failure { code: exit::PROBLEM, message }
     };
     let text = strict::read_text(file).map_err(|error| failure(error.to_string()))?;
@@ -53,7 +53,7 @@ fn configured(file: &Path) -> Result<PathBuf, Failure> {
     if let Some(socket) = value("admin", "socket")? {
         return Ok(file.parent().unwrap_or(Path::new("")).join(socket));
     }
-    let name = value("node", "name")?.ok_or_else(|| failure("it has no node.name".into()))?;
+    let name = value("node", "name")?.ok_or_else(|| failure("node.name is missing".into()))?;
     Ok(Path::new(DIRECTORY).join(format!("{name}.sock")))
 }
 
@@ -64,7 +64,7 @@ fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
     let mut sockets: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_socket).collect();
     sockets.sort();
     if sockets.len() > 1 {
-        // A node that was killed leaves its socket behind; it is no choice.
+        // A killed node leaves a stale socket behind, so prefer sockets that accept connections.
         let is_listening = |socket: &PathBuf| UnixStream::connect(socket).is_ok();
         let alive: Vec<PathBuf> =
             sockets.iter().filter(|path| is_listening(path)).cloned().collect();
@@ -75,14 +75,14 @@ fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
     match sockets.as_slice() {
         [socket] => Ok(socket.clone()),
         [] => Err(Failure::unreachable(format!(
-            "no node runs here: there is no socket in {shown}; start one with `holdfast run`, or \
-             name its socket with -s"
+            "no running node found: {shown} contains no socket; start a node with `holdfast run`, or specify its \
+             socket with -s"
         ))),
         several => {
             let names: Vec<String> =
                 several.iter().map(|socket| socket.display().to_string()).collect();
             let names = names.join(", ");
-            Err(Failure::usage(format!("several nodes run here; name one with -s: {names}")))
+            Err(Failure::usage(format!("multiple nodes are running; select one with -s: {names}")))
         }
     }
 }
@@ -127,10 +127,6 @@ mod tests {
         assert_eq!(failure.code, USAGE);
         assert!(failure.message.contains("b.sock"), "{}", failure.message);
         drop(b);
-        assert_eq!(
-            find_single_socket(directory.path()).unwrap(),
-            a,
-            "nobody answers on the other one"
-        );
+        assert_eq!(find_single_socket(directory.path()).unwrap(), a, "the stale socket is ignored");
     }
 }

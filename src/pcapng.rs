@@ -1,6 +1,6 @@
-//! Writes packets as a pcapng file, and finds the blocks of one
-//! (<https://datatracker.ietf.org/doc/draft-ietf-opsawg-pcapng/>). Four kinds of blocks and five options
-//! need no package.
+//! Writes packets in pcapng format and scans the blocks of such a file
+//! (<https://datatracker.ietf.org/doc/draft-ietf-opsawg-pcapng/>). Only four block types and five options are needed,
+//! which does not justify a dependency.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const INTERFACE: u32 = 1;
 const STATISTICS: u32 = 5;
 const PACKET: u32 = 6;
 
-/// Says in which byte order a file is.
+/// The magic number that indicates the byte order of a file.
 const BYTE_ORDER: u32 = 0x1a2b_3c4d;
 const ETHERNET: u16 = 1;
 
@@ -22,23 +22,23 @@ const TIME_RESOLUTION: u16 = 9;
 const PACKET_FLAGS: u16 = 2;
 const PACKETS_LOST: u16 = 5;
 
-/// A packet as it goes into the file.
+/// A captured packet to write to the file.
 #[derive(Debug)]
 pub struct Packet<'a> {
-    /// Since 1970.
+    /// The capture time, relative to the Unix epoch.
     pub time: Duration,
     pub outbound: bool,
-    /// Its length on the wire.
+    /// The original length on the wire, in bytes.
     pub wire_len: u32,
     pub bytes: &'a [u8],
     pub comment: Option<String>,
 }
 
-/// The blocks that a file with one Ethernet interface begins with.
+/// Appends the header blocks of a file with one Ethernet interface.
 pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u32) {
     block(out, SECTION_HEADER, |out| {
         out.extend(BYTE_ORDER.to_le_bytes());
-        // Version 1.0, and a section whose length is not known yet.
+        // Write version 1.0 and an unspecified section length.
         out.extend([1, 0, 0, 0]);
         out.extend(u64::MAX.to_le_bytes());
         option(out, APPLICATION, concat!("holdfast ", env!("CARGO_PKG_VERSION")).as_bytes());
@@ -50,7 +50,7 @@ pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u3
         out.extend(snaplen.to_le_bytes());
         option(out, INTERFACE_NAME, interface.as_bytes());
         option(out, INTERFACE_DESCRIPTION, description.as_bytes());
-        // Times are in units of 10⁻⁹ s.
+        // Timestamps are in nanoseconds (10⁻⁹ s).
         option(out, TIME_RESOLUTION, &[9]);
         option(out, END_OF_OPTIONS, &[]);
     });
@@ -73,7 +73,7 @@ pub fn packet(out: &mut Vec<u8>, packet: &Packet<'_>) {
     });
 }
 
-/// Appends how many packets were lost so far. The last such block counts.
+/// Appends a statistics block with the number of packets lost so far. It supersedes earlier ones.
 pub fn statistics(out: &mut Vec<u8>, now: Duration, lost: u64) {
     block(out, STATISTICS, |out| {
         out.extend([0; 4]);
@@ -110,16 +110,16 @@ fn padded(out: &mut Vec<u8>, bytes: &[u8]) {
     out.resize(out.len() + bytes.len().wrapping_neg() % 4, 0);
 }
 
-/// What a file holds that was written here.
+/// Packet counts of a file that was written by this module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     pub packets: u64,
-    /// Packets that were lost.
+    /// The number of packets that the capture lost.
     pub lost: u64,
 }
 
 impl Contents {
-    /// Counts the whole blocks at the beginning of `bytes`, and returns their length.
+    /// Counts the complete blocks at the start of `bytes` and returns their total length.
     pub fn add(&mut self, bytes: &[u8]) -> usize {
         let mut offset = 0;
         let word = |offset: usize| {
@@ -210,6 +210,10 @@ mod tests {
             assert_eq!(contents.add(&out[..end]), whole);
             assert_eq!(contents, Contents { packets: 1, lost: 1 << 40 });
         }
-        assert_eq!(Contents::default().add(&[0; 100]), 96, "nonsense ends, too");
+        assert_eq!(
+            Contents::default().add(&[0; 100]),
+            96,
+            "scanning must terminate on invalid input"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! `holdfast profiles`: what hardware is known, and with which settings; and which of it is here.
+//! `holdfast profiles`: lists the supported hardware, its settings, and the matching NICs in this machine.
 
 use std::{
     fs,
@@ -12,19 +12,19 @@ use serde::Serialize;
 
 use crate::{cli::ProfilesArgs, exit::Failure, text::Table};
 
-/// A network card of this machine.
+/// A NIC in this machine.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Nic {
-    /// Its interfaces in this network namespace; none while DPDK has it.
+    /// The NIC's interfaces in this network namespace. Empty while the NIC is bound for DPDK.
     pub interfaces: Vec<String>,
-    /// On its bus: the value of `device` when DPDK drives it.
+    /// The bus address, which is the value of `device` when DPDK drives the NIC.
     pub address: String,
     pub kernel_driver: Option<String>,
     #[serde(skip)]
     pub profile: &'static str,
 }
 
-/// A profile, and the cards here that it is for.
+/// A profile and the local NICs that it applies to.
 #[derive(Serialize)]
 struct ProfileEntry<'a> {
     #[serde(flatten)]
@@ -35,7 +35,7 @@ struct ProfileEntry<'a> {
 /// Lists all profiles or shows one.
 ///
 /// # Errors
-/// There is no profile of that name, or standard output can't be written.
+/// Fails if the named profile does not exist or writing to standard output fails.
 pub fn profiles(args: &ProfilesArgs) -> anyhow::Result<ExitCode> {
     let text = match (&args.name, args.json) {
         (Some(name), json) => {
@@ -70,13 +70,13 @@ fn list(profiles: &[Profile], nics: &[Nic]) -> String {
         table.row([
             profile.name.clone(),
             format!("{} ms", profile.timers.detection_timeout_ms),
-            if profile.eal.hugepages { "hugepages" } else { "plain" }.into(),
+            if profile.eal.hugepages { "hugepages" } else { "regular" }.into(),
             profile.description.clone(),
         ]);
     }
     let mut text = table.render(0);
     if !nics.is_empty() {
-        text += "\nThe cards of this machine (af_packet works with every interface):\n\n";
+        text += "\nNICs in this machine (af_packet works with any interface):\n\n";
         let mut table = Table::with_headings(&["INTERFACE", "ADDRESS", "KERNEL DRIVER", "PROFILE"]);
         for nic in nics {
             let interfaces = nic.interfaces.join(",");
@@ -92,7 +92,7 @@ fn list(profiles: &[Profile], nics: &[Nic]) -> String {
     text
 }
 
-/// The network cards on the PCI bus and on Hyper-V's VMBus; `sys` is `/sys`.
+/// Returns the NICs on the PCI bus and on Hyper-V's VMBus. `sys` is the path of `/sys`.
 pub fn nics(sys: &Path) -> Vec<Nic> {
     let on_bus = |bus: &str, profile_of: fn(&Path) -> Option<&'static str>| {
         let devices = sys.join("bus").join(bus).join("devices");
@@ -111,7 +111,7 @@ pub fn nics(sys: &Path) -> Vec<Nic> {
     nics
 }
 
-/// `None` for what is no Ethernet or InfiniBand card.
+/// Returns the profile of a PCI device, or `None` if it is not an Ethernet or InfiniBand NIC.
 fn pci_profile(device: &Path) -> Option<&'static str> {
     let class = read(device, "class")?;
     let is_nic = class.starts_with("0x0200") || class.starts_with("0x0207");
@@ -119,12 +119,12 @@ fn pci_profile(device: &Path) -> Option<&'static str> {
     is_nic.then(|| hw_profiles::for_card(id).unwrap_or(WITHOUT_DPDK))
 }
 
-/// `None` for what is no network card.
+/// Returns the profile of a VMBus device, or `None` if it is not a NIC.
 fn vmbus_profile(device: &Path) -> Option<&'static str> {
     (read(device, "class_id")? == VMBUS_NETWORK).then_some("netvsc")
 }
 
-/// Interfaces are below the device, those of virtio one level further down.
+/// Returns the interfaces of a device. For virtio, they are one directory level deeper.
 fn interfaces(device: &Path) -> Vec<String> {
     let virtio = names(device).into_iter().filter(|name| name.starts_with("virtio"));
     let directories = virtio.map(|name| device.join(name)).chain([device.to_owned()]);
@@ -135,7 +135,7 @@ fn read(device: &Path, file: &str) -> Option<String> {
     fs::read_to_string(device.join(file)).ok().map(|text| text.trim().to_owned())
 }
 
-/// Names in a folder, sorted; none when it can't be read.
+/// Returns the sorted entry names of a directory, or an empty list if it cannot be read.
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut names: Vec<String> =
@@ -144,9 +144,9 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// For cards that only the kernel drives.
+/// The profile for NICs that have no DPDK driver.
 pub const WITHOUT_DPDK: &str = "af_packet";
-/// The class of network devices there.
+/// The VMBus class ID of network devices.
 const VMBUS_NETWORK: &str = "{f8615163-df3e-46c5-913f-f2d2f965ed0e}";
 
 #[cfg(test)]
@@ -155,7 +155,7 @@ mod tests {
 
     use super::*;
 
-    /// A device in a mock of `/sys`, with files, kernel driver and the folder of its interface.
+    /// Creates a device in a mock `/sys`, with its attribute files, kernel driver and interface directory.
     fn device(sys: &Path, at: &str, files: &[(&str, &str)], driver: &str, interface: &str) {
         let directory = sys.join("bus").join(at);
         fs::create_dir_all(directory.join(interface)).unwrap();

@@ -1,4 +1,4 @@
-//! `holdfast switchover`, `drain`, `undrain`: an operator changes the roles of a pair.
+//! `holdfast switchover`, `drain` and `undrain`: operator commands that change the roles in a pair.
 
 use std::{
     io::{self, Write},
@@ -19,25 +19,25 @@ use crate::{
     node_socket, status, text,
 };
 
-/// Between two looks at what became of an order.
+/// Interval between status polls while waiting for a command to complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const SWITCHOVER_FAILED: &str = "the node could not hand its service over; see its log";
-/// Between two orders.
+const SWITCHOVER_FAILED: &str = "the node could not switch over to a peer; see its log";
+/// Interval between retries of a rejected command.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// After a switchover that failed: clients may have waited for it.
+/// Delay after a failed switchover, which may have paused client traffic.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
-/// How long a node that was drained to be restarted may take until it is heard again.
+/// Time allowed for a node that was drained for a restart to resume sending heartbeats.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Gives the service to the other node.
+/// Moves the service to another node.
 ///
 /// # Errors
-/// No node answers, it refuses, or with `--wait` the switchover comes to nothing.
+/// Fails if the node does not respond or rejects the command, or if the switchover fails with `--wait`.
 pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     let timeout = args.wait.timeout()?;
     let status = client.status().map_err(|error| status::failure(&error))?;
-    // A node of an older release would ignore the group.
+    // Validate the group here, because a node running an older release would ignore it.
     let count = status.members().count();
     if let Some(group) = args.group.filter(|group| usize::from(*group) >= count) {
         bail!(crate::exit::Failure::usage(RequestError::unknown_group(group, count).to_string()));
@@ -60,7 +60,7 @@ pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Moves one group, or the whole service. Returns the outcome in words.
+/// Switches over one group or the whole service. Returns a description of the outcome.
 fn switch(
     client: &AdminClient,
     group: Option<u8>,
@@ -70,39 +70,43 @@ fn switch(
     match send_with_retry(client, group, RoleCommand::Switchover { to }, timeout)? {
         Accepted::Began { attempt } => {
             let Some(timeout) = timeout else {
-                return Ok("the switchover has begun; `holdfast status` tells how it goes".into());
+                return Ok(
+                    "switchover started; use `holdfast status` to follow its progress".into()
+                );
             };
             let done = |status: &Status| {
                 let last = status.members().nth(group.unwrap_or(0).into())?.switchover.as_ref()?;
                 let finished = last.peer_serves_us.is_some() || last.failed.is_some();
                 (last.attempt == attempt && finished).then(|| last.clone())
             };
-            report(&wait_until(client, timeout, "the other node serves", done)?)
+            report(&wait_until(client, timeout, "the other node to become primary", done)?)
         }
-        Accepted::Done | Accepted::NothingToDo => Ok("it serves already".into()),
+        Accepted::Done | Accepted::NothingToDo => {
+            Ok("the target node is already the primary".into())
+        }
     }
 }
 
 fn report(switchover: &SwitchoverStatus) -> anyhow::Result<String> {
     let to = &switchover.to;
     if let Some(reason) = &switchover.failed {
-        bail!("the service stays here: {reason}");
+        bail!("switchover failed, so this node remains primary: {reason}");
     }
     let pause_us = switchover.steps()[3].1.unwrap_or(0);
-    Ok(format!("{to} serves; nobody served for {} us", text::count(pause_us)))
+    Ok(format!("{to} is now primary; service was paused for {} us", text::count(pause_us)))
 }
 
-/// Takes a node out of the pair.
+/// Removes a node from the pair.
 ///
 /// # Errors
-/// No node answers, it refuses, or with `--wait` it does not leave in time.
+/// Fails if the node does not respond or rejects the command, or does not leave in time with `--wait`.
 pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     leave(&client, args).map_err(|error| {
         let partly =
             |status: Status| !status.member.drained && status.members().any(|entry| entry.drained);
         match client.status().is_ok_and(partly) {
-            true => error.context("only some groups are drained; drain again, or undrain"),
+            true => error.context("only some groups were drained; run drain again, or undrain"),
             false => error,
         }
     })
@@ -111,8 +115,10 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
 fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let Some(timeout) = args.wait.timeout()? else {
         return match send_command(client, None, RoleCommand::Drain)? {
-            Accepted::NothingToDo => print_result("it is drained already"),
-            _ => print_result("the node leaves the pair; `holdfast status` tells when it has"),
+            Accepted::NothingToDo => print_result("the node is already drained"),
+            _ => print_result(
+                "the node is leaving the pair; use `holdfast status` to follow its progress",
+            ),
         };
     };
     let deadline = Instant::now() + timeout;
@@ -125,13 +131,13 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
             accepted => accepted?,
         };
         if accepted == Accepted::NothingToDo {
-            return print_result("it is drained already");
+            return print_result("the node is already drained");
         }
         let done = |status: &Status| {
             let gave_up = !status.member.drained;
             (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
         };
-        gave_up = wait_until(client, remaining, "the node has left the pair", done)?;
+        gave_up = wait_until(client, remaining, "the node to leave the pair", done)?;
         if !gave_up {
             return print_result("drained: the node can be stopped");
         }
@@ -139,24 +145,26 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Lets a drained node into the pair again.
+/// Allows a drained node to rejoin the pair.
 ///
 /// # Errors
-/// No node answers, or with `--wait` it is not in sync in time.
+/// Fails if the node does not respond, or is not in sync in time with `--wait`.
 pub fn undrain(args: &UndrainArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
     if send_command(&client, None, RoleCommand::Undrain)? == Accepted::NothingToDo {
-        return print_result("it is not drained");
+        return print_result("the node is not drained");
     }
     let Some(timeout) = args.wait.timeout()? else {
-        return print_result("the node may join again; `holdfast status` tells when it is in sync");
+        return print_result(
+            "the node may now rejoin; use `holdfast status` to see when it is in sync",
+        );
     };
     let done = |status: &Status| status::is_healthy(status).then_some(());
-    wait_until(&client, timeout, "the pair is in sync", done)?;
+    wait_until(&client, timeout, "the pair to be in sync", done)?;
     print_result("the pair is in sync")
 }
 
-/// Orders again and again while the reason of a refusal may pass by itself, for so long at most.
+/// Sends a command, and retries until the timeout for as long as it is rejected for a transient reason.
 fn send_with_retry(
     client: &AdminClient,
     group: Option<u8>,
@@ -183,16 +191,16 @@ fn send_with_retry(
     }
 }
 
-/// Whether somebody is still being given the state, or another change of roles comes first.
+/// Returns whether the rejection is due to a state transfer or another role change that is still in progress.
 fn is_transient(reason: &str, member: &MemberStatus) -> bool {
     let joins = |peer| RoleCommandError::PeerNotInSync { peer };
     member.peers.iter().any(|peer| is_rejection_for(reason, peer, joins))
         || reason == RoleCommandError::Busy.to_string()
 }
 
-/// Whether a peer that could take the service over restarts, as when somebody restarts all nodes at once:
-/// it says that it is drained, ends, and is heard again on one path after the other. One that only fell
-/// silent may never come back.
+/// Returns whether a peer that could take over is restarting, for example because all nodes are restarted at once. Such
+/// a peer reports that it is drained, exits, and then reappears on one path after another. A peer that merely stopped
+/// responding may never return.
 fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool {
     let restarts = |peer: &PeerStatus| {
         let paths = [Some(&peer.link), peer.second_link.as_ref(), Some(&peer.lan)];
@@ -212,7 +220,7 @@ fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool
     member.peers.iter().any(restarts)
 }
 
-/// Whether a node has refused an order for this reason, which lies with this peer.
+/// Returns whether the rejection message equals `make_error` applied to this peer.
 fn is_rejection_for(
     reason: &str,
     peer: &PeerStatus,
@@ -236,7 +244,7 @@ fn send_command(
     })
 }
 
-/// Looks at the node's status until `done` finds what it looks for.
+/// Polls the node's status until `done` returns a value.
 pub fn wait_until<T>(
     client: &AdminClient,
     timeout: Duration,
@@ -250,7 +258,7 @@ pub fn wait_until<T>(
             return Ok(found);
         }
         if Instant::now() > deadline {
-            bail!("gave up after {:.0} s: not yet {goal}", timeout.as_secs_f64());
+            bail!("timed out after {:.0} s waiting for {goal}", timeout.as_secs_f64());
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -262,12 +270,15 @@ fn print_result(text: &str) -> anyhow::Result<ExitCode> {
 }
 
 impl WaitArgs {
-    /// How long to wait; `None`: not at all.
+    /// Returns how long to wait, or `None` if the command should not wait.
     pub fn timeout(&self) -> anyhow::Result<Option<Duration>> {
         let seconds = self.wait.map(|seconds| seconds.max(0.0));
         let timeout = seconds.map(Duration::try_from_secs_f64).transpose();
         timeout.map_err(|_| {
-            crate::exit::Failure::usage("--wait: expected seconds, e.g. --wait=30").into()
+            crate::exit::Failure::usage(
+                "invalid --wait: expected a number of seconds, e.g. --wait=30",
+            )
+            .into()
         })
     }
 }
@@ -279,7 +290,7 @@ mod tests {
     use super::*;
     use crate::run::supervisor::tests::member;
 
-    /// A node that serves beside one that was heard so long ago.
+    /// Returns the status of a primary whose peer was last seen `ago_s` seconds ago.
     fn with_peer(drained: bool, reachable: bool, ago_s: u64) -> MemberStatus {
         let last_heard_us_ago = Some(ago_s * 1_000_000);
         let path = PathStatus { heard: reachable, last_heard_us_ago, timeout_us: 50_000 };
@@ -321,15 +332,27 @@ mod tests {
             awaits_restart(&reason.to_string(), peer, Duration::from_secs(waited_s))
         };
         let unresponsive = || RoleCommandError::PeerUnreachable { peer };
-        assert!(!awaits(unresponsive(), &with_peer(false, false, 0), 0), "it fell silent");
+        assert!(
+            !awaits(unresponsive(), &with_peer(false, false, 0), 0),
+            "the peer stopped responding without being drained"
+        );
         assert!(
             awaits(unresponsive(), &with_peer(true, false, 1), 1),
-            "it was drained, and has ended"
+            "the peer was drained and has exited"
         );
-        assert!(!awaits(unresponsive(), &with_peer(true, false, 60), 0), "for long");
-        assert!(awaits(unresponsive(), &with_peer(false, true, 0), 7), "it is back, on one path");
+        assert!(
+            !awaits(unresponsive(), &with_peer(true, false, 60), 0),
+            "the peer has been down for too long"
+        );
+        assert!(
+            awaits(unresponsive(), &with_peer(false, true, 0), 7),
+            "the peer is back on one path"
+        );
         let drained = || RoleCommandError::PeerDrained { peer };
-        assert!(awaits(drained(), &with_peer(true, true, 0), 0), "it is about to end");
-        assert!(!awaits(drained(), &with_peer(true, true, 0), 6), "somebody works on it");
+        assert!(awaits(drained(), &with_peer(true, true, 0), 0), "the peer is about to exit");
+        assert!(
+            !awaits(drained(), &with_peer(true, true, 0), 6),
+            "the peer is drained for maintenance"
+        );
     }
 }

@@ -1,28 +1,28 @@
-//! Text for people: tables and numbers.
+//! Formatting of tables and numbers for human-readable output.
 
 use std::fmt::Write;
 
-/// A longer cell overflows its column instead of padding every other row.
+/// Maximum column width. A longer cell overflows its column instead of widening every other row.
 const MAX_COLUMN_WIDTH: usize = 256;
 
-/// Lines of cells, aligned in columns as wide as their widest cell.
+/// A text table in which each column is as wide as its widest cell.
 #[derive(Debug, Default)]
 pub struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// A table that starts with a line of headings.
+    /// Creates a table with a heading row.
     pub fn with_headings(headings: &[&str]) -> Self {
         Self { rows: vec![headings.iter().map(ToString::to_string).collect()] }
     }
 
-    /// Appends a line.
+    /// Appends a row.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }
 
-    /// The text, each line ended by a newline and begun with `indent` spaces.
+    /// Renders the table. Each line is indented by `indent` spaces and ends with a newline.
     pub fn render(&self, indent: usize) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| {
@@ -43,7 +43,7 @@ impl Table {
     }
 }
 
-/// Bytes with a binary unit, e.g. `1.5 MiB`.
+/// Formats a byte count with a binary unit, e.g. `1.5 MiB`.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = count as f64;
@@ -55,7 +55,7 @@ pub fn bytes(count: u64) -> String {
     if unit == 0 { format!("{count} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
-/// A number with its thousands apart, e.g. `1,234,567`.
+/// Formats a number with thousands separators, e.g. `1,234,567`.
 pub fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() * 4 / 3);
@@ -68,7 +68,7 @@ pub fn count(number: u64) -> String {
     text
 }
 
-/// A short time with three digits and a unit that suits it, e.g. `850 ns`, `1.25 us`, `12.5 ms`.
+/// Formats a short duration with three significant digits, e.g. `850 ns`, `1.25 us`, `12.5 ms`.
 pub fn duration_ns(ns: u64) -> String {
     const UNITS: [&str; 3] = ["us", "ms", "s"];
     if ns < 1_000 {
@@ -76,7 +76,7 @@ pub fn duration_ns(ns: u64) -> String {
     }
     let mut value = ns as f64 / 1e3;
     let mut unit = 0;
-    // What would be rounded to 1000 belongs to the next unit.
+    // Use the next unit for values that would round to 1000.
     while value >= 999.5 && unit + 1 < UNITS.len() {
         value /= 1e3;
         unit += 1;
@@ -89,7 +89,7 @@ pub fn duration_ns(ns: u64) -> String {
     format!("{value:.decimals$} {}", UNITS[unit])
 }
 
-/// A span of time with a unit that suits it, e.g. `250 us`, `12.5 ms`, `3.0 s`, `2 h 5 min`.
+/// Formats a duration in a suitable unit, e.g. `250 us`, `12.5 ms`, `3.0 s`, `2 h 5 min`.
 pub fn duration_us(us: u64) -> String {
     let seconds = us / 1_000_000;
     match us {
@@ -101,7 +101,7 @@ pub fn duration_us(us: u64) -> String {
     }
 }
 
-/// `text` for one line on a terminal: what can't be seen, such as a control character, is escaped.
+/// Escapes control and other non-printable characters, so that `text` is safe to print on one terminal line.
 pub fn printable(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for character in text.chars() {
@@ -113,11 +113,11 @@ pub fn printable(text: &str) -> String {
     line
 }
 
-/// Milliseconds since 1970 as date and time in UTC (RFC 3339).
+/// Formats a Unix time in milliseconds as an RFC 3339 timestamp in UTC.
 pub fn utc_ms(unix_ms: u64) -> String {
     const DAYS_IN_400_YEARS: u64 = 146_097;
     let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    // Years begin in March here, so that the leap day is the last one.
+    // Count years from March, so that the leap day is the last day of the year.
     let days = days + 719_468;
     let (era, day) = (days / DAYS_IN_400_YEARS, days % DAYS_IN_400_YEARS);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;

@@ -1,4 +1,4 @@
-//! `holdfast upgrade-check`: what becomes of the connections when another release takes over.
+//! `holdfast upgrade-check`: reports whether connections survive when a different release takes over.
 
 use std::{
     io::{self, Write},
@@ -22,11 +22,11 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum UpgradeMethod {
-    /// It follows the log: a switchover as between equals.
+    /// The other binary can apply the log, so a normal switchover works.
     Log,
-    /// It is given snapshots while nobody serves.
+    /// The other binary receives snapshots while service is paused.
     Snapshot,
-    /// Connections end.
+    /// Connections are lost.
     None,
 }
 
@@ -37,10 +37,10 @@ struct Verdict {
     other: Versions,
 }
 
-/// Compares what the running node understands with what a binary, or the peer, does.
+/// Compares the format versions of the running node with those of a binary or of the peer.
 ///
 /// # Errors
-/// No node answers, or the binary does not print its versions.
+/// Fails if the node does not respond or the binary does not print its versions.
 pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
     if args.print {
         println!("{}", serde_json::to_string(&versions::own())?);
@@ -53,8 +53,9 @@ pub fn upgrade_check(args: &UpgradeCheckArgs) -> anyhow::Result<ExitCode> {
         None if args.peer => {
             let versions_of = |peer: &PeerStatus| Some((peer.versions?, peer.name.clone()));
             let mut peers = status.member.peers.iter().filter_map(versions_of);
-            let first = peers.next().context("no peer was ever heard")?;
-            // The one that differs says more.
+            let first =
+                peers.next().context("cannot compare versions: no peer has been seen yet")?;
+            // Prefer a peer whose versions differ, since that is the informative case.
             peers.find(|(versions, _)| *versions != status.versions).unwrap_or(first)
         }
         None => (versions::own(), "this binary".to_owned()),
@@ -75,15 +76,15 @@ fn query_versions(binary: &Path) -> anyhow::Result<Versions> {
     let output = Command::new(binary).args(["upgrade-check", "--print"]).output();
     let output = output.map_err(|error| Failure::usage(format!("cannot run {shown}: {error}")))?;
     if !output.status.success() {
-        bail!("{shown} does not say what it understands: is it a holdfast of this kind?");
+        bail!("{shown} did not report its format versions; is it a compatible holdfast binary?");
     }
     serde_json::from_slice(&output.stdout)
-        .with_context(|| format!("{shown} does not say what it understands in a way known here"))
+        .with_context(|| format!("cannot parse the format versions reported by {shown}"))
 }
 
 fn upgrade_method(running: &Versions, other: &Versions) -> UpgradeMethod {
     let can_communicate = (running.control, running.link) == (other.control, other.link);
-    // Either way the new release begins with snapshots of the running one.
+    // With either method, the new release starts from snapshots taken by the running one.
     let joins = can_communicate && running.snapshot == other.snapshot;
     match (joins, running.log == other.log) {
         (true, true) => UpgradeMethod::Log,
@@ -95,18 +96,18 @@ fn upgrade_method(running: &Versions, other: &Versions) -> UpgradeMethod {
 fn describe(method: UpgradeMethod, running: &Versions, other: &Versions, name: &str) -> String {
     let verdict = match method {
         UpgradeMethod::Log => format!(
-            "{name} can follow the running node's log: connections go on, and nobody notices.\n\
-             On each node, the backup first: `holdfast drain --wait`, stop it, start the new release,\n\
-             wait until it is in sync. Then `holdfast switchover --wait`, and the other node.\n"
+            "{name} can apply the running node's log: connections survive without interruption.\nOn each node, \
+             starting with the backup: run `holdfast drain --wait`, stop the node, start the new release\nand wait \
+             until it is in sync. Run `holdfast switchover --wait` before upgrading the other node.\n"
         ),
         UpgradeMethod::Snapshot => format!(
-            "{name} cannot follow the running node's log, but reads its snapshots: connections go on,\n\
-             clients wait while the state crosses the link. Drain and stop the backup, start the new\n\
-             release there, `holdfast switchover --wait` on the primary, then upgrade that node; in\n\
-             between the state is on one node alone.\n"
+            "{name} cannot apply the running node's log, but can read its snapshots: connections survive,\nbut \
+             clients are paused during the state transfer. Drain and stop the backup, start the new\nrelease on it, \
+             run `holdfast switchover --wait` on the primary, then upgrade that node. Until\nthen, only one node \
+             holds the state.\n"
         ),
         UpgradeMethod::None => format!(
-            "{name} can take nothing from the running node: connections end when it takes over.\n"
+            "{name} cannot receive state from the running node: connections will be lost when it takes over.\n"
         ),
     };
     let line = |label: &str, ours: u16, theirs: u16| {

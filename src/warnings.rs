@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use tracing::warn;
 
-/// Prints to standard error, for commands that have no log or have not installed it yet.
+/// Prints warnings to standard error, for commands that have no logger or have not installed it yet.
 pub fn print(warnings: &[String]) {
     for warning in warnings {
         // A closed standard error must not fail the command.
@@ -12,12 +12,12 @@ pub fn print(warnings: &[String]) {
     }
 }
 
-/// Writes to the log of a node or witness.
+/// Writes warnings to the log of a node or witness.
 pub fn log(warnings: &[String]) {
     warnings.iter().for_each(|warning| warn!("{warning}"));
 }
 
-/// An error message followed by warnings, one on each line.
+/// Returns an error message followed by the warnings, one per line.
 pub fn appended(error: &str, warnings: &[String]) -> String {
     warnings.iter().fold(error.to_owned(), |text, warning| text + "\n" + &line(warning))
 }

@@ -1,4 +1,4 @@
-//! `holdfast witness`: the third vote. It holds no connections and needs no DPDK.
+//! `holdfast witness`: runs a tie-breaking third voter, which holds no connections and does not need DPDK.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -13,18 +13,18 @@ use crate::{
     warnings,
 };
 
-/// How often to look whether the voter has ended by itself.
+/// Interval between checks for whether the voter thread has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a witness until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// The configuration is wrong, or the witness cannot vote, or cannot any more.
+/// Fails if the configuration is invalid, or the voter cannot start or fails later.
 pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = witness::load(&args.config, &mut ignored)
         .inspect_err(|_| warnings::print(&ignored))
-        .context("the configuration is wrong")?;
+        .context("invalid configuration")?;
     let mut signals = Signals::catch()?;
     let log = install_log(&config.log, args.log_level.as_deref())?;
     warnings::log(&ignored);
@@ -35,19 +35,19 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
         witness = config.raft.name,
         cluster = config.cluster,
         address = %config.raft.address,
-        "witness votes"
+        "witness started"
     );
     supervisor::ready();
     let reload = || {
         let mut ignored = Vec::new();
         match witness::load(&args.config, &mut ignored) {
             Ok(config) => log.change_level(&config.log),
-            Err(error) => warn!("the log's level stays, since the configuration is wrong: {error}"),
+            Err(error) => warn!("log level left unchanged: invalid configuration: {error}"),
         }
         warnings::log(&ignored);
     };
     while !voter.has_ended() && !signals.poll_exit(POLL_INTERVAL, reload) {}
     voter.end()?;
-    info!("witness ended");
+    info!("witness stopped");
     Ok(ExitCode::SUCCESS)
 }

@@ -1,6 +1,6 @@
-//! The command as scripts see it: exit codes, standard output, standard error.
+//! Tests of the CLI as scripts use it: exit codes, standard output and standard error.
 
-#![allow(clippy::unwrap_used, reason = "all of it is test, helpers included")]
+#![allow(clippy::unwrap_used, reason = "this file contains only tests and their helpers")]
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use std::{
 
 use tempfile::TempDir;
 
-/// Runs the built command, away from any node that this machine may run.
+/// Runs the `holdfast` binary without `HOLDFAST_SOCKET`, to isolate it from any node running on this machine.
 fn holdfast(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
     command.args(args).env_remove("HOLDFAST_SOCKET").output().unwrap()
@@ -63,7 +63,7 @@ lan = "10.77.0.2"
 link = "10.78.0.2"
 "#;
 
-/// A folder with a node's file and the content it serves.
+/// Creates a temporary directory with a node configuration file and a document root.
 fn write_config(text: &str) -> (TempDir, PathBuf) {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("www")).unwrap();
@@ -86,7 +86,7 @@ fn check_prints_a_configuration_summary() {
     assert_code(&output, 0);
     let text = stdout(&output);
     for part in ["10.77.0.100/24", "web", "files: 1", "manifest"] {
-        assert!(text.contains(part), "{part} is not in:\n{text}");
+        assert!(text.contains(part), "{part} not found in:\n{text}");
     }
 }
 
@@ -204,8 +204,8 @@ fn top_without_a_terminal_suggests_status_json() {
     assert!(stderr(&output).contains("`holdfast status --json`"), "{}", stderr(&output));
 }
 
-/// Answers one request after the other on an admin socket, as a node would, and then ends. Gives
-/// what was asked for.
+/// Starts a mock node that sends each of `responses` in turn on an admin socket and then exits. The thread returns the
+/// request lines that it received.
 fn mock_node(socket: &Path, responses: &'static [&str]) -> thread::JoinHandle<Vec<String>> {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! The profiles that are compiled in, and how a file overrides one.
+//! Built-in profiles and override files.
 
 use std::path::{Path, PathBuf};
 
@@ -35,11 +35,11 @@ const BUILTIN: &[(&str, &str)] = &[
     ("gve", include_str!("../profiles/gve.toml")),
 ];
 
-/// Why a profile could not be loaded.
+/// An error loading a profile.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     #[error(
-        "no hardware profile is called `{name}`{}; there are: {}",
+        "unknown hardware profile `{name}`{}; expected one of: {}",
         strict::did_you_mean(name, names()),
         names().collect::<Vec<_>>().join(", ")
     )]
@@ -52,31 +52,31 @@ pub enum ProfileError {
     OutOfRange { name: String, key: &'static str, value: String, expected: &'static str },
 }
 
-/// The names of the built-in profiles, in the order in which they are listed.
+/// Returns the names of the built-in profiles in display order.
 pub fn names() -> impl Iterator<Item = &'static str> {
     BUILTIN.iter().map(|(name, _)| *name)
 }
 
-/// All built-in profiles.
+/// Returns all built-in profiles.
 ///
 /// # Panics
-/// Never in a build whose tests passed: the texts are constants.
+/// Panics if a built-in profile is invalid, which the tests rule out.
 pub fn builtin() -> Vec<Profile> {
     names().map(|name| load(name, None).expect("built-in profiles are valid")).collect()
 }
 
-/// The name of the built-in profile for a PCI card, if there is one. Other cards work through their
-/// kernel interface, with the profile `af_packet`.
+/// Returns the name of the built-in profile for a PCI NIC, if any. Other NICs can be used through their kernel
+/// interface with the `af_packet` profile.
 pub fn for_card(id: PciId) -> Option<&'static str> {
     names().find(|name| load(name, None).is_ok_and(|profile| profile.pci_ids.contains(&id)))
 }
 
-/// The profile `name`, with each key that `override_file` holds replaced by the file's.
+/// Loads the profile `name` and overrides its keys with those in `override_file`.
 pub fn load(name: &str, override_file: Option<&Path>) -> Result<Profile, ProfileError> {
     load_with_warnings(name, override_file, &mut Vec::new())
 }
 
-/// Like [`load`], and appends the file's [warnings](strict::warnings), also if it is invalid.
+/// Like [`load`], but also appends the file's [warnings](strict::warnings), even if the file is invalid.
 pub fn load_with_warnings(
     name: &str,
     override_file: Option<&Path>,
@@ -90,7 +90,7 @@ pub fn load_with_warnings(
     load_text(name, Some((&text, &source_name)))
 }
 
-/// Like [`load`], with the overriding TOML text and the name to call it by in messages.
+/// Like [`load`], but takes the overrides as TOML text and a source name for error messages.
 pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile, ProfileError> {
     let (_, base) = BUILTIN
         .iter()
@@ -104,7 +104,7 @@ pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile,
     Ok(profile)
 }
 
-/// Refuses values that would only fail later, and less clearly.
+/// Rejects values that would otherwise cause a more obscure failure later.
 fn validate(profile: &Profile) -> Result<(), ProfileError> {
     let reject = |key, value: String, expected| {
         Err(ProfileError::OutOfRange { name: profile.name.clone(), key, value, expected })
@@ -119,14 +119,15 @@ fn validate(profile: &Profile) -> Result<(), ProfileError> {
         return reject("mempool.cache", profile.mempool.cache.to_string(), "0 to 512 mbufs");
     }
     if profile.idle.strategy == IdleStrategy::Sleep && profile.idle.sleep_us == 0 {
-        return reject("idle.sleep_us", "0".into(), "at least 1 with the strategy `sleep`");
+        return reject("idle.sleep_us", "0".into(), "at least 1 with the `sleep` strategy");
     }
     let (heartbeat, detection) = (profile.timers.heartbeat_ms, profile.timers.detection_timeout_ms);
     if heartbeat == 0 || heartbeat.saturating_mul(3) > detection {
         return reject(
             "timers.heartbeat_ms",
             format!("{heartbeat} with a detection timeout of {detection}"),
-            "1 to a third of detection_timeout_ms, so that one lost heartbeat is no failure",
+            "at least 1 and at most a third of detection_timeout_ms, so that one lost heartbeat does not cause a \
+             takeover",
         );
     }
     Ok(())

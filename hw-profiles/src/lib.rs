@@ -1,12 +1,12 @@
-//! What each kind of NIC or virtual device needs, as data: EAL arguments, queues, offloads,
-//! buffers, idle strategy, and the failover timers that fit it.
+//! Hardware profiles: the settings for each type of NIC or virtual device, including EAL arguments, queues, offloads,
+//! buffers, idle strategy and failover timers.
 //!
-//! The built-in profiles are the TOML files in `profiles/`, compiled in; an operator's file
-//! replaces single keys of one ([`load`]). This crate must never touch a device, a clock or DPDK
-//! itself: it is plain data that anyone may use.
+//! The built-in profiles are compiled in from the TOML files in `profiles/`. An operator's file can override individual
+//! keys ([`load`]). This crate contains only data, so that any crate can depend on it. It must never access a device, a
+//! clock or DPDK.
 //!
-//! Start reading at [`Profile`]; [`for_card`] finds the one for a PCI card; [`strict`] is the TOML reader
-//! that knows the nearest known key.
+//! Start reading at [`Profile`]. [`for_card`] finds the profile for a PCI device. [`strict`] is the TOML reader, which
+//! suggests corrections for unknown keys.
 
 mod builtin;
 mod pci;

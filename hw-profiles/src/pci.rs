@@ -1,11 +1,11 @@
-//! What kind of card a PCI device is.
+//! PCI vendor and device IDs.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Vendor and model of a PCI device, written `8086:100e` as `lspci -n` does.
+/// The vendor and device ID of a PCI device, in the format of `lspci -n`: `8086:100e`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PciId {
@@ -13,14 +13,13 @@ pub struct PciId {
     pub device: u16,
 }
 
-/// The text is not a [`PciId`].
+/// An error parsing a [`PciId`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no PCI id: expected vendor and device in hex, like \"8086:100e\"")]
+#[error("invalid PCI ID {0:?}: expected vendor and device in hex, e.g. \"8086:100e\"")]
 pub struct NotAPciId(String);
 
 impl PciId {
-    /// From the files `vendor` and `device` of a device's folder in `/sys/bus/pci/devices`, which hold `0x8086`
-    /// and the like.
+    /// Parses the contents of a device's `vendor` and `device` files in `/sys/bus/pci/devices`, such as `0x8086`.
     pub fn from_sysfs(vendor: &str, device: &str) -> Option<Self> {
         let number = |text: &str| hex(text.trim().strip_prefix("0x")?);
         Some(Self { vendor: number(vendor)?, device: number(device)? })
@@ -74,7 +73,7 @@ mod tests {
         for invalid in ["", "8086", "8086:", "8086:100", "+086:100e", "0x8086:0x100e", "8086:100e "]
         {
             let message = invalid.parse::<PciId>().unwrap_err().to_string();
-            assert!(message.starts_with(&format!("{invalid:?} is no PCI id")), "{message}");
+            assert!(message.starts_with(&format!("invalid PCI ID {invalid:?}")), "{message}");
         }
         assert_eq!(PciId::from_sysfs("8086", "0x100e"), None);
     }

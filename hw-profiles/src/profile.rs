@@ -1,4 +1,4 @@
-//! The shape of a profile.
+//! The schema of a hardware profile.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::pci::PciId;
 
-/// Everything that differs from one kind of NIC to the next.
+/// All settings that depend on the type of NIC.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
-    /// The name by which a node's configuration asks for it.
+    /// The name that selects this profile in a node's configuration.
     pub name: String,
-    /// One line for `holdfast profiles`.
+    /// A one-line description, shown by `holdfast profiles`.
     pub description: String,
-    /// Frames asked of the device at once, 1 to 64.
+    /// Maximum number of frames requested from the device per poll, 1 to 64.
     pub burst_size: u16,
-    /// The PCI devices that DPDK 22.11's driver takes.
+    /// The PCI devices that the DPDK 22.11 driver supports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pci_ids: Vec<PciId>,
     pub eal: Eal,
@@ -30,15 +30,15 @@ pub struct Profile {
     pub timers: Timers,
 }
 
-/// How the environment abstraction layer is started.
+/// Startup options for DPDK's environment abstraction layer (EAL).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Eal {
-    /// Further EAL arguments, passed on as they are.
+    /// Additional EAL arguments, passed through unchanged.
     pub args: Vec<String>,
-    /// Whether to use hugepages; without them the device must be one that needs no DMA.
+    /// Whether to use hugepages. Required for devices that use DMA.
     pub hugepages: bool,
-    /// Memory that EAL takes at start, in MiB.
+    /// Memory that EAL reserves at startup, in MiB.
     pub memory_mib: u32,
 }
 
@@ -49,7 +49,7 @@ pub enum Attach {
     /// A virtual device that is created with the port, or one on a bus that EAL always scans
     /// (VMBus).
     Vdev,
-    /// A device on the PCI bus, named by its address (`0000:3b:00.0`).
+    /// A PCI device, identified by its address (`0000:3b:00.0`).
     Pci,
 }
 
@@ -58,21 +58,21 @@ pub enum Attach {
 #[serde(deny_unknown_fields)]
 pub struct Device {
     pub attach: Attach,
-    /// DPDK's name of the driver, as the port reports it.
+    /// The DPDK driver name, as reported by the port.
     pub driver: String,
-    /// The device argument. `{index}` is the number of the port in the process, `{device}` what the
-    /// node's configuration names, `{queues}` the number of queue pairs.
+    /// Template for the EAL device argument. `{index}` expands to the port's index in the process, `{device}` to the
+    /// configured device name, and `{queues}` to the number of queue pairs.
     pub template: String,
-    /// The kernel driver that the device must be bound to; empty for none. `bifurcated` drivers
-    /// keep the kernel's own.
+    /// The kernel driver to which the device must be bound, or empty if there is none. With `bifurcated`, the device
+    /// stays bound to its native kernel driver.
     #[serde(default)]
     pub kernel_driver: String,
-    /// Whether the device receives flooded frames. Cloud networks deliver by address alone.
+    /// Whether the device receives flooded frames. Cloud networks deliver frames only to the destination address.
     #[serde(default = "yes")]
     pub flooded: bool,
-    /// For an MTU up to 1500.
+    /// Settings for an MTU of up to 1500 bytes.
     pub standard: Frames,
-    /// For a larger MTU, if the driver carries one.
+    /// Settings for a larger MTU, if the driver supports jumbo frames.
     pub jumbo: Option<Frames>,
 }
 
@@ -84,11 +84,11 @@ fn yes() -> bool {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Frames {
-    /// The largest MTU that these settings carry, in bytes.
+    /// The largest MTU that these settings support, in bytes.
     pub mtu: u16,
-    /// Bytes of an mbuf for data, headroom (128) included.
+    /// Size of an mbuf's data buffer in bytes, including 128 bytes of headroom.
     pub data_room: u16,
-    /// Further device options, appended to the template as `,key=value`.
+    /// Additional device options, appended to the template as `,key=value`.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
 }
@@ -97,15 +97,15 @@ pub struct Frames {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Queues {
-    /// The most queue pairs to ask for; one per worker is used.
+    /// Maximum number of queue pairs. Each worker uses one.
     pub pairs: u16,
-    /// Descriptors of each receive queue; adjusted to what the device can do.
+    /// Number of descriptors per receive queue, adjusted to the device's limits.
     pub rx_descriptors: u16,
-    /// Descriptors of each transmit queue; adjusted to what the device can do.
+    /// Number of descriptors per transmit queue, adjusted to the device's limits.
     pub tx_descriptors: u16,
 }
 
-/// Offloads to request. Software replaces those that the device lacks.
+/// Offloads to request. Those that the device does not support fall back to software.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Offloads {
@@ -113,19 +113,19 @@ pub struct Offloads {
     pub tx_ipv4_checksum: bool,
     pub tx_tcp_checksum: bool,
     pub tx_udp_checksum: bool,
-    /// Spread received flows over the queues by the symmetric Toeplitz hash.
+    /// Whether to distribute received flows across the queues with a symmetric Toeplitz hash.
     pub rss: bool,
 }
 
-/// Whether the device passes many TCP segments as one of up to 64 KiB. Unsupported features stay
-/// off.
+/// Segmentation offloads, which handle many TCP segments as one GSO segment of up to 64 KiB. Features that the device
+/// does not support stay off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LongSegments {
-    /// The device cuts outgoing long segments (TSO; GSO in the kernel). Needs
+    /// Whether the device splits outgoing GSO segments (TSO, or GSO in the kernel). Requires
     /// `offloads.tx_tcp_checksum`.
     pub tso: bool,
-    /// The device merges incoming segments (LRO; GRO in the kernel). Needs `offloads.rx_checksum`.
+    /// Whether the device coalesces incoming segments (LRO, or GRO in the kernel). Requires `offloads.rx_checksum`.
     pub lro: bool,
 }
 
@@ -133,7 +133,7 @@ pub struct LongSegments {
 pub const PACKET_SOCKET: &str = "packet_socket";
 
 impl Profile {
-    /// Whether its device is a kernel interface from which it takes long segments and partial checksums.
+    /// Returns whether the device is a kernel interface that may deliver GSO segments and partial checksums.
     pub fn takes_kernel_offloads(&self) -> bool {
         self.device.template.starts_with(PACKET_SOCKET)
             && self.long_segments.lro
@@ -141,21 +141,21 @@ impl Profile {
     }
 }
 
-/// The mbufs of a port.
+/// The mbuf pool of a port.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mempool {
-    /// Number of mbufs for each queue pair, descriptors not included.
+    /// Number of mbufs per queue pair, in addition to those needed for the descriptors.
     pub mbufs: u32,
-    /// Mbufs that a thread keeps for itself, 0 to 512.
+    /// Size of the per-thread mbuf cache, 0 to 512.
     pub cache: u32,
 }
 
-/// What a poll loop does when there is nothing to do.
+/// The behavior of an idle poll loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IdleStrategy {
-    /// Keeps polling; for a dedicated core.
+    /// Polls continuously. Intended for a dedicated core.
     Spin,
     /// Spins, then yields the core after each poll.
     Yield,
@@ -163,47 +163,46 @@ pub enum IdleStrategy {
     Sleep,
 }
 
-/// When a poll loop gives way to others.
+/// Settings that control when an idle poll loop releases the CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Idle {
     pub strategy: IdleStrategy,
-    /// Empty polls before the first yield.
+    /// Number of empty polls before the first yield.
     pub spin_polls: u32,
-    /// Polls with a yield each, before the first sleep.
+    /// Number of yielding polls before the first sleep.
     pub yield_polls: u32,
-    /// Length of a sleep, in microseconds.
+    /// Duration of each sleep, in microseconds.
     pub sleep_us: u32,
-    /// The delay of the next poll after a partial burst of two or more frames, in microseconds. It
-    /// makes bursts fewer and larger on devices where each costs a system call and an interrupt. A
-    /// single packet is not delayed.
+    /// Delay before the next poll after a partial burst of two or more frames, in microseconds. This produces fewer,
+    /// larger bursts on devices where each burst costs a system call and an interrupt. A single packet is not delayed.
     #[serde(default)]
     pub coalesce_us: u32,
 }
 
-/// Failover timers that the device's latency allows.
+/// Default failover timers, chosen to suit the device's latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timers {
     /// Interval between heartbeats, in milliseconds.
     pub heartbeat_ms: u32,
-    /// Silence after which a peer is suspected, in milliseconds.
+    /// Time without a heartbeat after which a peer is suspected to have failed, in milliseconds.
     pub detection_timeout_ms: u32,
 }
 
 impl Device {
-    /// Whether the device is an interface that the kernel also uses.
+    /// Returns whether the device is an interface that the kernel also uses.
     pub fn is_interface(&self) -> bool {
         [PACKET_SOCKET, "net_af_packet"].contains(&self.driver.as_str())
     }
 
-    /// The settings for a port of this MTU (bytes), or `None` if it is too large for the device.
+    /// Returns the frame settings for `mtu` (in bytes), or `None` if the device does not support that MTU.
     pub fn frames(&self, mtu: u16) -> Option<&Frames> {
         std::iter::once(&self.standard).chain(&self.jumbo).find(|frames| mtu <= frames.mtu)
     }
 
-    /// The device argument for EAL (`--vdev` or `--allow`): the template filled in, then the
-    /// options for the MTU. `None` if the MTU is too large.
+    /// Returns the EAL device argument (for `--vdev` or `--allow`): the expanded template followed by the options for
+    /// the MTU. Returns `None` if the MTU is too large.
     pub fn argument(&self, index: u16, device: &str, queues: u16, mtu: u16) -> Option<String> {
         let mut argument = self
             .template

@@ -1,13 +1,13 @@
-//! A strict TOML reader. An unknown key is an error that suggests the nearest known one. Every
-//! error names the source, the line and the path of the key.
+//! A strict TOML reader. An unknown key is an error, reported with the closest known key. Every error includes the
+//! source name, the line number and the key's path.
 //!
-//! The reader accepts any unambiguous spelling: `"5432"` for a number, `"2s"` for a key that ends
-//! in `_ms`, a single value for a list. It also cleans up text from editors and web pages;
-//! show the user the [`warnings`] about input that this ignores.
+//! The reader accepts any unambiguous form of a value: `"5432"` for a number, `"2s"` for a key that ends in `_ms`, or a
+//! single value for a list. It also cleans up text pasted from editors and web pages. Callers should show the
+//! [`warnings`] about any input that is ignored.
 //!
-//! The known keys are the fields that the type itself hands to serde, so there is no list to keep.
-//! Serde does not show them for flattened structs and for untagged or internally tagged enums: give
-//! a type that is read here plain structs.
+//! The known keys are the field names that the type passes to serde, so there is no separate list to maintain. Serde
+//! does not expose them for flattened structs or for untagged or internally tagged enums, so use only ordinary structs
+//! with this reader.
 
 mod clean;
 mod file;
@@ -36,30 +36,30 @@ pub use one_or_more::OneOrMore;
 pub use problem::MAX_MESSAGES;
 pub use warnings::warnings;
 
-/// The limit on keys, tables and lists in a text. The parser needs about 1 KiB for each table, which
-/// may be only two bytes of text.
+/// Maximum number of keys, tables and lists in a document. The parser needs about 1 KiB per table, and a table may take
+/// only two bytes of input.
 const MAX_ITEMS: usize = 500_000;
-/// A longer text reports only its first syntax error, because the parser would store all of them.
+/// Size limit for error recovery, which stores every error. Larger documents report only their first syntax error.
 const MAX_RECOVERED_BYTES: usize = 256 << 10;
 
-/// The problems found in a TOML text, up to about [`MAX_MESSAGES`].
+/// The errors found in a TOML document, up to about [`MAX_MESSAGES`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", problems.join("\n"))]
 pub struct StrictError {
-    /// One sentence each, in the order of the text.
+    /// One message per error, in document order.
     pub problems: Vec<String>,
 }
 
-/// Advice for a key, by its path without indices (`cluster.pool.backend`): the replacement for an
-/// unknown key, or the expected value of a known one.
+/// Returns a hint for a key, given its path without indices (`cluster.pool.backend`): the replacement for an unknown
+/// key, or the expected value of a known one.
 pub type Advice = fn(path: &str) -> Option<&'static str>;
 
-/// Reads a `T` from TOML. `source_name` (a path) is what messages call the text.
+/// Deserializes a `T` from TOML. `source_name`, usually a path, identifies the document in error messages.
 pub fn from_toml<T: DeserializeOwned>(text: &str, source_name: &str) -> Result<T, StrictError> {
     from_toml_with(text, source_name, |_| None).map(|(value, _)| value)
 }
 
-/// [`from_toml`] with advice for single keys. Also returns the line of each key.
+/// Like [`from_toml`], with hints for individual keys. Also returns the line number of each key.
 pub fn from_toml_with<T: DeserializeOwned>(
     text: &str,
     source_name: &str,
@@ -71,7 +71,7 @@ pub fn from_toml_with<T: DeserializeOwned>(
     Ok((value, Lines::new(table.get_ref(), &cleaned.text)))
 }
 
-/// The string value of `key` in `table`, without validating the other keys.
+/// Returns the string value of `key` in `table`, without validating the other keys.
 pub fn lookup(
     text: &str,
     source_name: &str,
@@ -84,8 +84,8 @@ pub fn lookup(
     Ok(value.and_then(|value| value.get_ref().as_str()).map(str::to_owned))
 }
 
-/// Reads a `T` from `base` with each key that `overrides` holds replaced, tables one key at a time.
-/// Messages speak of `overrides`, so `base` must be valid by itself.
+/// Deserializes a `T` from `base` with the keys in `overrides` replaced. Tables are merged key by key. Error messages
+/// refer to lines of `overrides`, so `base` must be valid on its own.
 pub fn from_toml_over<T: DeserializeOwned>(
     base: &str,
     overrides: &str,
@@ -97,7 +97,7 @@ pub fn from_toml_over<T: DeserializeOwned>(
     read(&merged, &overrides.text, source_name, |_| None)
 }
 
-/// `"; did you mean `x`?"` for the nearest of the known names, or nothing if none is near.
+/// Returns a "did you mean" suffix with the closest known name, or an empty string if none is similar.
 pub fn did_you_mean<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     known
         .into_iter()
@@ -142,7 +142,7 @@ fn merge<'t>(base: &mut DeTable<'t>, overrides: DeTable<'t>) {
                 }
             }
             (_, new) => {
-                // A map keeps the old key with its old position when only the value is replaced.
+                // Replacing only the value would keep the old key, and with it the old source position.
                 base.remove(key.get_ref().as_ref());
                 base.insert(key, new);
             }

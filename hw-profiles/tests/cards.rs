@@ -1,5 +1,5 @@
-//! Checks the profiles of cards against DPDK 22.11's drivers: their sources (`…_info_get`), and the
-//! table of PCI ids in each plugin.
+//! Checks the NIC profiles against the DPDK 22.11 drivers: the limits in their sources (`…_info_get`), and the PCI ID
+//! table in each plugin.
 
 use std::{
     collections::HashMap,
@@ -10,16 +10,16 @@ use std::{
 
 use hw_profiles::{Offloads, PciId, Profile, builtin, for_card, load};
 
-/// A driver's limits. Unknown ones depend on the card.
+/// A driver's limits. Limits that depend on the NIC model are set to the maximum value.
 struct Limits {
     profile: &'static str,
-    /// The plugin's name, and the driver's in it.
+    /// The plugin name and the name of the driver within the plugin.
     driver: [&'static str; 2],
     rx_descriptors: RangeInclusive<u16>,
     tx_descriptors: RangeInclusive<u16>,
     queues: u16,
     mtu: u16,
-    /// Receive, then transmit checksums: IPv4, TCP, UDP. Last, whether the hash key can be set.
+    /// Support for RX checksums, TX checksums (IPv4, TCP, UDP) and a configurable RSS key, in that order.
     offloads: [bool; 5],
 }
 
@@ -64,28 +64,28 @@ fn nic_profiles_stay_within_driver_limits() {
             (queues.rx_descriptors, &limits.rx_descriptors),
             (queues.tx_descriptors, &limits.tx_descriptors),
         ] {
-            // Some drivers want multiples of 8 or 32, others a power of two.
+            // Some drivers require a multiple of 8 or 32, others a power of two.
             let fits = range.contains(&descriptors) && descriptors.is_power_of_two();
             assert!(fits && descriptors >= 32, "{name}: {descriptors} descriptors");
         }
         assert!(queues.pairs <= limits.queues, "{name}: {} queues", queues.pairs);
         for frames in [Some(&device.standard), device.jumbo.as_ref()].into_iter().flatten() {
             assert!(frames.mtu <= limits.mtu, "{name}: MTU {}", frames.mtu);
-            // Headroom, and an Ethernet header with two tags and FCS: a frame stays in one buffer.
+            // A frame must fit in one mbuf, including headroom, an Ethernet header with two VLAN tags, and the FCS.
             assert!(frames.data_room >= 128 + frames.mtu + 26, "{name}: MTU {}", frames.mtu);
         }
         let Offloads { rx_checksum, tx_ipv4_checksum, tx_tcp_checksum, tx_udp_checksum, rss } =
             offloads;
         let requested = [rx_checksum, tx_ipv4_checksum, tx_tcp_checksum, tx_udp_checksum, rss];
         let has = |(requested, has): (bool, bool)| has || !requested;
-        // With virtio the host decides on the offloads.
+        // With virtio, the host determines which offloads are available.
         assert!(requested.into_iter().zip(limits.offloads).all(has), "{name}: {requested:?}");
     }
     let nics = builtin().into_iter().filter(|profile| !profile.device.kernel_driver.is_empty());
-    assert_eq!(nics.count(), limits().len(), "each card's profile has its limits here");
+    assert_eq!(nics.count(), limits().len(), "every NIC profile needs an entry in limits()");
 }
 
-/// Each profile gives the reason.
+/// The reasons are documented in the profile files.
 #[test]
 fn tso_is_off_where_the_driver_breaks_it() {
     for name in ["netvsc", "gve", "vmxnet3"] {
@@ -99,7 +99,7 @@ fn each_pci_id_has_one_profile() {
     for profile in builtin() {
         for id in profile.pci_ids {
             let previous = owners.insert(id, profile.name.clone());
-            assert_eq!(previous, None, "{id} is {}'s too", profile.name);
+            assert_eq!(previous, None, "{id} is also listed in profile {}", profile.name);
         }
     }
     for (id, name) in [
@@ -129,14 +129,14 @@ fn pci_ids_match_installed_drivers() {
         let supports =
             |PciId { vendor, device }: PciId| info.contains(&format!("[{vendor}, {device}, "));
         for id in &ids {
-            assert!(supports(*id), "{driver} does not take {id}");
+            assert!(supports(*id), "{driver} does not support {id}");
         }
-        // VMBus has no PCI ids.
+        // VMBus devices have no PCI IDs.
         assert_eq!(ids.is_empty(), driver == "net_netvsc", "{profile}");
     }
 }
 
-/// Where Debian has the plugins of DPDK 22.11.
+/// Returns Debian's DPDK 22.11 plugin directory, if it exists.
 fn plugins() -> Option<PathBuf> {
     let directory = Path::new("/usr/lib/x86_64-linux-gnu/dpdk/pmds-23.0");
     directory.exists().then(|| directory.to_owned())

@@ -1,5 +1,5 @@
-//! A program written for the first release. Everything it uses keeps its name and meaning. Never
-//! edit it to make it compile; give a renamed item a deprecated alias.
+//! Compatibility test written against the first release. Every item used here must keep its name and meaning. Never
+//! edit this file to make it compile; add a deprecated alias for a renamed item instead.
 
 use hw_profiles::{
     Attach, Idle, IdleStrategy, Profile, ProfileError, builtin, load, load_text, names,

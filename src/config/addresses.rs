@@ -1,4 +1,4 @@
-//! The addresses of a file: each by itself, and how they fit together.
+//! Validates the addresses in a configuration, individually and in combination.
 
 use std::net::IpAddr;
 
@@ -9,12 +9,12 @@ use super::{
     types::Cidr,
 };
 
-/// What an address looks like.
+/// Describes the expected address format in error messages.
 pub const ADDRESS: &str = "an IP address, e.g. \"10.77.0.2\" or \"fd77::2\"";
 const ADDRESS_AND_PREFIX: &str =
     "an IP address with prefix length, e.g. \"10.77.0.1/24\" or \"fd77::1/64\"";
 
-/// The service addresses.
+/// Parses and validates `cluster.vip`.
 pub fn vips(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
     if texts.is_empty() {
         let hint = "expected at least one service address, e.g. vip = [\"10.77.0.100/24\"]";
@@ -33,10 +33,10 @@ pub fn vips(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
     Some(vips)
 }
 
-/// The node's own addresses on the LAN, one of each IP version at most.
+/// Parses the node's own LAN addresses, at most one per IP version.
 pub fn lan_addresses(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>> {
     let key = "node.lan.address";
-    let hint = "expected one address of each IP version that cluster.vip has";
+    let hint = "expected one address for each IP version in cluster.vip";
     check.require(!texts.is_empty(), key, "is empty", hint);
     let parsed = texts.iter().map(|text| check.parse::<Cidr>(key, text, ADDRESS_AND_PREFIX));
     let addresses: Vec<Cidr> = parsed.collect::<Option<_>>()?;
@@ -44,7 +44,7 @@ pub fn lan_addresses(texts: &[String], check: &mut Checker) -> Option<Vec<Cidr>>
     (check_one_per_version(key, &versions, check) && !addresses.is_empty()).then_some(addresses)
 }
 
-/// The LAN's routers, one of each IP version at most.
+/// Parses the LAN gateways, at most one per IP version.
 pub fn gateways(texts: &[String], check: &mut Checker) -> Option<Vec<IpAddr>> {
     let key = "node.lan.gateway";
     let parsed = texts.iter().map(|text| check.parse(key, text, ADDRESS));
@@ -52,17 +52,17 @@ pub fn gateways(texts: &[String], check: &mut Checker) -> Option<Vec<IpAddr>> {
     check_one_per_version(key, &gateways, check).then_some(gateways)
 }
 
-/// What the table of a link is called, of so many.
+/// Returns the key path of link `index`, given the total number of links.
 pub fn link_key(index: usize, links: usize) -> String {
     if links == 1 { "node.link".into() } else { format!("node.link[{index}]") }
 }
 
-/// What the table of another node is called, of so many.
+/// Returns the key path of peer `index`, given the total number of peers.
 pub fn peer_key(index: usize, peers: usize) -> String {
     if peers == 1 { "peer".into() } else { format!("peer[{index}]") }
 }
 
-/// The node's address on a link; `key` is the link's table.
+/// Parses the node's address on a link. `key` is the path of the link's table.
 pub fn link_address(key: &str, text: &str, check: &mut Checker) -> Option<Cidr> {
     check.parse(&format!("{key}.address"), text, ADDRESS_AND_PREFIX)
 }
@@ -70,28 +70,28 @@ pub fn link_address(key: &str, text: &str, check: &mut Checker) -> Option<Cidr> 
 fn check_one_per_version(key: &str, addresses: &[IpAddr], check: &mut Checker) -> bool {
     let ipv4 = addresses.iter().filter(|address| address.is_ipv4()).count();
     let good = ipv4 <= 1 && addresses.len() - ipv4 <= 1;
-    let message = format!("{} addresses of one IP version", ipv4.max(addresses.len() - ipv4));
-    check.require(good, key, message, "expected one of each version at most");
+    let message = format!("{} addresses of the same IP version", ipv4.max(addresses.len() - ipv4));
+    check.require(good, key, message, "expected at most one per IP version");
     good
 }
 
 fn check_host_address(key: &str, address: IpAddr, check: &mut Checker) {
-    let hint = "expected a unicast address of the network";
+    let hint = "expected a unicast address on the network";
     check.require(
         is_host_address(address),
         key,
-        format!("{address} can't be a host's address"),
+        format!("{address} is not a valid host address"),
         hint,
     );
 }
 
-/// Whether another host could be reached by this address.
+/// Returns whether `address` can be used to reach another host.
 pub fn is_host_address(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => {
             !(v4.is_multicast() || v4.is_broadcast() || v4.is_unspecified() || v4.is_loopback())
         }
-        // Link-local addresses the nodes give themselves; a mapped one would be an IPv4 address.
+        // Nodes assign their own link-local addresses, and an IPv4-mapped address is really an IPv4 address.
         IpAddr::V6(v6) => {
             !(v6.is_multicast()
                 || v6.is_unspecified()
@@ -102,12 +102,12 @@ pub fn is_host_address(address: IpAddr) -> bool {
     }
 }
 
-/// Rules that take more than one section to see.
+/// Checks the address rules that span several sections.
 pub fn cross_check(cluster: &Cluster, node: &Node, peers: &[Peer], check: &mut Checker) {
     let lan = &node.lan.addresses;
     for (index, peer) in peers.iter().enumerate() {
         let key = peer_key(index, peers.len());
-        let hint = "a peer's name is the other node's node.name; all must differ";
+        let hint = "expected the other node's node.name; all node names must differ";
         let message = format!("\"{}\" is this node's own name", peer.name);
         check.require(peer.name != node.name, &format!("{key}.name"), message, hint);
         check_port_addresses((&format!("{key}.lan"), "node.lan"), lan, peer.lan, check);
@@ -128,23 +128,25 @@ pub fn cross_check(cluster: &Cluster, node: &Node, peers: &[Peer], check: &mut C
         let own = lan.iter().map(|lan| lan.address).chain(links);
         let taken = own.chain(theirs).any(|own| own == vip.address);
         let message = format!("{} is also a node's own address", vip.address);
-        let hint = "the service address moves between the nodes: give it one of its own";
+        let hint = "the VIP moves between nodes, so it needs a dedicated address";
         check.require(!taken, &key, message, hint);
         let version = if vip.address.is_ipv4() { "IPv4" } else { "IPv6" };
         let has_version = lan.iter().any(|lan| lan.address.is_ipv4() == vip.address.is_ipv4());
-        let message = format!("{} is {version}, and node.lan.address is not", vip.address);
-        let hint = "add an address of that version to node.lan.address: \
-                    the node asks for its neighbours in its own name";
+        let message = format!(
+            "{} is {version}, but node.lan.address has no address of that version",
+            vip.address
+        );
+        let hint = "add one to node.lan.address: the node uses its own address for ARP and neighbor discovery";
         check.require(has_version, &key, message, hint);
     }
     check_backends(cluster, node, peers, check);
 }
 
-/// No server runs behind the appliance's own addresses.
+/// Checks that no backend has a node's own address.
 fn check_backends(cluster: &Cluster, node: &Node, peers: &[Peer], check: &mut Checker) {
     let nodes = node_addresses(node, peers);
     for (pool_index, pool) in cluster.pools.iter().enumerate() {
-        // Further servers of a name are not in the file.
+        // Skip the extra backends that `servers` generates, since they have no entry in the file.
         let written = pool.backends.iter().filter(|backend| backend.place == 0);
         for (index, backend) in written.enumerate() {
             let ip = backend.endpoint.addr.to_ip();
@@ -155,11 +157,11 @@ fn check_backends(cluster: &Cluster, node: &Node, peers: &[Peer], check: &mut Ch
     }
 }
 
-/// A peer's addresses on the links, configured at `key`.
+/// Checks a peer's link addresses, which are configured at `key`.
 fn check_peer_links(node: &Node, peer: &Peer, key: &str, check: &mut Checker) {
     let (links, theirs) = (node.links.len(), peer.links.len());
     let message = format!("\"{}\" has {theirs} addresses for {links} links", peer.name);
-    let hint = "expected its address on each node.link, in the same order";
+    let hint = "expected one address for each node.link, in the same order";
     check.require(links == theirs, key, message, hint);
     for (index, (link, theirs)) in node.links.iter().zip(&peer.links).enumerate() {
         let keys = match links {
@@ -170,12 +172,12 @@ fn check_peer_links(node: &Node, peer: &Peer, key: &str, check: &mut Checker) {
     }
 }
 
-/// Each port has a network of its own, or a datagram would not go where it is sent.
+/// Checks that each port is on a separate network. Otherwise datagrams could leave through the wrong port.
 fn check_link_networks(node: &Node, check: &mut Checker) {
     let links = node.links.len();
     for (index, link) in node.links.iter().enumerate() {
         let (key, link) = (format!("{}.address", link_key(index, links)), link.address);
-        let hint = "give the link a network of its own, e.g. \"10.78.0.1/24\" or \"fd78::1/64\"";
+        let hint = "give the link its own network, e.g. \"10.78.0.1/24\" or \"fd78::1/64\"";
         for lan in &node.lan.addresses {
             let message = format!("{link} overlaps the LAN's network {lan}");
             check.require(!lan.overlaps(&link), &key, message, hint);
@@ -187,23 +189,23 @@ fn check_link_networks(node: &Node, check: &mut Checker) {
     }
 }
 
-/// Other nodes must differ, and share an IP version.
+/// Checks that all peers have distinct names and addresses.
 fn check_distinct_peers(peers: &[Peer], check: &mut Checker) {
     for (index, peer) in peers.iter().enumerate() {
         for other in &peers[..index] {
             let message = format!("\"{}\" is listed twice", peer.name);
             let key = peer_key(index, peers.len());
             let is_new = peer.name != other.name;
-            check.require(is_new, &format!("{key}.name"), message, "name each node once");
+            check.require(is_new, &format!("{key}.name"), message, "list each node once");
             let same = peer.lan == other.lan
                 || peer.links.iter().zip(&other.links).any(|(one, other)| one == other);
-            let message = format!("has an address of \"{}\"", other.name);
-            check.require(!same, &key, message, "expected addresses of its own");
+            let message = format!("shares an address with \"{}\"", other.name);
+            check.require(!same, &key, message, "each node needs its own addresses");
         }
     }
 }
 
-/// Two nodes' own addresses on one port: the peer's key, and this node's table.
+/// Checks both nodes' addresses on one port. `key` is the peer's key, and `port` is this node's table.
 fn check_port_addresses(
     (key, port): (&str, &str),
     ours: &[Cidr],
@@ -213,7 +215,7 @@ fn check_port_addresses(
     let our_key = format!("{port}.address");
     let message = format!("{theirs} is not in the network of {our_key} {}", list(ours));
     let shared = ours.iter().any(|ours| ours.contains(theirs));
-    check.require(shared, key, message, "both nodes must share that network");
+    check.require(shared, key, message, "both nodes must be on the same network");
     let message = format!("{theirs} is this node's own address");
     let other = ours.iter().all(|ours| ours.address != theirs);
     check.require(other, key, message, "expected the other node's address");
@@ -221,7 +223,7 @@ fn check_port_addresses(
     ours.iter().for_each(|ours| check_host_address(&our_key, ours.address, check));
 }
 
-/// Routers of IPv6 mostly go by their link-local address.
+/// Returns whether `gateway` is on-link. IPv6 routers are usually identified by their link-local address.
 fn is_on_link(lan: &[Cidr], gateway: IpAddr) -> bool {
     let link_local = match gateway {
         IpAddr::V4(_) => false,

@@ -1,5 +1,5 @@
-//! Where a server of a pool is: an address or a name, with a port or without one. What a name resolves to is
-//! judged by the same rules as an address in the file.
+//! Parses a backend's address: an IP address or a host name, with an optional port. Addresses resolved from a host name
+//! are validated by the same rules as addresses in the file.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -7,24 +7,23 @@ use engine::addr::Addr;
 
 use super::{Cidr, Node, NodeConfig, Peer, addresses::is_host_address, clients::is_host_name};
 
-const EXPECTED: &str = "expected address or name, and port, e.g. \"10.0.5.11:5432\", \
-                        \"[2001:db8::11]:5432\" or \"db.example.org:5432\"; without a port it is the one to \
-                        which the client has come";
+const EXPECTED: &str = "expected an address or host name, and a port, e.g. \"10.0.5.11:5432\", \"[2001:db8::11]:5432\" or \
+     \"db.example.org:5432\"; without a port, the port that the client connected to is used";
 
-/// The `address` of a server.
+/// The parsed `address` of a backend.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BackendAddress {
-    /// Its name, without a dot at the end; empty if the address is fixed.
+    /// The host name without a trailing dot, or empty for a literal IP address.
     pub host: String,
-    /// `0.0.0.0` if it goes by a name.
+    /// The IP address, or `0.0.0.0` for a host name.
     pub ip: IpAddr,
-    /// 0: the port to which the client has come.
+    /// The port, or 0 to use the port that the client connected to.
     pub port: u16,
 }
 
 impl BackendAddress {
     /// # Errors
-    /// What to write instead.
+    /// Returns a hint with the expected format if `text` is invalid.
     pub fn read(text: &str) -> Result<BackendAddress, String> {
         let fixed = |ip, port| Ok(BackendAddress { host: String::new(), ip, port });
         if let Some((scheme, rest)) = text.split_once("://") {
@@ -50,11 +49,11 @@ impl BackendAddress {
         parse_host_name(text).ok_or_else(|| EXPECTED.into())
     }
 
-    /// Why no server can be there, if that is known.
+    /// Returns the reason why this address cannot be a backend, if that is known without resolving it.
     pub fn validate(&self, vips: Option<&[Cidr]>) -> Option<InvalidBackend> {
         match &*self.host {
             "" => InvalidBackend::of(self.ip, vips, &[]),
-            // RFC 6761 6.3: these are the loopback address, on any resolver.
+            // These names always resolve to the loopback address (RFC 6761 section 6.3).
             host => (host == "localhost" || host.ends_with(".localhost"))
                 .then_some(InvalidBackend::Unreachable),
         }
@@ -69,17 +68,17 @@ fn parse_host_name(text: &str) -> Option<BackendAddress> {
             (host, port.parse().ok().filter(|port| digits && *port > 0)?)
         }
     };
-    // With a dot at the end, a name is whole. They all are here.
+    // A trailing dot marks a fully qualified name. All names are treated as fully qualified here.
     let host = host.strip_suffix('.').unwrap_or(host);
-    // What ends in a number is an address that is written wrong.
+    // A name whose last label is numeric is a malformed IP address.
     let last = host.rsplit('.').next()?;
     let is_name = is_host_name(host) && !last.bytes().all(|byte| byte.is_ascii_digit());
     let host = host.to_ascii_lowercase();
     is_name.then(|| BackendAddress { host, ip: Ipv4Addr::UNSPECIFIED.into(), port })
 }
 
-/// What to write in place of an IPv6 address without brackets, if `text` is one. Whether its last part is a port
-/// only the reader knows.
+/// Returns a hint if `text` is an IPv6 address without brackets. The last group may or may not be a port, so the hint
+/// offers both forms where both are valid.
 fn brackets_hint(text: &str) -> Option<String> {
     let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
     let with_port = text
@@ -92,7 +91,7 @@ fn brackets_hint(text: &str) -> Option<String> {
         .then(|| format!("write an IPv6 address in brackets: {}", forms.join(" or ")))
 }
 
-/// What to write in place of a URL.
+/// Returns a hint that shows the host and port to use instead of a URL.
 fn url_hint(scheme: &str, rest: &str) -> String {
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let host = rest[..end].rsplit('@').next().unwrap_or_default();
@@ -106,24 +105,24 @@ fn url_hint(scheme: &str, rest: &str) -> String {
         Ok(_) => host.to_owned(),
         Err(_) => "10.0.5.11:80".to_owned(),
     };
-    format!("a relay passes on any protocol: write host and port alone, \"{host}\"")
+    format!("a relay is protocol-agnostic, so write only the host and port: \"{host}\"")
 }
 
-/// Why no server can be at an address.
+/// A reason why an address cannot belong to a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidBackend {
-    /// It is loopback, multicast or the like.
+    /// The address is not a unicast host address, such as loopback or multicast.
     Unreachable,
-    /// The service itself is there.
+    /// The address is a VIP.
     Vip,
-    /// Connections come from the service's addresses, and it has none of that IP version.
+    /// The cluster has no VIP of the same IP version to use as the source address.
     OtherVersion,
-    /// A node of the cluster is there.
+    /// The address belongs to a node of the cluster.
     Node,
 }
 
 impl InvalidBackend {
-    /// `vips` are the service's addresses, if these are right, and `nodes` those of the nodes.
+    /// Validates `ip` against the VIPs, which are `None` if invalid, and the nodes' own addresses.
     pub fn of(ip: IpAddr, vips: Option<&[Cidr]>, nodes: &[IpAddr]) -> Option<InvalidBackend> {
         if !is_host_address(ip) || !Addr::from(ip).is_host() {
             return Some(InvalidBackend::Unreachable);
@@ -138,43 +137,45 @@ impl InvalidBackend {
         }
     }
 
-    /// What is wrong with `address`.
+    /// Returns the error message for `address`.
     pub fn message(self, address: &str) -> String {
         match self {
             InvalidBackend::Unreachable => {
-                format!("{address} is no address by which another host is reached")
+                format!("{address} is not the address of a remote host")
             }
-            InvalidBackend::Vip => format!("{address} is the service's own address"),
+            InvalidBackend::Vip => format!("{address} is a VIP of this cluster"),
             InvalidBackend::OtherVersion => {
-                format!("the service has no address of the IP version of {address}")
+                format!("no VIP has the same IP version as {address}")
             }
             InvalidBackend::Node => {
-                format!("{address} is a node's own address, where no server can listen")
+                format!("{address} is a node's own address, on which no backend can listen")
             }
         }
     }
 
-    /// What to do about it.
+    /// Returns the remedy.
     pub fn hint(self) -> &'static str {
         match self {
             InvalidBackend::Unreachable => {
-                "expected the server's own, on the service LAN or behind its gateway"
+                "expected the backend's address on the service LAN or behind its gateway"
             }
-            InvalidBackend::Vip => "name the server that stands behind it",
-            InvalidBackend::OtherVersion => "add one to cluster.vip: connections come from there",
-            InvalidBackend::Node => "name the address of the server's machine",
+            InvalidBackend::Vip => "use the backend's own address",
+            InvalidBackend::OtherVersion => {
+                "add one to cluster.vip, since backend connections originate from a VIP"
+            }
+            InvalidBackend::Node => "use the address of the backend's machine",
         }
     }
 }
 
-/// The nodes' own addresses on the service LAN.
+/// Returns the nodes' own addresses on the service LAN.
 pub fn node_addresses(node: &Node, peers: &[Peer]) -> Vec<IpAddr> {
     let own = node.lan.addresses.iter().map(|lan| lan.address);
     own.chain(peers.iter().map(|peer| peer.lan)).collect()
 }
 
 impl NodeConfig {
-    /// Why no server can be at an address that a name resolves to.
+    /// Returns the reason why a resolved address cannot belong to a backend, if any.
     pub fn validate_backend(&self, ip: IpAddr) -> Option<InvalidBackend> {
         InvalidBackend::of(ip, Some(&self.cluster.vips), &node_addresses(&self.node, &self.peers))
     }

@@ -1,4 +1,4 @@
-//! Collects what is wrong with a file, so that one run reports all of it.
+//! Collects validation errors, so that all of them can be reported together.
 
 use std::{fmt::Display, str::FromStr};
 
@@ -6,21 +6,20 @@ use hw_profiles::strict::{MAX_MESSAGES, unit_of};
 
 use super::error::Problem;
 
-/// Problems found so far.
 #[derive(Debug, Default)]
 pub struct Checker {
     pub problems: Vec<Problem>,
-    /// What a node starts with, although it can't work.
+    /// Problems that break part of the configuration but do not prevent the node from starting.
     pub nonfatal: Vec<Problem>,
 }
 
 impl Checker {
-    /// Notes a problem with `key`.
+    /// Records a problem with `key`.
     pub fn fail(&mut self, key: &str, message: impl Into<String>, hint: impl Into<String>) {
         push(&mut self.problems, Problem::new(key, message, hint));
     }
 
-    /// Notes something that can't work, and that files of running nodes may have.
+    /// Records a problem that must not prevent startup, because existing deployments may have it.
     pub fn fail_nonfatal(
         &mut self,
         key: &str,
@@ -30,29 +29,29 @@ impl Checker {
         push(&mut self.nonfatal, Problem::new(key, message, hint));
     }
 
-    /// All that was noted, for a file that is refused.
+    /// Returns all problems, including the nonfatal ones, for a file that is rejected.
     pub fn all(mut self) -> Vec<Problem> {
         self.problems.append(&mut self.nonfatal);
         self.problems
     }
 
-    /// Notes a problem unless `condition`.
+    /// Records a problem unless `condition` is true.
     pub fn require(&mut self, condition: bool, key: &str, message: impl Into<String>, hint: &str) {
         if !condition {
             self.fail(key, message, hint);
         }
     }
 
-    /// A value with a text form; `expected` describes that form, with an example.
+    /// Parses `text`, recording a problem on failure. `expected` describes the format and gives an example.
     pub fn parse<T: FromStr>(&mut self, key: &str, text: &str, expected: &str) -> Option<T> {
         let value = text.parse().ok();
         if value.is_none() {
-            self.fail(key, format!("\"{text}\" does not fit"), format!("expected {expected}"));
+            self.fail(key, format!("cannot parse \"{text}\""), format!("expected {expected}"));
         }
         value
     }
 
-    /// A number of `min` to `max`; a wrong one comes back as the nearest good one.
+    /// Records a problem unless `value` is within `min..=max`. Returns the value clamped to that range.
     pub fn range<T: Ord + Display + Copy>(&mut self, key: &str, value: T, min: T, max: T) -> T {
         if value < min || value > max {
             let unit = unit_of(key).map_or(String::new(), |unit| format!(" {unit}"));
@@ -62,17 +61,17 @@ impl Checker {
         value.clamp(min, max)
     }
 
-    /// A name that is safe in file names, logs and labels. An overlong name is truncated, because
-    /// many later messages may quote it.
+    /// Checks that a name is safe to use in file names, logs and labels. Truncates an overlong name, because many later
+    /// messages may quote it.
     pub fn name(&mut self, key: &str, text: &str) -> String {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_' || c == '.';
         let good = (1..=32).contains(&text.len()) && text.chars().all(is_allowed);
-        let message = format!("\"{text}\" is not a usable name");
+        let message = format!("invalid name \"{text}\"");
         self.require(good, key, message, "expected 1 to 32 letters, digits, `-`, `_` or `.`");
         text.chars().take(64).collect()
     }
 
-    /// One word out of a list. `roundrobin` and `Round-Robin` are `round_robin`, too.
+    /// Looks up `word` in `choices`, ignoring case and separators: `roundrobin` and `Round-Robin` match `round_robin`.
     pub fn choice<T: Copy>(&mut self, key: &str, word: &str, choices: &[(&str, T)]) -> Option<T> {
         let normalize = |word: &str| word.replace(['-', '_', ' '], "").to_ascii_lowercase();
         let is_match = |(name, _): &&(&str, T)| normalize(name) == normalize(word);
@@ -81,7 +80,7 @@ impl Checker {
             let names: Vec<String> =
                 choices.iter().map(|(name, _)| format!("\"{name}\"")).collect();
             let hint = format!("expected {}", names.join(", "));
-            self.fail(key, format!("\"{word}\" is unknown"), hint);
+            self.fail(key, format!("unknown value \"{word}\""), hint);
         }
         found
     }

@@ -1,4 +1,4 @@
-//! The keys of `[[cluster.pool]]` that say how its servers are checked.
+//! Validates the health check keys of `[[cluster.pool]]`.
 
 use std::{fmt, path::Path};
 
@@ -9,25 +9,25 @@ use worker::checks::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
 use super::{checker::Checker, schema::PoolSection};
 
-/// Time between two checks of a server, unless the file says otherwise.
+/// Default interval between checks of a backend, in milliseconds.
 const EVERY_MS: u32 = 2000;
-/// How long a check may take then, if it is not due again before.
+/// Default check timeout in milliseconds, capped at the check interval.
 const TIMEOUT_MS: u32 = 5000;
-/// Good checks that bring a server up, and bad ones that take it down.
+/// Default numbers of consecutive successes that mark a backend up, and of failures that mark it down.
 const RISE: u32 = 2;
 const FALL: u32 = 3;
-/// Status codes of HTTP that are good.
+/// Default range of HTTP status codes that pass a check.
 const DEFAULT_STATUS: (u16, u16) = (200, 399);
-/// Bytes that a server is sent, or has to answer, at most.
+/// Maximum length of the data that a check sends or expects, in bytes.
 const MAX_BYTES: usize = 1024;
-/// The longest name of a user that PostgreSQL and MySQL know, in bytes.
+/// Maximum length of a PostgreSQL or MySQL user name, in bytes.
 const MAX_USER_LEN: usize = 128;
 
 const HTTP: &[&str] = &["http", "https"];
 const ANY: &[&str] =
     &["connect", "http", "https", "tls", "expect", "mysql", "postgres", "redis", "smtp", "ldap"];
 
-/// A status or a range of them: a number, or text such as `200-299`.
+/// An HTTP status code or range: a number, or a string such as `200-299`.
 #[derive(Debug, Clone)]
 pub struct StatusSpec(String);
 
@@ -53,7 +53,7 @@ impl<'de> Deserialize<'de> for StatusSpec {
     }
 }
 
-/// Text, which is sent as UTF-8, or a list of bytes.
+/// A payload given as a string, which is encoded as UTF-8, or as a list of bytes.
 #[derive(Debug, Clone, Default)]
 pub struct Payload(Vec<u8>);
 
@@ -64,7 +64,7 @@ impl<'de> Deserialize<'de> for Payload {
             type Value = Payload;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("text, or a list of bytes such as [0x30, 0x0c]")
+                f.write_str("a string or a list of bytes such as [0x30, 0x0c]")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Payload, E> {
@@ -83,7 +83,7 @@ impl<'de> Deserialize<'de> for Payload {
     }
 }
 
-/// The checks of all pools that have one. `pools` are these; paths in the file begin at `base`.
+/// Returns the health check of each pool that has one. `pools` corresponds to `sections`; paths are relative to `base`.
 pub fn checks(
     sections: &[PoolSection],
     pools: &[PoolConfig],
@@ -99,16 +99,13 @@ pub fn checks(
     (0..).zip(sections.iter().zip(pools)).filter_map(check_for_pool).collect()
 }
 
-/// A server without a port of its own gets clients on the port that they came to. Checks come to none.
+/// Requires `check_port` if a backend has no port. Clients keep their destination port, but a check has none.
 fn require_check_port(pool: &PoolConfig, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
     let portless = pool.backends.iter().find(|backend| backend.endpoint.port == 0);
     if let Some(backend) = portless.filter(|_| pool_check.port.is_none()) {
-        let message = format!(
-            "missing: server \"{}\" has no port on which it could be checked",
-            backend.name
-        );
+        let message = format!("missing, and backend \"{}\" has no port to check", backend.name);
         let hint =
-            "expected a port on which all servers of the pool answer, e.g. check_port = 8008";
+            "expected a port on which all backends in the pool listen, e.g. check_port = 8008";
         check.fail(&format!("{key}.check_port"), message, hint);
     }
 }
@@ -137,7 +134,7 @@ fn pool_check(
         "ldap" => CheckKind::Ldap,
         other => {
             let hint = format!("expected {}", quoted(ANY, ", "));
-            check.fail(&format!("{key}.check"), format!("\"{other}\" is unknown"), hint);
+            check.fail(&format!("{key}.check"), format!("unknown value \"{other}\""), hint);
             return None;
         }
     };
@@ -149,9 +146,9 @@ fn pool_check(
     let fall = number("check_fall", section.check_fall, FALL, 1, 100);
     let port = section.check_port.map(|port| number("check_port", Some(port), 0, 1, 65_535));
     let timeout_ms = section.check_timeout_ms.unwrap_or(TIMEOUT_MS.min(every_ms));
-    let message = format!("{timeout_ms} ms are out of range");
+    let message = format!("{timeout_ms} ms is out of range");
     let hint = format!(
-        "expected 50 to {every_ms}, which is check_every_ms: a server has one check at a time"
+        "expected 50 to {every_ms} (check_every_ms), because checks of a backend cannot overlap"
     );
     let is_valid = (50..=every_ms).contains(&timeout_ms);
     check.require(is_valid, &format!("{key}.check_timeout_ms"), message, &hint);
@@ -176,12 +173,12 @@ fn pool_check(
     })
 }
 
-/// `"a", "b"`
+/// Quotes each word and joins the results with `separator`.
 fn quoted(words: &[&str], separator: &str) -> String {
     words.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(separator)
 }
 
-/// A key that the pool's check would ignore is a mistake: report it.
+/// Reports keys that do not apply to the pool's type of check.
 fn reject_unused_keys(section: &PoolSection, key: &str, check: &mut Checker) {
     let keys: [(&str, &[&str], bool); 15] = [
         ("check_port", ANY, section.check_port.is_some()),
@@ -209,8 +206,8 @@ fn reject_unused_keys(section: &PoolSection, key: &str, check: &mut Checker) {
             continue;
         }
         let message = match kind {
-            Some(kind) => format!("check \"{kind}\" has no such key"),
-            None => "the servers of this pool are not checked".to_owned(),
+            Some(kind) => format!("does not apply to check \"{kind}\""),
+            None => "this pool has no health check".to_owned(),
         };
         let hint = format!("remove it, or set check = {}", quoted(kinds, " or "));
         check.fail(&format!("{key}.{name}"), message, hint);
@@ -221,22 +218,23 @@ fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checke
     let method = section.check_method.as_deref().unwrap_or("GET");
     let is_valid =
         (1..=16).contains(&method.len()) && method.bytes().all(|b| b.is_ascii_uppercase());
-    let message = format!("\"{method}\" is no method of HTTP");
+    let message = format!("invalid HTTP method \"{method}\"");
     check.require(
         is_valid,
         &format!("{key}.check_method"),
         message,
-        "expected \"GET\", \"HEAD\" or such",
+        "expected an uppercase method such as \"GET\" or \"HEAD\"",
     );
     let path = section.check_path.as_deref().unwrap_or("/");
     let is_valid = path.starts_with('/') && is_token(path);
-    let message = format!("\"{path}\" is no path");
-    let hint = "expected one such as \"/health\", with other than visible ASCII as %20";
+    let message = format!("invalid path \"{path}\"");
+    let hint =
+        "expected a path such as \"/health\"; percent-encode spaces (%20) and non-ASCII characters";
     check.require(is_valid, &format!("{key}.check_path"), message, hint);
     let host = section.check_host.as_deref();
-    let message = format!("\"{}\" is no host", host.unwrap_or_default());
-    let hint = "expected a name such as \"db.example.org\", with a port if need be";
-    // Over TLS it is the server's name in the certificate as well.
+    let message = format!("invalid host \"{}\"", host.unwrap_or_default());
+    let hint = "expected a name such as \"db.example.org\", optionally with a port";
+    // With TLS, the host is also the server name in the certificate.
     let is_valid = |host| is_token(host) && (tls.is_none() || is_server_name(without_port(host)));
     check.require(host.is_none_or(is_valid), &format!("{key}.check_host"), message, hint);
     let mut status: Vec<_> = section
@@ -245,7 +243,7 @@ fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checke
         .iter()
         .filter_map(|StatusSpec(word)| {
             let range = status_range(word);
-            let message = format!("\"{word}\" is no status of HTTP");
+            let message = format!("invalid HTTP status \"{word}\"");
             let hint = "expected 100 to 599, a range such as \"200-299\", or a list of these";
             check.require(range.is_some(), &format!("{key}.check_status"), message, hint);
             range
@@ -258,7 +256,7 @@ fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checke
     CheckKind::Http { method: method.into(), path: path.into(), host, status, tls }
 }
 
-/// Whose certificates are good for `https`.
+/// Returns the certificate authorities that an `https` check trusts.
 fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> Trust {
     let Some(file) = &section.check_ca_file else { return Trust::Anyone };
     let path = base.join(file);
@@ -266,29 +264,28 @@ fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> 
     match pem.and_then(|pem| Authorities::from_pem(&pem)) {
         Ok(authorities) => Trust::Authorities(authorities),
         Err(error) => {
-            let message = format!("{} cannot be used: {error}", path.display());
-            let hint =
-                "expected PEM with the certificates of the authorities that signed the servers'";
+            let message = format!("cannot load {}: {error}", path.display());
+            let hint = "expected a PEM file with the CA certificates that signed the backends' certificates";
             check.fail(&format!("{key}.check_ca_file"), message, hint);
             Trust::Anyone
         }
     }
 }
 
-/// The database user. On the wire a NUL byte ends its name.
+/// Validates the database user name. It cannot contain NUL, which terminates the name on the wire.
 fn user(section: &PoolSection, key: &str, check: &mut Checker) -> String {
     let user = section.check_user.clone().unwrap_or_default();
     let message = match &section.check_user {
         None => "missing".to_owned(),
-        Some(_) => format!("\"{user}\" is no user's name"),
+        Some(_) => format!("invalid user name \"{user}\""),
     };
-    let hint = "expected a user who may log in without a password, e.g. \"holdfast\"";
+    let hint = "expected a user that can log in without a password, e.g. \"holdfast\"";
     let is_valid = (1..=MAX_USER_LEN).contains(&user.len()) && !user.contains('\0');
     check.require(is_valid, &format!("{key}.check_user"), message, hint);
     user
 }
 
-/// Whether `text` is a single token in an HTTP request head.
+/// Returns whether `text` can be used as a single token in an HTTP request header.
 fn is_token(text: &str) -> bool {
     (1..=MAX_BYTES).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
@@ -301,11 +298,11 @@ fn status_range(word: &str) -> Option<(u16, u16)> {
     (first <= last).then_some((first, last))
 }
 
-/// RFC 6066 3: a name, and no address.
+/// Validates the SNI host name, which must not be an IP address (RFC 6066 section 3).
 fn tls_host(section: &PoolSection, key: &str, check: &mut Checker) -> Option<String> {
     let host = section.check_host.as_deref()?;
     let good = is_server_name(host) && host.parse::<std::net::IpAddr>().is_err();
-    let message = format!("\"{host}\" is no server name");
+    let message = format!("invalid server name \"{host}\"");
     let hint = "expected a name such as \"db.example.org\", without a port";
     check.require(good, &format!("{key}.check_host"), message, hint);
     Some(host.to_owned())
@@ -322,8 +319,8 @@ fn without_port(host: &str) -> &str {
 
 fn expect(section: &PoolSection, key: &str, check: &mut Checker) -> CheckKind {
     let Payload(send) = section.check_send.clone().unwrap_or_default();
-    let message = format!("{} bytes are too many", send.len());
-    let hint = format!("expected {MAX_BYTES} at most");
+    let message = format!("{} bytes is too long", send.len());
+    let hint = format!("expected at most {MAX_BYTES} bytes");
     check.require(send.len() <= MAX_BYTES, &format!("{key}.check_send"), message, &hint);
     let Payload(expect) = section.check_expect.clone().unwrap_or_default();
     let message = match &section.check_expect {
@@ -331,7 +328,7 @@ fn expect(section: &PoolSection, key: &str, check: &mut Checker) -> CheckKind {
         Some(_) => format!("has {} bytes", expect.len()),
     };
     let hint = format!(
-        "expected what has to be in the server's answer, such as \"+PONG\", in 1 to {MAX_BYTES} bytes"
+        "expected 1 to {MAX_BYTES} bytes that the backend's response must contain, such as \"+PONG\""
     );
     let is_valid = (1..=MAX_BYTES).contains(&expect.len());
     check.require(is_valid, &format!("{key}.check_expect"), message, &hint);

@@ -1,5 +1,5 @@
-//! Limits on the length of lists. They are checked first, because the time and memory that the other
-//! checks need depend on them.
+//! Limits on the lengths of lists. These are checked first, because they bound the time and memory that the other
+//! checks need.
 
 use replication::{MAX_LINKS, MAX_PEERS};
 use worker::MAX_VIPS;
@@ -8,13 +8,14 @@ use super::{checker::Checker, error::Problem, pools, schema::NodeFile};
 
 /// The engine indexes services and pools with 16 bits.
 const MAX_INDEXED: usize = u16::MAX as usize;
-/// Backends of all pools together. The file size does not bound them: `servers` multiplies an entry.
+/// Maximum number of backends in all pools. The file size limit does not bound this, since `servers` multiplies an
+/// entry.
 const MAX_BACKENDS: usize = 1 << 17;
 
-/// Checks the length of the lists in `file`.
+/// Checks the lengths of the lists in `file`.
 ///
 /// # Errors
-/// One problem for each list that is too short or too long.
+/// Returns one problem for each list that is too short or too long.
 pub fn validate(file: &NodeFile) -> Result<(), Vec<Problem>> {
     let cluster = &file.cluster;
     let backends = cluster.pools.iter().map(pools::backend_count).sum();

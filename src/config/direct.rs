@@ -1,5 +1,5 @@
-//! `forward = "direct"` of a pool: its servers have the service's address, too, and answer clients themselves. The
-//! nodes only choose a server, and give each packet its MAC address.
+//! Validates pools with `forward = "direct"` (direct server return). The backends also have the VIP and reply directly
+//! to clients. The nodes only choose a backend and set each packet's destination MAC address.
 
 use std::{collections::HashMap, fmt, net::IpAddr};
 
@@ -11,15 +11,15 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::{Cidr, Cluster, Lan, checker::Checker, schema::ServiceSection};
 
-/// Whether a pool's connections are forwarded, as it is written.
+/// The value of a pool's `forward` key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Forward {
-    /// `false`: they end here.
+    /// Connections are terminated at the node and relayed (`false`).
     #[default]
     No,
-    /// `true`: packets get other addresses and ports.
+    /// Packets are forwarded with rewritten addresses and ports (`true`).
     Yes,
-    /// `"direct"`: they keep these.
+    /// Packets are forwarded with their original addresses and ports (`"direct"`).
     Direct,
 }
 
@@ -48,13 +48,13 @@ impl<'de> Deserialize<'de> for Forward {
     }
 }
 
-/// The pool of a service whose servers answer clients themselves.
+/// Returns the service's pool if it is a direct pool.
 fn direct_pool<'p>(service: &ServiceConfig, pools: &'p [PoolConfig]) -> Option<&'p PoolConfig> {
     let ServiceKind::Relay { pool } = service.kind else { return None };
     pools.get(usize::from(pool)).filter(|pool| pool.direct)
 }
 
-/// A client with a SYN cookie can only be relayed. Services that can't do that make no cookies.
+/// Disables SYN cookies for services that cannot relay, since a connection opened by a cookie can only be relayed.
 pub fn without_cookies(
     mut services: Vec<ServiceConfig>,
     sections: &[ServiceSection],
@@ -72,9 +72,9 @@ pub fn without_cookies(
         if let Some(index) = configured.filter(|_| service.uses_cookies()) {
             let key = format!("cluster.service[{index}].syn_cookies_above");
             let message =
-                format!("the servers of pool \"{}\" answer clients themselves", pool.name);
-            let hint = "remove it: their kernels make cookies; or add source to the pool, an address of \
-                        cluster.vip that the servers do not have";
+                format!("the backends of pool \"{}\" reply directly to clients", pool.name);
+            let hint = "remove it, since the backends generate their own SYN cookies, or set the pool's source to an address \
+                 in cluster.vip that the backends do not have";
             check.fail(&key, message, hint);
         }
         service.cookies_above = service.backlog;
@@ -82,7 +82,7 @@ pub fn without_cookies(
     services
 }
 
-/// Refuses what can't work with pools whose servers answer clients themselves.
+/// Rejects settings that cannot work with direct pools.
 pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
     let mut services_by_pool: HashMap<usize, Vec<&ServiceConfig>> = HashMap::new();
     for service in &cluster.services {
@@ -92,8 +92,8 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
     }
     for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.direct) {
         let key = format!("cluster.pool[{index}]");
-        let message = "servers that answer clients themselves get the clients' own packets";
-        let hint = "remove proxy_header: they see the clients' addresses";
+        let message = "the backends of a direct pool receive the clients' original packets";
+        let hint = "remove proxy_header; the backends already see the client addresses";
         let has_header = pool.proxy_header != ProxyHeader::None;
         check.require(!has_header, &format!("{key}.proxy_header"), message, hint);
         backends(pool, &key, (lan, &cluster.vips), check);
@@ -103,32 +103,32 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
     }
 }
 
-/// Packets reach a server by its MAC address alone.
+/// Checks that the backends are on the service LAN, since packets reach them only by MAC address.
 fn backends(pool: &PoolConfig, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &mut Checker) {
     for backend in &pool.backends {
         let (ip, key) = (backend.endpoint.addr, format!("{key}.backend"));
         let message =
-            format!("\"{}\" goes by a name, which may lead to another network", backend.name);
-        let hint = "write the server's address on the service LAN";
+            format!("\"{}\" uses a host name, which may resolve to another network", backend.name);
+        let hint = "use the backend's IP address on the service LAN";
         check.require(backend.host.is_empty(), &key, message, hint);
         let address = ip.as_ipv4().map(IpAddr::from).or(ip.as_ipv6().map(IpAddr::from));
         let mut networks = lan.addresses.iter().chain(vips);
         let is_on_link = networks.any(|own| address.is_some_and(|address| own.contains(address)));
         let message =
-            format!("{ip} is in another network: packets for the service would not get there");
-        let hint = "name a server on the service LAN, or write forward = true";
+            format!("{ip} is in another network, so packets addressed to the VIP cannot reach it");
+        let hint = "use a backend on the service LAN, or set forward = true";
         check.require(is_on_link || !backend.host.is_empty(), &key, message, hint);
     }
 }
 
-/// Forwarded packets keep their port, so a backend cannot have another port than its services.
+/// Checks that each backend's port matches that of its services, since forwarded packets keep their port.
 fn ports(services: &[&ServiceConfig], pool: &PoolConfig, key: &str, check: &mut Checker) {
     let single_port = |service: &ServiceConfig| {
         let is_single =
             |range: PortRange| (range.first(), range.last()) == (service.port, service.port);
         service.port_ranges().all(is_single).then_some(service.port)
     };
-    // Port 0 marks a service with an error. If the others disagree, two of them cover every backend.
+    // Port 0 marks an invalid service. If the others use different ports, two samples reveal every mismatch.
     let valid = services.iter().filter(|service| service.port != 0);
     let mut samples: Vec<_> = valid.map(|service| (&service.name, single_port(service))).collect();
     samples.dedup_by_key(|(_, port)| *port);
@@ -137,17 +137,18 @@ fn ports(services: &[&ServiceConfig], pool: &PoolConfig, key: &str, check: &mut 
         let port = backend.endpoint.port;
         if let Some((service, _)) = samples.iter().find(|(_, single)| *single != Some(port)) {
             let message = format!(
-                "\"{}\" has port {port}, and packets keep that of their service",
+                "\"{}\" has port {port}, but directly forwarded packets keep the service's port",
                 backend.name
             );
-            let hint =
-                format!("write its address without a port; {service} then gets the same ones");
+            let hint = format!(
+                "write its address without a port, so that it uses the ports of service {service}"
+            );
             check.fail(&format!("{key}.backend"), message, hint);
         }
     }
 }
 
-/// Forwarded packets keep their destination address, so the backends own the VIPs of their services.
+/// Checks IP versions and source addresses. Packets keep their destination, so backends must own their services' VIPs.
 fn addresses(
     services: &[&ServiceConfig],
     pool: &PoolConfig,
@@ -161,16 +162,18 @@ fn addresses(
     for backend in pool.backends.iter().filter(|backend| backend.host.is_empty()) {
         let addr = backend.endpoint.addr;
         if let Some((vip, _)) = used.iter().find(|(vip, _)| !vip.is_same_version(&addr)) {
-            let message = format!("clients of {vip} can't get to {addr}, of the other IP version");
-            let hint = "give the addresses of each IP version a service with vip, and a pool, of their own";
+            let message =
+                format!("clients of {vip} cannot reach {addr}, which has a different IP version");
+            let hint = "use a separate service, with its own vip and pool, for each IP version";
             check.fail(&format!("{key}.backend"), message, hint);
         }
     }
     for (source, service) in used.iter().filter(|(vip, _)| pool.sources.contains(vip)) {
-        let message =
-            format!("service \"{}\" is at {source}: its servers have that address", service.name);
-        let hint =
-            "name an address of cluster.vip that they do not have, or set vip of the service";
+        let message = format!(
+            "service \"{}\" listens on {source}, so its backends have that address",
+            service.name
+        );
+        let hint = "use an address in cluster.vip that the backends do not have, or restrict the service's vip";
         check.fail(&format!("{key}.source"), message, hint);
     }
 }

@@ -1,4 +1,4 @@
-//! Configuration errors, each with a hint at the fix.
+//! Configuration errors, each with a hint on how to fix it.
 
 use std::{
     fmt, io,
@@ -9,26 +9,26 @@ use hw_profiles::strict::Lines;
 
 use crate::text;
 
-/// One wrong value.
+/// An invalid value in a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The line of the key, or the nearest table around it.
+    /// Line number of the key, or of the nearest enclosing table.
     pub line: usize,
     /// Dotted path of the key, e.g. `cluster.service[2].port`.
     pub key: String,
-    /// What is wrong with it.
+    /// Description of the problem.
     pub message: String,
-    /// What was expected, or what to do.
+    /// The expected value or a remedy.
     pub hint: String,
 }
 
 impl Problem {
-    /// One whose line is looked up later.
+    /// Creates a problem without a line number; [`located`](Self::located) fills it in.
     pub fn new(key: &str, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { line: 1, key: key.into(), message: message.into(), hint: hint.into() }
     }
 
-    /// The problem with its line.
+    /// Returns the problem with the line number of its key.
     pub fn located(self, lines: &Lines) -> Self {
         Self { line: lines.of(&self.key), ..self }
     }
@@ -36,20 +36,20 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Both may quote the file.
+        // Both strings may quote the file, so escape control characters.
         let (message, hint) = (text::printable(&self.message), text::printable(&self.hint));
         write!(f, "{}: {}: {message}; {hint}", self.line, self.key)
     }
 }
 
-/// Why a configuration can't be used.
+/// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("{}: cannot be read: {source}; give a node.toml with -c FILE", path.display())]
+    #[error("cannot read {}: {source}; specify a node.toml with -c FILE", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error("{}: {source}", path.display())]
     TooLarge { path: PathBuf, source: io::Error },
-    /// No TOML, or keys that don't belong there; the message names file and line.
+    /// Invalid TOML or unknown keys. The message includes the file and line.
     #[error(transparent)]
     Parse(#[from] hw_profiles::strict::StrictError),
     #[error("{}", list(path, problems))]
@@ -57,7 +57,7 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Wrong values of a file whose keys are at `lines`.
+    /// Creates an error for invalid values, looking up their line numbers in `lines`.
     pub fn invalid(path: &Path, lines: &Lines, problems: Vec<Problem>) -> Self {
         let problems = problems.into_iter().map(|problem| problem.located(lines)).collect();
         Self::Invalid { path: path.into(), problems }

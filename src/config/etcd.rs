@@ -1,4 +1,4 @@
-//! `[register]` of kind `etcd`: where it is, and which key is the cluster's.
+//! Validates a `[register]` of kind `etcd`: its endpoints, credentials and key.
 
 use std::{
     io,
@@ -11,33 +11,33 @@ use hw_profiles::strict::read_bytes;
 
 use super::{checker::Checker, schema::RegisterSection};
 
-/// The key prefix of all clusters by default.
+/// The default key prefix, which all clusters share.
 const PREFIX: &str = "/holdfast";
-/// How long an answer may take by default.
+/// The default request timeout, in milliseconds.
 const TIMEOUT_MS: u32 = 1_000;
 
-/// The register in etcd, as a node reaches it.
+/// The settings that a node uses to access the register in etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Etcd {
     pub endpoints: Vec<Endpoint>,
-    /// The key of this cluster alone.
+    /// The etcd key that holds this cluster's view.
     pub key: String,
     pub login: Option<Login>,
-    /// Where its password was read.
+    /// The file from which the login password was read.
     pub password_file: Option<PathBuf>,
     pub tls: Option<Tls>,
     pub timeout: Duration,
 }
 
 impl Etcd {
-    /// The set-up of the register thread.
+    /// Returns the settings for the register thread.
     pub fn setup(&self) -> Setup {
         let Etcd { endpoints, key, login, tls, timeout, .. } = self.clone();
         Setup { endpoints, key, login, tls, timeout }
     }
 }
 
-/// Notes what is given for etcd where there is none.
+/// Reports any etcd keys that are set for another kind of register.
 pub fn reject_keys(section: &RegisterSection, check: &mut Checker) {
     let given = [
         ("register.endpoints", !section.endpoints.is_empty()),
@@ -50,25 +50,25 @@ pub fn reject_keys(section: &RegisterSection, check: &mut Checker) {
         ("register.timeout_ms", section.timeout_ms.is_some()),
     ];
     for (key, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
-        let message = format!("is given, but register.kind is \"{}\"", section.kind);
-        check.fail(key, message, "expected register.kind = \"etcd\", or no such key");
+        let message = format!("is set, but register.kind is \"{}\"", section.kind);
+        check.fail(key, message, "remove it, or set register.kind = \"etcd\"");
     }
 }
 
-/// The register in etcd.
+/// Validates the etcd settings.
 pub fn etcd(
     section: &RegisterSection,
     cluster: &str,
     base: &Path,
     check: &mut Checker,
 ) -> Option<Etcd> {
-    let hint = "expected register.kind = \"pair\": etcd needs nobody switched off";
-    check.require(section.fence.is_empty(), "register.fence", "is given", hint);
-    let hint = "expected register.kind = \"raft\", or no voters: etcd decides";
-    check.require(section.voters.is_empty(), "register.voters", "are given", hint);
+    let hint = "remove it, or set register.kind = \"pair\"; etcd does not need fencing";
+    check.require(section.fence.is_empty(), "register.fence", "is set", hint);
+    let hint = "remove it, or set register.kind = \"raft\"; etcd does not use voters";
+    check.require(section.voters.is_empty(), "register.voters", "is set", hint);
     let hint = "expected the members of one etcd cluster, e.g. \
                 endpoints = [\"https://10.0.0.5:2379\", \"https://10.0.0.6:2379\"]";
-    check.require(!section.endpoints.is_empty(), "register.endpoints", "are missing", hint);
+    check.require(!section.endpoints.is_empty(), "register.endpoints", "is missing", hint);
     let expected = "https:// or http://, a host and a port, e.g. \"https://10.0.0.5:2379\"";
     let endpoints: Option<Vec<Endpoint>> = section
         .endpoints
@@ -77,8 +77,8 @@ pub fn etcd(
         .collect();
     let prefix = section.prefix.as_deref().unwrap_or(PREFIX);
     let is_valid = prefix.starts_with('/') && !prefix.ends_with('/') && prefix.len() <= 256;
-    let hint = "expected a path such as \"/holdfast\", without a slash at its end";
-    check.require(is_valid, "register.prefix", format!("\"{prefix}\""), hint);
+    let hint = "expected a path such as \"/holdfast\", without a trailing slash";
+    check.require(is_valid, "register.prefix", format!("invalid prefix \"{prefix}\""), hint);
     let key = format!("{prefix}/{cluster}/view");
     let timeout_ms = section.timeout_ms.unwrap_or(TIMEOUT_MS);
     let timeout_ms = check.range("register.timeout_ms", timeout_ms, 50, 60_000);
@@ -89,7 +89,7 @@ pub fn etcd(
     Some(Etcd { endpoints: endpoints?, key, login, password_file, tls, timeout })
 }
 
-/// All endpoints use TLS, or none does: they all receive the same data.
+/// Validates the TLS settings. Either all endpoints use TLS or none does, since they all receive the same data.
 fn tls(
     section: &RegisterSection,
     endpoints: &[Endpoint],
@@ -97,11 +97,11 @@ fn tls(
     check: &mut Checker,
 ) -> Option<Tls> {
     let secure = endpoints.iter().filter(|endpoint| endpoint.is_secure()).count();
-    let hint = "expected https:// in all of them, or in none";
+    let hint = "use the same scheme for all endpoints";
     check.require(
         secure == 0 || secure == endpoints.len(),
         "register.endpoints",
-        "mix https and http",
+        "mixes https and http",
         hint,
     );
     let file = |name: &Option<String>| name.as_ref().map(|name| base.join(name));
@@ -111,25 +111,25 @@ fn tls(
         (certificate, _) => {
             let missing =
                 if certificate.is_some() { "register.key_file" } else { "register.cert_file" };
-            check.fail(missing, "is missing", "expected a cert_file and its key_file, or neither");
+            check.fail(missing, "is missing", "set both cert_file and key_file, or neither");
             return None;
         }
     };
     if secure == 0 {
         let given = section.ca_file.is_some() || identity.is_some();
-        let hint = "expected endpoints with https://, or no such file";
-        check.require(!given, "register.ca_file, .cert_file", "are of no use over http", hint);
+        let hint = "use https:// endpoints, or remove these keys";
+        check.require(!given, "register.ca_file, .cert_file", "have no effect with http", hint);
         return None;
     }
     let Some(authorities) = file(&section.ca_file) else {
-        let hint = "expected a PEM file with the authority of etcd's certificates";
+        let hint = "expected a PEM file with the CA certificate for etcd";
         check.fail("register.ca_file", "is missing", hint);
         return None;
     };
     let tls = Tls { authorities, identity };
     if let Err(error) = tls.check() {
         let key = "register.ca_file, .cert_file, .key_file";
-        check.fail(key, error.to_string(), "expected files in PEM that this user can read");
+        check.fail(key, error.to_string(), "expected PEM files that this user can read");
     }
     Some(tls)
 }
@@ -140,7 +140,7 @@ fn login(section: &RegisterSection, base: &Path, check: &mut Checker) -> Option<
         (Some(user), Some(file)) => (user.clone(), base.join(file)),
         (user, _) => {
             let key = if user.is_some() { "register.password_file" } else { "register.user" };
-            check.fail(key, "is missing", "expected a user and a password_file, or neither");
+            check.fail(key, "is missing", "set both user and password_file, or neither");
             return None;
         }
     };
@@ -150,8 +150,12 @@ fn login(section: &RegisterSection, base: &Path, check: &mut Checker) -> Option<
             Some(Login { user, password: password.trim_end_matches(['\r', '\n']).into() })
         }
         Err(error) => {
-            let message = format!("{}: cannot be read: {error}", file.display());
-            check.fail("register.password_file", message, "expected a file with the password");
+            let message = format!("cannot read {}: {error}", file.display());
+            check.fail(
+                "register.password_file",
+                message,
+                "expected a file that contains the password",
+            );
             None
         }
     }
@@ -209,23 +213,23 @@ mod tests {
         let message = with_register(base).unwrap_err();
         assert!(message.contains("register.password_file: is missing"), "{message}");
         std::fs::remove_file(&file).unwrap();
-        assert!(with_register(&text).unwrap_err().contains("cannot be read"));
+        assert!(with_register(&text).unwrap_err().contains("cannot read"));
     }
 
     #[test]
     fn invalid_settings_are_reported() {
         let endpoints = r#"endpoints = ["http://e:1"]"#;
         for (text, expected) in [
-            ("", "register.endpoints: are missing"),
+            ("", "register.endpoints: is missing"),
             (r#"endpoints = ["10.0.0.5:2379"]"#, "expected https:// or http://"),
-            (r#"endpoints = ["https://e:1", "http://f:1"]"#, "mix https and http"),
+            (r#"endpoints = ["https://e:1", "http://f:1"]"#, "mixes https and http"),
             (r#"endpoints = ["https://e:1"]"#, "register.ca_file: is missing"),
             ("endpoints = [\"https://e:1\"]\nca_file = \"/nowhere.pem\"", "/nowhere.pem: "),
-            (&format!("{endpoints}\nca_file = \"ca.pem\""), "of no use over http"),
+            (&format!("{endpoints}\nca_file = \"ca.pem\""), "no effect with http"),
             (&format!("{endpoints}\ncert_file = \"node.pem\""), "register.key_file: is missing"),
             (&format!("{endpoints}\nkey_file = \"node.key\""), "register.cert_file: is missing"),
-            (&format!("{endpoints}\nfence = [\"/sbin/off\"]"), "nobody switched off"),
-            (&format!("{endpoints}\nvoters = {{ a = \"10.79.0.1:1\" }}"), "etcd decides"),
+            (&format!("{endpoints}\nfence = [\"/sbin/off\"]"), "does not need fencing"),
+            (&format!("{endpoints}\nvoters = {{ a = \"10.79.0.1:1\" }}"), "does not use voters"),
             (&format!("{endpoints}\nprefix = \"holdfast/\""), "expected a path"),
             (&format!("{endpoints}\ntimeout_ms = 5"), "expected 50 to 60000"),
         ] {
@@ -238,7 +242,7 @@ mod tests {
     fn etcd_keys_are_rejected_for_other_kinds() {
         let text = "[register]\nendpoints = [\"http://e:1\"]\nprefix = \"/x\"";
         let message = read(&format!("{GOOD}\n{text}\n")).unwrap_err().to_string();
-        assert!(message.contains("register.endpoints: is given, but register.kind is \"pair\""));
+        assert!(message.contains("register.endpoints: is set, but register.kind is \"pair\""));
         assert!(message.contains("register.prefix"), "{message}");
     }
 }

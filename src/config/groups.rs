@@ -1,4 +1,4 @@
-//! `cluster.groups`: its keys, and each group's part of the addresses, services and pools.
+//! Validates the group settings, and divides the addresses, services and pools among the groups.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use super::{Cidr, Cluster, MacAddress, Node, checker::Checker, schema::ClusterSe
 
 /// The default of `node.home_after_s`.
 pub const HOME_AFTER_S: u32 = 60;
-/// Of all groups together.
+/// Maximum number of shards across all groups.
 const MAX_SHARDS: u16 = 4096;
 
-/// What decides a connection's group.
+/// How connections are assigned to groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GroupBy {
@@ -27,7 +27,7 @@ pub enum GroupBy {
 }
 
 impl Cluster {
-    /// How connections, addresses and shards are divided.
+    /// Returns the division of connections, addresses and shards among the groups.
     pub fn layout(&self) -> Layout {
         let (groups, shards) = (self.groups, self.shards);
         match self.group_by {
@@ -36,36 +36,36 @@ impl Cluster {
         }
     }
 
-    /// The group that announces a service address.
+    /// Returns the group that announces `vip`.
     pub fn announcer(&self, vip: Addr) -> u8 {
         let vips: Vec<Addr> = self.vips.iter().map(|vip| vip.address.into()).collect();
         self.layout().group_of_address(&vips, vip).unwrap_or(0)
     }
 
-    /// Where a group's clients send to.
+    /// Returns the virtual MAC address to which a group's clients send.
     pub fn vmac_of(&self, group: u8) -> MacAddress {
         MacAddress(self.layout().vmac(Mac(self.vmac.0), group).0)
     }
 
-    /// Each virtual MAC once, the first group's first.
+    /// Returns the distinct virtual MAC addresses in group order.
     pub fn vmacs(&self) -> impl Iterator<Item = MacAddress> {
         let count = if self.group_by == Some(GroupBy::Address) { self.groups } else { 1 };
         (0..count).map(|group| self.vmac_of(group))
     }
 
-    /// The service addresses at which a group has connections.
+    /// Returns the VIPs on which a group has connections.
     pub fn vips_of(&self, group: u8) -> impl Iterator<Item = Addr> {
         let shared = self.group_by != Some(GroupBy::Address);
         let vips = self.vips.iter().map(|vip| Addr::from(vip.address));
         vips.filter(move |vip| shared || self.announcer(*vip) == group)
     }
 
-    /// The groups that have connections at any VIP that matches `is_used`.
+    /// Returns the groups that have connections on any VIP that matches `is_used`.
     pub(super) fn groups_at(&self, is_used: impl Fn(Addr) -> bool) -> Vec<u8> {
         (0..self.groups).filter(|group| self.vips_of(*group).any(&is_used)).collect()
     }
 
-    /// Each pool with the VIPs of the services that use it.
+    /// Returns each pool with the VIPs of the services that use it.
     pub(super) fn pools_with_vips(&self) -> impl Iterator<Item = (&PoolConfig, BTreeSet<Addr>)> {
         let mut by_pool = vec![BTreeSet::new(); self.pools.len()];
         for service in &self.services {
@@ -80,7 +80,7 @@ impl Cluster {
         self.pools.iter().zip(by_pool)
     }
 
-    /// A group's part of a pool. By hash the engine divides it among all shards.
+    /// Returns a group's share of a pool. When grouping by hash, the engine divides the pool among all shards instead.
     pub(super) fn pool_of(
         &self,
         group: u8,
@@ -91,11 +91,11 @@ impl Cluster {
         if self.group_by != Some(GroupBy::Address) {
             return pool;
         }
-        // A server's answers go to the group of the source address.
+        // A backend's replies go to the group that owns the source address.
         pool.sources.retain(|source| self.announcer(*source) == group);
         let users = self.groups_at(|vip| vips.contains(&vip));
         if let Some(index) = users.iter().position(|user| *user == group) {
-            // The parts add up to the limit exactly.
+            // Round so that the shares add up to exactly the limit.
             for max in
                 pool.backends.iter_mut().filter_map(|backend| backend.max_connections.as_mut())
             {
@@ -106,14 +106,14 @@ impl Cluster {
     }
 }
 
-/// The indices of the pools to which a service sends clients.
+/// Returns the indices of the pools that a service uses.
 fn pools_of(service: &ServiceConfig) -> Vec<u16> {
     let ServiceKind::Relay { pool } = service.kind else { return Vec::new() };
     let routed = service.clients.routes.iter().map(|route| route.pool);
     routed.chain((!service.clients.routes_only).then_some(pool)).collect()
 }
 
-/// `groups`, `group_by` and `copies`.
+/// Validates and returns `groups`, `group_by` and `copies`.
 pub fn keys(
     section: &ClusterSection,
     vips: Option<&[Cidr]>,
@@ -144,24 +144,34 @@ pub fn keys(
     (groups, (groups > 1).then_some(by), copies)
 }
 
-/// Refuses what can't work with several groups.
+/// Rejects settings that cannot work with several groups.
 pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
     let (groups, shards) = (u16::from(cluster.groups), cluster.shards);
     if groups == 1 {
         return;
     }
-    let message = "moves all service addresses to one node, and several nodes serve";
-    check.require(node.claim.is_none(), "node.claim", message, "remove it, or cluster.groups");
-    let message = format!("{shards} for each of {groups} groups are more than {MAX_SHARDS}");
+    let message = "moves all VIPs to one node, which conflicts with multiple groups";
+    check.require(
+        node.claim.is_none(),
+        "node.claim",
+        message,
+        "remove node.claim or cluster.groups",
+    );
+    let message = format!(
+        "{shards} shards in each of {groups} groups exceed the total limit of {MAX_SHARDS}"
+    );
     let hint = format!("expected at most {}", MAX_SHARDS / groups);
     check.require(shards * groups <= MAX_SHARDS, "cluster.shards", message, &hint);
     let highest = u16::MAX - groups * PORTS_PER_GROUP + 1;
-    let message = format!("each of {groups} groups needs {PORTS_PER_GROUP} ports from there on");
+    let message = format!(
+        "each of the {groups} groups needs {PORTS_PER_GROUP} consecutive ports, starting at this one"
+    );
     let hint = format!("expected at most {highest}");
     check.require(cluster.control_port <= highest, "cluster.control_port", message, &hint);
     for group in (0..cluster.groups).filter(|group| cluster.vips_of(*group).next().is_none()) {
-        let hint =
-            format!("expected {groups} addresses of one IP version in cluster.vip, or \"hash\"");
+        let hint = format!(
+            "list {groups} addresses of the same IP version in cluster.vip, or use \"hash\""
+        );
         check.fail("cluster.group_by", format!("group {group} would have no address"), hint);
     }
     for (index, (pool, vips)) in cluster.pools_with_vips().enumerate() {
@@ -170,22 +180,22 @@ pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
         let min = (u32::from(shards) * users.len() as u32).max(cluster.layout().shards.into());
         let lowest = pool.backends.iter().filter_map(|backend| backend.max_connections).min();
         if let Some(max) = lowest.filter(|max| *max < min) {
-            let message = format!("{max} is less than one for each of the groups' {min} shards");
-            let hint =
-                format!("expected {min} at least for each server, or a smaller cluster.shards");
+            let message =
+                format!("{max} is less than one connection for each of the groups' {min} shards");
+            let hint = format!("set at least {min} for each backend, or reduce cluster.shards");
             check.fail(&format!("cluster.pool[{index}].max_connections"), message, hint);
         }
     }
 }
 
-/// A group needs a source of its own where the client's service address will not do.
+/// Checks that a group has its own source address wherever it cannot connect from the client's VIP.
 fn sources(cluster: &Cluster, group: u8, index: usize, used: &BTreeSet<Addr>, check: &mut Checker) {
     let pool = &cluster.pools[index];
     let own = cluster.pool_of(group, pool, used).sources;
     let is_missing = |source: &&Addr| {
         let same_version = |other: &Addr| other.is_same_version(source);
         let mut vips = cluster.vips_of(group).filter(|vip| used.contains(vip));
-        // A name may lead to either IP version.
+        // A host name may resolve to either IP version.
         pool.backends
             .iter()
             .any(|backend| !backend.host.is_empty() || same_version(&backend.endpoint.addr))
@@ -195,7 +205,7 @@ fn sources(cluster: &Cluster, group: u8, index: usize, used: &BTreeSet<Addr>, ch
     let first_of_version = |ipv4| pool.sources.iter().find(|source| source.is_ipv4() == ipv4);
     if let Some(source) = [true, false].into_iter().filter_map(first_of_version).find(is_missing) {
         let message =
-            format!("group {group} can't connect from {source}, an address of another group");
+            format!("group {group} cannot connect from {source}, which belongs to another group");
         let hint =
             "give each group a source of that IP version, or set cluster.group_by = \"hash\"";
         check.fail(&format!("cluster.pool[{index}].source"), message, hint);

@@ -1,7 +1,7 @@
-//! Words for single keys of `node.toml`: what to write for the keys of HAProxy, keepalived and nginx, and
-//! what is expected where the type of a value does not tell.
+//! Hints for individual keys of `node.toml`: the equivalents of HAProxy, keepalived and nginx settings, and the
+//! expected value where the type alone does not explain it.
 
-/// What a message says of a key, by its path without indices.
+/// Returns the hint for a key, given its path without indices.
 pub fn for_key(path: &str) -> Option<&'static str> {
     let (table, key) = path.rsplit_once('.').unwrap_or(("", path));
     let keys = match table {
@@ -19,12 +19,12 @@ pub fn for_key(path: &str) -> Option<&'static str> {
     keys.iter().find(|(names, _)| names.contains(&key)).map(|(_, hint)| *hint)
 }
 
-/// Keys of a table that have the same words.
+/// The hints for one table. Each entry lists the keys that share a hint.
 type Hints = &'static [(&'static [&'static str], &'static str)];
 
-/// Also of lines as in a `haproxy.cfg`.
+/// Hints for top-level keys, which also cover lines pasted from a `haproxy.cfg`.
 const FILE: Hints = &[
-    (&["cluster", "node", "peer"], "install.md in the manual has a whole file"),
+    (&["cluster", "node", "peer"], "see install.md in the manual for a complete example"),
     (&["service", "frontend", "listen"], "write [[cluster.service]]"),
     (&["pool", "backend", "upstream"], "write [[cluster.pool]]"),
     (&["server"], "write [[cluster.pool.backend]] with name and address"),
@@ -34,7 +34,7 @@ const FILE: Hints = &[
     (&["lan", "link"], "write [node.lan] and [node.link]"),
     (
         &["global", "defaults", "mode", "option", "timeout", "balance", "maxconn", "stats"],
-        "relays.md in the manual has a table of what to write for a haproxy.cfg",
+        "see relays.md in the manual for the equivalents of haproxy.cfg settings",
     ),
 ];
 
@@ -44,31 +44,28 @@ const CLUSTER: Hints = &[
     (&["pools", "upstream"], "write [[cluster.pool]]"),
     (
         &["backend", "backends", "server", "servers"],
-        "write [[cluster.pool]], and [[cluster.pool.backend]] for each server",
+        "write [[cluster.pool]], and [[cluster.pool.backend]] for each backend",
     ),
     (&["maxconn"], "write max_connections"),
-    (&["auth_pass", "password", "key"], "write secret, from: openssl rand -hex 32"),
+    (&["auth_pass", "password", "key"], "write secret, generated with: openssl rand -hex 32"),
     (&["advert_int"], "write heartbeat_ms"),
-    (&["priority"], "write it in [node]"),
+    (&["priority"], "move it to [node]"),
 ];
 
 const SERVICE: Hints = &[
     (
         &["kind"],
-        "expected \"relay\" for your own servers, or \"http\", \"echo\", \"discard\", \"stream\"",
+        "expected \"relay\" for your own backends, or \"http\", \"echo\", \"discard\" or \"stream\"",
     ),
     (&["bind", "listen", "ports"], "write port = 5432; the address is cluster.vip"),
-    (
-        &["mode", "type", "protocol"],
-        "write kind = \"relay\", which passes on any protocol over TCP",
-    ),
+    (&["mode", "type", "protocol"], "write kind = \"relay\", which proxies any TCP protocol"),
     (
         &["default_backend", "backend", "use_backend", "proxy_pass", "upstream"],
         "write pool = \"NAME\"",
     ),
     (
         &["timeout_client", "timeout_server", "timeout_tunnel", "proxy_timeout", "timeout"],
-        "write idle_timeout_s, for both sides; none is needed",
+        "write idle_timeout_s, which is optional and applies to both sides",
     ),
     (
         &["timeout_connect", "connect_timeout", "proxy_connect_timeout"],
@@ -79,17 +76,17 @@ const SERVICE: Hints = &[
     (&["server_name", "sni", "host"], "write [[cluster.service.route]] with server_name and pool"),
     (
         &["accept_proxy", "proxy_protocol"],
-        "write proxy_from with the addresses of the proxies in front",
+        "write proxy_from with the addresses of the downstream proxies",
     ),
     (&["send_proxy", "proxy_header"], "write proxy_header = \"v1\" or \"v2\" in the pool"),
     (&["log", "tcplog", "access_log"], "write log_connections = true"),
-    (&["keepalive", "clitcpka", "tcpka"], "write keepalive_s; relays have 300 by themselves"),
+    (&["keepalive", "clitcpka", "tcpka"], "write keepalive_s; relays default to 300"),
     (&["whitelist", "acl"], "write allow = [\"10.0.0.0/8\"], or deny"),
-    (&["check"], "write it in [[cluster.pool]]"),
-    (&["balance"], "write it in [[cluster.pool]]"),
+    (&["check"], "move it to [[cluster.pool]]"),
+    (&["balance"], "move it to [[cluster.pool]]"),
     (
         &["server", "servers", "backends"],
-        "write [[cluster.pool]] with the servers, and its name here as pool",
+        "list the backends in a [[cluster.pool]], and set pool to its name here",
     ),
 ];
 
@@ -104,11 +101,11 @@ const ROUTE: Hints = &[
 const POOL: Hints = &[
     (
         &["backend", "backends", "server", "servers", "members", "address"],
-        "write each server as a table: backend = [{ name = \"pg1\", address = \"10.0.0.11:5432\" }]",
+        "write each backend as a table: backend = [{ name = \"pg1\", address = \"10.0.0.11:5432\" }]",
     ),
     (
         &["mode", "port", "bind", "kind"],
-        "write it in [[cluster.service]], as kind = \"relay\" and port",
+        "move it to [[cluster.service]], as kind = \"relay\" and port",
     ),
     (
         &["algorithm", "method", "lb_method"],
@@ -137,11 +134,17 @@ const POOL: Hints = &[
 ];
 
 const BACKEND: Hints = &[
-    (&["name"], "write e.g. name = \"pg1\", by which `holdfast backends` shows it"),
-    (&["weight"], "expected 0 to 256: weights of one pool count against each other"),
-    (&["host", "ip", "server", "port", "addr"], "write both in address = \"10.0.0.11:5432\""),
+    (&["name"], "write e.g. name = \"pg1\"; `holdfast backends` displays this name"),
+    (&["weight"], "expected 0 to 256, relative to the other backends in the pool"),
+    (
+        &["host", "ip", "server", "port", "addr"],
+        "write the host and port as address = \"10.0.0.11:5432\"",
+    ),
     (&["maxconn", "max_conns"], "write max_connections"),
-    (&["disabled", "down", "enabled"], "write weight = 0, or: holdfast backends drain POOL/SERVER"),
+    (
+        &["disabled", "down", "enabled"],
+        "write weight = 0, or run: holdfast backends drain POOL/BACKEND",
+    ),
     (
         &["check", "inter", "rise", "fall"],
         "write check, check_every_ms, check_rise, check_fall in the pool",
@@ -154,9 +157,9 @@ const BACKEND: Hints = &[
 ];
 
 const NODE: Hints = &[
-    (&["state"], "write priority: the higher one is primary at first"),
+    (&["state"], "write priority; the node with the higher value starts as primary"),
     (&["interface", "device", "address"], "write device and address in [node.lan]"),
-    (&["gateway"], "write it in [node.lan]"),
+    (&["gateway"], "move it to [node.lan]"),
     (&["driver"], "write profile = \"af_packet\"; `holdfast profiles` lists them"),
     (&["core", "cpus", "cpu", "nbthread"], "write cores = [1]"),
 ];
@@ -176,5 +179,5 @@ const LINK: Hints = &[
 
 const VLAN: (&[&str], &str) = (
     &["vlan", "vlan_id", "vid", "tag", "vlans"],
-    "write vlan = 120, the number of the tagged VLAN",
+    "write vlan = 120, using the ID of the tagged VLAN",
 );

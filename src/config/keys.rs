@@ -1,4 +1,4 @@
-//! The keys that a node shares with its peer: of the key file, or the cluster's secret.
+//! Loads the keys that a node shares with its peers, from the key file or the cluster secret.
 
 use std::{
     io,
@@ -10,35 +10,35 @@ use replication::{KeyRing, KeyRingError};
 
 use super::types::Secret;
 
-/// Where a node's keys come from. They may be read again while it runs.
+/// The source of a node's keys. The keys can be reloaded while the node is running.
 #[derive(Debug, Clone)]
 pub struct KeySource {
     pub cluster: String,
     pub secret: Secret,
-    /// One secret on each line; without a file it is the cluster's.
+    /// A file with one secret per line. If `None`, the cluster secret is used.
     pub file: Option<PathBuf>,
 }
 
-/// Why the keys cannot be loaded. Never shows a secret, not even a mistyped one.
+/// An error loading the keys. The message never includes a secret, not even a mistyped one.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    #[error("{}: cannot be read: {source}", path.display())]
+    #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: io::Error },
     #[error(
-        "{}, line {line}: {characters} characters are no key; expected 64 hexadecimal digits, as \
-         from: openssl rand -hex 32",
+        "{}, line {line}: invalid key of {characters} characters; expected 64 hexadecimal digits, generated with: \
+         openssl rand -hex 32",
         path.display()
     )]
     Line { path: PathBuf, line: usize, characters: usize },
-    #[error("{}: {source}; one on each line", path.display())]
+    #[error("{}: {source}; write one key per line", path.display())]
     Ring { path: PathBuf, source: KeyRingError },
 }
 
 impl KeySource {
-    /// Reads the keys as they are now. The first one seals, each of them opens.
+    /// Reads the current keys. The first key is used for encryption, and all of them for decryption.
     ///
     /// # Errors
-    /// The file can't be read, or does not hold one to four keys.
+    /// Fails if the file cannot be read or does not contain one to four valid keys.
     pub fn read(&self) -> Result<KeyRing, KeyError> {
         let Some(path) = &self.file else {
             return Ok(KeyRing::single(&self.cluster, &link_key(&self.secret)));
@@ -48,7 +48,7 @@ impl KeySource {
         self.parse_ring(&text, path)
     }
 
-    /// The keys of a file's text.
+    /// Parses the contents of a key file.
     fn parse_ring(&self, text: &str, path: &Path) -> Result<KeyRing, KeyError> {
         let secrets = secrets(text, path)?;
         let secrets: Vec<&[u8]> = secrets.iter().map(<[u8; 32]>::as_slice).collect();
@@ -57,13 +57,13 @@ impl KeySource {
     }
 }
 
-/// A file whose only line is the cluster's secret means the same as none.
+/// Derives the link key. A key file that contains only the cluster secret is equivalent to having no key file.
 fn link_key(secret: &Secret) -> [u8; 32] {
     secret.derive("link and control messages")
 }
 
 fn secrets(text: &str, path: &Path) -> Result<Vec<[u8; 32]>, KeyError> {
-    // Editors and web pages leave spaces there, visible and invisible ones.
+    // Editors and web pages may add visible or invisible spaces around a key.
     let space = |ch: char| ch.is_whitespace() || matches!(ch, '\u{200b}' | '\u{feff}');
     let before_comment = |line| str::split(line, '#').next().unwrap_or_default();
     let lines = text.lines().map(|line| before_comment(line).trim_matches(space));

@@ -1,5 +1,4 @@
-//! Limits of services and sources: from the file's words to the engine's configuration, and from
-//! the cluster's numbers to those of a shard.
+//! Validates the per-service and per-source limits, and divides the cluster-wide values among the shards.
 
 use engine::{
     buffer::BLOCK_BYTES,
@@ -11,12 +10,12 @@ use super::{
     schema::{PerSourceSection, ServiceSection},
 };
 
-/// Connections that a limit can be about.
+/// Upper bound for any connection limit.
 const MAX_CONNECTIONS: u32 = bounds::CONNECTIONS.max;
 const MAX_PER_S: u32 = bounds::RATE.max;
 const BLOCKS_PER_MIB: u32 = (1 << 20) / BLOCK_BYTES as u32;
 
-/// `[cluster.per_source]`.
+/// Validates `[cluster.per_source]`.
 pub fn sources(section: &PerSourceSection, check: &mut Checker) -> SourceLimits {
     let default = SourceLimits::default();
     let key = |name: &str| format!("cluster.per_source.{name}");
@@ -36,7 +35,7 @@ pub fn sources(section: &PerSourceSection, check: &mut Checker) -> SourceLimits 
     }
 }
 
-/// Backlog, cookies and limits of a service.
+/// Validates and applies a service's backlog, SYN cookie threshold and limits.
 pub fn service(
     config: &mut ServiceConfig,
     section: &ServiceSection,
@@ -82,14 +81,14 @@ fn rate(
     let burst = burst.map(|burst| check.range(&burst_key, burst, 1, MAX_CONNECTIONS));
     let Some(per_second) = per_second else {
         let hint = "set connections_per_s too, or remove it";
-        check.require(burst.is_none(), &burst_key, "bounds no rate", hint);
+        check.require(burst.is_none(), &burst_key, "has no effect without a rate", hint);
         return None;
     };
     let per_second = check.range(&format!("{key}.connections_per_s"), per_second, 1, MAX_PER_S);
     Some(Rate { per_second, burst: burst.unwrap_or(per_second) })
 }
 
-/// What a shard allows of a service of the cluster.
+/// Returns the service's configuration with its limits scaled down to one shard.
 pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
     let limits = &service.limits;
     let backlog = share(service.backlog, shards);
@@ -109,7 +108,7 @@ pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
     }
 }
 
-/// What a shard allows each source.
+/// Returns the per-source limits scaled down to one shard.
 pub fn sources_of_shard(sources: &SourceLimits, shards: u32) -> SourceLimits {
     SourceLimits {
         max_connections: sources.max_connections.map(|total| share(total, shards)),
@@ -122,8 +121,8 @@ fn rate_of_shard(rate: Rate, shards: u32) -> Rate {
     Rate { per_second: rate.per_second.div_ceil(shards), burst: share(rate.burst, shards) }
 }
 
-/// A shard's share of a number of connections. The flow hash spreads them by chance: four standard
-/// deviations on top, so that no shard refuses what the cluster allows.
+/// Returns a shard's share of a connection limit. The flow hash distributes connections randomly, so this adds four
+/// standard deviations to keep a shard from refusing connections while the cluster is below the limit.
 fn share(total: u32, shards: u32) -> u32 {
     let mean = total.div_ceil(shards);
     total.min(mean + 4 * mean.isqrt() + 1)

@@ -1,7 +1,7 @@
-//! `node.toml`: read, checked, and turned into what the parts run with.
+//! Parses and validates `node.toml`, and derives each component's configuration from it.
 //!
-//! [`schema`] is the file as written, [`validate`] makes a [`NodeConfig`] of it, [`parts`] builds
-//! from that what engine, worker and member run with, and the manifest that two nodes compare.
+//! [`schema`] describes the file, and [`validate`] turns it into a [`NodeConfig`]. From that, [`parts`] builds the
+//! engine, worker and member configurations and the manifest that nodes compare.
 
 mod addresses;
 mod backend_address;
@@ -59,36 +59,36 @@ pub use register::{Fence, Raft, Register};
 pub use services::format_listeners;
 pub use types::{Cidr, Encryption, MacAddress, Secret};
 
-/// A checked `node.toml`.
+/// A validated `node.toml`.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
     pub cluster: Cluster,
-    /// Folders of the `http` services. Each node's own: the contents must match, not the paths.
+    /// Directories of the `http` services. Their contents must match on all nodes, but their paths may differ.
     pub content_roots: Vec<ContentRoot>,
     pub node: Node,
-    /// The other nodes, in the order of the file.
+    /// The other nodes, in file order.
     pub peers: Vec<Peer>,
     pub register: Register,
     pub admin_socket: PathBuf,
-    /// Where metrics and the status page are.
+    /// Listen address for metrics and the status page.
     pub metrics: Option<SocketAddr>,
     pub log: Log,
     pub profiles: Profiles,
-    /// What the node shared with its peers when the file was read.
+    /// The shared keys at the time the configuration was loaded.
     pub keys: KeyRing,
     pub key_source: KeySource,
-    /// What the release before takes for settings that the file leaves out.
+    /// The values that older releases use for settings that the file omits.
     pub older_defaults: older::Defaults,
-    /// What a node starts with, although it can't work.
+    /// Problems that break part of the configuration but do not prevent the node from starting.
     pub nonfatal: Vec<Problem>,
 }
 
-/// What all nodes must agree on. Its serialized form is what they compare.
+/// Settings that must be identical on all nodes. Nodes compare the serialized form.
 #[derive(Debug, Clone, Serialize)]
 pub struct Cluster {
     pub name: String,
     pub secret: Secret,
-    /// Of the log on the link; control messages are always encrypted.
+    /// Encryption of the replication log. Control messages are always encrypted.
     pub encryption: Encryption,
     #[serde(rename = "vip")]
     pub vips: Vec<Cidr>,
@@ -96,18 +96,18 @@ pub struct Cluster {
     pub ingress: IngressSettings,
     pub detection_timeout_ms: u32,
     pub heartbeat_ms: u32,
-    /// A primary whose service LAN fails gives the service to a node whose LAN works.
+    /// Whether a primary that loses its service LAN switches over to a node whose LAN works.
     pub lan_watch: bool,
-    /// Parts of the connections, each with a primary of its own.
+    /// Number of groups. Each group handles a share of the connections and has its own primary.
     #[serde(skip_serializing_if = "is_one")]
     pub groups: u8,
-    /// `None` with one group.
+    /// How connections are assigned to groups, or `None` if there is only one group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_by: Option<GroupBy>,
-    /// Nodes that hold each group. `None`: all.
+    /// Number of nodes that hold each group, or `None` for all nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<u8>,
-    /// Of each group.
+    /// Number of shards per group.
     pub shards: u16,
     pub max_connections: u32,
     pub buffer_mib: u32,
@@ -119,16 +119,16 @@ pub struct Cluster {
     pub sources: SourceLimits,
     #[serde(rename = "service")]
     pub services: Vec<ServiceConfig>,
-    /// Servers behind `relay` services.
+    /// The backend pools of `relay` services.
     #[serde(rename = "pool", skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolConfig>,
-    /// By pool name, where they are not the defaults.
+    /// Options by pool name, only for pools with non-default options.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pool_options: BTreeMap<String, engine::config::PoolOptions>,
-    /// How these are checked, where they are.
+    /// The health checks of the pools that have one.
     #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<PoolCheck>,
-    /// `http` services that serve files whose names begin with a dot.
+    /// Names of the `http` services that serve dotfiles.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dotfiles: Vec<String>,
 }
@@ -137,7 +137,7 @@ fn is_one(groups: &u8) -> bool {
     *groups == 1
 }
 
-/// When packets leave, and when backups confirm the log.
+/// The default commit rule, and how often backups confirm the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct CommitSettings {
     pub rule: Rule,
@@ -145,15 +145,15 @@ pub struct CommitSettings {
     pub confirm_delay_us: u32,
 }
 
-/// Whose confirmation a packet waits for.
+/// The confirmations that a packet waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Rule {
-    /// All nodes in sync.
+    /// The *all* commit rule: wait for all in-sync nodes.
     Swmu,
-    /// A majority of them, where a service does not say otherwise.
+    /// The *majority* commit rule: wait for a majority of the in-sync nodes, unless the service overrides it.
     Quorum,
-    /// Nobody's.
+    /// Do not wait for any confirmation.
     None,
 }
 
@@ -161,46 +161,46 @@ pub enum Rule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IngressSettings {
-    /// The switch learns where the virtual MAC is.
+    /// The switch learns the port of the virtual MAC address.
     Switch,
-    /// The switch floods what is sent to the virtual MAC.
+    /// The switch floods frames for the virtual MAC address to all nodes.
     Flood {
-        /// How long a backup keeps client frames for replay.
+        /// How long a backup keeps client frames in its flood buffer, in milliseconds.
         keep_ms: u32,
-        /// How many frames each of its workers keeps at most.
+        /// Maximum number of frames in each worker's flood buffer.
         keep_frames: u32,
     },
 }
 
-/// A folder that an `http` service serves.
+/// The directory that an `http` service serves.
 #[derive(Debug, Clone, Serialize)]
 pub struct ContentRoot {
-    /// The service's name; the engine's configuration knows the root by it.
+    /// The service name, which also identifies this root in the engine's configuration.
     pub name: String,
     pub folder: PathBuf,
-    /// Whether folders answer with lists of their files.
+    /// Whether directory listings are served.
     pub directory_index: bool,
-    /// Whether files have a URL whose names begin with a dot.
+    /// Whether files whose names begin with a dot are served.
     pub dotfiles: bool,
 }
 
-/// This node.
+/// The settings of the local node.
 #[derive(Debug, Clone, Serialize)]
 pub struct Node {
     pub name: String,
     pub priority: u16,
     pub lone_start_ms: u32,
     pub handover_mbit: u32,
-    /// 0: groups stay where they are.
+    /// Seconds before a group is returned to its home node, or 0 to never return it.
     #[serde(skip_serializing_if = "is_default_home_after")]
     pub home_after_s: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_timeout_ms: Option<u32>,
-    /// The program and its arguments that have the network deliver the service address here.
+    /// The program and arguments that make the network route the VIP to this node.
     pub claim: Option<Vec<String>>,
     pub cores: Vec<u16>,
     pub lan: Lan,
-    /// One, or two.
+    /// The replication links, of which there are one or two.
     #[serde(rename = "link")]
     pub links: Vec<LinkSettings>,
 }
@@ -209,26 +209,26 @@ fn is_default_home_after(seconds: &u32) -> bool {
     *seconds == groups::HOME_AFTER_S
 }
 
-/// The port that clients reach.
+/// The settings of the client-facing port.
 #[derive(Debug, Clone, Serialize)]
 pub struct Lan {
     pub device: String,
-    /// The tagged VLAN of the device, if it is one.
+    /// The VLAN ID, or `None` if the port is untagged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,
-    /// One of each IP version that the node speaks there, at least one in all.
+    /// The node's own addresses: at least one, and at most one per IP version.
     #[serde(rename = "address")]
     pub addresses: Vec<Cidr>,
-    /// One of each IP version at most.
+    /// The default gateways, at most one per IP version.
     #[serde(rename = "gateway")]
     pub gateways: Vec<IpAddr>,
 }
 
-/// The port of a replication link.
+/// The settings of a replication link's port.
 #[derive(Debug, Clone, Serialize)]
 pub struct LinkSettings {
     pub device: String,
-    /// As that of [`Lan`].
+    /// The VLAN ID, or `None` if the port is untagged.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,
     pub address: Cidr,
@@ -236,51 +236,51 @@ pub struct LinkSettings {
 }
 
 impl LinkSettings {
-    /// What the link at this place of [`Node::links`] is called.
+    /// Returns the display name of the link at `index` in [`Node::links`].
     pub fn name(index: usize) -> &'static str {
         if index == 0 { "link" } else { "second link" }
     }
 }
 
-/// The other node.
+/// The name and addresses of another node.
 #[derive(Debug, Clone, Serialize)]
 pub struct Peer {
     pub name: String,
     pub lan: IpAddr,
-    /// On each of the node's links.
+    /// The peer's address on each of this node's links.
     #[serde(rename = "link")]
     pub links: Vec<IpAddr>,
 }
 
-/// What is logged, and how.
+/// Logging settings.
 #[derive(Debug, Clone)]
 pub struct Log {
-    /// A level or directives, as [`tracing_subscriber::filter::Targets`] reads them.
+    /// A log level or filter directives, in the syntax of [`tracing_subscriber::filter::Targets`].
     pub level: String,
     pub format: LogFormat,
 }
 
-/// How a log line looks.
+/// The output format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
     Text,
     Json,
 }
 
-/// Reads and checks the file at `path`. Appends a message to `warnings` for each ignored line of the
-/// file and its profile files, even if it returns an error.
+/// Reads and validates the file at `path`. Appends a message to `warnings` for each ignored line in the file or its
+/// profile files, even on error.
 ///
 /// # Errors
-/// The file can't be read, is no TOML, has unknown or missing keys, or holds wrong values; all
-/// wrong values of a file are reported at once.
+/// Fails if the file cannot be read, is not valid TOML, has unknown or missing keys, or contains invalid values. All
+/// invalid values are reported together.
 pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, ConfigError> {
     parse(&read_file(path)?, path, warnings)
 }
 
-/// [`load`] for checking a file: settings with which a node would start but not work are errors, too.
+/// Like [`load`], but also rejects settings that cannot work even though a node would start with them.
 ///
 /// # Errors
-/// As [`load`], and [`NodeConfig::nonfatal`].
+/// Fails if [`load`] fails or [`NodeConfig::nonfatal`] is not empty.
 pub fn load_strict(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, ConfigError> {
     let config = load(path, warnings)?;
     match config.nonfatal.is_empty() {
@@ -289,10 +289,10 @@ pub fn load_strict(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig
     }
 }
 
-/// [`load`] for text at hand; `path` names it in messages and anchors relative paths.
+/// Like [`load`], but parses `text`. `path` is used in messages and to resolve relative paths.
 ///
 /// # Errors
-/// As [`load`].
+/// Fails in the same cases as [`load`].
 pub fn parse(
     text: &str,
     path: &Path,

@@ -1,18 +1,18 @@
-//! Nodes compare their configurations with all defaults written out. During an upgrade the other node may
-//! have other defaults: here are those of releases whose log has version 3, so that a pair whose files are
-//! equal stays one. Releases with version 4 have today's.
+//! The defaults of releases with log version 3. Nodes compare their configurations with all defaults filled in, so
+//! during an upgrade these values are needed for identical files to still compare equal. Releases with log version 4
+//! use the current defaults.
 
 use super::schema::ClusterSection;
 
 /// The log version of the releases with these defaults.
 pub const LOG_VERSION: u16 = 3;
 
-/// Values by the names of their lines.
+/// Default values, keyed by manifest path.
 #[derive(Debug, Clone, Default)]
 pub struct Defaults(Vec<(String, &'static str)>);
 
 impl Defaults {
-    /// What such a release takes for what `section` leaves out.
+    /// Returns the older defaults for the settings that `section` omits.
     pub fn of(section: &ClusterSection) -> Defaults {
         let mut defaults = vec![("cluster.tcp.max_rto_us".to_owned(), "60000000")];
         if section.tcp.msl_ms.is_none() {

@@ -1,4 +1,4 @@
-//! What each part of the appliance runs with, taken from a checked configuration.
+//! Builds each component's configuration from a validated [`NodeConfig`].
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -14,11 +14,10 @@ use super::{
     register::Common, versions,
 };
 
-/// The detector may raise its timeout to this many times the configured one when heartbeats
-/// arrive irregularly.
+/// The factor by which the failure detector may extend its timeout when heartbeats arrive irregularly.
 const DETECTION_CEILING: u64 = 2;
 
-/// What all nodes must have in common.
+/// The settings that must be identical on all nodes.
 #[derive(Serialize)]
 struct Compared<'a> {
     cluster: &'a Cluster,
@@ -26,12 +25,12 @@ struct Compared<'a> {
 }
 
 impl Cluster {
-    /// Whether packets of any service wait for a majority of the nodes in sync.
+    /// Returns whether any service uses the *majority* commit rule.
     pub fn waits_for_majority(&self) -> bool {
         self.services.iter().any(|service| service.commit == engine::config::CommitRule::Majority)
     }
 
-    /// The options of all pools, in their order.
+    /// Returns the options of each pool, in pool order.
     pub fn options_of_pools(&self) -> Arc<[engine::config::PoolOptions]> {
         self.pools
             .iter()
@@ -39,7 +38,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The configuration of a group's shards. It follows from the cluster's alone: equal on all nodes.
+    /// Returns the configuration of a group's shards. It depends only on `[cluster]`, so it is identical on all nodes.
     pub fn engine(&self, group: u8) -> engine::config::Config {
         let shards = u32::from(self.shards) * u32::from(self.groups);
         let shards_of = |groups: Vec<u8>| u32::from(self.shards) * groups.len().max(1) as u32;
@@ -73,21 +72,21 @@ impl Cluster {
     }
 }
 
-/// A shard's share of the connections. The flow hash spreads them unevenly, so each shard gets
-/// half as many again, and the cluster's number is reached before a shard's.
+/// Returns a shard's connection capacity. The flow hash distributes connections unevenly, so each shard gets 50%
+/// headroom, which lets the cluster reach its total before any shard is full.
 fn shard_connections(total: u32, shards: u32) -> u32 {
     if shards == 1 { total } else { total.div_ceil(shards) * 3 / 2 + 16 }
 }
 
 impl NodeConfig {
-    /// The lines that two nodes compare: one for each setting, by its path in the file, the secret
-    /// as a fingerprint.
+    /// Returns the manifest that nodes compare: one line per setting, keyed by its path in the file. The secret appears
+    /// only as a fingerprint.
     pub fn manifest(&self) -> Manifest {
         let compared = Compared { cluster: &self.cluster, register: self.register.common() };
-        Manifest::from_settings(&compared).expect("plain data with string keys")
+        Manifest::from_settings(&compared).expect("the configuration serializes with string keys")
     }
 
-    /// How the node decides about its role in the first group. The others differ only in `group`.
+    /// Returns the member configuration for the first group. The other groups differ only in `group`.
     pub fn member(&self) -> MemberConfig {
         let us = |ms: u32| u64::from(ms) * 1000;
         let detection_timeout_us = us(self.cluster.detection_timeout_ms);
@@ -108,10 +107,10 @@ impl NodeConfig {
         }
     }
 
-    /// The node's identity in this run, and what it must have in common with its peers.
+    /// Returns the identity of this incarnation of the node, including the manifests that its peers must match.
     ///
     /// # Errors
-    /// A name that no node can have.
+    /// Fails if a node name is invalid.
     pub fn identity(
         &self,
         incarnation: Incarnation,
@@ -137,7 +136,7 @@ impl NodeConfig {
         })
     }
 
-    /// What nodes of the release before compare.
+    /// Returns the manifests in the form that older releases compare.
     pub fn older(&self, content: &Content) -> Option<LegacyManifests> {
         Some(LegacyManifests {
             log_version: older::LOG_VERSION,
@@ -146,7 +145,7 @@ impl NodeConfig {
         })
     }
 
-    /// What the workers are made with.
+    /// Returns the worker configuration.
     pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::WorkerConfig {
         let checks = Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools));
         let group = |group| worker::GroupConfig {
@@ -177,13 +176,13 @@ impl NodeConfig {
         }
     }
 
-    /// The share of each worker and group: they hand over side by side.
+    /// Returns the state transfer rate per worker and group. They transfer concurrently, so they share the limit.
     fn handover_bytes_per_second(&self) -> u64 {
         let shares = self.node.cores.len().max(1) as u64 * u64::from(self.cluster.groups);
         u64::from(self.node.handover_mbit) * 1_000_000 / 8 / shares
     }
 
-    /// The node's addresses on the service LAN.
+    /// Returns the network configuration of the service LAN port.
     fn lan_port(&self) -> NetworkConfig {
         let lan = &self.node.lan;
         let gateway_for = |address: &Cidr| {
@@ -207,7 +206,7 @@ impl NodeConfig {
 impl From<CommitSettings> for worker::ConfirmLimits {
     fn from(commit: CommitSettings) -> Self {
         Self {
-            // What a packet waits for is each service's own rule.
+            // Each service's own commit rule determines which confirmations a packet waits for.
             waits: commit.rule != Rule::None,
             confirm_every_bytes: commit.confirm_bytes as usize,
             confirm_delay_us: commit.confirm_delay_us.into(),
@@ -235,7 +234,7 @@ fn on_network(address: &Cidr, gateway: Option<IpAddr>) -> AddressConfig {
     }
 }
 
-/// The files that services send, as the lines that two nodes compare.
+/// Returns the manifest of served files, which nodes compare.
 pub fn content_manifest(content: &Content) -> Manifest {
     manifest_of(content.manifest())
 }

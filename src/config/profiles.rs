@@ -10,19 +10,19 @@ use super::{
     schema::{LinkSection, NodeSection},
 };
 
-/// What each port runs with.
+/// The hardware profile of each port.
 #[derive(Debug, Clone)]
 pub struct Profiles {
     pub lan: Profile,
-    /// By the places of the links.
+    /// The profiles of the links, in link order.
     pub links: Vec<Profile>,
 }
 
 impl Profiles {
-    /// The profiles that `section` names; override files are relative to `base`.
+    /// Loads the profiles that `section` refers to. Override files are relative to `base`.
     ///
     /// # Errors
-    /// No profile of that name, or a file that can't be used.
+    /// Fails if a profile name is unknown, or an override file is unreadable or invalid.
     pub fn load(
         section: &NodeSection,
         base: &Path,
@@ -43,7 +43,7 @@ impl Profiles {
         Ok(Self { lan, links })
     }
 
-    /// Those of all ports.
+    /// Returns the profiles of all ports.
     pub fn iter(&self) -> impl Iterator<Item = &Profile> {
         [&self.lan].into_iter().chain(&self.links)
     }
@@ -59,16 +59,19 @@ fn load(
     let path = file.map(|file| base.join(file));
     let mut file_warnings = Vec::new();
     let profile = hw_profiles::load_with_warnings(name, path.as_deref(), &mut file_warnings);
-    // Several ports may use the same file.
+    // Several ports may use the same file, so avoid repeating its warnings.
     if file_warnings.first().is_some_and(|first| !warnings.contains(first)) {
         warnings.append(&mut file_warnings);
     }
     profile.map_err(|error| {
         let (key, hint) = match (file, &error) {
             (Some(_), ProfileError::UnknownName { .. }) | (None, _) => {
-                ("profile", "`holdfast profiles` lists what there is".to_owned())
+                ("profile", "`holdfast profiles` lists the available profiles".to_owned())
             }
-            _ => ("profile_file", format!("`holdfast profiles {name}` shows what it replaces")),
+            _ => (
+                "profile_file",
+                format!("`holdfast profiles {name}` shows the keys that can be overridden"),
+            ),
         };
         let problem = |message: String| Problem::new(&format!("{section}.{key}"), message, &*hint);
         match error {

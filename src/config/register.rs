@@ -1,4 +1,4 @@
-//! `[register]`: who decides which node is primary.
+//! Validates `[register]`, which selects how the primary is decided.
 
 use std::{
     net::SocketAddr,
@@ -14,44 +14,44 @@ use super::{
     schema::RegisterSection,
 };
 
-/// Where a voter keeps its memory by default.
+/// The default parent directory for a voter's persistent state.
 const DIRECTORY: &str = "/var/lib/holdfast";
 
-/// The register that a node works with.
+/// The register that a node uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Register {
-    /// The two nodes alone, perhaps with a way to switch each other off.
+    /// Two nodes without a third vote, optionally with fencing.
     Pair(Option<Fence>),
-    /// All nodes, with a witness if these are an even number, by majority.
+    /// A majority vote among all nodes, plus a witness if the number of nodes is even.
     Raft(Raft),
     /// A key in etcd.
     Etcd(Etcd),
 }
 
-/// The voters, as one of them sees them.
+/// The Raft configuration from one voter's point of view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Raft {
     pub name: String,
     pub address: SocketAddr,
     pub others: Vec<(String, SocketAddr)>,
-    /// The one of all that is no node, if there is one.
+    /// The name of the voter that is not a node, if any.
     pub witness: Option<String>,
     pub directory: PathBuf,
 }
 
-/// A command that switches the peer off.
+/// A command that powers off the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
     /// The program and its arguments.
     pub command: Vec<String>,
     pub timeout: Duration,
-    /// How long to wait before it is run; by the nodes' ranks when absent.
+    /// Delay before running the command. If `None`, it depends on the nodes' ranks.
     pub delay: Option<Duration>,
-    /// How long after its own start a node waits for a peer's first heartbeat.
+    /// How long after startup a node waits for a peer's first heartbeat before it may fence the peer.
     pub boot: Duration,
 }
 
-/// What all nodes must have in common of it.
+/// The register settings that must be identical on all nodes.
 #[derive(Debug, Clone, Serialize)]
 pub struct Common {
     kind: &'static str,
@@ -70,7 +70,7 @@ impl Register {
                 voters.sort();
                 Common { kind: "raft", voters, key: None }
             }
-            // Each node may name the same etcd in its own way.
+            // Endpoints are not compared, because nodes may reach the same etcd cluster at different addresses.
             Self::Etcd(etcd) => {
                 Common { kind: "etcd", voters: Vec::new(), key: Some(etcd.key.clone()) }
             }
@@ -85,15 +85,15 @@ enum Kind {
     Etcd,
 }
 
-/// Whose register it is.
+/// The names of the cluster and its nodes.
 pub struct Nodes<'a> {
     pub cluster: &'a str,
-    /// This node, and its peers.
+    /// The name of the local node.
     pub me: &'a str,
     pub others: &'a [&'a str],
 }
 
-/// The register of a node.
+/// Validates a node's register settings.
 pub fn for_node(
     section: &RegisterSection,
     nodes: &Nodes<'_>,
@@ -109,31 +109,35 @@ pub fn for_node(
     match kind {
         Kind::Etcd => etcd::etcd(section, nodes.cluster, base, check).map(Register::Etcd),
         Kind::Pair => {
-            let message = "are given, but the register is the pair's own";
-            let hint = "expected register.kind = \"raft\", or no voters";
+            let message = "is set, but register.kind is \"pair\"";
+            let hint = "remove it, or set register.kind = \"raft\"";
             check.require(section.voters.is_empty(), "register.voters", message, hint);
-            let message = format!("is \"pair\", and the cluster has {} nodes", others.len() + 1);
-            let hint =
-                "expected \"raft\" or \"etcd\": more than two nodes need a register that decides";
+            let message = format!("is \"pair\", but the cluster has {} nodes", others.len() + 1);
+            let hint = "expected \"raft\" or \"etcd\", which are required for more than two nodes";
             check.require(others.len() <= 1, "register.kind", message, hint);
             Some(Register::Pair(fence(section, check)))
         }
         Kind::Raft => {
-            let hint = "expected register.kind = \"pair\": a majority needs nobody switched off";
-            check.require(section.fence.is_empty(), "register.fence", "is given", hint);
+            let hint = "remove it, or set register.kind = \"pair\"; Raft does not need fencing";
+            check.require(section.fence.is_empty(), "register.fence", "is set", hint);
             let nodes = || others.iter().copied().chain([me]);
             for name in nodes() {
                 let role = if name == me { "this node" } else { "its peer" };
-                let message = format!("do not name {role}, \"{name}\"");
-                let hint = "expected all nodes, each with its address";
+                let message = format!("does not include {role}, \"{name}\"");
+                let hint = "list every node with its address";
                 let named = section.voters.contains_key(name);
                 check.require(named, "register.voters", message, hint);
             }
             let mut non_nodes =
                 section.voters.keys().filter(|name| nodes().all(|node| node != name.as_str()));
             let (witness, another) = (non_nodes.next().cloned(), non_nodes.next());
-            let message = "name more than one that is no node";
-            check.require(another.is_none(), "register.voters", message, "expected one witness");
+            let message = "lists more than one voter that is not a node";
+            check.require(
+                another.is_none(),
+                "register.voters",
+                message,
+                "expected at most one witness",
+            );
             raft(section, me, witness, base, check).map(Register::Raft)
         }
     }
@@ -146,14 +150,20 @@ fn fence(section: &RegisterSection, check: &mut Checker) -> Option<Fence> {
         section.fence_delay_ms.map(|ms| check.range("register.fence_delay_ms", ms, 0, 600_000));
     let boot_ms = check.range("register.fence_boot_ms", section.fence_boot_ms, 0, 3_600_000);
     let program = section.fence.first()?;
-    let hint = "expected a program by its path and its arguments, e.g. [\"/usr/local/sbin/off\"]";
-    check.require(program.starts_with('/'), "register.fence", format!("\"{program}\""), hint);
+    let hint =
+        "expected an absolute program path and its arguments, e.g. [\"/usr/local/sbin/off\"]";
+    check.require(
+        program.starts_with('/'),
+        "register.fence",
+        format!("\"{program}\" is not an absolute path"),
+        hint,
+    );
     let time = |ms: u32| Duration::from_millis(ms.into());
     let (timeout, delay, boot) = (time(timeout_ms), delay_ms.map(time), time(boot_ms));
     Some(Fence { command: section.fence.clone(), timeout, delay, boot })
 }
 
-/// The voters, as `me` sees them.
+/// Validates the Raft voters from the point of view of voter `me`.
 pub fn raft(
     section: &RegisterSection,
     me: &str,
@@ -161,8 +171,8 @@ pub fn raft(
     base: &Path,
     check: &mut Checker,
 ) -> Option<Raft> {
-    let message = format!("are {}", section.voters.len());
-    let hint = "expected three or five: all nodes, and a witness if these are two or four, e.g. \
+    let message = format!("has {} voters", section.voters.len());
+    let hint = "expected three or five: all nodes, plus a witness if there are two or four nodes, e.g. \
                 voters = { a = \"192.0.2.1:7500\", b = \"192.0.2.2:7500\", \
                 witness = \"192.0.2.3:7500\" }";
     check.require(matches!(section.voters.len(), 3 | 5), "register.voters", message, hint);
@@ -179,8 +189,8 @@ pub fn raft(
         }
     }
     if address.is_none() {
-        let message = format!("do not name this voter, \"{me}\"");
-        check.fail("register.voters", message, "expected its name and address among them");
+        let message = format!("does not include this voter, \"{me}\"");
+        check.fail("register.voters", message, "add its name and address");
     }
     let directory =
         section.folder.as_deref().map_or_else(|| Path::new(DIRECTORY).join(me), Into::into);
@@ -211,7 +221,7 @@ mod tests {
         assert_eq!(fence.timeout, Duration::from_millis(500));
         assert_eq!((fence.delay, fence.boot), (None, Duration::ZERO));
         let message = with_register("fence = [\"off\"]").unwrap_err();
-        assert!(message.contains("by its path"), "{message}");
+        assert!(message.contains("absolute program path"), "{message}");
     }
 
     #[test]
@@ -230,7 +240,7 @@ mod tests {
         for (text, expected) in [
             (r#"kind = "paxos""#, "\"pair\", \"raft\", \"etcd\""),
             (r#"kind = "raft""#, "expected three"),
-            (r#"voters = { a = "10.79.0.1:7500" }"#, "the pair's own"),
+            (r#"voters = { a = "10.79.0.1:7500" }"#, "register.kind is \"pair\""),
             (
                 r#"kind = "raft"
                 voters = { a = "10.79.0.1:1", c = "10.79.0.2:1", w = "10.79.0.3:1" }"#,

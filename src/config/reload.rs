@@ -1,4 +1,4 @@
-//! Which settings a reload can change.
+//! Determines which settings a reload can change.
 
 use std::collections::BTreeMap;
 
@@ -16,28 +16,28 @@ struct Fixed<'a> {
     peer: &'a [Peer],
 }
 
-/// The differences in settings that only a restart can change.
+/// Returns a diff of the settings that require a restart, or an empty string if they are unchanged.
 pub fn non_reloadable_changes(running: &NodeConfig, new: &NodeConfig) -> String {
     let text = |config: &NodeConfig| {
         let cluster = without_reloadable(config.cluster.clone());
         let register = config.register.common();
         let fixed = Fixed { cluster, register, node: &config.node, peer: &config.peers };
-        Manifest::from_settings(&fixed).expect("plain data with string keys")
+        Manifest::from_settings(&fixed).expect("the configuration serializes with string keys")
     };
     difference(text(running).text(), text(new).text())
 }
 
-/// Each field is named, so that a new one does not compile before somebody has decided where it belongs.
+/// Clears the reloadable settings. Every field is listed, so that adding one fails to compile until it is classified.
 fn without_reloadable(cluster: Cluster) -> Cluster {
     let Cluster {
-        // These change with a reload.
+        // A reload can change these fields.
         sources: _,
         services: _,
         pools: _,
         pool_options: _,
         checks: _,
         dotfiles: _,
-        // These do not.
+        // These fields require a restart.
         name: _,
         secret: _,
         encryption: _,

@@ -1,4 +1,4 @@
-//! The `replay` keys of a pool: another backend continues when a client's is lost.
+//! Validates a pool's `replay` keys, which let another backend continue a connection whose backend has failed.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::{checker::Checker, schema::PoolSection};
 
-/// `replay`, as it is written. `true` is `"http"`, which repeats only requests that are safe.
+/// The value of the `replay` key. `true` means `"http"`, which replays only safe requests.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ReplaySetting(Replay);
 
@@ -37,21 +37,21 @@ impl<'de> Deserialize<'de> for ReplaySetting {
     }
 }
 
-/// Sets `replay` and `replay_kib` of `pool`, whose `forward` is known.
+/// Sets `replay` and `replay_kib` in `pool`. `pool.forward` must already be set.
 pub fn read(section: &PoolSection, key: &str, pool: &mut PoolConfig, check: &mut Checker) {
     pool.replay = section.replay.0;
     let is_on = !pool.replay.is_off();
-    let message = "the bytes of forwarded connections are not kept, so they cannot be replayed";
+    let message = "forwarded connections are not buffered, so they cannot be replayed";
     let hint = "remove forward or replay";
     check.require(!(is_on && pool.forward), &format!("{key}.replay"), message, hint);
     let Some(kib) = section.replay_kib else { return };
     let key = format!("{key}.replay_kib");
     let hint = "add replay = true, or remove replay_kib";
-    check.require(is_on, &key, "it has no effect without replay", hint);
+    check.require(is_on, &key, "has no effect without replay", hint);
     pool.replay_kib = check.range(&key, kib, bounds::REPLAY_KIB.min, bounds::REPLAY_KIB.max);
 }
 
-/// The options of the pools that do not have the defaults, by name.
+/// Returns the options of each pool that has non-default options, keyed by pool name.
 pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String, PoolOptions> {
     let mut all = BTreeMap::new();
     for (index, section) in sections.iter().enumerate() {
@@ -62,7 +62,7 @@ pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String
             check.require(
                 section.replay.0 == Replay::Http,
                 &key,
-                "it has no effect without replay of HTTP",
+                "has no effect without HTTP replay",
                 hint,
             );
             options.replay_validators = compares;
@@ -70,12 +70,7 @@ pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String
         if let Some(ms) = section.replay_pause_ms {
             let key = format!("cluster.pool[{index}].replay_pause_ms");
             let hint = "add replay = true, or remove replay_pause_ms";
-            check.require(
-                !section.replay.0.is_off(),
-                &key,
-                "it has no effect without replay",
-                hint,
-            );
+            check.require(!section.replay.0.is_off(), &key, "has no effect without replay", hint);
             options.replay_pause_us = u64::from(check.range(&key, ms, 1000, 3_600_000)) * 1000;
         }
         if options != PoolOptions::default() {

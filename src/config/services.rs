@@ -1,4 +1,4 @@
-//! `[[cluster.service]]`: from the file's words to the engine's service configuration.
+//! Validates `[[cluster.service]]` and builds the engine's service configuration.
 
 use std::{
     collections::HashSet,
@@ -22,22 +22,22 @@ use super::{
     schema::{Ports, ServiceSection},
 };
 
-/// Time between keepalive probes once they started (RFC 9293 3.8.4 leaves it open).
+/// Interval between keepalive probes, in microseconds. RFC 9293 3.8.4 does not specify one.
 const KEEPALIVE_INTERVAL_US: u64 = 15_000_000;
-/// How long a connection of an `http` service may be idle: as with other web servers. Clients that
-/// vanish would fill the table else.
+/// Default idle timeout of `http` services in microseconds, as in other web servers. Without it, dead clients would
+/// fill the connection table.
 const HTTP_IDLE_US: u64 = 75_000_000;
-/// Silence after which a relay probes client and server.
+/// Default idle time before a relay probes the client and the backend, in microseconds.
 const RELAY_KEEPALIVE_US: u64 = 300_000_000;
-/// Ports of an address that services may take where there are relays: half of all.
+/// Maximum number of ports per VIP that services may listen on if there are relays: half of all ports.
 const MAX_PORTS: u64 = 1 << 15;
-/// Connections for each client of a relay.
+/// Number of connections per relayed client.
 const LEGS: u32 = 2;
-/// Probes without an answer before a connection is given up.
+/// Number of unacknowledged keepalive probes after which a connection is aborted.
 const KEEPALIVE_PROBES: u8 = 5;
 
-/// The services of a file, and the folders that its `http` services serve. `vips` are the cluster's
-/// addresses, if these are right, and `rule` is its rule.
+/// Validates all services, and returns them with the content roots of the `http` services. `vips` is `None` if
+/// `cluster.vip` is invalid, and `rule` is the cluster's commit rule.
 pub fn services(
     sections: &[ServiceSection],
     (vips, pools): (Option<&[Cidr]>, &PoolIndex<'_>),
@@ -47,7 +47,7 @@ pub fn services(
 ) -> (Vec<ServiceConfig>, Vec<ContentRoot>) {
     let mut roots = Vec::new();
     let mut services: Vec<ServiceConfig> = Vec::new();
-    // One that is wrong in itself takes its name and ports, too.
+    // Invalid services are included, so that conflicts with their names and ports are also reported.
     let mut listeners: Vec<ServiceConfig> = Vec::new();
     let (mut names, mut ports) = (HashSet::new(), PortMap::default());
     for (index, section) in sections.iter().enumerate() {
@@ -55,11 +55,11 @@ pub fn services(
         let listener = listener(section, &key, vips, check);
         if let Some((earlier, port)) = ports.insert(index, &listener) {
             let both = format!("\"{}\" and \"{}\"", listeners[earlier].name, listener.name);
-            let hint = "give each its own port, or its own vip";
+            let hint = "give each service its own port or its own vip";
             check.fail(&format!("{key}.port"), format!("{both} both use port {port}"), hint);
         }
         let message = format!("\"{}\" is already the name of another service", section.name);
-        let hint = "give each its own name";
+        let hint = "give each service a unique name";
         check.require(names.insert(&section.name), &format!("{key}.name"), message, hint);
         listeners.push(listener.clone());
         services.extend(service(section, listener, &key, (pools, rule), base, check, &mut roots));
@@ -69,25 +69,24 @@ pub fn services(
     vips.iter().filter(|_| has_relay).for_each(|vips| check_free_ports(&listeners, vips, check));
     if services.is_empty() && check.problems.is_empty() {
         let hint = "add one, e.g. [[cluster.service]] name=\"echo\" kind=\"echo\" port=7";
-        check.fail("cluster.service", "there is no service", hint);
+        check.fail("cluster.service", "no service is configured", hint);
     }
     (services, roots)
 }
 
-/// Relays connect to their servers from ports on which no service listens.
+/// Checks that relays have enough source ports. They can use only ports on which no service listens.
 fn check_free_ports(services: &[ServiceConfig], vips: &[Cidr], check: &mut Checker) {
     for vip in vips {
         let listeners = services.iter().filter(|service| service.has_vip(vip.address.into()));
         let size = |range: PortRange| u64::from(range.last() - range.first()) + 1;
         let count: u64 = listeners.flat_map(ServiceConfig::port_ranges).map(size).sum();
         let message = format!("services listen on {count} ports of {}", vip.address);
-        let hint =
-            "expected at most 32768 if there is a relay, which needs ports to reach its servers";
+        let hint = "expected at most 32768 if there is a relay, which needs source ports to reach its backends";
         check.require(count <= MAX_PORTS, "cluster.service", message, hint);
     }
 }
 
-/// A service that has nothing yet but its name, its ports and its addresses.
+/// Returns a service configuration with only the name, ports and addresses set.
 fn listener(
     section: &ServiceSection,
     key: &str,
@@ -101,7 +100,7 @@ fn listener(
     let mut ports: Vec<PortRange> = Vec::new();
     for Ports(text) in &section.port.0 {
         let range = text.parse::<PortRange>().ok();
-        check.require(range.is_some(), &port_key, format!("\"{text}\" is no port"), hint);
+        check.require(range.is_some(), &port_key, format!("invalid port \"{text}\""), hint);
         ports.extend(range);
     }
     let first = ports.first().map_or(0, |range| range.first());
@@ -112,13 +111,13 @@ fn listener(
     for text in &section.vip.0 {
         let address = text.parse::<IpAddr>().ok();
         let is_known = |vips: &[Cidr]| vips.iter().any(|vip| Some(vip.address) == address);
-        let message = format!("\"{text}\" is no address of the cluster");
-        let hint = "name one of cluster.vip, without prefix length";
+        let message = format!("\"{text}\" is not a VIP");
+        let hint = "expected an address in cluster.vip, without prefix length";
         check.require(vips.is_none_or(is_known), &format!("{key}.vip"), message, hint);
         config.vips.extend(address.filter(|_| vips.is_some_and(is_known)).map(Addr::from));
     }
     if config.vips.len() < section.vip.0.len() {
-        // Nobody knows what it would be in the way of.
+        // The intended addresses are unknown, so use port 0 to skip the conflict check.
         return ServiceConfig::new(&name, 0, ServiceKind::Discard);
     }
     config
@@ -146,7 +145,7 @@ fn service(
         "relay" => clients::relay(section, key, pools, check),
         other => {
             let hint = "expected \"echo\", \"discard\", \"stream\", \"http\" or \"relay\"";
-            check.fail(&format!("{key}.kind"), format!("\"{other}\" is unknown"), hint);
+            check.fail(&format!("{key}.kind"), format!("unknown value \"{other}\""), hint);
             return None;
         }
     };
@@ -158,7 +157,7 @@ fn service(
     Some(config)
 }
 
-/// A service's ports, and its addresses if it does not have all.
+/// Formats a service's ports, followed by its VIPs unless it listens on all of them.
 pub fn format_listeners(service: &ServiceConfig) -> String {
     let ports: Vec<String> = service.port_ranges().map(|range| range.to_string()).collect();
     let vips: Vec<String> = service.vips.iter().map(ToString::to_string).collect();
@@ -166,12 +165,13 @@ pub fn format_listeners(service: &ServiceConfig) -> String {
     format!("{}{at}{}", ports.join(", "), vips.join(", "))
 }
 
-/// Rules about relays that take more than one section to see. `connections` is the cluster's limit.
+/// Checks the relay rules that span several sections. `connections` is the cluster's connection limit.
 pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker) {
     let relays = || sections.iter().enumerate().filter(|(_, section)| section.kind == "relay");
     let max_clients = connections / LEGS;
     let message = format!("{connections} is too few for a relay");
-    let hint = "expected at least 2: a relay has a connection to the client and one to the server";
+    let hint =
+        "expected at least 2: a relay needs one connection to the client and one to the backend";
     check.require(
         max_clients > 0 || relays().count() == 0,
         "cluster.max_connections",
@@ -180,9 +180,10 @@ pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker
     );
     for (index, section) in relays() {
         let clients = section.max_connections.unwrap_or(0);
-        let message = format!("{clients} clients are more than {connections} connections serve");
+        let message =
+            format!("{clients} clients need more than the cluster's {connections} connections");
         let hint = format!(
-            "expected at most {max_clients}, or cluster.max_connections = {}: each client takes two",
+            "expected at most {max_clients}, or cluster.max_connections = {}, since each client needs two connections",
             u64::from(clients) * u64::from(LEGS)
         );
         let key = format!("cluster.service[{index}].max_connections");
@@ -201,7 +202,7 @@ fn stream(section: &ServiceSection, key: &str, check: &mut Checker) -> Option<Se
     Some(ServiceKind::Stream { length, rate_bps: section.rate_bps, seed })
 }
 
-/// A key that the service's kind would ignore is a mistake: report it.
+/// Reports keys that do not apply to the service's kind.
 fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) {
     let keys = [
         ("root", "http", section.root.is_some()),
@@ -214,11 +215,11 @@ fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) 
         ("proxy_from", "relay", !section.proxy_from.0.is_empty()),
         ("route", "relay", !section.routes.is_empty()),
     ];
-    // An unknown kind has its own error.
+    // An unknown kind is reported separately.
     let is_kind = ["echo", "discard", "stream", "http", "relay"].contains(&&*section.kind);
     for (name, kind, present) in keys {
         if present && is_kind && section.kind != kind {
-            let message = format!("kind \"{}\" has no such key", section.kind);
+            let message = format!("does not apply to kind \"{}\"", section.kind);
             let hint = format!("remove it, or set kind = \"{kind}\"");
             check.fail(&format!("{key}.{name}"), message, hint);
         }
@@ -233,12 +234,12 @@ fn content_root(
 ) -> Option<ContentRoot> {
     let key = format!("{key}.root");
     let Some(root) = &section.root else {
-        check.fail(&key, "missing", "an http service needs the folder that it serves");
+        check.fail(&key, "missing", "an http service needs a directory to serve");
         return None;
     };
     let directory: PathBuf = base.join(root);
-    let message = format!("{} is not a folder", directory.display());
-    check.require(directory.is_dir(), &key, message, "create it, or name an existing folder");
+    let message = format!("{} is not a directory", directory.display());
+    check.require(directory.is_dir(), &key, message, "create it, or use an existing directory");
     let directory_index = section.directory_index.unwrap_or(false);
     let dotfiles = section.dotfiles.unwrap_or(false);
     Some(ContentRoot { name: section.name.clone(), folder: directory, directory_index, dotfiles })
@@ -255,12 +256,12 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
         config.commit = check.choice(&format!("{key}.commit"), word, &choices).unwrap_or_default();
         let relays_early =
             config.commit == CommitRule::Early && matches!(config.kind, ServiceKind::Relay { .. });
-        let message = "a relay's answers do not follow from the client's bytes alone";
+        let message = "a relay's output does not depend only on the client's bytes";
         let hint = "expected \"swmu\" or \"quorum\"";
         check.require(!relays_early, &format!("{key}.commit"), message, hint);
     }
     if matches!(config.kind, ServiceKind::Relay { .. }) {
-        // Either end may vanish while the other one waits for it, for ever.
+        // Without keepalive, one endpoint would wait forever if the other disappeared.
         config.keepalive = Some(Keepalive {
             idle_us: RELAY_KEEPALIVE_US,
             interval_us: KEEPALIVE_INTERVAL_US,

@@ -1,10 +1,10 @@
-//! A good configuration for tests, and ways to spoil it.
+//! A valid configuration for tests, and helpers to modify it.
 
 use std::path::Path;
 
 use super::{ConfigError, NodeConfig, parse};
 
-/// A `node.toml` without an http service, so that it needs no folder.
+/// A valid `node.toml`. It has no `http` service, so it needs no content directory.
 pub const GOOD: &str = r#"
 [cluster]
 name = "lab"
@@ -41,18 +41,18 @@ lan = "10.77.0.2"
 link = "10.78.0.2"
 "#;
 
-/// Reads `text` as if it were `/etc/holdfast/node.toml`.
+/// Parses `text` as if it were `/etc/holdfast/node.toml`.
 pub fn read(text: &str) -> Result<NodeConfig, ConfigError> {
     parse(text, Path::new("/etc/holdfast/node.toml"), &mut Vec::new())
 }
 
-/// [`GOOD`] with `old` replaced by `new`.
+/// Parses [`GOOD`] with the first `old` replaced by `new`.
 pub fn with(old: &str, new: &str) -> Result<NodeConfig, ConfigError> {
-    assert!(GOOD.contains(old), "{old} is not in the good configuration");
+    assert!(GOOD.contains(old), "{old} not found in the base configuration");
     read(&GOOD.replacen(old, new, 1))
 }
 
-/// The good configuration on other hardware.
+/// Returns the base configuration with another hardware profile.
 pub fn config_with_profile(profile: &str) -> NodeConfig {
     with("profile = \"af_packet\"", &format!("profile = \"{profile}\"")).unwrap()
 }

@@ -28,7 +28,7 @@ fn error_with(old: &str, new: &str) -> String {
 #[track_caller]
 fn assert_contains(message: &str, parts: &[&str]) {
     for part in parts {
-        assert!(message.contains(part), "{part:?} is not in: {message}");
+        assert!(message.contains(part), "{part:?} not found in: {message}");
     }
 }
 
@@ -72,9 +72,9 @@ fn http_needs_a_directory_that_exists() {
     let http = "name = \"web\"\nkind = \"http\"\nport = 80\n";
     let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
     let message = error_with(stream, http);
-    assert_contains(&message, &["cluster.service[1].root", "missing", "folder"]);
+    assert_contains(&message, &["cluster.service[1].root", "missing", "directory"]);
     let message = error_with(stream, &format!("{http}root = \"no/such\"\n"));
-    assert_contains(&message, &["/etc/holdfast/no/such is not a folder"]);
+    assert_contains(&message, &["/etc/holdfast/no/such is not a directory"]);
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn lan_may_be_ipv6_only() {
     assert_eq!(config.peers[0].lan.to_string(), "fd77::2");
     let other_text = text.replace("fd77::100", "fd77:0:0::0:100");
     let derived = |text: &str| read(text).unwrap().cluster.vmac;
-    assert_eq!(derived(&other_text), derived(&text), "it is the same address");
+    assert_eq!(derived(&other_text), derived(&text), "equivalent addresses must give the same MAC");
     let message = read(&text.replace("name = \"lab\"", "name = \"lab\"\nmtu = 1000"));
     assert_contains(&message.unwrap_err().to_string(), &["cluster.mtu", "1000", "1280"]);
 }
@@ -149,7 +149,7 @@ fn link_may_be_ipv6() {
     let message = read(&text.replace("\"fd78::2\"", "\"10.78.0.2\"")).unwrap_err().to_string();
     assert_contains(&message, &["peer.link", "10.78.0.2 is not in the network", "fd78::1/64"]);
     let message = read(&text.replace("fd78::1/64", "fe80::1/64")).unwrap_err().to_string();
-    assert_contains(&message, &["node.link.address", "fe80::1 can't be a host's address"]);
+    assert_contains(&message, &["node.link.address", "fe80::1 is not a valid host address"]);
 }
 
 #[test]
@@ -157,11 +157,11 @@ fn each_vip_version_needs_a_node_address() {
     let message = error_with("[\"10.77.0.100/24\"]", "[\"10.77.0.100/24\", \"fd77::100/64\"]");
     assert_contains(&message, &["cluster.vip[1]", "fd77::100 is IPv6", "node.lan.address"]);
     let message = error_with("\"10.77.0.1/24\"", "[\"10.77.0.1/24\", \"10.77.0.3/24\"]");
-    assert_contains(&message, &["node.lan.address", "2 addresses of one IP version"]);
+    assert_contains(&message, &["node.lan.address", "2 addresses of the same IP version"]);
     let message = error_with("\"10.77.0.1/24\"", "[]");
     assert_contains(&message, &["node.lan.address", "is empty"]);
     let message = error_with("\"10.77.0.1/24\"", "7");
-    assert_contains(&message, &["node.lan.address", "\"7\" does not fit", "10.77.0.1/24"]);
+    assert_contains(&message, &["node.lan.address", "cannot parse \"7\"", "10.77.0.1/24"]);
 }
 
 #[test]
@@ -218,13 +218,17 @@ fn majority_rule_is_set_per_service_or_by_default() {
     }
     let (all, some) = (read("swmu", ""), read("swmu", "commit = \"quorum\""));
     assert!(!all.member().by_majority && some.member().by_majority);
-    assert_ne!(all.manifest().digest(), some.manifest().digest(), "both nodes must have it");
+    assert_ne!(
+        all.manifest().digest(),
+        some.manifest().digest(),
+        "the commit rule must be in the manifest"
+    );
     let content = std::sync::Arc::new(engine::content::Content::default());
     let worker = read("quorum", "").worker(replication::Incarnation(1), content);
-    assert!(worker.commit.waits, "by the rule of each service");
+    assert!(worker.commit.waits, "packets must wait as each service's rule requires");
 }
 
-/// The good configuration with more nodes, each by its number.
+/// Parses the base configuration with an additional peer for each node number in `more`.
 fn with_nodes(more: &[u8], register: &str) -> Result<NodeConfig, ConfigError> {
     let peer = |number: u8| {
         let name = char::from(b'a' + number - 1);
@@ -264,7 +268,10 @@ fn more_than_two_nodes_need_voters_and_unique_names() {
     assert_contains(&error_text(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
     assert_contains(&error_text(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
     let witness = THREE_VOTERS.replace(" }", ", w = \"10.79.0.4:7500\" }");
-    assert_contains(&error_text(&[3], &witness), &["register.voters", "are 4", "three or five"]);
+    assert_contains(
+        &error_text(&[3], &witness),
+        &["register.voters", "has 4 voters", "three or five"],
+    );
     let unknown = "[[peer]]\nname = \"c\"\nlan = \"10.77.0.3\"\nlink = \"10.78.0.3\"\nlnk = 1\n";
     let message = read(&(GOOD.replace("[peer]", "[[peer]]") + unknown)).unwrap_err().to_string();
     assert_contains(&message, &["`peer[1].lnk`", "`link`"]);
@@ -274,7 +281,7 @@ fn more_than_two_nodes_need_voters_and_unique_names() {
 fn non_host_addresses_are_rejected() {
     for vip in ["ff02::1/64", "fe80::1/64", "::ffff:10.77.0.9/96", "::1/128", "224.0.0.1/24"] {
         let message = error_with("10.77.0.100/24", vip);
-        assert_contains(&message, &["cluster.vip[0]", "can't be a host's address"]);
+        assert_contains(&message, &["cluster.vip[0]", "is not a valid host address"]);
     }
     let gateway = "\"10.77.0.1/24\"\ngateway = \"10.79.0.1\"";
     let message = error_with("\"10.77.0.1/24\"", gateway);
@@ -408,7 +415,7 @@ fn too_many_vips_are_rejected() {
     assert_contains(&message, &["cluster.vip", "17 addresses", "at most 16"]);
 }
 
-/// [`GOOD`] with these lines more in its `[cluster]`.
+/// Parses [`GOOD`] with `lines` added to `[cluster]`.
 fn with_cluster(lines: &str) -> Result<super::NodeConfig, super::ConfigError> {
     with("name = \"lab\"\n", &format!("name = \"lab\"\n{lines}\n"))
 }
@@ -433,8 +440,8 @@ fn ingress_may_be_switch_or_flood() {
 #[test]
 fn invalid_ingress_settings_are_rejected() {
     for (lines, words) in [
-        ("ingress = \"hub\"", ["cluster.ingress", "\"hub\" is unknown", "\"flood\""]),
-        ("flood_keep_ms = 500", ["cluster.flood_keep_ms", "no meaning", "ingress = \"flood\""]),
+        ("ingress = \"hub\"", ["cluster.ingress", "unknown value \"hub\"", "\"flood\""]),
+        ("flood_keep_ms = 500", ["cluster.flood_keep_ms", "no effect", "ingress = \"flood\""]),
         (
             "ingress = \"flood\"\nflood_keep_ms = 99",
             ["cluster.flood_keep_ms", "99 ms", "twice cluster.detection_timeout_ms"],
@@ -444,7 +451,7 @@ fn invalid_ingress_settings_are_rejected() {
             "ingress = \"flood\"\nvmac = \"01:00:5e:01:02:03\"",
             ["cluster.vmac", "01:00:5e:01:02:03", "03:48:46"],
         ),
-        ("vmac = \"03:48:46:00:00:64\"", ["cluster.vmac", "is a group address", "flood"]),
+        ("vmac = \"03:48:46:00:00:64\"", ["cluster.vmac", "is a multicast address", "flood"]),
     ] {
         assert_contains(&with_cluster(lines).unwrap_err().to_string(), &words);
     }
@@ -458,7 +465,7 @@ fn invalid_ingress_settings_are_rejected() {
     );
 }
 
-/// The good configuration with two links, and the second one's table and the peer's addresses.
+/// Parses the base configuration with a second link, given its table and the peer's link addresses.
 fn with_links(second: &str, peer_links: &str) -> Result<NodeConfig, ConfigError> {
     let text = GOOD.replace("[node.link]", "[[node.link]]");
     let text = text.replace("\n[peer]", &format!("\n[[node.link]]\n{second}\n\n[peer]"));
@@ -502,7 +509,7 @@ fn invalid_second_link_is_rejected() {
     assert_rejected(
         &same_device,
         PEER_LINKS,
-        &["node.link[1].device", "the first link's device too"],
+        &["node.link[1].device", "is also the first link's device"],
     );
     let same_network = SECOND.replace("10.80.0.1", "10.78.0.9");
     assert_rejected(
@@ -532,7 +539,7 @@ fn http_defaults_to_idle_timeout_and_hidden_dotfiles() {
     assert_contains(other.manifest().text(), &["cluster.dotfiles[0] = \"web\""]);
     assert_contains(
         &error_with("port = 19", "port = 19\ndotfiles = true"),
-        &["no such key", "http"],
+        &["does not apply", "http"],
     );
 }
 
@@ -541,7 +548,7 @@ fn byte_order_mark_is_ignored() {
     assert_eq!(read(&format!("\u{feff}{GOOD}")).unwrap().node.name, "a");
 }
 
-/// As the release before wrote it of the same file.
+/// `log-3.manifest` is the manifest that a release with log version 3 produced from the same file.
 #[test]
 fn manifest_for_older_nodes_uses_their_defaults() {
     let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
@@ -552,13 +559,13 @@ fn manifest_for_older_nodes_uses_their_defaults() {
     assert_eq!(older.text(), include_str!("log-3.manifest"));
     let [own, _] = identity.manifests_for(Some(4));
     assert_ne!(own.text(), older.text());
-    // What the file says is the same in both.
+    // Explicit settings are the same in both manifests.
     let given = with("vip =", "tcp = { msl_ms = 7 }\nvip =").unwrap();
     let identity = given.identity(Incarnation(1), &Content::default()).unwrap();
     assert_contains(identity.manifests_for(Some(3))[0].text(), &["cluster.tcp.msl_us = 7000\n"]);
 }
 
-/// The good configuration with these lines in `[node.lan]` and `[node.link]`.
+/// Parses the base configuration with the `device` lines of `[node.lan]` and `[node.link]` replaced.
 fn with_vlans(lan: &str, link: &str) -> Result<NodeConfig, ConfigError> {
     let lan = GOOD.replace("device = \"lan0\"", lan);
     read(&lan.replace("device = \"link0\"", link))
@@ -568,7 +575,7 @@ fn with_vlans(lan: &str, link: &str) -> Result<NodeConfig, ConfigError> {
 fn lan_and_link_may_be_tagged_vlans() {
     let config = with_vlans("device = \"lan0\"\nvlan = 120", "device = \"link0\"").unwrap();
     assert_eq!((config.node.lan.vlan, config.node.links[0].vlan), (Some(120), None));
-    // Where a card is a PCI address, the last number is its function.
+    // In a PCI address, the number after the dot is the function, not a VLAN ID.
     let nic = "device = \"0000:3b:00.1\"\nvlan = 1";
     assert!(with_vlans("device = \"lan0\"\nvlan = 4094", nic).is_ok());
 }
@@ -583,8 +590,8 @@ fn invalid_vlan_is_rejected() {
     assert_rejected(lan, &format!("{link}\nvlan = 0"), &["node.link.vlan", "expected 1 to 4094"]);
     assert_rejected(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "write vlan = 120"]);
     let twice = "device = \"lan0.120\"\nvlan = 120";
-    assert_rejected(twice, link, &["node.lan.vlan", "no tag", "write device = \"lan0\""]);
+    assert_rejected(twice, link, &["node.lan.vlan", "untagged", "write device = \"lan0\""]);
     let one_nic = format!("{lan}\nvlan = 121");
-    let words = ["node.link.device", "opened once", "ip link add link eth0 name eth0.120"];
+    let words = ["node.link.device", "opened only once", "ip link add link eth0 name eth0.120"];
     assert_rejected(&format!("{lan}\nvlan = 120"), &one_nic, &words);
 }

@@ -1,4 +1,4 @@
-//! Small values of a configuration, each with its text form.
+//! Small configuration value types and their text formats.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
@@ -8,12 +8,12 @@ use serde::Serialize;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
     pub address: IpAddr,
-    /// 1 to 32, or for IPv6 to 128.
+    /// The prefix length: 1 to 32 for IPv4, or 1 to 128 for IPv6.
     pub prefix: u8,
 }
 
 impl Cidr {
-    /// Whether `other` lies in this address's network.
+    /// Returns whether `other` is in this address's network.
     pub fn contains(&self, other: IpAddr) -> bool {
         let prefix = u32::from(self.prefix);
         match (self.address, other) {
@@ -27,7 +27,7 @@ impl Cidr {
         }
     }
 
-    /// Whether the two networks share any address.
+    /// Returns whether the two networks share any address.
     pub fn overlaps(&self, other: &Self) -> bool {
         let wider = if self.prefix <= other.prefix { self } else { other };
         let narrower = if self.prefix <= other.prefix { other } else { self };
@@ -64,7 +64,7 @@ impl Serialize for Cidr {
 pub struct MacAddress(pub [u8; 6]);
 
 impl MacAddress {
-    /// A group address can't be anybody's source address (IEEE 802, I/G bit).
+    /// Returns whether this is a multicast address (IEEE 802 I/G bit), which cannot be used as a source address.
     pub fn is_multicast(self) -> bool {
         self.0[0] & 1 == 1
     }
@@ -107,22 +107,22 @@ pub enum Encryption {
 }
 
 impl Encryption {
-    /// The words of the file.
+    /// The accepted configuration values.
     pub const CHOICES: [(&str, Encryption); 2] =
         [("aes-256-gcm", Encryption::Aes256Gcm), ("none", Encryption::None)];
 }
 
-/// The key that both nodes share. Never shown: its text form is a fingerprint.
+/// A secret that all nodes share. It is only ever displayed as a fingerprint.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret([u8; 32]);
 
 impl Secret {
-    /// A key for one purpose; knowing one tells nothing about another.
+    /// Derives a key for `purpose`. Keys for different purposes are independent.
     pub fn derive(&self, purpose: &str) -> [u8; 32] {
         blake3::derive_key(&format!("holdfast 2026 {purpose}"), &self.0)
     }
 
-    /// Enough to see whether two nodes hold the same secret.
+    /// Returns a short fingerprint, which shows whether two nodes have the same secret.
     pub fn fingerprint(&self) -> String {
         self.derive("fingerprint")[..8].iter().map(|byte| format!("{byte:02x}")).collect()
     }

@@ -1,5 +1,4 @@
-//! From what is written to what is meant: every value checked, every problem of a file reported
-//! at once.
+//! Validates a parsed file and converts it to a [`NodeConfig`]. All problems are reported together.
 
 use std::{
     collections::HashSet,
@@ -25,13 +24,13 @@ use super::{
     types::{Cidr, Encryption, MacAddress, Secret},
 };
 
-/// Smallest MTU of a link with IPv6 (RFC 8200 section 5).
+/// Minimum MTU of a link that carries IPv6 (RFC 8200 section 5).
 const MIN_MTU_IPV6: u16 = 1280;
 
-/// Checks `file`, found in folder `base`.
+/// Validates `file`. Relative paths are resolved against the directory `base`.
 ///
 /// # Errors
-/// All problems found, in the order of the file.
+/// Returns all problems found, in file order.
 pub fn validate(
     file: &NodeFile,
     base: &Path,
@@ -43,8 +42,8 @@ pub fn validate(
     let peers = peers(&file.peer.0, &mut check);
     let metrics = file.metrics.listen.as_ref().and_then(|text| {
         let address = text.parse().ok();
-        let message = format!("\"{text}\" is no address with a port");
-        let hint = "expected e.g. \"127.0.0.1:9464\", or \"[::1]:9464\"";
+        let message = format!("invalid socket address \"{text}\"");
+        let hint = "expected e.g. \"127.0.0.1:9464\" or \"[::1]:9464\"";
         check.require(address.is_some(), "metrics.listen", message, hint);
         address
     });
@@ -67,7 +66,9 @@ pub fn validate(
     let ((cluster, content_roots), (keys, key_source)) = (cluster, keys);
     addresses::cross_check(&cluster, &node, &peers, &mut check);
     let lone_start_ms = node.lone_start_ms;
-    let message = format!("{lone_start_ms} ms: a node would serve alone before it hears its peer");
+    let message = format!(
+        "{lone_start_ms} ms is so short that the node could become primary before it detects its peer"
+    );
     let hint = "expected at least ten times cluster.detection_timeout_ms";
     let long_enough = lone_start_ms >= cluster.detection_timeout_ms * 10;
     check.require(long_enough, "node.lone_start_ms", message, hint);
@@ -101,7 +102,7 @@ pub fn validate(
     })
 }
 
-/// The keys as they are now, and where they come from.
+/// Loads the current keys, and returns them with their source.
 fn keys(
     cluster: &Cluster,
     file: Option<PathBuf>,
@@ -142,7 +143,7 @@ fn cluster(
         .heartbeat_ms
         .unwrap_or_else(|| profiles.lan.timers.heartbeat_ms.min((detection_timeout_ms / 4).max(1)));
     let heartbeat_ms = check.range("cluster.heartbeat_ms", heartbeat_ms, 1, 10_000);
-    let message = format!("{heartbeat_ms} ms: two lost heartbeats would look like a crash");
+    let message = format!("with {heartbeat_ms} ms, two lost heartbeats would look like a crash");
     let hint = "expected at most a quarter of cluster.detection_timeout_ms";
     check.require(heartbeat_ms * 4 <= detection_timeout_ms, "cluster.heartbeat_ms", message, hint);
     let (groups, group_by, copies) = groups::keys(section, vips.as_deref(), peers, check);
@@ -154,7 +155,7 @@ fn cluster(
     let control_port = check.range("cluster.control_port", section.control_port, 1, 65_000);
     let mtu = check.range("cluster.mtu", section.mtu, 576, 9216);
     let ipv6 = vips.iter().flatten().any(|vip| vip.address.is_ipv6());
-    let message = format!("{mtu} is out of range for the IPv6 address of cluster.vip");
+    let message = format!("{mtu} is too small for the IPv6 address in cluster.vip");
     let enough = !ipv6 || mtu >= MIN_MTU_IPV6;
     check.require(enough, "cluster.mtu", message, "expected 1280 to 9216");
     let tcp = tcp(&section.tcp, check);
@@ -201,26 +202,26 @@ fn cluster(
 pub fn secret(text: &str, check: &mut Checker) -> Option<Secret> {
     let secret = text.parse::<Secret>().ok();
     if secret.is_none() {
-        // The value itself is not repeated: it may be a mistyped real secret.
+        // Do not quote the value, since it may be a real secret with a typo.
         let message = match text.chars().count() {
             0 => "is empty".to_owned(),
-            count => format!("has {count} characters that do not fit"),
+            count => format!("invalid secret of {count} characters"),
         };
-        let hint = "expected 64 hexadecimal digits; make one with: openssl rand -hex 32";
+        let hint = "expected 64 hexadecimal digits; generate them with: openssl rand -hex 32";
         check.fail("cluster.secret", message, hint);
     }
     secret
 }
 
-/// What a shard's share of the buffers may be.
+/// Checks that each shard's share of the buffer memory is within bounds.
 fn memory(buffer_mib: u32, shards: u16, check: &mut Checker) {
     let share_kib = (u64::from(buffer_mib) << 10) / u64::from(shards);
-    let message = format!("{buffer_mib} MiB are {share_kib} KiB for each of {shards} shards");
+    let message = format!("{buffer_mib} MiB gives {share_kib} KiB for each of {shards} shards");
     let hint = "expected 32 KiB to 128 GiB for each shard";
     check.require((32..=128 << 20).contains(&share_kib), "cluster.buffer_mib", message, hint);
 }
 
-/// How long a takeover may take, for the default of `flood_keep_ms`: so many detection timeouts.
+/// The default `flood_keep_ms` as a multiple of the detection timeout. It must cover the duration of a takeover.
 const KEEP_TIMEOUTS: u32 = 4;
 const DEFAULT_KEEP_FRAMES: u32 = 8192;
 
@@ -234,20 +235,21 @@ fn ingress(
         check.choice("cluster.ingress", &section.ingress, &[("switch", false), ("flood", true)])?;
     let (keep_ms, keep_frames) = (section.flood_keep_ms, section.flood_keep_frames);
     if !floods {
-        let hint = "expected ingress = \"flood\" beside it";
+        let hint = "remove it, or set ingress = \"flood\"";
         for (key, value) in
             [("cluster.flood_keep_ms", keep_ms), ("cluster.flood_keep_frames", keep_frames)]
         {
-            check.require(value.is_none(), key, "has no meaning here", hint);
+            check.require(value.is_none(), key, "has no effect without flooding", hint);
         }
         return Some(IngressSettings::Switch);
     }
     let message = format!("profile \"{}\" is for networks that never flood", lan.name);
-    let hint = "expected \"switch\" there: such a network delivers by address alone";
+    let hint =
+        "expected \"switch\", because such networks deliver frames only to the destination address";
     check.require(lan.device.flooded, "cluster.ingress", message, hint);
     let keep_ms = keep_ms.unwrap_or(detection_timeout_ms.saturating_mul(KEEP_TIMEOUTS));
     let keep_ms = check.range("cluster.flood_keep_ms", keep_ms, 1, 240_000);
-    let message = format!("{keep_ms} ms: a takeover may take longer");
+    let message = format!("{keep_ms} ms may be shorter than a takeover");
     let hint = "expected at least twice cluster.detection_timeout_ms";
     let enough = keep_ms >= detection_timeout_ms.saturating_mul(2);
     check.require(enough, "cluster.flood_keep_ms", message, hint);
@@ -256,8 +258,8 @@ fn ingress(
     Some(IngressSettings::Flood { keep_ms, keep_frames })
 }
 
-/// Group addresses that mean something to switches: IPv4 and IPv6 multicast, which they forward by
-/// who listens, and what no bridge forwards (RFC 1112 6.4, RFC 2464 7, IEEE 802.1D 7.12.6).
+/// Multicast prefixes that switches treat specially: IPv4 and IPv6 multicast, which they forward only to listeners, and
+/// addresses that bridges never forward (RFC 1112 6.4, RFC 2464 7, IEEE 802.1D 7.12.6).
 const RESERVED_MULTICAST: [&[u8]; 4] =
     [&[0x01, 0x00, 0x5e], &[0x33, 0x33], &[0x01, 0x80, 0xc2], &[0xff, 0xff]];
 
@@ -266,11 +268,11 @@ fn vmac(text: &str, ingress: Option<IngressSettings>, check: &mut Checker) -> Op
     let mac: MacAddress = check.parse("cluster.vmac", text, expected)?;
     if mac.is_multicast() && matches!(ingress, Some(IngressSettings::Flood { .. })) {
         let is_reserved = RESERVED_MULTICAST.iter().any(|prefix| mac.0.starts_with(prefix));
-        let message = format!("{mac} is a group address that switches have a use for");
-        let hint = "expected one of nobody's, e.g. \"03:48:46:00:00:64\"";
+        let message = format!("{mac} is a multicast address that switches treat specially");
+        let hint = "expected an unreserved address, e.g. \"03:48:46:00:00:64\"";
         check.require(!is_reserved, "cluster.vmac", message, hint);
     } else {
-        let message = format!("{mac} is a group address");
+        let message = format!("{mac} is a multicast address");
         let hint =
             "expected an even first byte, e.g. \"02:48:46:00:00:64\", or ingress = \"flood\"";
         check.require(!mac.is_multicast(), "cluster.vmac", message, hint);
@@ -278,7 +280,7 @@ fn vmac(text: &str, ingress: Option<IngressSettings>, check: &mut Checker) -> Op
     Some(mac)
 }
 
-/// `02:48:46` (locally administered, "HF") and three bytes that differ from cluster to cluster.
+/// Derives the virtual MAC address: `02:48:46` (locally administered, "HF") and three cluster-specific hash bytes.
 fn derived_vmac(name: &str, vips: &[Cidr]) -> MacAddress {
     let vips: Vec<String> = vips.iter().map(ToString::to_string).collect();
     let hash = blake3::hash(format!("{name} {}", vips.join(" ")).as_bytes());
@@ -287,7 +289,7 @@ fn derived_vmac(name: &str, vips: &[Cidr]) -> MacAddress {
 }
 
 fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
-    // Where TIME-WAIT is as long as the engine has it, clients that use a port again wait for it.
+    // With the engine's default TIME-WAIT duration, clients that reuse a port would have to wait.
     let mut tcp = TcpConfig { msl_us: 1_000_000, ..TcpConfig::default() };
     let keys = [
         ("cluster.tcp.min_rto_ms", section.min_rto_ms, 1, 10_000, &mut tcp.min_rto_us),
@@ -321,7 +323,8 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
     let links = links(section, &lan_device, check);
     let lan = Lan { device: lan_device, vlan, addresses: addresses?, gateways: gateways? };
     let (priority, cores) = (section.priority, section.cores.clone());
-    let hint = "expected a program by its path and its arguments, e.g. [\"/usr/local/sbin/claim\"]";
+    let hint =
+        "expected an absolute program path and its arguments, e.g. [\"/usr/local/sbin/claim\"]";
     let is_absolute = section.claim.first().is_none_or(|program| program.starts_with('/'));
     check.require(is_absolute, "node.claim", format!("{:?}", section.claim), hint);
     let claim = Some(section.claim.clone()).filter(|claim| !claim.is_empty());
@@ -342,7 +345,7 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
 fn backup_timeout(cluster: &Cluster, node: &Node, register: &Register, check: &mut Checker) {
     let Some(ms) = node.backup_timeout_ms else { return };
     let key = "node.backup_timeout_ms";
-    let message = "is not safe in a pair that decides alone";
+    let message = "is not safe in a pair without a third vote";
     let hint = "remove it, or set register.kind to \"raft\" or \"etcd\"";
     check.require(!matches!(register, Register::Pair(_)), key, message, hint);
     let (min, limit) = (2 * cluster.heartbeat_ms, cluster.detection_timeout_ms);
@@ -353,29 +356,32 @@ fn backup_timeout(cluster: &Cluster, node: &Node, register: &Register, check: &m
 }
 
 fn device(device: &str, key: &str, check: &mut Checker) -> String {
-    let hint = "expected an interface name, a PCI address or a socket, as the profile wants";
+    let hint =
+        "expected an interface name, a PCI address or a socket path, depending on the profile";
     check.require(!device.trim().is_empty(), key, "is empty", hint);
     device.to_owned()
 }
 
 fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Checker) -> Option<u16> {
     let vlan = check.range(&format!("{key}.vlan"), vlan?, 1, 4094);
-    // As the kernel's VLAN interfaces are called. PCI addresses have a colon.
+    // Detect kernel VLAN interface names such as `eth0.120`. PCI addresses also have a dot, but contain a colon.
     let interface = device.rsplit_once('.').filter(|_| !device.contains(':'));
     if let Some((parent, _)) = interface.filter(|(_, number)| number.parse() == Ok(vlan)) {
-        let message = format!("\"{device}\" is that VLAN already, and its frames have no tag");
-        let hint = format!("leave it out, or write device = \"{parent}\"");
+        let message = format!(
+            "\"{device}\" is already the interface for that VLAN, so its frames are untagged"
+        );
+        let hint = format!("remove it, or write device = \"{parent}\"");
         check.fail(&format!("{key}.vlan"), message, hint);
     }
     Some(vlan)
 }
 
-/// What to do with one cable for the LAN and the link.
-const ONE_NIC: &str = "a card is opened once. The kernel can divide it: \
-    ip link add link eth0 name eth0.120 type vlan id 120; then device = \"eth0.120\" with profile = \"af_packet\", \
-    without vlan, and the same for the other one";
+/// The hint for running the LAN and the link over a single cable.
+const ONE_NIC: &str = "a NIC can be opened only once. Create VLAN interfaces in the kernel instead: ip link add link eth0 name eth0.120 \
+     type vlan id 120; then set device = \"eth0.120\" and profile = \"af_packet\", omit vlan, and do the same for \
+     the other port";
 
-/// The replication links; each needs a port of its own.
+/// Validates the replication links. Each link needs its own port.
 fn links(
     section: &NodeSection,
     lan_device: &str,
@@ -388,13 +394,13 @@ fn links(
         let device_key = format!("{key}.device");
         let device = device(&section.device, &device_key, check);
         let vlan = vlan(section.vlan, &device, &key, check);
-        let message = format!("\"{device}\" is the LAN's device too");
+        let message = format!("\"{device}\" is also the LAN's device");
         let hint = match vlan {
             Some(_) => ONE_NIC,
-            None => "the link needs a port of its own, so that two paths can fail independently",
+            None => "the link needs its own port, so that the two paths fail independently",
         };
         check.require(lan_device != device, &device_key, message, hint);
-        let message = format!("\"{device}\" is the first link's device too");
+        let message = format!("\"{device}\" is also the first link's device");
         let is_unique = links.iter().all(|other| other.device != device);
         check.require(is_unique, &device_key, message, hint);
         let mtu = check.range(&format!("{key}.mtu"), section.mtu, 1280, 9600);
@@ -441,17 +447,17 @@ pub fn log(section: &LogSection, check: &mut Checker) -> Option<Log> {
     let formats = [("text", LogFormat::Text), ("json", LogFormat::Json)];
     let format = check.choice("log.format", &section.format, &formats);
     let directives = section.level.parse::<tracing_subscriber::filter::Targets>().is_ok();
-    let message = format!("\"{}\" does not fit", section.level);
+    let message = format!("invalid log level \"{}\"", section.level);
     let hint = "expected error, warn, info, debug or trace, or e.g. \"info,worker=debug\"";
     check.require(directives, "log.level", message, hint);
     Some(Log { level: section.level.clone(), format: format? })
 }
 
-/// A port can't carry more than its profile's device.
+/// Checks that the profile's device supports `mtu`.
 fn check_mtu(key: &str, mtu: u16, profile: &Profile, check: &mut Checker) {
     let device = &profile.device;
     let largest = device.jumbo.as_ref().unwrap_or(&device.standard).mtu;
-    let message = format!("{mtu} bytes are more than profile \"{}\" carries", profile.name);
+    let message = format!("profile \"{}\" does not support an MTU of {mtu} bytes", profile.name);
     let hint = format!("expected at most {largest}");
     check.require(device.frames(mtu).is_some(), key, message, &hint);
 }
@@ -462,12 +468,7 @@ fn workers(cluster: &Cluster, node: &Node, check: &mut Checker) {
     let mut seen = HashSet::new();
     for core in &node.cores {
         let message = format!("core {core} is listed twice");
-        check.require(
-            seen.insert(core),
-            "node.cores",
-            message,
-            "give every worker a core of its own",
-        );
+        check.require(seen.insert(core), "node.cores", message, "give each worker its own core");
     }
     let message = format!("{} cores but only {} shards", node.cores.len(), cluster.shards);
     let hint = "raise cluster.shards (on both nodes) or list fewer cores";

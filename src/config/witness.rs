@@ -1,4 +1,4 @@
-//! `witness.toml`: a witness's settings.
+//! Parses and validates `witness.toml`.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use super::{
     validate,
 };
 
-/// A checked `witness.toml`.
+/// A validated `witness.toml`.
 #[derive(Debug, Clone)]
 pub struct WitnessConfig {
     pub cluster: String,
@@ -21,10 +21,10 @@ pub struct WitnessConfig {
     pub log: Log,
 }
 
-/// Reads and checks the file at `path`, with the same warnings as [`super::load`].
+/// Reads and validates the file at `path`, with the same warnings as [`super::load`].
 ///
 /// # Errors
-/// As [`super::load`].
+/// Fails in the same cases as [`super::load`].
 pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<WitnessConfig, ConfigError> {
     parse(&read_file(path)?, path, warnings)
 }
@@ -86,7 +86,7 @@ name = "w"
     #[test]
     fn invalid_settings_are_reported() {
         for (old, new, expected) in [
-            ("name = \"w\"", "name = \"x\"", "do not name this voter"),
+            ("name = \"w\"", "name = \"x\"", "does not include this voter"),
             ("kind = \"raft\"", "kind = \"pair\"", "expected \"raft\""),
             ("secret = \"00", "secret = \"", "64 hexadecimal digits"),
         ] {

@@ -1,4 +1,4 @@
-//! Cores and clock: a poll loop that loses its core looks dead to its peer.
+//! CPU core and clock checks. A poll loop that is preempted for too long appears dead to its peer.
 
 use hw_profiles::IdleStrategy;
 
@@ -11,14 +11,14 @@ use crate::config::NodeConfig;
 const CORES: &str = "cores";
 const CLOCK: &str = "clock";
 
-/// The time source behind the monotonic clock, which each poll reads.
+/// Checks the source of the monotonic clock, which is read in every poll loop iteration.
 pub fn clock_source(system: &System, report: &mut Report) {
     const DIRECTORY: &str = "/sys/devices/system/clocksource/clocksource0";
     let Some(current) = system.read(&format!("{DIRECTORY}/current_clocksource")) else {
-        report.note(CLOCK, "the kernel does not say which clock source it uses");
+        report.note(CLOCK, "cannot determine the kernel's clock source");
         return;
     };
-    // These are read without a system call (vDSO).
+    // These clock sources are read through the vDSO, without a system call.
     if ["tsc", "kvm-clock", "hyperv_clocksource_tsc_page", "arch_sys_counter"]
         .contains(&current.as_str())
     {
@@ -26,19 +26,21 @@ pub fn clock_source(system: &System, report: &mut Report) {
         return;
     }
     let available = system.read(&format!("{DIRECTORY}/available_clocksource")).unwrap_or_default();
-    let message = format!("clock source {current} is slow: each poll costs a system call");
+    let message = format!("clock source {current} is slow: every poll requires a system call");
     let better = available.split(' ').find(|name| *name == "tsc" || *name == "kvm-clock");
     let fix = match better {
         Some(better) => format!(
             "echo {better} > {DIRECTORY}/current_clocksource\n\
-             to keep it, add to the kernel command line: clocksource={better}"
+             to make this permanent, add to the kernel command line: clocksource={better}"
         ),
-        None => format!("no faster one is available ({available}): look at BIOS or hypervisor"),
+        None => format!(
+            "no faster clock source is available ({available}): check the BIOS or hypervisor settings"
+        ),
     };
     report.warn(CLOCK, message, fix);
 }
 
-/// The cores that the workers want: there, allowed, isolated, at full speed.
+/// Checks that the worker cores are online, permitted by the cpuset, isolated and running at full speed.
 pub fn cores(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
     let online = number_list(&system.read("/sys/devices/system/cpu/online").unwrap_or_default());
     let isolated =
@@ -51,13 +53,13 @@ pub fn cores(config: Option<&NodeConfig>, system: &System, report: &mut Report) 
     let errors = report.count(Severity::Error);
     for &core in &config.node.cores {
         if !online.contains(&core) {
-            let message = format!("core {core} of node.cores does not exist or is offline");
-            let fix = format!("set node.cores to some of: {}", join(&online));
+            let message = format!("core {core} in node.cores does not exist or is offline");
+            let fix = format!("set node.cores to a subset of: {}", join(&online));
             report.error(CORES, message, fix);
         } else if !allowed.contains(&core) {
-            let message = format!("core {core} may not be used by this process");
-            let fix = "the cpuset of its control group must include it: AllowedCPUs= of the unit"
-                .to_owned();
+            let message = format!("this process is not allowed to use core {core}");
+            let fix =
+                "add the core to the cgroup's cpuset (AllowedCPUs= in the systemd unit)".to_owned();
             report.error(CORES, message, fix);
         }
     }
@@ -69,8 +71,8 @@ pub fn cores(config: Option<&NodeConfig>, system: &System, report: &mut Report) 
     governors(config, system, report);
 }
 
-/// The cores that this process may pin a thread to. Its present affinity says less: isolated cores are
-/// not in that, and it may be changed.
+/// Returns the cores to which this process may pin threads. The current affinity mask is not a reliable guide, because
+/// it excludes isolated cores and can be changed.
 fn allowed(system: &System) -> Option<Vec<u16>> {
     let groups = system.read("/proc/self/cgroup")?;
     let file = groups.lines().find_map(|line| {
@@ -81,17 +83,17 @@ fn allowed(system: &System) -> Option<Vec<u16>> {
             _ => None,
         }
     })?;
-    // Where the controller is off there is no such file, and no limit.
+    // If the cpuset controller is disabled, the file does not exist and there is no limit.
     Some(number_list(&system.read(&file)?)).filter(|cores| !cores.is_empty())
 }
 
 fn isolation(config: &NodeConfig, isolated: &[u16], online: usize, report: &mut Report) {
     let cores = &config.node.cores;
     if cores.iter().all(|core| isolated.contains(core)) {
-        report.ok(CORES, "isolated from other processes");
+        report.ok(CORES, "worker cores are isolated from other processes");
         return;
     }
-    let message = "not isolated: other processes may delay a poll loop".to_owned();
+    let message = "worker cores are not isolated: other processes may delay a poll loop".to_owned();
     if config.profiles.lan.idle.strategy == IdleStrategy::Spin {
         let list = join(cores);
         let fix = format!(
@@ -99,12 +101,19 @@ fn isolation(config: &NodeConfig, isolated: &[u16], online: usize, report: &mut 
         );
         report.warn(CORES, message, fix);
         if online <= cores.len() {
-            let message = "all cores spin: nothing is left for the kernel and everything else";
-            report.warn(CORES, message, "list fewer cores, or use a profile that sleeps when idle");
+            let message =
+                "workers busy-poll on all cores, leaving none for the kernel and other processes";
+            report.warn(
+                CORES,
+                message,
+                "list fewer cores in node.cores, or use a profile that sleeps when idle",
+            );
         }
     } else {
-        report
-            .note(CORES, format!("{message} (this profile gives way when idle, so that is fine)"));
+        report.note(
+            CORES,
+            format!("{message} (acceptable, because this profile yields the CPU when idle)"),
+        );
     }
 }
 
@@ -115,10 +124,11 @@ fn governors(config: &NodeConfig, system: &System, report: &mut Report) {
     };
     let slow: Vec<u16> = config.node.cores.iter().filter(slow).copied().collect();
     if !slow.is_empty() {
-        let message = format!("frequency governor of {} is not `performance`", join(&slow));
+        let message =
+            format!("the frequency governor is not `performance` on these cores: {}", join(&slow));
         let fix = format!(
             "cpupower --cpu {} frequency-set --governor performance\n\
-             to keep it, add to the kernel command line: cpufreq.default_governor=performance",
+             to make this permanent, add to the kernel command line: cpufreq.default_governor=performance",
             join(&slow)
         );
         report.warn(CORES, message, fix);
@@ -164,9 +174,9 @@ mod tests {
         write("proc/self/status", "Cpus_allowed_list:\t0-1\n");
         write("proc/self/cgroup", "0::/system.slice/holdfast.service\n");
         let system = System::under(root.path());
-        assert_eq!(allowed(&system), None, "no limit");
+        assert_eq!(allowed(&system), None, "no cpuset limit is set");
         write("sys/fs/cgroup/system.slice/holdfast.service/cpuset.cpus.effective", "0-3\n");
-        assert_eq!(allowed(&system), Some(vec![0, 1, 2, 3]), "isolated ones, too");
+        assert_eq!(allowed(&system), Some(vec![0, 1, 2, 3]), "isolated cores are included");
         write("proc/self/cgroup", "4:cpuset:/a\n2:cpu:/b\n");
         write("sys/fs/cgroup/cpuset/a/cpuset.effective_cpus", "2\n");
         assert_eq!(allowed(&system), Some(vec![2]));

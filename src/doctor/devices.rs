@@ -1,4 +1,4 @@
-//! The ports: does the device exist, is it bound, up, and wide enough.
+//! Port checks: each device must exist, be bound to the right driver, be up and have a sufficient MTU.
 
 use hw_profiles::Attach;
 
@@ -23,13 +23,13 @@ use crate::{
     profiles,
 };
 
-/// What a card and its switch take to agree on a speed after an interface came up.
+/// Time allowed for link negotiation between the NIC and the switch after an interface comes up.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_FREE_PORT_HINT: &str =
-    "no port is free here; this tells what each is used for: holdfast doctor";
+    "no port is free; to see what each port is used for, run: holdfast doctor";
 
-/// Looks at all ports' devices.
+/// Checks the device of each port.
 pub fn ports(config: &NodeConfig, system: &System, report: &mut Report) {
     for port in machine::ports(config) {
         match (port.profile.device.attach, port.profile.device.driver.as_str()) {
@@ -40,7 +40,7 @@ pub fn ports(config: &NodeConfig, system: &System, report: &mut Report) {
             (Attach::Vdev, "net_tap") => tap(&port, system, report),
             (Attach::Vdev, "net_netvsc") => vmbus(&port, system, report),
             (Attach::Vdev, driver) => {
-                let message = format!("{driver} \"{}\" is made at start", port.device);
+                let message = format!("{driver} \"{}\" will be created at startup", port.device);
                 report.note(port.area, message);
             }
         }
@@ -52,10 +52,13 @@ fn interface(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut
     let directory = format!("/sys/class/net/{device}");
     if !system.exists(&directory) {
         let available = system.names("/sys/class/net").join(", ");
-        let message = format!("interface {device} does not exist here; there are: {available}");
+        let message =
+            format!("interface {device} does not exist; available interfaces: {available}");
         let free = propose::devices(port.profile, config, system);
         let fix = match free.is_empty() {
-            true => format!("{NO_FREE_PORT_HINT}\nor run this in the device's network namespace"),
+            true => format!(
+                "{NO_FREE_PORT_HINT}\nor run this command in the device's network namespace"
+            ),
             false => format!("set device to a free port: {}", free.join(", ")),
         };
         report.error(area, message, fix);
@@ -66,23 +69,23 @@ fn interface(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut
     let flags = u64::from_str_radix(flags.trim_start_matches("0x"), 16).unwrap_or(0);
     if flags & IFF_UP == 0 {
         let found = format!("interface {device} is down");
-        report_fixed_at_startup(config, area, found, "brings it up", report);
+        report_fixed_at_startup(config, area, found, "bring it up", report);
     } else if !has_carrier(&directory, system) {
         let message = format!("interface {device} has no carrier");
-        report.error(area, message, "plug the cable in, or set the other end of the veth up");
+        report.error(area, message, "connect the cable, or bring the veth peer up");
     } else {
         report.ok(area, format!("interface {device} is up"));
     }
     let mtu = system.number(&format!("{directory}/mtu")).unwrap_or(0);
     if mtu < u64::from(port.mtu) {
-        let found = format!("interface {device} has MTU {mtu}, the node needs {}", port.mtu);
-        report_fixed_at_startup(config, area, found, "sets it", report);
+        let found = format!("interface {device} has MTU {mtu}, but {} is required", port.mtu);
+        report_fixed_at_startup(config, area, found, "raise the MTU", report);
     } else {
-        report.ok(area, format!("MTU {mtu} carries {}", port.mtu));
+        report.ok(area, format!("MTU {mtu} is sufficient for the configured {}", port.mtu));
     }
 }
 
-/// An interface that came up just now may have none yet.
+/// Waits briefly for a carrier, because an interface that has just come up may not have one yet.
 fn has_carrier(directory: &str, system: &System) -> bool {
     let deadline = Instant::now() + CARRIER_TIMEOUT;
     while system.number(&format!("{directory}/carrier")) == Some(0) {
@@ -96,7 +99,7 @@ fn has_carrier(directory: &str, system: &System) -> bool {
 
 fn tap(port: &Port<'_>, system: &System, report: &mut Report) {
     if system.exists("/dev/net/tun") {
-        report.ok(port.area, format!("tap {} is made at start", port.device));
+        report.ok(port.area, format!("tap {} will be created at startup", port.device));
     } else {
         let fix = "modprobe tun && echo tun >> /etc/modules-load.d/holdfast.conf\n\
                    in a container: mkdir -p /dev/net; mknod /dev/net/tun c 10 200";
@@ -104,7 +107,7 @@ fn tap(port: &Port<'_>, system: &System, report: &mut Report) {
     }
 }
 
-/// Adapters of Hyper-V, which an administrator hands over.
+/// Checks a Hyper-V adapter, which an administrator must bind to the UIO driver.
 fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
     let (area, device, required_driver) =
         (port.area, port.device, &port.profile.device.kernel_driver);
@@ -115,11 +118,12 @@ fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
     };
     match nics.find(is_match) {
         None => {
-            let message = format!("there is no adapter {device} on the VMBus");
-            report.error(area, message, "set device to the ADDRESS of one: holdfast profiles");
+            let message = format!("adapter {device} not found on the VMBus");
+            report.error(area, message, "set device to an ADDRESS listed by: holdfast profiles");
         }
         Some(nic) if nic.address != device => {
-            let message = format!("{device} is an interface's name; profile netvsc needs an id");
+            let message =
+                format!("{device} is an interface name, but profile netvsc requires a VMBus ID");
             report.error(area, message, format!("set device = \"{}\"", nic.address));
         }
         Some(nic) if nic.kernel_driver.as_ref() == Some(required_driver) => {
@@ -129,7 +133,7 @@ fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
             Some(reason) => {
                 report.error(
                     area,
-                    format!("{device} is needed: {reason}"),
+                    format!("{device} is in use: {reason}"),
                     "choose another adapter",
                 );
             }
@@ -150,18 +154,18 @@ fn pci(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Repor
     let Some(nic) = Nic::find(device, port.profile, system) else {
         let free = propose::devices(port.profile, config, system);
         let fix = match nic::address_of(device, system) {
-            Some(address) => format!("{device} is an interface's name; set device = \"{address}\""),
+            Some(address) => format!("{device} is an interface name; set device = \"{address}\""),
             None if !free.is_empty() => {
-                format!("set device to the address of a free card: {}", free.join(", "))
+                format!("set device to the address of a free NIC: {}", free.join(", "))
             }
             None if nic_addresses(system).is_empty() => {
-                "there is no PCI network card: choose another profile, see `holdfast profiles`"
-                    .into()
+                "no PCI NIC found: choose another profile from `holdfast profiles`".into()
             }
             None => NO_FREE_PORT_HINT.to_owned(),
         };
         let profile = &port.profile.name;
-        let message = format!("no PCI device {device}; profile {profile} needs a PCI address");
+        let message =
+            format!("PCI device {device} not found; profile {profile} requires a PCI address");
         report.error(area, message, fix);
         return;
     };
@@ -172,7 +176,7 @@ fn pci(port: &Port<'_>, config: &NodeConfig, system: &System, report: &mut Repor
     numa(&format!("/sys/bus/pci/devices/{}", nic.address), port, config, system, report);
 }
 
-/// Whether DPDK can have the card, or the node can give it to DPDK.
+/// Checks that the NIC is already usable by DPDK, or that the node can bind it at startup.
 fn binding(
     area: &'static str,
     nic: &Nic<'_>,
@@ -190,7 +194,7 @@ fn binding(
         .collect();
     let siblings: Vec<String> =
         nic.iommu_siblings().into_iter().filter(|other| !own.contains(other)).collect();
-    // `--fix` has reported its failures.
+    // `--fix` has already reported its own failures.
     let is_reported =
         |finding: &super::Finding| finding.area == area && finding.severity == Severity::Error;
     if report.findings.iter().any(is_reported) {
@@ -201,10 +205,10 @@ fn binding(
     } else if !siblings.is_empty() {
         let siblings = siblings.join(", ");
         let message = format!(
-            "{address} can go to DPDK only together with {siblings}: they share an IOMMU group"
+            "cannot bind {address} for DPDK without also binding {siblings}: they share an IOMMU group"
         );
         let fix =
-            "leave it to the kernel (profile = \"af_packet\"), or put the card into another slot";
+            "keep the kernel driver (profile = \"af_packet\"), or move the NIC to another slot";
         report.error(area, message, fix);
     } else if nic.is_ready() {
         report.ok(area, format!("{address} {state}"));
@@ -212,9 +216,9 @@ fn binding(
         report.error(area, refusal.message, refusal.fix);
     } else if nic.has_module() {
         report
-            .note(area, format!("{address} {state}; the node gives it to {wanted} when it starts"));
+            .note(area, format!("{address} {state}; the node will bind it to {wanted} at startup"));
     } else {
-        let message = format!("{address} needs the kernel module {wanted}, which is not loaded");
+        let message = format!("{address} requires the kernel module {wanted}, which is not loaded");
         let fix = format!(
             "{FIX_COMMAND}\nor: modprobe {wanted} && echo {wanted} >> {}",
             persist::MODULES
@@ -223,7 +227,7 @@ fn binding(
     }
 }
 
-/// PCI addresses of the network cards.
+/// Returns the PCI addresses of all NICs.
 fn nic_addresses(system: &System) -> Vec<String> {
     const DEVICES: &str = "/sys/bus/pci/devices";
     const NETWORK_CLASS: &str = "0x02";
@@ -232,17 +236,17 @@ fn nic_addresses(system: &System) -> Vec<String> {
     system.names(DEVICES).into_iter().filter(is_nic).collect()
 }
 
-/// Without its package an E810 runs in a safe mode: one queue, and no offloads.
+/// Checks for the DDP package. Without it, an E810 runs in safe mode, with one queue and no offloads.
 fn ddp(area: &'static str, system: &System, report: &mut Report) {
     let directories = ["/lib/firmware/updates/intel/ice/ddp", "/lib/firmware/intel/ice/ddp"];
     let found = directories.into_iter().find(|directory| {
         system.names(directory).iter().any(|name| name.starts_with("ice") && name.contains(".pkg"))
     });
     match found {
-        Some(directory) => report.ok(area, format!("the card's DDP package is in {directory}")),
+        Some(directory) => report.ok(area, format!("DDP package found in {directory}")),
         None => {
-            let fix = "apt-get install firmware-misc-nonfree    # of Debian's non-free-firmware";
-            report.error(area, "there is no DDP package for the card (ice.pkg)", fix);
+            let fix = "apt-get install firmware-misc-nonfree    # from Debian's non-free-firmware";
+            report.error(area, "the NIC's DDP package (ice.pkg) is not installed", fix);
         }
     }
 }
@@ -254,7 +258,7 @@ fn numa(
     system: &System,
     report: &mut Report,
 ) {
-    // -1 where there is only one memory node.
+    // The value is -1 on machines with a single NUMA node.
     let Some(node) = system.number(&format!("{directory}/numa_node")) else { return };
     let remote_cores: Vec<String> = config
         .node
@@ -267,11 +271,11 @@ fn numa(
         let local = format!("/sys/devices/system/node/node{node}/cpulist");
         let local = system.read(&local).unwrap_or_default();
         let message = format!(
-            "{} is on memory node {node}, core {} is not",
+            "{} is on NUMA node {node}, but these cores are not: {}",
             port.device,
             remote_cores.join(",")
         );
-        report.warn(port.area, message, format!("set node.cores to some of: {local}"));
+        report.warn(port.area, message, format!("set node.cores to a subset of: {local}"));
     }
 }
 
@@ -290,7 +294,7 @@ mod tests {
         fs::write(directory.join("carrier"), "1").unwrap();
     }
 
-    /// The test's node, which does not run.
+    /// Returns the configuration of a node that is not running.
     fn config(root: &Path, profile: &str) -> NodeConfig {
         let mut config = testing::config_with_profile(profile);
         config.admin_socket = root.join("node.sock");
@@ -324,13 +328,13 @@ mod tests {
         assert_eq!(
             notes,
             [
-                "interface lan0 is down; the node brings it up when it starts",
-                "interface link0 has MTU 1500, the node needs 9000; the node sets it when it starts"
+                "interface lan0 is down; the node will bring it up at startup",
+                "interface link0 has MTU 1500, but 9000 is required; the node will raise the MTU at startup"
             ]
         );
         fs::remove_dir_all(root.path().join("sys/class/net/lan0")).unwrap();
         let report = check(root.path(), "af_packet");
-        assert!(errors(&report)[0].contains("lan0 does not exist here; there are: link0"));
+        assert!(errors(&report)[0].contains("lan0 does not exist; available interfaces: link0"));
     }
 
     #[test]
@@ -362,7 +366,7 @@ mod tests {
         assert!(severities.eq([Severity::Error, Severity::Ok]));
     }
 
-    /// A network card beside the kernel's own driver, with an interface.
+    /// Creates a NIC that is bound to its kernel driver and has one interface.
     fn nic(root: &Path, address: &str) {
         let device = root.join("sys/bus/pci/devices").join(address);
         fs::create_dir_all(device.join("virtio2/net/lan0")).unwrap();
@@ -377,23 +381,26 @@ mod tests {
         let bridge = root.path().join("sys/bus/pci/devices/0000:00:1f.0");
         fs::create_dir_all(&bridge).unwrap();
         fs::write(bridge.join("class"), "0x060100").unwrap();
-        assert!(fix(root.path()).starts_with("there is no PCI network card"));
+        assert!(fix(root.path()).starts_with("no PCI NIC found"));
         nic(root.path(), "0000:3b:00.0");
-        assert_eq!(fix(root.path()), "lan0 is an interface's name; set device = \"0000:3b:00.0\"");
+        assert_eq!(fix(root.path()), "lan0 is an interface name; set device = \"0000:3b:00.0\"");
         fs::remove_dir_all(root.path().join("sys/bus/pci/devices/0000:3b:00.0/virtio2")).unwrap();
         let address = root.path().join("sys/bus/pci/devices/0000:3b:00.0");
-        assert!(fix(root.path()).starts_with("no port is free"), "the kernel has it");
+        assert!(
+            fix(root.path()).starts_with("no port is free"),
+            "the NIC is bound to a kernel driver"
+        );
         fs::remove_file(address.join("driver")).unwrap();
         for (file, id) in [("vendor", "0x1af4"), ("device", "0x1041")] {
             fs::write(address.join(file), id).unwrap();
         }
-        assert_eq!(fix(root.path()), "set device to the address of a free card: 0000:3b:00.0");
+        assert_eq!(fix(root.path()), "set device to the address of a free NIC: 0000:3b:00.0");
     }
 
     #[test]
     fn unavailable_nic_is_reported() {
         let root = tempfile::tempdir().unwrap();
-        // The test's file names its devices so.
+        // The test configuration uses this device name.
         nic(root.path(), "lan0");
         let config = config(root.path(), "virtio");
         let finding = |tools| {
@@ -404,15 +411,15 @@ mod tests {
         let in_use =
             finding(|_, _| Ok("2: lan0    inet 192.0.2.2/24 scope global lan0".to_owned()));
         assert_eq!(in_use.severity, Severity::Error);
-        assert!(in_use.message.contains("the machine has the address 192.0.2.2"), "{in_use:?}");
+        assert!(in_use.message.contains("the host has address 192.0.2.2"), "{in_use:?}");
         let free = finding(|_, _| Ok(String::new()));
         assert_eq!(
             free.message,
-            "lan0 needs the kernel module uio_pci_generic, which is not loaded"
+            "lan0 requires the kernel module uio_pci_generic, which is not loaded"
         );
         fs::create_dir_all(root.path().join("sys/bus/pci/drivers/uio_pci_generic")).unwrap();
         let free = finding(|_, _| Ok(String::new()));
         assert_eq!(free.severity, Severity::Note);
-        assert!(free.message.ends_with("gives it to uio_pci_generic when it starts"), "{free:?}");
+        assert!(free.message.ends_with("will bind it to uio_pci_generic at startup"), "{free:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! DPDK's libraries and the drivers that EAL loads as plugins.
+//! Checks for the DPDK libraries and the drivers that EAL loads as plugins.
 
 use std::{fs, path::PathBuf};
 
@@ -8,13 +8,13 @@ use crate::config::NodeConfig;
 const AREA: &str = "dpdk";
 const INSTALL: &str = "apt-get install librte-meta-net librte-meta-bus librte-meta-mempool";
 
-/// The plugin folder, and in it what every node and this node need.
+/// Checks that the plugin directory contains the base drivers and those that this node's profiles require.
 pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
     let Some((directory, plugins)) = plugins() else {
-        report.error(AREA, "no folder with DPDK's drivers was found", INSTALL);
+        report.error(AREA, "cannot find the DPDK driver directory", INSTALL);
         return;
     };
-    report.ok(AREA, format!("{} files of drivers in {}", plugins.len(), directory.display()));
+    report.ok(AREA, format!("{} driver files in {}", plugins.len(), directory.display()));
     let mut required = vec!["mempool_ring".to_owned(), "bus_vdev".to_owned()];
     for profile in config.iter().flat_map(|config| config.profiles.iter()) {
         let library = library_of(&profile.device.driver);
@@ -32,10 +32,10 @@ pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
     }
 }
 
-/// Ports call their driver `net_ixgbe` or `mlx5_pci`; the plugin's file says `net_…`, and may hold several drivers.
+/// Maps a driver name such as `mlx5_pci` to its plugin name (`net_…`). One plugin may contain several drivers.
 fn library_of(driver: &str) -> String {
     match driver {
-        // Our own needs nothing of DPDK but frames.
+        // Our own packet socket driver needs only DPDK's mbuf pools.
         hw_profiles::PACKET_SOCKET => "mempool_ring".to_owned(),
         "net_e1000_em" | "net_e1000_igb" | "net_e1000_igb_vf" => "net_e1000".to_owned(),
         "net_ixgbe_vf" => "net_ixgbe".to_owned(),
@@ -49,7 +49,7 @@ fn library_of(driver: &str) -> String {
     }
 }
 
-/// The newest plugin folder that holds any network driver.
+/// Returns the newest plugin directory that contains a network driver, and the files in it.
 fn plugins() -> Option<(PathBuf, Vec<String>)> {
     let libraries = ["/usr/lib", "/usr/lib64", "/usr/local/lib", "/usr/local/lib64"];
     let mut directories = Vec::new();
@@ -75,7 +75,7 @@ mod tests {
 
     #[test]
     fn every_profile_has_its_driver_plugin() {
-        let (_, plugins) = plugins().expect("scripts/setup installs them");
+        let (_, plugins) = plugins().expect("DPDK plugins should be installed; run scripts/setup");
         for profile in hw_profiles::builtin() {
             let file = format!("librte_{}.so", library_of(&profile.device.driver));
             assert!(plugins.iter().any(|plugin| plugin.starts_with(&file)), "{file}");

@@ -1,23 +1,23 @@
-//! What the doctor writes down.
+//! The findings that `holdfast doctor` reports.
 
 use serde::Serialize;
 
-/// How much a finding matters.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Checked and right.
+    /// The check passed.
     Ok,
-    /// Nothing to do, or it can't be checked from here.
+    /// No action is required, or the check cannot be performed from this machine.
     Note,
-    /// A node runs, but slower or less safely than it could.
+    /// A node can run, but with reduced performance or safety.
     Warning,
-    /// A node does not run, or does not serve.
+    /// A node cannot start or cannot serve clients.
     Error,
 }
 
 impl Severity {
-    /// The word at the start of a line.
+    /// Returns the label printed at the start of a report line.
     pub fn label(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -32,42 +32,42 @@ impl Severity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub severity: Severity,
-    /// What it is about, e.g. `hugepages`.
+    /// The area that was checked, such as `hugepages`.
     pub area: &'static str,
     pub message: String,
-    /// Commands that fix it.
+    /// Commands or instructions that fix the problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
 }
 
-/// All findings, in the order in which they were made.
+/// All findings, in the order they were reported.
 #[derive(Debug, Default)]
 pub struct Report {
     pub findings: Vec<Finding>,
 }
 
 impl Report {
-    /// How many findings matter this much.
+    /// Returns the number of findings with the given severity.
     pub fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
 
-    /// Checked and right.
+    /// Records a passed check.
     pub fn ok(&mut self, area: &'static str, message: impl Into<String>) {
         self.add(Severity::Ok, area, message.into(), None);
     }
 
-    /// Good to know.
+    /// Records an informational note.
     pub fn note(&mut self, area: &'static str, message: impl Into<String>) {
         self.add(Severity::Note, area, message.into(), None);
     }
 
-    /// Works, but could be better; `fix` is a command.
+    /// Records a warning, with the command that fixes it.
     pub fn warn(&mut self, area: &'static str, message: impl Into<String>, fix: impl Into<String>) {
         self.add(Severity::Warning, area, message.into(), Some(fix.into()));
     }
 
-    /// Does not work; `fix` is a command.
+    /// Records an error, with the command that fixes it.
     pub fn error(
         &mut self,
         area: &'static str,

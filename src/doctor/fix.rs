@@ -1,4 +1,4 @@
-//! `holdfast doctor --fix`: what a node does at each start, done now, and what has to outlast a boot for it.
+//! `holdfast doctor --fix`: applies the node's startup preparation now, and persists the settings needed at boot.
 
 use std::{
     fs::{self, Permissions},
@@ -16,10 +16,10 @@ use crate::{
 
 const AREA: &str = "fix";
 
-/// Changes the machine; returns the changes. Failures go into the report.
+/// Prepares the machine and returns a description of each change. Failures are added to `report`.
 ///
 /// # Errors
-/// `take` names what is no card of the node.
+/// Fails if an entry of `take` is not one of the node's NICs.
 pub fn fix(
     file: &Path,
     config: &NodeConfig,
@@ -30,7 +30,7 @@ pub fn fix(
     take.iter().try_for_each(|name| allow_taking(name, config, system))?;
     let mut outcome = Outcome::default();
     let mut persisted = Vec::new();
-    // A node that runs has its pages, and they count as used.
+    // A running node has already allocated its hugepages, so they do not show up as free.
     if !process::is_running(config)
         && let Some(count) = pages::reserve(config, system, &mut outcome)
     {
@@ -38,7 +38,7 @@ pub fn fix(
     }
     machine::prepare_ports(config, system, &mut outcome);
     for nic in nics(config, system).filter(Nic::is_ready) {
-        // Drivers of the kernel's own come with the card.
+        // The kernel loads its native driver automatically when it detects the NIC.
         if !nic.target_driver.is_empty() && !nic.target_driver.starts_with("mlx") {
             persisted.push(persist::module(nic.target_driver, system));
         }
@@ -62,28 +62,28 @@ fn nics<'a>(config: &'a NodeConfig, system: &'a System) -> impl Iterator<Item = 
     machine::ports(config).filter_map(|port| Nic::find(port.device, port.profile, system))
 }
 
-/// Remembers that the node may have the card of this address or interface.
+/// Records that the node may take the NIC with this PCI address or interface name.
 fn allow_taking(name: &str, config: &NodeConfig, system: &System) -> anyhow::Result<()> {
     let is_match =
         |nic: &Nic<'_>| nic.address == name || nic.interfaces().iter().any(|own| own == name);
     let Some(nic) = nics(config, system).find(is_match) else {
         let own: Vec<String> = nics(config, system).map(|nic| nic.address).collect();
         let own = if own.is_empty() { "none".to_owned() } else { own.join(", ") };
-        bail!("--take {name}: expected a card that DPDK drives for this node; there are: {own}");
+        bail!("invalid --take {name}: expected one of this node's DPDK-driven NICs: {own}");
     };
     persist::take(&nic, system).map_err(|error| anyhow!("--take {name}: {error}"))
 }
 
 fn restrict_to_owner(path: &Path) -> Result<Option<String>, String> {
     let shown = path.display();
-    // The next check reports what is missing.
+    // A later check reports missing files.
     let Ok(data) = fs::metadata(path) else { return Ok(None) };
     if data.permissions().mode() & 0o077 == 0 {
         return Ok(None);
     }
     fs::set_permissions(path, Permissions::from_mode(0o600))
         .map_err(|error| format!("{shown}: {error}"))?;
-    Ok(Some(format!("only its owner may read {shown}")))
+    Ok(Some(format!("made {shown} accessible only to its owner")))
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::{config::testing, doctor::finding::Severity};
 
-    /// The cards lan0 and link0, both with DPDK's driver, and no free hugepage.
+    /// Creates a mock machine with NICs lan0 and link0, both bound to vfio-pci, and no free hugepages.
     fn machine() -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
@@ -130,7 +130,11 @@ mod tests {
         fs::set_permissions(root.path().join("node.toml"), Permissions::from_mode(0o644)).unwrap();
         let (done, report) = run(root.path(), &[]);
         let done = done.unwrap();
-        assert_eq!(done.len(), 4, "pages, pages at boot, module, mode: {done:?}");
+        assert_eq!(
+            done.len(),
+            4,
+            "expected hugepages, hugepages at boot, module and file mode: {done:?}"
+        );
         assert_eq!(report.count(Severity::Error), 0);
         let read = |path: &str| fs::read_to_string(root.path().join(path)).unwrap();
         assert_eq!(read("etc/modules-load.d/holdfast.conf"), "vfio-pci\n");
@@ -145,7 +149,7 @@ mod tests {
         let root = machine();
         let (done, _) = run(root.path(), &["eth7"]);
         let error = done.unwrap_err().to_string();
-        assert!(error.ends_with("there are: lan0, link0"), "{error}");
+        assert!(error.ends_with("DPDK-driven NICs: lan0, link0"), "{error}");
         assert!(run(root.path(), &["lan0"]).0.is_ok());
     }
 }

@@ -1,5 +1,5 @@
-//! A switch that must flood the service's frames (`ingress = "flood"`): what can be seen of it,
-//! when it is a bridge of this machine.
+//! Checks that the switch floods the service's frames, as `ingress = "flood"` requires. This can only be verified if
+//! the switch is a bridge on this machine.
 
 use super::{
     finding::Report,
@@ -10,7 +10,7 @@ use crate::config::{IngressSettings, MacAddress, NodeConfig};
 
 const AREA: &str = "flooding";
 
-/// Looks at what the LAN port is plugged into.
+/// Checks the switch port that the LAN port is connected to.
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let IngressSettings::Flood { .. } = config.cluster.ingress else { return };
     let vmac = config.cluster.vmac;
@@ -18,8 +18,8 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         report.note(
             AREA,
             format!(
-                "{vmac} is a group address: hosts and routers that keep RFC 1812 3.3.2 refuse it in \
-                 an ARP reply, and need a static neighbour entry or another cluster.vmac"
+                "{vmac} is a multicast address: hosts and routers that follow RFC 1812 3.3.2 reject it in ARP \
+                 replies, so they need a static neighbor entry or a different cluster.vmac"
             ),
         );
     }
@@ -29,8 +29,8 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         Some(end) => config.cluster.vmacs().for_each(|vmac| bridge_port(&end, vmac, report)),
         None => report.note(
             AREA,
-            "the switch can't be checked from here; a backup that does not receive its primary's \
-             client frames logs `not_flooded`",
+            "cannot check the switch from this machine; a backup logs `not_flooded` if it does not receive the client \
+             frames sent to its primary",
         ),
     }
 }
@@ -43,7 +43,7 @@ fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
         output_of(words[0], &words[1..])
     };
     let Some(details) = run(&format!("ip{netns_option} -d link show dev {name}")) else {
-        report.note(AREA, format!("{name} can't be checked"));
+        report.note(AREA, format!("cannot check {name}"));
         return;
     };
     let kind = if vmac.is_multicast() { "mcast_flood" } else { "flood" };
@@ -51,16 +51,21 @@ fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
         Some(true) => report.ok(AREA, format!("the bridge floods to {name}")),
         Some(false) => {
             let message = format!(
-                "the bridge does not flood to {name}: a backup there receives nothing from clients"
+                "the bridge does not flood to {name}: a backup on this port receives no client traffic"
             );
             let command = format!("bridge{netns_option} link set dev {name} {kind} on");
-            report.error(AREA, message, format!("{command}    # each time the bridge is made"));
+            report.error(
+                AREA,
+                message,
+                format!("{command}    # repeat whenever the bridge is recreated"),
+            );
         }
-        None => report.note(AREA, format!("{name} is no port of a bridge")),
+        None => report.note(AREA, format!("{name} is not a bridge port")),
     }
     let table = run(&format!("bridge{netns_option} fdb show")).unwrap_or_default();
     if let Some(port) = learned(&table, vmac) {
-        let message = format!("the bridge has learned {vmac} at {port}, and floods nothing for it");
+        let message =
+            format!("the bridge has learned {vmac} on {port} and no longer floods frames for it");
         report.error(
             AREA,
             message,
@@ -69,15 +74,15 @@ fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
     }
 }
 
-/// Whether a bridge's port has this kind of flooding on, by `ip -d link show`; nothing for what is no
-/// port.
+/// Returns whether this kind of flooding is enabled in the output of `ip -d link show`, or `None` if the interface is
+/// not a bridge port.
 fn port_floods(details: &str, kind: &str) -> Option<bool> {
     let (_, port) = details.split_once("bridge_slave ")?;
     let words: Vec<&str> = port.split_whitespace().collect();
     words.windows(2).find(|pair| pair[0] == kind).map(|pair| pair[1] == "on")
 }
 
-/// The port on which a bridge has learned this address, by `bridge fdb show`.
+/// Returns the port on which the bridge has learned `vmac`, given the output of `bridge fdb show`.
 fn learned(table: &str, vmac: MacAddress) -> Option<String> {
     let vmac = vmac.to_string();
     table.lines().find_map(|line| {

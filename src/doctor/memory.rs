@@ -1,4 +1,4 @@
-//! Memory: is there enough, and hugepages for those who need them.
+//! Checks for available memory and, if the profiles need them, hugepages.
 
 use super::{finding::Report, process, system::System};
 use crate::{
@@ -10,13 +10,13 @@ use crate::{
 const AREA: &str = "hugepages";
 const MEMORY: &str = "memory";
 
-/// Ordinary memory for buffers, and for DPDK when it uses no hugepages. Files served come on top.
+/// Checks regular memory for buffers and, without hugepages, for DPDK. Served files need additional memory.
 pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
     let meminfo = system.read("/proc/meminfo").unwrap_or_default();
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
     let Some(free_mib) = kib.map(|kib| kib / 1024) else {
-        report.note(MEMORY, "the kernel does not say how much is available");
+        report.note(MEMORY, "cannot determine the amount of available memory");
         return;
     };
     let profiles = &config.profiles;
@@ -25,39 +25,49 @@ pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
     let needed_mib =
         u64::from(config.cluster.buffer_mib) + if no_hugepages { u64::from(dpdk_mib) } else { 0 };
     if free_mib < needed_mib {
-        let message = format!("{free_mib} MiB available, up to {needed_mib} MiB and files needed");
-        report.warn(MEMORY, message, "lower cluster.buffer_mib (on both nodes), or free some");
+        let message = format!(
+            "{free_mib} MiB available, but up to {needed_mib} MiB plus the served files are needed"
+        );
+        report.warn(
+            MEMORY,
+            message,
+            "lower cluster.buffer_mib (on both nodes), or free some memory",
+        );
     } else {
         report.ok(MEMORY, format!("{free_mib} MiB available, up to {needed_mib} MiB needed"));
     }
 }
 
-/// Counts, and the mount that DPDK allocates from.
+/// Checks the number of free hugepages and the hugetlbfs mount that DPDK allocates from.
 pub fn hugepages(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
     let pages::Pages { total, free_mib } = pages::Pages::read(system);
     let needed_mib = config.map_or(0, pages::needed_mib);
     match (config.is_some(), needed_mib) {
         (true, 0) => {
-            report.ok(AREA, "not needed: the profiles of this node run on plain memory");
+            report.ok(AREA, "not needed: this node's profiles use regular memory");
             return;
         }
         (false, _) if total == 0 => {
-            report.note(AREA, "none reserved; a node that needs some reserves them when it starts");
+            report
+                .note(AREA, "none reserved; a node that needs hugepages reserves them at startup");
             return;
         }
         (_, needed) if free_mib < needed && config.is_some_and(process::is_running) => {
-            report.ok(AREA, format!("{total} pages; the node runs and has its own"));
+            report.ok(
+                AREA,
+                format!("{total} pages; the running node has already allocated its share"),
+            );
         }
         (_, needed) if free_mib < needed => {
             let pages = config.and_then(|config| pages::target_count(config, system)).unwrap_or(0);
-            let message = format!("{free_mib} MiB free of {total} pages, {needed} MiB needed");
+            let message = format!("{total} pages, {free_mib} MiB free, but {needed} MiB needed");
             report.error(
                 AREA,
                 message,
                 format!(
                     "{FIX_COMMAND}\n\
                      or: echo {pages} > /sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages\n\
-                     and to keep it: echo vm.nr_hugepages={pages} > {}",
+                     to make this permanent: echo vm.nr_hugepages={pages} > {}",
                     persist::PAGES
                 ),
             );
@@ -67,7 +77,7 @@ pub fn hugepages(config: Option<&NodeConfig>, system: &System, report: &mut Repo
     if pages::is_mounted(system) {
         report.ok(AREA, "hugetlbfs is mounted");
     } else {
-        report.note(AREA, "hugetlbfs is not mounted; the node mounts it when it starts");
+        report.note(AREA, "hugetlbfs is not mounted; the node will mount it at startup");
     }
 }
 
@@ -114,7 +124,7 @@ mod tests {
     fn physical_nic_requires_hugepages() {
         assert_eq!(errors("ixgbe", 1024, true), 0);
         assert_eq!(errors("ixgbe", 10, true), 1);
-        assert_eq!(errors("ixgbe", 1024, false), 0, "the node mounts it");
+        assert_eq!(errors("ixgbe", 1024, false), 0, "the node mounts hugetlbfs at startup");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! `holdfast doctor`: what would keep a node from running well on this machine.
+//! `holdfast doctor`: finds problems that would prevent a node from running well on this machine.
 //!
-//! Each module looks at one thing and writes findings; only [`fix`] changes anything. Set-up that fails in
-//! silence (hugepages, driver binding, offloads at the far end of a veth) is what this is for.
+//! Each module checks one area and reports findings. Only [`fix`] modifies the system. The focus is on setup errors
+//! that are otherwise silent: hugepages, driver binding, and offloads on a veth peer.
 
 mod cpu;
 mod devices;
@@ -33,15 +33,15 @@ use crate::{
 use finding::{Finding, Report, Severity};
 use system::System;
 
-/// Looks at the machine, and at what the configuration asks of it.
+/// Checks the machine, including the requirements of the configuration if one is given.
 ///
 /// # Errors
-/// The configuration can't be used, or standard output can't be written.
+/// Fails if the configuration is invalid or writing to standard output fails.
 pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = args.config.as_ref().map(|path| config::load(path, &mut ignored)).transpose();
     crate::warnings::print(&ignored);
-    let config = config.context("the configuration is wrong")?;
+    let config = config.context("invalid configuration")?;
     let system = System::default();
     let mut report = Report::default();
     let done = match (&args.config, &config) {
@@ -97,13 +97,13 @@ fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report)
 
 #[derive(Serialize)]
 struct Summary<'a> {
-    /// What `--fix` changed.
+    /// The changes made by `--fix`.
     #[serde(skip_serializing_if = "Option::is_none")]
     done: Option<&'a [String]>,
     errors: usize,
     warnings: usize,
     findings: &'a [Finding],
-    /// Tables for `node.toml` that fit this machine.
+    /// Suggested `node.toml` tables for this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     lines: Option<&'a str>,
 }
@@ -132,18 +132,20 @@ fn render(report: &Report, with_config: bool, lines: Option<&str>) -> String {
     let (errors, warnings) = (report.count(Severity::Error), report.count(Severity::Warning));
     text.push_str(&match (errors, warnings) {
         (0, _) if !with_config && lines.is_none() => {
-            "\nThis machine has too few free ports for a node.\n".to_owned()
+            "\nThis machine does not have enough free ports for a node.\n".to_owned()
         }
-        (0, 0) => "\nNothing is in the way.\n".to_owned(),
+        (0, 0) => "\nNo problems found.\n".to_owned(),
         (0, _) => format!("\nA node can run; warnings: {warnings}.\n"),
-        _ => format!("\nA node can't run yet; errors: {errors}, warnings: {warnings}.\n"),
+        _ => format!("\nA node cannot run yet; errors: {errors}, warnings: {warnings}.\n"),
     });
     if let Some(lines) = lines {
-        let heading = "For node.toml, in place of [node], [node.lan] and [node.link]:";
+        let heading = "Suggested [node], [node.lan] and [node.link] tables for node.toml:";
         text.push_str(&format!("\n{heading}\n\n{lines}\n"));
     }
     if !with_config {
-        text.push_str("Name the node's file with -c to check its devices and addresses, too.\n");
+        text.push_str(
+            "Pass the configuration file with -c to also check the node's devices and addresses.\n",
+        );
     }
     text
 }

@@ -1,4 +1,4 @@
-//! Addresses that the kernel must leave alone, and the way to the peer.
+//! Checks for address conflicts with the kernel, and for connectivity to the peers.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -13,7 +13,7 @@ use crate::config::{LinkSettings, NodeConfig};
 const ADDRESSES: &str = "addresses";
 const PEER: &str = "peer";
 
-/// No address of the node may belong to this machine's kernel as well.
+/// Checks that none of the node's addresses is also assigned in this machine's kernel.
 pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
     let mut local = local_addresses(&system.read("/proc/net/fib_trie").unwrap_or_default());
     local.extend(local_addresses_ipv6(&system.read("/proc/net/if_inet6").unwrap_or_default()));
@@ -25,18 +25,18 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
         if local.contains(&cidr.address) {
             clean = false;
             let message = format!(
-                "the kernel owns the {kind} {} too: it would answer and reset connections",
+                "{kind} {} is also assigned in the kernel, which would respond and reset connections",
                 cidr.address
             );
             let fix = format!(
-                "take it out of the machine's network configuration, such as /etc/network/interfaces\n\
-                 until the next boot: ip address del {cidr} dev DEVICE    # ip address show finds DEVICE"
+                "remove the address from the host's network configuration, such as /etc/network/interfaces\nuntil the \
+                 next reboot: ip address del {cidr} dev DEVICE    # find DEVICE with: ip address show"
             );
             report.error(ADDRESSES, message, fix);
         }
     }
     if clean {
-        report.ok(ADDRESSES, "none of the node's addresses belongs to the kernel");
+        report.ok(ADDRESSES, "none of the node's addresses is assigned in the kernel");
     }
     let (profiles, node) = (&config.profiles, &config.node);
     let is_shared = |profile: &Profile| profile.device.is_interface();
@@ -55,14 +55,14 @@ fn setting(version: &str, key: &str, system: &System) -> Option<u64> {
     system.number(&format!("/proc/sys/net/{version}/{key}"))
 }
 
-/// Sets the kernel, now and at each boot.
+/// Returns a command that applies a sysctl setting immediately and at every boot.
 fn persist_sysctl(setting: &str) -> String {
     format!("sysctl -w {setting} | tee -a /etc/sysctl.d/81-holdfast.conf")
 }
 
-/// What the kernel would do with frames that it gets to see as well.
+/// Checks that the kernel does not forward the frames that it also receives on a shared interface.
 fn forwarding(ipv6: bool, system: &System, report: &mut Report) {
-    let message = "the kernel forwards packets: it may send on what is meant for the node";
+    let message = "IP forwarding is enabled: the kernel may forward packets addressed to the node";
     if setting("ipv4", "ip_forward", system) == Some(1) {
         report.warn(ADDRESSES, message, persist_sysctl("net.ipv4.ip_forward=0"));
     }
@@ -71,10 +71,10 @@ fn forwarding(ipv6: bool, system: &System, report: &mut Report) {
     }
 }
 
-/// Both would give themselves the same link-local address, and one take it from the other.
+/// Checks that kernel IPv6 is disabled, since the kernel and the node would claim the same link-local address.
 fn kernel_ipv6(device: &str, system: &System, report: &mut Report) {
     if setting("ipv6", &format!("conf/{device}/disable_ipv6"), system) == Some(0) {
-        let message = format!("the kernel speaks IPv6 on {device}, and so does the node");
+        let message = format!("both the kernel and the node use IPv6 on {device}");
         report.warn(
             ADDRESSES,
             message,
@@ -83,7 +83,7 @@ fn kernel_ipv6(device: &str, system: &System, report: &mut Report) {
     }
 }
 
-/// Addresses in `fib_trie` that end in `/32 host LOCAL`.
+/// Returns the addresses that `fib_trie` marks as `/32 host LOCAL`.
 fn local_addresses(trie: &str) -> Vec<IpAddr> {
     let mut last: Option<IpAddr> = None;
     let mut found = Vec::new();
@@ -99,13 +99,13 @@ fn local_addresses(trie: &str) -> Vec<IpAddr> {
     found
 }
 
-/// Addresses in `if_inet6`: 32 hexadecimal digits at the start of each line.
+/// Returns the addresses in `if_inet6`, where each line starts with 32 hexadecimal digits.
 fn local_addresses_ipv6(table: &str) -> Vec<IpAddr> {
     let address = |line: &str| u128::from_str_radix(line.get(..32)?, 16).ok();
     table.lines().filter_map(address).map(|bits| Ipv6Addr::from_bits(bits).into()).collect()
 }
 
-/// Asks the peers for an echo, if this kernel has a way to its network at all.
+/// Pings each peer address to which the kernel has a route.
 pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
     let routes = system.read("/proc/net/route").unwrap_or_default();
     let routes_ipv6 = system.read("/proc/net/ipv6_route").unwrap_or_default();
@@ -125,24 +125,24 @@ pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
         if !reachable {
             skipped.push(format!("{address} ({path})"));
         } else if output_of("ping", &["-c1", "-W1", &address.to_string()]).is_some() {
-            report.ok(PEER, format!("{address} ({path}) answers"));
+            report.ok(PEER, format!("{address} ({path}) responds to ping"));
         } else {
-            let message = format!("{address} ({path}) does not answer");
-            let fix = "start the peer's node; check cable, VLAN and peer.* addresses";
+            let message = format!("{address} ({path}) does not respond to ping");
+            let fix = "start the peer node; check the cable, the VLAN and the peer.* addresses";
             report.warn(PEER, message, fix);
         }
     }
     if !skipped.is_empty() {
         let message = format!(
-            "can't be asked from here, since only the node has an address in their networks: {}; \
-             `holdfast status` shows the paths once it runs",
+            "cannot ping {}; only the node has an address in these networks. Once the node is running, `holdfast \
+             status` shows the state of each path",
             skipped.join(", ")
         );
         report.note(PEER, message);
     }
 }
 
-/// Whether `/proc/net/route` (addresses as little-endian hex) leads to `address` by `device`.
+/// Returns whether `/proc/net/route` (little-endian hex addresses) has a route to `address` via `device`.
 fn has_route(routes: &str, device: &str, address: Ipv4Addr) -> bool {
     let number = |digits: &str| u32::from_str_radix(digits, 16).map(u32::swap_bytes).ok();
     routes.lines().skip(1).any(|line| {
@@ -155,8 +155,8 @@ fn has_route(routes: &str, device: &str, address: Ipv4Addr) -> bool {
     })
 }
 
-/// Whether `/proc/net/ipv6_route` (network and its prefix's length first, the device last) leads to
-/// `address` by `device`.
+/// Returns whether `/proc/net/ipv6_route` has a route to `address` via `device`. Each line starts with the network and
+/// prefix length, and ends with the device.
 fn has_route_ipv6(routes: &str, device: &str, address: Ipv6Addr) -> bool {
     routes.lines().any(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();

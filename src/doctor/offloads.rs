@@ -1,8 +1,8 @@
-//! Offloads of devices that send to an AF_PACKET port.
+//! Checks the offload settings of devices that send to an AF_PACKET port.
 //!
-//! A kernel hands frames over a veth as it finds them: checksums not filled in, many segments
-//! glued into one frame larger than the ring takes. Our packet socket takes both. For DPDK's driver they
-//! must be switched off at the *sending* end. On a real interface it is this end's receive offload that glues.
+//! The kernel passes frames over a veth unchanged: with partial checksums, and with many segments coalesced into a
+//! frame that is too large for the ring. Our packet socket accepts both. DPDK's driver needs these offloads disabled on
+//! the *sending* side. On a physical interface, it is the local receive offload that coalesces frames.
 
 use super::{
     finding::Report,
@@ -13,14 +13,14 @@ use crate::{config::NodeConfig, machine::interface};
 
 const AREA: &str = "offloads";
 
-/// What a sender's kernel must not leave to a device.
+/// Offloads that must be disabled on the sending side.
 const SENDER_OFFLOADS: [(&str, &str); 4] = [
     ("tx", "tx-checksumming"),
     ("tso", "tcp-segmentation-offload"),
     ("gso", "generic-segmentation-offload"),
     ("gro", "generic-receive-offload"),
 ];
-/// Looks at the LAN port, when it is a kernel interface.
+/// Checks the LAN port if it is a kernel interface.
 pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let device = &config.node.lan.device;
     if !config.profiles.lan.device.is_interface()
@@ -29,7 +29,7 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         return;
     }
     if output_of("ethtool", &["--version"]).is_none() {
-        let message = "ethtool is missing: offloads are not checked";
+        let message = "cannot check offloads: ethtool is not installed";
         report.warn(AREA, message, "apt-get install ethtool");
         return;
     }
@@ -49,53 +49,54 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
             report.note(
                 AREA,
                 format!(
-                    "the other end of {device} (interface number {index}) is out of sight; \
-                     run there: ethtool -K NAME tx off tso off gso off gro off"
+                    "cannot find the veth peer of {device} (interface index {index}); in its namespace, run: ethtool \
+                     -K NAME tx off tso off gso off gro off"
                 ),
             );
         }
     }
 }
 
-/// The node itself fixes coalescing at this end.
+/// Checks receive coalescing on the local interface, which the node disables itself at startup.
 fn check_local(config: &NodeConfig, report: &mut Report) {
     let device = &config.node.lan.device;
     let Some(features) = output_of("ethtool", &["-k", device]) else {
-        report.note(AREA, format!("could not be read: ethtool -k {device}"));
+        report.note(AREA, format!("cannot read the offload settings: ethtool -k {device} failed"));
         return;
     };
     match &interface::offloads_to_disable(&features, config.profiles.lan.takes_kernel_offloads())[..]
     {
-        [] => report.ok(AREA, format!("{device} hands over frames that its port takes")),
+        [] => report
+            .ok(AREA, format!("the offload settings of {device} are compatible with its port")),
         on => {
             let on = on.join(", ");
-            let found = format!("{device} has {on} on: frames arrive too large, and uploads stall");
-            report_fixed_at_startup(config, AREA, found, "switches it off", report);
+            let found = format!("{device} has {on} enabled: oversized frames will stall uploads");
+            report_fixed_at_startup(config, AREA, found, "fix this", report);
         }
     }
 }
 
-/// `prefix` is put before commands that must run in another namespace.
+/// Checks the offloads of a veth peer. `prefix` is prepended to commands that must run in another namespace.
 fn check_peer(interface: &str, prefix: &str, report: &mut Report) {
     let command = format!("{prefix}ethtool -k {interface}");
     let words: Vec<&str> = command.split_whitespace().collect();
     let Some(features) = output_of(words[0], &words[1..]) else {
-        report.note(AREA, format!("could not be read: {command}"));
+        report.note(AREA, format!("cannot read the offload settings: {command} failed"));
         return;
     };
     let on = enabled_features(&features, &SENDER_OFFLOADS);
     let location = if prefix.is_empty() { "" } else { " (in its namespace)" };
     if on.is_empty() {
-        report.ok(AREA, format!("{interface}{location} hands over plain frames"));
+        report.ok(AREA, format!("{interface}{location} has offloads disabled"));
         return;
     }
     let message = format!(
-        "{interface}{location} has {} on: frames arrive unfinished or too large, and are dropped",
+        "{interface}{location} has {} enabled: frames that are oversized or lack checksums will be dropped",
         on.join(", ")
     );
     let switches: Vec<String> = on.iter().map(|name| format!("{name} off")).collect();
     let command = format!("{prefix}ethtool -K {interface} {}", switches.join(" "));
-    report.error(AREA, message, format!("{command}    # each time the veth is made"));
+    report.error(AREA, message, format!("{command}    # repeat whenever the veth is recreated"));
 }
 
 fn enabled_features<'a>(features: &str, wanted_off: &[(&'a str, &str)]) -> Vec<&'a str> {
@@ -109,14 +110,14 @@ fn enabled_features<'a>(features: &str, wanted_off: &[(&'a str, &str)]) -> Vec<&
     wanted_off.iter().filter(|(_, name)| is_on(name)).map(|(switch, _)| *switch).collect()
 }
 
-/// The other end of a veth.
+/// The peer interface of a veth pair.
 pub(super) struct VethPeer {
     pub name: String,
-    /// Nothing: the same namespace as ours.
+    /// The peer's network namespace, or `None` if it is the current one.
     pub namespace: Option<String>,
 }
 
-/// Finds a veth's other end here or in a named namespace.
+/// Finds the peer of a veth interface in the current namespace or in a named one.
 pub(super) fn veth_peer(device: &str, system: &System) -> Option<VethPeer> {
     let own = system.number(&format!("/sys/class/net/{device}/ifindex"))?;
     let other = system.number(&format!("/sys/class/net/{device}/iflink"))?;
@@ -137,7 +138,7 @@ pub(super) fn veth_peer(device: &str, system: &System) -> Option<VethPeer> {
     })
 }
 
-/// The name in a line `5: lan-a@if4: <…`, when the numbers are the wanted ones.
+/// Returns the name from a line such as `5: lan-a@if4: <…` if both interface indices match.
 fn veth_end(line: &str, index: u64, link: u64) -> Option<String> {
     let (number, rest) = line.split_once(": ")?;
     let (name, rest) = rest.split_once("@if")?;

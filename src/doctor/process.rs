@@ -1,4 +1,4 @@
-//! What this process may do, and where its admin socket goes.
+//! Checks the process's capabilities, the permissions of secret files and the admin socket path.
 
 use std::{
     os::unix::{fs::PermissionsExt, net::UnixStream},
@@ -19,14 +19,14 @@ const PERMISSIONS: &str = "permissions";
 const SOCKET: &str = "admin socket";
 const KEYS: &str = "secrets";
 
-/// Capabilities that ports and memory need, with their bit (capabilities(7)).
+/// Capabilities required to open ports and lock memory, with their bit numbers (capabilities(7)).
 const CAPABILITIES: [(&str, u32); 3] =
     [("cap_net_admin", 12), ("cap_net_raw", 13), ("cap_ipc_lock", 14)];
 
-/// The same for cards without an IOMMU, whose memory has to be found by its physical addresses.
+/// Additional capabilities required for NICs without an IOMMU, because DPDK must look up physical addresses.
 const WITHOUT_IOMMU: [(&str, u32); 2] = [("cap_sys_admin", 21), ("cap_dac_read_search", 2)];
 
-/// Root, or the capabilities that are needed.
+/// Checks that the process runs as root or has the required capabilities.
 pub fn permissions(config: Option<&NodeConfig>, system: &System, report: &mut Report) {
     let status = system.read("/proc/self/status").unwrap_or_default();
     let effective = status
@@ -40,10 +40,10 @@ pub fn permissions(config: Option<&NodeConfig>, system: &System, report: &mut Re
     let missing: Vec<&str> =
         needed.filter(|(_, bit)| effective >> bit & 1 == 0).map(|(name, _)| *name).collect();
     if missing.is_empty() {
-        report.ok(PERMISSIONS, "enough for ports and memory");
+        report.ok(PERMISSIONS, "sufficient to open ports and lock memory");
         return;
     }
-    let message = format!("this user lacks {}", missing.join(", "));
+    let message = format!("missing capabilities: {}", missing.join(", "));
     let fix = format!(
         "run as root: sudo holdfast run -c node.toml\n\
          or: setcap {}+ep $(command -v holdfast)",
@@ -64,25 +64,25 @@ fn has_nic_without_iommu(config: Option<&NodeConfig>, system: &System) -> bool {
     })
 }
 
-/// Nobody else may read files with secrets. `file`: the node's own.
+/// Checks that files containing secrets are readable only by their owner. `file` is the configuration file.
 pub fn secrets(file: &Path, config: &NodeConfig, report: &mut Report) {
     for (path, risk) in key_files(file, config) {
         key_file(path, risk, report);
     }
 }
 
-/// Files with secrets, and the harm if others can read them.
+/// Returns the files that contain secrets, each with the risk of exposing it.
 pub fn key_files<'a>(file: &'a Path, config: &'a NodeConfig) -> Vec<(&'a Path, &'static str)> {
     let mut files =
-        vec![(file, "its secret keys sequence numbers, and perhaps all that nodes say")];
+        vec![(file, "its secret protects sequence numbers and possibly all traffic between nodes")];
     let mut add = |path: Option<&'a Path>, risk| files.extend(path.map(|path| (path, risk)));
-    add(config.key_source.file.as_deref(), "whoever has a key is a peer");
+    add(config.key_source.file.as_deref(), "anyone with a key can act as a peer");
     if let Register::Etcd(Etcd { tls, password_file, .. }) = &config.register {
-        let risk = "whoever has the password may decide who is primary";
+        let risk = "anyone with the password can choose the primary";
         add(password_file.as_deref(), risk);
         let identity = tls.as_ref().and_then(|tls| tls.identity.as_ref());
         let key = identity.map(|identity| identity.key.as_path());
-        add(key, "whoever has the key is this node to etcd");
+        add(key, "anyone with the key can authenticate to etcd as this node");
     }
     files
 }
@@ -90,21 +90,21 @@ pub fn key_files<'a>(file: &'a Path, config: &'a NodeConfig) -> Vec<(&'a Path, &
 fn key_file(path: &Path, risk: &str, report: &mut Report) {
     let shown = path.display();
     match path.metadata().map(|data| data.permissions().mode() & 0o077) {
-        Ok(0) => report.ok(KEYS, format!("only its owner may read {shown}")),
+        Ok(0) => report.ok(KEYS, format!("{shown} is readable only by its owner")),
         Ok(_) => {
-            let message = format!("others may read {shown}: {risk}");
+            let message = format!("{shown} is readable by other users: {risk}");
             report.warn(KEYS, message, format!("chmod 600 {shown}"));
         }
         Err(error) => report.note(KEYS, format!("{shown}: {error}")),
     }
 }
 
-/// Whether a node with this configuration runs.
+/// Returns whether a node with this configuration is running.
 pub fn is_running(config: &NodeConfig) -> bool {
     UnixStream::connect(&config.admin_socket).is_ok()
 }
 
-/// Reports a problem that the node fixes at its start, by `remedy`. It needs action only if the node runs.
+/// Reports a problem that the node fixes at startup by `remedy`. It is an error only if the node is running.
 pub fn report_fixed_at_startup(
     config: &NodeConfig,
     area: &'static str,
@@ -115,28 +115,28 @@ pub fn report_fixed_at_startup(
     if is_running(config) {
         report.error(area, problem, FIX_COMMAND);
     } else {
-        report.note(area, format!("{problem}; the node {remedy} when it starts"));
+        report.note(area, format!("{problem}; the node will {remedy} at startup"));
     }
 }
 
-/// The socket's folder can be written, or a node listens there.
+/// Checks that the admin socket's directory is writable, or that a node is already listening on the socket.
 pub fn admin_socket(config: &NodeConfig, report: &mut Report) {
     let socket = &config.admin_socket;
     let shown = socket.display();
     let directory = socket.parent().unwrap_or(Path::new("."));
     if is_running(config) {
-        report.ok(SOCKET, format!("the node runs: holdfast status -s {shown}"));
+        report.ok(SOCKET, format!("the node is running: holdfast status -s {shown}"));
         return;
     }
     if socket.exists() {
-        report.note(SOCKET, format!("{shown} is left over from an earlier run; it is replaced"));
+        report.note(SOCKET, format!("{shown} is a stale socket and will be replaced"));
     }
     let existing =
         directory.ancestors().find(|directory| directory.exists()).unwrap_or(Path::new("/"));
     if is_writable(existing) {
-        report.ok(SOCKET, format!("{shown} can be made"));
+        report.ok(SOCKET, format!("{shown} can be created"));
     } else {
-        let message = format!("{} can't be written by this user", existing.display());
+        let message = format!("{} is not writable by this user", existing.display());
         let fix = format!("install -d -m 0750 -o $(id -un) {}", directory.display());
         report.error(SOCKET, message, fix);
     }
@@ -164,9 +164,9 @@ mod tests {
             permissions(Some(&config), &system, &mut report);
             report.findings.remove(0).message
         };
-        assert_eq!(check(), "this user lacks cap_sys_admin, cap_dac_read_search");
+        assert_eq!(check(), "missing capabilities: cap_sys_admin, cap_dac_read_search");
         fs::create_dir(nic.join("iommu_group")).unwrap();
-        assert_eq!(check(), "enough for ports and memory");
+        assert_eq!(check(), "sufficient to open ports and lock memory");
     }
 
     #[test]

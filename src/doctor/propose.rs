@@ -1,4 +1,4 @@
-//! Lines for `node.toml` that fit this machine: its free ports, what drives them, and a core.
+//! Suggests `node.toml` settings for this machine: free ports, their profiles and a worker core.
 
 use dpdk::KERNEL_DRIVERS;
 use hw_profiles::{Attach, Profile};
@@ -19,45 +19,45 @@ use crate::{
 const AREA: &str = "ports";
 const NET: &str = "/sys/class/net";
 
-/// A port of this machine that takes a cable, or a virtual machine's stand-in for one.
+/// A wired Ethernet port of this machine, or its equivalent in a virtual machine.
 #[derive(Debug)]
 struct Port {
-    /// Nothing while DPDK has the card.
+    /// The kernel interface, or `None` while the NIC is bound for DPDK.
     interface: Option<String>,
-    /// Its address on the PCI bus, and the profile by which DPDK drives it.
+    /// The PCI address and the DPDK profile of the NIC.
     nic: Option<(String, Profile)>,
-    /// Nothing if that can't be seen, as while the interface is down.
+    /// The carrier state, or `None` if it is unknown, for example while the interface is down.
     carrier: Option<bool>,
-    /// What the machine needs it for.
+    /// The reason the host needs this port, if it does.
     used: Option<String>,
 }
 
-/// Tells which ports the machine has; gives the lines if there are enough for a node.
+/// Reports the machine's ports, and returns suggested settings if enough of them are free for a node.
 pub fn suggest_config(system: &System, report: &mut Report) -> Option<String> {
     let (free, used): (Vec<Port>, Vec<Port>) =
         ports(system).into_iter().partition(|port| port.used.is_none());
     for port in used {
         let reason = port.used.as_deref().unwrap_or_default();
-        report.note(AREA, format!("{} stays with the machine: {reason}", port.name()));
+        report.note(AREA, format!("{} is reserved for the host: {reason}", port.name()));
     }
     if !free.is_empty() {
         let names: Vec<String> = free.iter().map(Port::description).collect();
-        report.ok(AREA, format!("free for a node: {}", names.join(", ")));
+        report.ok(AREA, format!("available for a node: {}", names.join(", ")));
     }
     let [lan, link, ..] = &free[..] else {
         let message = format!(
-            "a node needs two free ports, one for clients and one for the cable to the other machine; free here: {}",
+            "a node needs two free ports, one for clients and one for the link to the other machine; found {}",
             free.len()
         );
-        let fix = "take a port out of the machine's network configuration, or add a card, by USB if need be\n\
-                   to see a pair at work on this machine alone: holdfast try";
+        let fix = "remove a port from the host's network configuration, or add a NIC (a USB adapter will do)\nto try out a \
+             pair on this machine only: holdfast try";
         report.warn(AREA, message, fix);
         return None;
     };
     Some(toml(lan, link, system))
 }
 
-/// What `device` may be for a port with this profile: the free ports that the node does not have yet.
+/// Returns candidate `device` values for this profile: the free ports that the node does not use yet.
 pub fn devices(profile: &Profile, config: &NodeConfig, system: &System) -> Vec<String> {
     let node = &config.node;
     let is_new = |device: &String| {
@@ -71,7 +71,7 @@ pub fn devices(profile: &Profile, config: &NodeConfig, system: &System) -> Vec<S
     free.filter_map(device).filter(is_new).collect()
 }
 
-/// Those with a carrier first.
+/// Returns the machine's ports, with those that have a carrier first.
 fn ports(system: &System) -> Vec<Port> {
     let mut ports = Vec::new();
     for nic in profiles::nics(&system.path("/sys")) {
@@ -80,7 +80,7 @@ fn ports(system: &System) -> Vec<Port> {
         let profile = profile.filter(|profile| profile.device.attach == Attach::Pci);
         let on_nic = profile.map(|profile| (nic.address.clone(), profile));
         if nic.interfaces.is_empty() {
-            // Without a driver nobody uses it.
+            // A NIC without a driver cannot be in use.
             let is_free = nic.kernel_driver.is_none_or(|own| KERNEL_DRIVERS.contains(&&*own));
             let used = if is_free { None } else { usage::in_use_reason(&[], system) };
             if on_nic.is_some() {
@@ -91,7 +91,7 @@ fn ports(system: &System) -> Vec<Port> {
         let interfaces = nic.interfaces.into_iter().filter(|name| is_ethernet(name, system));
         ports.extend(interfaces.map(|name| Port::new(name, on_nic.clone(), system)));
     }
-    // Those on other buses, such as USB. Virtual interfaces have no device.
+    // Add ports on other buses, such as USB. Virtual interfaces have no `device` entry.
     let others = system.names(NET).into_iter().filter(|name| {
         system.exists(&format!("{NET}/{name}/device"))
             && is_ethernet(name, system)
@@ -107,7 +107,7 @@ fn ports(system: &System) -> Vec<Port> {
     ports
 }
 
-/// Not Wi-Fi or mobile networks, which the kernel calls types of their own, nor InfiniBand.
+/// Returns whether an interface is Ethernet. Excludes InfiniBand, and Wi-Fi and cellular, which set `DEVTYPE`.
 fn is_ethernet(name: &str, system: &System) -> bool {
     let event = system.read(&format!("{NET}/{name}/uevent")).unwrap_or_default();
     let kind = system.number(&format!("{NET}/{name}/type"));
@@ -120,7 +120,7 @@ impl Port {
         let entries = system.names(&format!("{NET}/{name}"));
         let upper = entries.iter().find_map(|entry| entry.strip_prefix("upper_"));
         let used = usage::in_use_reason(std::slice::from_ref(&name), system)
-            .or_else(|| Some(format!("{} uses it", upper?.escape_debug())));
+            .or_else(|| Some(format!("it is used by {}", upper?.escape_debug())));
         Self { interface: Some(name), nic, carrier, used }
     }
 
@@ -132,27 +132,27 @@ impl Port {
 
     fn description(&self) -> String {
         let state = match (&self.interface, self.carrier) {
-            (None, _) => " (the kernel does not drive it)",
+            (None, _) => " (no kernel driver)",
             (Some(_), None) => " (down)",
-            (Some(_), Some(false)) => " (no cable)",
+            (Some(_), Some(false)) => " (no carrier)",
             (Some(_), Some(true)) => "",
         };
         self.name() + state
     }
 
-    /// Whether this machine can give the card to DPDK while the node's `other` port goes there, too.
+    /// Returns whether this port can be bound for DPDK, assuming that the node's `other` port is bound too.
     fn supports_dpdk(&self, other: &Self, system: &System) -> bool {
         let Some((address, profile)) = &self.nic else { return false };
         let Some(nic) = Nic::find(address, profile, system) else { return false };
         let is_other =
             |address: &String| other.nic.as_ref().is_some_and(|(other, _)| other == address);
-        // Cards that carry less than the usual MTU need more than these lines.
+        // NICs that cannot carry the standard MTU need additional settings.
         nic.unsupported_reason().is_none()
             && nic.iommu_siblings().iter().all(is_other)
             && profile.device.frames(1500).is_some()
     }
 
-    /// The port's profile and device, and its device for `af_packet` if that is another one.
+    /// Returns the port's profile and device, and the device to use with `af_packet` if that differs.
     fn settings(&self, use_dpdk: bool) -> (&str, &str, Option<&str>) {
         match (&self.nic, &self.interface) {
             (Some((address, profile)), interface) if use_dpdk || interface.is_none() => {
@@ -163,10 +163,10 @@ impl Port {
     }
 }
 
-/// The tables of a node's own, with the addresses of the packaged example.
+/// Renders the node-specific tables, using the addresses from the packaged example.
 fn toml(lan: &Port, link: &Port, system: &System) -> String {
     let online = number_list(&system.read("/sys/devices/system/cpu/online").unwrap_or_default());
-    // DPDK's drivers keep a core busy; one must be left.
+    // DPDK drivers busy-poll on one core, so another must remain available.
     let use_dpdk =
         online.len() > 1 && lan.supports_dpdk(link, system) && link.supports_dpdk(lan, system);
     let (profile, lan_device, lan_interface) = lan.settings(use_dpdk);
@@ -176,7 +176,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         name.map_or(String::new(), |name| format!("with {WITHOUT_DPDK}: {}", quoted(name)))
     };
     let kernel = match use_dpdk {
-        true => "or \"af_packet\": slower, and the kernel keeps the ports",
+        true => "or \"af_packet\": slower, but shares the ports with the kernel",
         false => "",
     };
     let link_override = if link_profile == profile { "" } else { link_profile };
@@ -188,13 +188,13 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("name", quoted("left"), "\"right\" on the other machine"),
         ("profile", quoted(profile), kernel),
         ("cores", format!("[{}]", core(lan, &online, system)), ""),
-        ("claim", claim.to_owned(), "in a cloud: what moves the VIP here, see clusters.md"),
+        ("claim", claim.to_owned(), "in a cloud: command that moves the VIP here; see clusters.md"),
         ("\n[node.lan]", String::new(), ""),
         ("device", quoted(lan_device), &alternative(lan_interface)),
-        ("address", quoted("192.0.2.11/24"), "a free one of your network"),
+        ("address", quoted("192.0.2.11/24"), "an unused address in your network"),
         ("gateway", quoted("192.0.2.1"), "your router"),
         ("\n[node.link]", String::new(), ""),
-        ("profile", quoted(link_override), "with af_packet: leave this out"),
+        ("profile", quoted(link_override), "omit with af_packet"),
         ("device", quoted(link_device), &alternative(link_interface)),
         ("address", quoted("10.78.0.1/24"), "10.78.0.2/24 on the other machine"),
     ];
@@ -207,7 +207,7 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
     rows.iter().filter(|(key, value, _)| is_table(key) || is_set(value)).map(line).collect()
 }
 
-/// An isolated core, or else the last one: near the card, where that makes a difference.
+/// Picks an isolated core, or otherwise the last one, preferring the NIC's NUMA node.
 fn core(port: &Port, online: &[u16], system: &System) -> u16 {
     let node = port.nic.as_ref().and_then(|(address, _)| {
         system.number(&format!("/sys/bus/pci/devices/{address}/numa_node"))

@@ -1,4 +1,4 @@
-//! Checks the register: a voter's folder, or etcd.
+//! Checks the register: a voter's state directory, or etcd.
 
 use std::path::Path;
 
@@ -8,15 +8,14 @@ use super::finding::Report;
 use crate::config::{NodeConfig, Register};
 
 const REGISTER: &str = "register";
-/// File systems that write a block elsewhere when it is overwritten, by the numbers that statfs gives
-/// them.
+/// Copy-on-write file systems, which need free space to overwrite a block, with their statfs magic numbers.
 const COPY_ON_WRITE: [(u32, &str); 3] =
     [(0x9123_683e, "btrfs"), (0x2fc1_2fc1, "ZFS"), (0xca45_1a4e, "bcachefs")];
 
-/// Looks at where a voter keeps its memory.
+/// Checks the file system on which a voter stores its state.
 pub fn voter(config: &NodeConfig, report: &mut Report) {
     let Register::Raft(raft) = &config.register else { return };
-    // The first start makes the folder.
+    // The directory is created on first start, so check its nearest existing ancestor.
     let existing = raft.directory.ancestors().find(|directory| directory.exists());
     if let Some(status) = existing.and_then(|directory| rustix::fs::statfs(directory).ok()) {
         validate_disk(&raft.directory, status.f_type as u32, report);
@@ -26,27 +25,28 @@ pub fn voter(config: &NodeConfig, report: &mut Report) {
 fn validate_disk(directory: &Path, kind: u32, report: &mut Report) {
     let directory = directory.display();
     match COPY_ON_WRITE.iter().find(|(number, _)| *number == kind) {
-        None => {
-            report.ok(REGISTER, format!("{directory} can be overwritten when the disk is full"))
-        }
+        None => report.ok(
+            REGISTER,
+            format!("the state in {directory} remains writable when the disk is full"),
+        ),
         Some((_, name)) => report.warn(
             REGISTER,
-            format!("{directory} is on {name}: a full disk would take this node's vote away"),
-            "name a register.folder on ext4 or XFS, or keep room there",
+            format!("{directory} is on {name}: this node cannot vote if the disk fills up"),
+            "set register.folder to a directory on ext4 or XFS, or keep enough disk space free",
         ),
     }
 }
 
-/// Asks etcd, member by member.
+/// Queries each etcd member.
 pub fn etcd(config: &NodeConfig, report: &mut Report) {
     let Register::Etcd(etcd) = &config.register else { return };
     for group in 0..config.cluster.groups {
         let setup = etcd.setup().for_group(group);
         let mut responses = match thread::probe(&setup) {
             Ok(responses) => responses,
-            Err(problem) => return report.note(REGISTER, format!("etcd was not asked: {problem}")),
+            Err(problem) => return report.note(REGISTER, format!("cannot query etcd: {problem}")),
         };
-        // A silent member is reported once.
+        // Report an unresponsive member only once.
         responses.retain(|found| group == 0 || found.exists.is_ok());
         validate(&setup.key, &responses, report);
     }
@@ -58,8 +58,8 @@ fn validate(key: &str, responses: &[ProbeResult], report: &mut Report) {
         let Err(problem) = is_there else { continue };
         let message = format!("etcd at {endpoint}: {problem}");
         let fix = format!(
-            "etcdctl --endpoints {endpoint} endpoint health; where etcd has --listen-client-http-urls, \
-             name one of those in register.endpoints"
+            "etcdctl --endpoints {endpoint} endpoint health; if etcd runs with --listen-client-http-urls, use one of \
+             those URLs in register.endpoints"
         );
         if unresponsive == responses.len() {
             report.error(REGISTER, message, fix);
@@ -68,9 +68,10 @@ fn validate(key: &str, responses: &[ProbeResult], report: &mut Report) {
         }
     }
     if responses.iter().any(|found| found.exists == Ok(true)) {
-        report.ok(REGISTER, format!("etcd answers, and has {key}"));
+        report.ok(REGISTER, format!("etcd is reachable and {key} exists"));
     } else if unresponsive < responses.len() {
-        let message = format!("etcd answers, and has no {key} yet: start one node with --init");
+        let message =
+            format!("etcd is reachable, but {key} does not exist yet: start one node with --init");
         report.note(REGISTER, message);
     }
 }

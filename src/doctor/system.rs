@@ -1,4 +1,4 @@
-//! The machine as files and tools show it. Tests put a folder in the place of `/`.
+//! Access to the machine's system files and tools. Tests substitute a temporary directory for `/`.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -7,14 +7,14 @@ use std::{
     process::Command,
 };
 
-/// Where `/sys` and `/proc` are found, and how tools run.
+/// The root under which `/sys` and `/proc` are found, and the function that runs external tools.
 #[derive(Debug)]
 pub struct System {
     root: PathBuf,
     tools: Tools,
 }
 
-/// Runs a program with its arguments: what it prints, or why it failed.
+/// Runs a program with arguments, and returns its output or an error message.
 type Tools = fn(&str, &[&str]) -> Result<String, String>;
 
 impl Default for System {
@@ -24,31 +24,31 @@ impl Default for System {
 }
 
 impl System {
-    /// A machine whose files lie under `root`, without any tool.
+    /// Creates a mock system rooted at `root`, with no tools installed.
     #[cfg(test)]
     pub fn under(root: &Path) -> Self {
         Self::with_tools(root, |program, _| Err(format!("{program} is not installed")))
     }
 
-    /// A machine whose files lie under `root`, and whose tools answer as `tools` does.
+    /// Creates a mock system rooted at `root`, whose tools are simulated by `tools`.
     #[cfg(test)]
     pub fn with_tools(root: &Path, tools: Tools) -> Self {
         Self { root: root.into(), tools }
     }
 
-    /// Runs a tool of this machine: what it prints, or why it failed.
+    /// Runs an external tool and returns its output or an error message.
     pub fn run(&self, program: &str, args: &[&str]) -> Result<String, String> {
         (self.tools)(program, args)
     }
 
-    /// Writes to a file of the kernel, which must be there.
+    /// Writes to an existing kernel file, such as a sysfs attribute.
     pub fn write(&self, path: &str, text: &str) -> Result<(), String> {
         let file = OpenOptions::new().write(true).truncate(true).open(self.path(path));
         let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
         written.map_err(|error| format!("{path}: {error}"))
     }
 
-    /// Writes a file that outlasts a boot, also one after a power cut in the next moment, and its folder.
+    /// Writes a file atomically and syncs it, so that it survives a power failure. Creates the directory if needed.
     pub fn write_durably(&self, path: &str, text: &str) -> Result<(), String> {
         let file = self.path(path);
         let write = || {
@@ -64,27 +64,27 @@ impl System {
         write().map_err(|error: io::Error| format!("{path}: {error}"))
     }
 
-    /// `path` on this machine; `path` is absolute.
+    /// Resolves the absolute `path` against this system's root.
     pub fn path(&self, path: &str) -> PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
 
-    /// Whether `path` is there.
+    /// Returns whether `path` exists.
     pub fn exists(&self, path: &str) -> bool {
         self.path(path).exists()
     }
 
-    /// A file's text without surrounding space; nothing when it can't be read.
+    /// Returns the trimmed contents of a file, or `None` if it cannot be read.
     pub fn read(&self, path: &str) -> Option<String> {
         fs::read_to_string(self.path(path)).ok().map(|text| text.trim().to_owned())
     }
 
-    /// A file that holds one number.
+    /// Reads a file that contains a single number.
     pub fn number(&self, path: &str) -> Option<u64> {
         self.read(path)?.parse().ok()
     }
 
-    /// Names in a folder, sorted; none when it can't be read.
+    /// Returns the sorted entry names of a directory, or an empty list if it cannot be read.
     pub fn names(&self, path: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(path)).into_iter().flatten().flatten();
         let mut names: Vec<String> =
@@ -93,14 +93,14 @@ impl System {
         names
     }
 
-    /// The last part of what a symbolic link points at.
+    /// Returns the last component of a symbolic link's target.
     pub fn link_name(&self, path: &str) -> Option<String> {
         let target = fs::read_link(self.path(path)).ok()?;
         target.file_name()?.to_str().map(ToOwned::to_owned)
     }
 }
 
-/// What a tool prints; nothing when it is missing or fails.
+/// Returns the output of a tool, or `None` if the tool is missing or fails.
 pub fn output_of(program: &str, args: &[&str]) -> Option<String> {
     run(program, args).ok()
 }
@@ -118,7 +118,7 @@ fn run(program: &str, args: &[&str]) -> Result<String, String> {
     Err(format!("`{program} {}` failed: {}", args.join(" "), stderr.join("; ")))
 }
 
-/// Numbers of a list such as `0-3,8`, as the kernel writes sets of cores.
+/// Parses a list in the kernel's CPU list format, such as `0-3,8`.
 pub fn number_list(text: &str) -> Vec<u16> {
     let mut numbers = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -130,7 +130,7 @@ pub fn number_list(text: &str) -> Vec<u16> {
     numbers
 }
 
-/// Whether a folder may be written by this process.
+/// Returns whether this process can write to a directory.
 pub fn is_writable(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
 }

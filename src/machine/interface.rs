@@ -3,7 +3,7 @@
 use super::Outcome;
 use crate::doctor::system::System;
 
-/// What glues segments into frames that are larger than a port's ring takes, as `ethtool` switches and as it lists it.
+/// Offloads that coalesce segments into frames too large for a port's ring, as `ethtool` option and feature name.
 const COALESCING_OFFLOADS: [(&str, &str); 3] = [
     ("gro", "generic-receive-offload"),
     ("lro", "large-receive-offload"),
@@ -13,9 +13,9 @@ const COALESCING_OFFLOADS: [(&str, &str); 3] = [
 /// The limit for GRO. The kernel's default of 65,536 bytes excludes the Ethernet header, and a port's buffers are smaller.
 const GRO_MAX_SIZE: u32 = 65_000;
 
-/// Brings an interface up, wide enough, and switches off what the port cannot take. `gro` may stay on.
+/// Brings an interface up, raises its MTU and disables unsupported offloads. If `gro` is set, GRO may stay on.
 pub fn prepare(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut Outcome) {
-    // Not /sys/class/net: that shows the namespace of whoever mounted /sys.
+    // Avoid /sys/class/net, which shows the network namespace of the process that mounted /sys.
     match system.run("ip", &["-o", "-d", "link", "show", "dev", name]) {
         Ok(link) => {
             if let Some(trunk) = trunk_of(&link) {
@@ -47,11 +47,11 @@ pub fn prepare(name: &str, mtu: u16, gro: bool, system: &System, outcome: &mut O
         Ok(features) => {
             for switch in offloads_to_disable(&features, gro) {
                 let result = system.run("ethtool", &["-K", name, switch, "off"]);
-                record(result, format!("switched {switch} of {name} off"), outcome);
+                record(result, format!("disabled {switch} on {name}"), outcome);
             }
         }
         Err(error) => {
-            let risk = "uploads all but stand still if the interface glues frames together";
+            let risk = "uploads may stall if the interface coalesces frames";
             outcome.warnings.push(format!("{error}: {risk}"));
         }
     }
@@ -64,13 +64,13 @@ fn record(result: Result<String, String>, done: String, outcome: &mut Outcome) {
     }
 }
 
-/// The interface that a VLAN is on: frames are glued together there. Reads `4: eth1.120@eth1: <… vlan protocol 802.1Q id 120 …`.
+/// Returns a VLAN's parent, where coalescing happens, from `4: eth1.120@eth1: <… vlan protocol 802.1Q id 120 …`.
 fn trunk_of(link: &str) -> Option<&str> {
     let name = link.split_whitespace().nth(1).filter(|_| link.contains(" vlan protocol "))?;
     name.trim_end_matches(':').split_once('@').map(|(_, trunk)| trunk)
 }
 
-/// Reads `2: eth1: <BROADCAST,MULTICAST,UP,LOWER_UP> mtu 1500 …`.
+/// Returns whether the `UP` flag is set in a line such as `2: eth1: <BROADCAST,MULTICAST,UP,LOWER_UP> mtu 1500 …`.
 fn is_up(link: &str) -> bool {
     let flags = link.split_once('<').and_then(|(_, rest)| rest.split_once('>'));
     flags.is_some_and(|(flags, _)| flags.split(',').any(|flag| flag == "UP"))
@@ -81,14 +81,14 @@ fn setting_of(link: &str, name: &str) -> Option<u32> {
     words.next()?.parse().ok()
 }
 
-/// Switches of what glues frames together and can be turned off, by what `ethtool -k` prints.
+/// Returns the `ethtool -K` options of the coalescing offloads to disable, given the output of `ethtool -k`.
 pub fn offloads_to_disable(features: &str, gro: bool) -> Vec<&'static str> {
     let on = COALESCING_OFFLOADS.iter().filter(|(_, feature)| can_disable(features, feature));
     // With LRO some drivers do not mark coalesced frames, and a packet socket drops those.
     on.map(|(switch, _)| *switch).filter(|switch| !gro || *switch == "lro").collect()
 }
 
-/// Whether `ethtool -k` lists a feature as on, and as one that can be changed.
+/// Returns whether `ethtool -k` lists a feature as enabled and not fixed.
 fn can_disable(features: &str, feature: &str) -> bool {
     let state =
         |line: &str| line.trim().strip_prefix(feature)?.strip_prefix(": ").map(str::to_owned);
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// `eth1` is down and has GRO on, `eth2` is ready.
+    /// Mock tools for two interfaces: `eth1` is down with GRO enabled, and `eth2` needs no changes.
     fn tools(program: &str, args: &[&str]) -> Result<String, String> {
         let text = match (program, args) {
             ("ip", ["-o", "-d", "link", "show", "dev", "eth1"]) => {
@@ -132,7 +132,7 @@ mod tests {
         let expected = [
             "set the MTU of interface eth1 to 9000",
             "brought interface eth1 up",
-            "switched gro of eth1 off",
+            "disabled gro on eth1",
         ];
         assert_eq!(outcome.done, expected);
         assert_eq!(outcome.warnings, [""; 0]);
@@ -152,7 +152,7 @@ mod tests {
             });
         let mut outcome = Outcome::default();
         prepare("eth1.120", 1500, false, &system, &mut outcome);
-        assert_eq!(outcome.done, ["brought interface eth1 up", "switched gro of eth1 off"]);
+        assert_eq!(outcome.done, ["brought interface eth1 up", "disabled gro on eth1"]);
     }
 
     #[test]

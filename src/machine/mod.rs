@@ -20,36 +20,36 @@ use crate::{
 };
 use nic::Nic;
 
-/// The command that does the same by hand, where the node itself may not; [`with_config_path`] names the file.
+/// The command that performs this setup manually if the node lacks permission. [`with_config_path`] fills in FILE.
 pub const FIX_COMMAND: &str = "holdfast doctor -c FILE --fix";
 
-/// Puts the node's file where a text names [`FIX_COMMAND`].
+/// Substitutes the configuration file's path wherever `text` contains [`FIX_COMMAND`].
 pub fn with_config_path(text: &str, file: &Path) -> String {
     text.replace("doctor -c FILE", &format!("doctor -c {}", file.display()))
 }
 
-/// What became of it.
+/// The result of preparing the machine.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// What was changed.
+    /// Descriptions of the changes made.
     pub done: Vec<String>,
-    /// What a node may run without.
+    /// Problems that do not prevent the node from running.
     pub warnings: Vec<String>,
-    /// Cards that the node can't have, by the place of their port in the configuration.
+    /// NICs that the node cannot use, each with the name of its port in the configuration.
     pub refused: Vec<(&'static str, Refusal)>,
 }
 
-/// Why the node can't have a card, and what to do.
+/// The reason the node cannot use a NIC, and the remedy.
 #[derive(Debug)]
 pub struct Refusal {
     pub message: String,
     pub fix: String,
 }
 
-/// Makes the machine ready for a node that starts with this `file`.
+/// Prepares the machine for a node that is starting with the configuration in `file`.
 ///
 /// # Errors
-/// The machine itself uses one of the node's cards, or a card can't be had.
+/// Fails if one of the node's NICs is in use by the host or cannot be bound.
 pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
     let system = System::default();
     let mut outcome = Outcome::default();
@@ -67,18 +67,18 @@ pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One port of a node, as the machine has to know it.
+/// The settings of a node's port that are relevant to machine setup.
 #[derive(Debug)]
 pub struct Port<'a> {
-    /// Its place in the configuration, below `node`.
+    /// The name of the port's table under `node` in the configuration.
     pub area: &'static str,
     pub device: &'a str,
-    /// Bytes.
+    /// The MTU in bytes.
     pub mtu: u16,
     pub profile: &'a Profile,
 }
 
-/// All ports of a node: that on the service LAN, then the links.
+/// Returns all ports of a node: the service LAN port first, then the links.
 pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let (device, mtu) = (node.lan.device.as_str(), config.cluster.mtu);
@@ -91,7 +91,7 @@ pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
     [lan].into_iter().chain(links)
 }
 
-/// Changes what is not as the node's ports need it, and nothing else.
+/// Prepares the node's ports, changing only the settings that do not already meet its requirements.
 pub fn prepare_ports(config: &NodeConfig, system: &System, outcome: &mut Outcome) {
     for port in ports(config) {
         if port.profile.device.is_interface() {

@@ -1,4 +1,4 @@
-//! PCI cards that DPDK drives itself: beside which kernel driver they are, and how they get there.
+//! PCI NICs that DPDK drives directly: selects the required kernel driver and binds the NIC to it.
 
 use std::{
     thread,
@@ -13,29 +13,29 @@ use crate::{doctor::system::System, profiles};
 
 const DEVICES: &str = "/sys/bus/pci/devices";
 const DRIVERS: &str = "/sys/bus/pci/drivers";
-/// DPDK's drivers for cards without the interrupts that `uio_pci_generic` wants.
+/// DPDK drivers for NICs that lack the INTx interrupts required by `uio_pci_generic`.
 const WITHOUT_INTX: [&str; 3] = ["net_iavf", "net_ixgbe_vf", "net_gve"];
-/// For a driver that takes its devices in the background.
+/// Time allowed for a driver that probes its devices asynchronously.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A card on the PCI bus, and the kernel driver that the node needs there.
+/// A PCI NIC and the kernel driver that it must be bound to.
 #[derive(Debug)]
 pub struct Nic<'a> {
     pub address: String,
-    /// The profile's driver, or what takes its place without an IOMMU.
+    /// The profile's kernel driver, or its substitute on a machine without an IOMMU.
     pub target_driver: &'a str,
     directory: String,
     system: &'a System,
 }
 
-/// The kernel's interfaces on a PCI device; those of virtio cards are one level further down.
+/// Returns the kernel interfaces of a PCI device. For virtio NICs, they are one directory level deeper.
 fn interfaces(directory: &str, system: &System) -> Vec<String> {
     let inner = system.names(directory).into_iter().filter(|name| name.starts_with("virtio"));
     let directories = inner.map(|name| format!("{directory}/{name}")).chain([directory.to_owned()]);
     directories.flat_map(|directory| system.names(&format!("{directory}/net"))).collect()
 }
 
-/// The PCI address of the card that an interface is on.
+/// Returns the PCI address of the NIC that `interface` belongs to.
 pub fn address_of(interface: &str, system: &System) -> Option<String> {
     let has_interface = |address: &String| {
         interfaces(&format!("{DEVICES}/{address}"), system).iter().any(|name| name == interface)
@@ -43,7 +43,7 @@ pub fn address_of(interface: &str, system: &System) -> Option<String> {
     system.names(DEVICES).into_iter().find(has_interface)
 }
 
-/// Whether an interface is that of a card whose network delivers to the card's own address alone, as clouds do.
+/// Returns whether `interface` is on a cloud NIC, whose network delivers frames only to the NIC's own address.
 pub fn is_cloud_nic(interface: &str, system: &System) -> bool {
     let nics = profiles::nics(&system.path("/sys"));
     let nic = nics.iter().find(|nic| nic.interfaces.iter().any(|name| name == interface));
@@ -52,9 +52,9 @@ pub fn is_cloud_nic(interface: &str, system: &System) -> bool {
 }
 
 impl<'a> Nic<'a> {
-    /// Nothing: the port is no PCI card, or the card is not there.
+    /// Looks up the NIC of a port. Returns `None` if the port is not a PCI device or the device does not exist.
     pub fn find(device: &str, profile: &'a Profile, system: &'a System) -> Option<Self> {
-        // Options of DPDK's driver may follow, and the domain may be left out.
+        // The address may be followed by DPDK driver options, and the PCI domain may be omitted.
         let address = device.split(',').next().unwrap_or(device);
         let address = match address.matches(':').count() {
             1 => format!("0000:{address}"),
@@ -78,14 +78,14 @@ impl<'a> Nic<'a> {
         Some(Self { address, target_driver, directory, system })
     }
 
-    /// The kernel driver that has the card.
+    /// Returns the kernel driver that the NIC is currently bound to.
     pub fn driver(&self) -> Option<String> {
         self.system.link_name(&format!("{}/driver", self.directory))
     }
 
-    /// Whether DPDK can use the card as it is.
+    /// Returns whether DPDK can use the NIC without rebinding it.
     pub fn is_ready(&self) -> bool {
-        // DPDK's drivers for these cards work through the kernel's own, and through no other.
+        // The Mellanox drivers are bifurcated: DPDK works only through the native kernel driver.
         let through_kernel = self.target_driver.starts_with("mlx");
         self.target_driver.is_empty()
             || self.driver().is_some_and(|driver| {
@@ -94,12 +94,12 @@ impl<'a> Nic<'a> {
             })
     }
 
-    /// Whether the kernel has the wanted driver, so that no module needs loading.
+    /// Returns whether the required driver is already loaded or built into the kernel.
     pub fn has_module(&self) -> bool {
         self.system.exists(&format!("{DRIVERS}/{}", self.target_driver))
     }
 
-    /// Why this machine can't give the card to DPDK at all, and what works.
+    /// Returns the reason this machine cannot bind the NIC for DPDK at all, with an alternative.
     pub fn unsupported_reason(&self) -> Option<Refusal> {
         let Self { address, target_driver, .. } = self;
         if self.is_ready() {
@@ -107,24 +107,24 @@ impl<'a> Nic<'a> {
         }
         let lockdown = self.system.read("/sys/kernel/security/lockdown").unwrap_or_default();
         let obstacle = if !self.may_have_module() {
-            "this kernel does not have"
+            "this kernel does not provide"
         } else if self.lacks_iommu() && !lockdown.is_empty() && !lockdown.contains("[none]") {
-            // kernel_lockdown(7): no direct access to PCI devices.
-            "Secure Boot keeps from it"
+            // Lockdown prohibits direct access to PCI devices; see kernel_lockdown(7).
+            "cannot be used with Secure Boot"
         } else {
             return None;
         };
         let interface = self.interfaces().into_iter().next();
         let interface = toml::Value::from(interface.unwrap_or_else(|| "its interface".into()));
         let mut fix =
-            format!("leave it to the kernel: profile = \"af_packet\", device = {interface}");
+            format!("keep the kernel driver: profile = \"af_packet\", device = {interface}");
         let mut condition = "";
         if self.lacks_iommu() {
-            condition = "without an IOMMU ";
-            fix += "\nor switch the IOMMU on, in the BIOS (VT-d, AMD-Vi) or the hypervisor";
+            condition = "without an IOMMU, ";
+            fix += "\nor enable the IOMMU in the BIOS (VT-d, AMD-Vi) or the hypervisor";
         }
         let message = format!(
-            "{address} can't be given to DPDK: {condition}it needs the kernel module {target_driver}, which {obstacle}"
+            "cannot bind {address} for DPDK: {condition}it requires the kernel module {target_driver}, which {obstacle}"
         );
         Some(Refusal { message, fix })
     }
@@ -136,20 +136,20 @@ impl<'a> Nic<'a> {
     fn may_have_module(&self) -> bool {
         let release = self.system.read("/proc/sys/kernel/osrelease").unwrap_or_default();
         let modules = self.system.read(&format!("/lib/modules/{release}/modules.dep"));
-        // Without the list only `modprobe` knows.
+        // If the module list is unavailable, assume that the module exists and let `modprobe` decide.
         self.has_module()
             || modules
                 .is_none_or(|modules| modules.contains(&format!("/{}.ko", self.target_driver)))
     }
 
-    /// Cards that must leave the kernel together with this one, since they share its IOMMU group.
+    /// Returns the other devices in this NIC's IOMMU group that would also have to be unbound from their drivers.
     pub fn iommu_siblings(&self) -> Vec<String> {
         if self.target_driver != "vfio-pci" {
             return Vec::new();
         }
         let must_unbind = |address: &String| {
             let driver = self.system.link_name(&format!("{DEVICES}/{address}/driver"));
-            // Bridges may keep theirs.
+            // PCI bridges can keep their driver.
             let may_stay = |driver: &str| driver == "pcieport" || KERNEL_DRIVERS.contains(&driver);
             *address != self.address && driver.is_some_and(|driver| !may_stay(&driver))
         };
@@ -157,13 +157,13 @@ impl<'a> Nic<'a> {
         group.into_iter().filter(must_unbind).collect()
     }
 
-    /// The kernel's interfaces on this card.
+    /// Returns the kernel interfaces of this NIC.
     pub fn interfaces(&self) -> Vec<String> {
         interfaces(&self.directory, self.system)
     }
 
-    /// Interfaces that DPDK takes from the kernel. Where both drive the card, the kernel's one receives nothing for its
-    /// own address any more (DPDK's guide to mlx5), and only the first port is used.
+    /// Returns the interfaces that the kernel loses to DPDK. With a bifurcated driver, only the first port is used, and
+    /// its kernel interface stops receiving traffic for its own address (see the DPDK mlx5 guide).
     fn taken_interfaces(&self) -> Vec<String> {
         let is_first = |name: &String| {
             let index = self.system.number(&format!("/sys/class/net/{name}/dev_port"));
@@ -172,9 +172,9 @@ impl<'a> Nic<'a> {
         self.interfaces().into_iter().filter(is_first).collect()
     }
 
-    /// Why the node must not take the card, unless an administrator has given it away.
+    /// Returns the reason the host needs this NIC, unless an administrator has released it with `--take`.
     pub fn used_by_host(&self) -> Option<Refusal> {
-        // Without a driver nobody uses it.
+        // A NIC without a driver cannot be in use.
         let driver = self.driver()?;
         let interfaces = self.taken_interfaces();
         if self.is_ready() && interfaces.is_empty() || persist::is_taken(self, self.system) {
@@ -183,19 +183,21 @@ impl<'a> Nic<'a> {
         let reason = usage::in_use_reason(&interfaces, self.system)?;
         let address = &self.address;
         let message = match self.is_ready() {
-            true => format!("{address} can't serve a node as well: {reason}"),
-            false => format!("{address} stays with the kernel's driver {driver}: {reason}"),
+            true => format!("cannot share {address} with the host: {reason}"),
+            false => {
+                format!("refusing to unbind {address} from the kernel driver {driver}: {reason}")
+            }
         };
         Some(Refusal {
             message,
             fix: format!(
-                "choose another card, or take this one out of the machine's network configuration\n\
-                 if the machine has another way in: {FIX_COMMAND} --take {address}"
+                "choose another NIC, or remove this one from the host's network configuration\nif the host is also \
+                 reachable through another interface: {FIX_COMMAND} --take {address}"
             ),
         })
     }
 
-    /// Gives the card to the driver that DPDK needs; describes the change, if any.
+    /// Binds the NIC to the driver that DPDK requires. Returns a description of the change, if any.
     pub fn bind_for_dpdk(&self) -> Result<Option<String>, Refusal> {
         if let Some(refusal) = self.used_by_host() {
             return Err(refusal);
@@ -208,7 +210,7 @@ impl<'a> Nic<'a> {
         }
         let Self { address, target_driver, .. } = self;
         let refuse = |error: String, fix: &str| {
-            let message = format!("{address} can't be given to {target_driver}: {error}");
+            let message = format!("cannot bind {address} to {target_driver}: {error}");
             Refusal { message, fix: fix.to_owned() }
         };
         if !self.has_module() {
@@ -217,13 +219,13 @@ impl<'a> Nic<'a> {
         }
         let before = self.driver();
         self.bind(before.is_some()).map_err(|error| {
-            // Better the former driver than none.
+            // Restore the previous driver rather than leave the NIC unbound.
             let _ = self.system.write(&format!("{}/driver_override", self.directory), "\n");
             let _ = self.system.write("/sys/bus/pci/drivers_probe", address);
-            refuse(error, "`dmesg` may say why; as root, /sys must be writable")
+            refuse(error, "check `dmesg` for the cause; binding requires root and a writable /sys")
         })?;
-        let before = before.map_or(String::new(), |driver| format!(", which {driver} had,"));
-        Ok(Some(format!("gave {address}{before} to {target_driver}")))
+        let before = before.map_or(String::new(), |driver| format!(" (previously {driver})"));
+        Ok(Some(format!("bound {address}{before} to {target_driver}")))
     }
 
     fn bind(&self, is_bound: bool) -> Result<(), String> {
@@ -236,7 +238,7 @@ impl<'a> Nic<'a> {
         let deadline = Instant::now() + BIND_TIMEOUT;
         while self.driver().as_deref() != Some(*target_driver) {
             if Instant::now() > deadline {
-                return Err("the driver did not take it".to_owned());
+                return Err("the driver did not claim the device".to_owned());
             }
             thread::sleep(Duration::from_millis(5));
         }
@@ -258,7 +260,7 @@ mod tests {
     const ADDRESS: &str = "0000:00:03.0";
     const DEVICE: &str = "sys/bus/pci/devices/0000:00:03.0";
 
-    /// A machine with a virtio card that has the interface eth1, and a kernel that binds it.
+    /// Creates a mock machine with a virtio NIC that is bound to its kernel driver and has the interface eth1.
     fn machine(iommu: bool) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         let device = root.path().join(DEVICE);
@@ -277,7 +279,7 @@ mod tests {
         root
     }
 
-    /// Does what the kernel does with one card: unbinds it, then binds it to `driver_override`.
+    /// Simulates the kernel for one NIC: unbinds it, then binds it to `driver_override`.
     fn start_kernel(root: &Path) -> thread::JoinHandle<()> {
         let pipe = |path: &str| -> PathBuf {
             let path = root.join("sys/bus/pci").join(path);
@@ -313,10 +315,10 @@ mod tests {
             let system = System::with_tools(root.path(), no_addresses);
             let nic = Nic::find("00:03.0", &profile, &system).unwrap();
             let done = nic.bind_for_dpdk().unwrap().unwrap();
-            assert_eq!(done, format!("gave {ADDRESS}, which virtio-pci had, to {driver}"));
+            assert_eq!(done, format!("bound {ADDRESS} (previously virtio-pci) to {driver}"));
             kernel.join().unwrap();
             assert_eq!(nic.driver().as_deref(), Some(driver));
-            assert_eq!(nic.bind_for_dpdk().unwrap(), None, "nothing is left to do");
+            assert_eq!(nic.bind_for_dpdk().unwrap(), None, "the NIC is already bound");
         }
     }
 
@@ -327,8 +329,7 @@ mod tests {
         let system = System::with_tools(root.path(), default_route);
         let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
         let refusal = nic.bind_for_dpdk().unwrap_err();
-        let expected = "0000:00:03.0 stays with the kernel's driver virtio-pci: the machine's default route \
-                        leads through it (eth1)";
+        let expected = "refusing to unbind 0000:00:03.0 from the kernel driver virtio-pci: the host's default route uses eth1";
         assert_eq!(refusal.message, expected);
         assert!(refusal.fix.contains("--take 0000:00:03.0"), "{}", refusal.fix);
         assert_eq!(nic.driver().as_deref(), Some("virtio-pci"));
@@ -361,11 +362,12 @@ mod tests {
         let system = System::with_tools(root.path(), default_route);
         let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
         let refusal = nic.bind_for_dpdk().unwrap_err();
-        let expected = "0000:00:03.0 can't serve a node as well: the machine's default route leads through it (eth1)";
+        let expected =
+            "cannot share 0000:00:03.0 with the host: the host's default route uses eth1";
         assert_eq!(refusal.message, expected);
         let dev_port = root.path().join("sys/class/net/eth1/dev_port");
         fs::write(&dev_port, "1\n").unwrap();
-        assert_eq!(nic.bind_for_dpdk().unwrap(), None, "the node uses the card's first port");
+        assert_eq!(nic.bind_for_dpdk().unwrap(), None, "the node uses only the NIC's first port");
         fs::write(&dev_port, "0\n").unwrap();
         persist::take(&nic, &system).unwrap();
         assert_eq!(nic.bind_for_dpdk().unwrap(), None);
@@ -386,7 +388,9 @@ mod tests {
         let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
         let refusal = nic.bind_for_dpdk().unwrap_err();
         assert!(
-            refusal.message.contains("the kernel module igb_uio, which this kernel does not have")
+            refusal
+                .message
+                .contains("the kernel module igb_uio, which this kernel does not provide")
         );
         assert!(
             refusal.fix.contains("profile = \"af_packet\", device = \"eth1\""),
@@ -399,7 +403,10 @@ mod tests {
         let lockdown = root.path().join("sys/kernel/security/lockdown");
         fs::write(&lockdown, "none [integrity] confidentiality\n").unwrap();
         assert!(
-            nic.unsupported_reason().unwrap().message.ends_with("which Secure Boot keeps from it")
+            nic.unsupported_reason()
+                .unwrap()
+                .message
+                .ends_with("which cannot be used with Secure Boot")
         );
         fs::write(&lockdown, "[none] integrity confidentiality\n").unwrap();
         assert!(nic.unsupported_reason().is_none());
@@ -433,7 +440,7 @@ mod tests {
             symlink(Path::new("../../drivers").join(bound), &driver).unwrap();
             let profile = hw_profiles::load(profile, None).unwrap();
             let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
-            assert_eq!(nic.is_ready(), ready, "{} beside {bound}", profile.name);
+            assert_eq!(nic.is_ready(), ready, "{} bound to {bound}", profile.name);
         }
     }
 }

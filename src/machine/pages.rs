@@ -1,15 +1,15 @@
-//! Hugepages: how many there are, and those that a node still needs.
+//! Counts hugepages and reserves any that the node still needs.
 
 use super::{FIX_COMMAND, Outcome};
 use crate::{config::NodeConfig, doctor::system::System, run::ports};
 
 const DIRECTORY: &str = "/sys/kernel/mm/hugepages";
 const MOUNT: &str = "/dev/hugepages";
-/// The size that is reserved when pages are missing.
+/// The page size used for new reservations, in MiB.
 const PAGE_MIB: u64 = 2;
 const COUNT: &str = "/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages";
 
-/// Reserved pages of all sizes.
+/// The reserved hugepages of all sizes.
 #[derive(Debug)]
 pub struct Pages {
     pub total: u64,
@@ -17,7 +17,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// What the kernel has now.
+    /// Reads the current counts from the kernel.
     pub fn read(system: &System) -> Self {
         let mut pages = Self { total: 0, free_mib: 0 };
         for name in system.names(DIRECTORY) {
@@ -31,26 +31,26 @@ impl Pages {
     }
 }
 
-/// What EAL takes at the start, in MiB.
+/// Returns the hugepage memory that EAL allocates at startup, in MiB.
 pub fn needed_mib(config: &NodeConfig) -> u64 {
     let with_pages = config.profiles.iter().any(|profile| profile.eal.hugepages);
     if with_pages { ports::memory_mib(config).unwrap_or(0).into() } else { 0 }
 }
 
-/// How many pages of 2 MiB there must be for this node to have enough; nothing if it has.
+/// Returns the total number of 2 MiB pages to reserve for this node, or `None` if enough are free already.
 pub fn target_count(config: &NodeConfig, system: &System) -> Option<u64> {
     let missing =
         needed_mib(config).checked_sub(Pages::read(system).free_mib).filter(|mib| *mib > 0)?;
     Some(system.number(COUNT).unwrap_or(0) + missing.div_ceil(PAGE_MIB))
 }
 
-/// Whether DPDK has a place to take pages from.
+/// Returns whether hugetlbfs is mounted, which DPDK requires to allocate hugepages.
 pub fn is_mounted(system: &System) -> bool {
     let mounts = system.read("/proc/mounts").unwrap_or_default();
     mounts.lines().any(|line| line.split(' ').nth(2) == Some("hugetlbfs"))
 }
 
-/// Reserves what is missing. Gives the count of pages if that has changed.
+/// Reserves any missing hugepages. Returns the requested page count if it changed.
 pub fn reserve(config: &NodeConfig, system: &System, outcome: &mut Outcome) -> Option<u64> {
     if needed_mib(config) > 0 && !is_mounted(system) {
         let mounted = system
@@ -65,17 +65,17 @@ pub fn reserve(config: &NodeConfig, system: &System, outcome: &mut Outcome) -> O
     if let Err(error) = system.write(COUNT, &target.to_string()) {
         outcome
             .warnings
-            .push(format!("hugepages can't be reserved: {error}. As root: {FIX_COMMAND}"));
+            .push(format!("cannot reserve hugepages: {error}; run as root: {FIX_COMMAND}"));
         return None;
     }
     let reserved = system.number(COUNT).unwrap_or(0);
     if reserved < target {
         outcome.warnings.push(format!(
-            "the kernel has room for {reserved} of {target} hugepages. After a boot there is more: {FIX_COMMAND} has them \
-             reserved then"
+            "the kernel could reserve only {reserved} of {target} hugepages; run {FIX_COMMAND} to reserve them at boot, when \
+             more memory is available"
         ));
     } else {
-        outcome.done.push(format!("reserved hugepages: {target} of 2 MiB"));
+        outcome.done.push(format!("reserved {target} hugepages of 2 MiB"));
     }
     Some(target)
 }
@@ -103,12 +103,16 @@ mod tests {
         let target = 100 + needed_mib(&config) / 2 - 30;
         assert_eq!(reserve(&config, &system, &mut outcome), Some(target));
         assert_eq!(system.number(COUNT), Some(target));
-        assert_eq!(outcome.done, [format!("reserved hugepages: {target} of 2 MiB")]);
+        assert_eq!(outcome.done, [format!("reserved {target} hugepages of 2 MiB")]);
 
         fs::write(pool.join("free_hugepages"), "4000\n").unwrap();
         assert_eq!(reserve(&config, &system, &mut outcome), None);
         let af_packet = testing::config_with_profile("af_packet");
         fs::write(pool.join("free_hugepages"), "0\n").unwrap();
-        assert_eq!(reserve(&af_packet, &system, &mut outcome), None, "it runs on plain memory");
+        assert_eq!(
+            reserve(&af_packet, &system, &mut outcome),
+            None,
+            "af_packet does not need hugepages"
+        );
     }
 }

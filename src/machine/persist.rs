@@ -1,44 +1,44 @@
-//! Files that outlast a boot: what the machine does before the node starts, and which cards it was given.
+//! Settings that persist across reboots: boot-time setup, and the NICs that were released to the node.
 
 use super::nic::Nic;
 use crate::doctor::system::System;
 
-/// Modules that systemd loads at each boot, one a line.
+/// The list of modules that systemd loads at boot, one per line.
 pub const MODULES: &str = "/etc/modules-load.d/holdfast.conf";
-/// Hugepages are easiest to have before memory is in pieces.
+/// The sysctl file that reserves hugepages at boot, before memory becomes fragmented.
 pub const PAGES: &str = "/etc/sysctl.d/80-holdfast.conf";
-/// Cards that the node may take though the machine has addresses there, one a line.
+/// The list of NICs that the node may take even though the host has addresses on them, one per line.
 const TAKEN: &str = "/etc/holdfast/taken-cards";
 
-/// Has a module loaded at each boot; describes the change, if any.
+/// Configures a module to load at boot. Returns a description of the change, if any.
 pub fn module(name: &str, system: &System) -> Result<Option<String>, String> {
     let is_new = add_line(MODULES, name, system)?;
-    Ok(is_new.then(|| format!("{name} is loaded at each boot: {MODULES}")))
+    Ok(is_new.then(|| format!("configured {name} to load at boot in {MODULES}")))
 }
 
-/// Has as many hugepages of 2 MiB reserved at each boot.
+/// Configures `count` hugepages of 2 MiB to be reserved at boot.
 pub fn pages(count: u64, system: &System) -> Result<Option<String>, String> {
-    // Where another size is the default one, this setting would count pages of that size.
+    // `vm.nr_hugepages` counts pages of the default size, so skip it if that size is not 2 MiB.
     let meminfo = system.read("/proc/meminfo").unwrap_or_default();
     let size = meminfo.lines().find_map(|line| line.strip_prefix("Hugepagesize:"));
     if size.map(str::trim) != Some("2048 kB") {
         return Ok(None);
     }
     system.write_durably(PAGES, &format!("vm.nr_hugepages={count}\n"))?;
-    Ok(Some(format!("{count} hugepages are reserved at each boot: {PAGES}")))
+    Ok(Some(format!("configured {count} hugepages to be reserved at boot in {PAGES}")))
 }
 
-/// Lets the node have a card from now on, whatever the machine uses it for.
+/// Permanently allows the node to take a NIC, even if the host uses it.
 pub fn take(nic: &Nic<'_>, system: &System) -> Result<(), String> {
     add_line(TAKEN, &identity(nic, system), system).map(|_| ())
 }
 
-/// Whether an administrator has given this card away.
+/// Returns whether an administrator has released this NIC to the node.
 pub fn is_taken(nic: &Nic<'_>, system: &System) -> bool {
     has_line(&system.read(TAKEN).unwrap_or_default(), &identity(nic, system))
 }
 
-/// A new card may give others new places on the bus, so its MAC addresses count, too.
+/// Identifies a NIC by PCI address and MAC addresses, because adding a NIC can renumber the bus.
 fn identity(nic: &Nic<'_>, system: &System) -> String {
     let mac = |name: &String| system.read(&format!("/sys/class/net/{name}/address"));
     let macs: Vec<String> = nic.interfaces().iter().filter_map(mac).collect();

@@ -1,15 +1,15 @@
 //! The priority of the kernel threads that process packets on the workers' cores.
 //!
-//! Under load, Linux hands soft interrupts to the thread `ksoftirqd/N`, which runs at nice 0. A worker at nice -20 that
-//! polls for a confirmation leaves that thread about 1 % of the core. The confirmation, and every other packet whose
-//! interrupt lands on that core, then waits for longer than a detection timeout.
+//! Under load, Linux defers soft interrupts to the thread `ksoftirqd/N`, which runs at nice 0. A worker at nice -20
+//! that polls for a confirmation leaves that thread about 1% of the core. The confirmation, and every other packet
+//! whose interrupt is handled on that core, is then delayed for longer than the detection timeout.
 
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 
 use super::Outcome;
 use crate::doctor::system::System;
 
-/// `PF_KTHREAD` of linux/sched.h. Any process can choose its name, but none can set this flag.
+/// `PF_KTHREAD` from linux/sched.h. A user process can choose any name, but cannot set this flag.
 const KERNEL_THREAD: u32 = 0x0020_0000;
 
 /// The `ksoftirqd` thread of one core.
@@ -36,7 +36,7 @@ impl Ksoftirqd {
     }
 }
 
-/// The `ksoftirqd` threads of `cores` whose priority is below that of a worker at `nice`.
+/// Returns the `ksoftirqd` threads on `cores` that have a lower priority than a worker at `nice`.
 fn outranked(cores: &[u16], nice: i32, system: &System) -> Vec<Ksoftirqd> {
     let processes = system.names("/proc").into_iter();
     processes

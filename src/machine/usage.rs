@@ -1,19 +1,20 @@
-//! Whether the machine itself is reached through a card, which must then stay as it is.
+//! Detects whether the host's own connectivity depends on a NIC, in which case the NIC must not be touched.
 
 use std::{collections::BTreeSet, env, net::IpAddr};
 
 use crate::doctor::system::System;
 
-/// Why the machine needs a card with these interfaces.
+/// Returns the reason the host needs the NIC with these interfaces, or `None` if the NIC is unused.
 pub fn in_use_reason(interfaces: &[String], system: &System) -> Option<String> {
-    const NOT_VISIBLE: &str = "its interface is out of sight, perhaps in another network namespace";
+    const NOT_VISIBLE: &str =
+        "its interface is not visible and may be in another network namespace";
     if interfaces.is_empty() {
         return Some(NOT_VISIBLE.to_owned());
     }
     let addresses = match system.run("ip", &["-o", "address", "show"]) {
         Ok(addresses) => addresses,
         Err(error) => {
-            return Some(format!("whether the machine needs it can't be told: {error}"));
+            return Some(format!("cannot determine whether the host uses it: {error}"));
         }
     };
     if !interfaces.iter().all(|name| is_visible(name, system)) {
@@ -29,15 +30,15 @@ pub fn in_use_reason(interfaces: &[String], system: &System) -> Option<String> {
     )
 }
 
-/// Whether `ip` sees the interface that /sys shows. That may be the view of another network namespace, where one of
-/// the same name is another one.
+/// Returns whether `ip` sees the same interface as /sys, which may belong to another network namespace that has a
+/// different interface with the same name.
 fn is_visible(name: &str, system: &System) -> bool {
     let Ok(link) = system.run("ip", &["-o", "link", "show", "dev", name]) else { return false };
     let address = system.read(&format!("/sys/class/net/{name}/address"));
     address.is_none_or(|address| !link.contains("link/") || link.contains(&address))
 }
 
-/// These interfaces and what lies on them: VLANs, bonds, bridges.
+/// Returns these interfaces and all devices stacked on them: VLANs, bonds and bridges.
 fn with_uppers(interfaces: &[String], system: &System) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut next = interfaces.to_vec();
@@ -51,7 +52,7 @@ fn with_uppers(interfaces: &[String], system: &System) -> BTreeSet<String> {
     found
 }
 
-/// `addresses` and `routes` as `ip -o` prints them, `ssh_connection` as sshd does: client, port, server, port.
+/// Finds a use of `interfaces` in the output of `ip -o` or in `SSH_CONNECTION` (client, port, server, port).
 fn reason(
     interfaces: &BTreeSet<String>,
     addresses: &str,
@@ -71,7 +72,7 @@ fn reason(
     let ssh_connection =
         ssh_connection.and_then(|ssh_connection| address_of(ssh_connection.split(' ').nth(2)?));
     if let Some((name, _)) = owned.iter().find(|(_, address)| Some(*address) == ssh_connection) {
-        return Some(format!("you are logged in through it ({name})"));
+        return Some(format!("your SSH session uses {name}"));
     }
     let has_default = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -79,15 +80,15 @@ fn reason(
         interfaces.get(device)
     };
     if let Some(name) = routes.lines().find_map(has_default) {
-        return Some(format!("the machine's default route leads through it ({name})"));
+        return Some(format!("the host's default route uses {name}"));
     }
-    // The kernel gives each interface that is up a link-local one; nobody has asked for it.
+    // Ignore link-local addresses, which the kernel assigns automatically to every interface that is up.
     let is_configured = |address: &IpAddr| match address {
         IpAddr::V4(_) => true,
         IpAddr::V6(address) => !address.is_unicast_link_local(),
     };
     let (name, address) = owned.iter().find(|(_, address)| is_configured(address))?;
-    Some(format!("the machine has the address {address} there ({name})"))
+    Some(format!("the host has address {address} on {name}"))
 }
 
 #[cfg(test)]
@@ -113,23 +114,14 @@ mod tests {
     #[test]
     fn nic_in_use_is_reported_with_reason() {
         let ssh_connection = Some("192.0.2.9 50000 192.0.2.2 22");
-        assert_eq!(
-            reason_for("eth0", ssh_connection).unwrap(),
-            "you are logged in through it (eth0)"
-        );
-        let route = "the machine's default route leads through it";
-        assert_eq!(reason_for("eth0", None).unwrap(), format!("{route} (eth0)"));
-        assert_eq!(reason_for("br0", None).unwrap(), format!("{route} (br0)"));
-        assert_eq!(
-            reason_for("eth2", None).unwrap(),
-            "the machine has the address fd00::2 there (eth2)"
-        );
-        assert_eq!(reason_for("eth1", None), None, "each interface has a link-local address");
+        assert_eq!(reason_for("eth0", ssh_connection).unwrap(), "your SSH session uses eth0");
+        let route = "the host's default route uses";
+        assert_eq!(reason_for("eth0", None).unwrap(), format!("{route} eth0"));
+        assert_eq!(reason_for("br0", None).unwrap(), format!("{route} br0"));
+        assert_eq!(reason_for("eth2", None).unwrap(), "the host has address fd00::2 on eth2");
+        assert_eq!(reason_for("eth1", None), None, "a link-local address does not count as use");
         let ssh_connection = Some("fe80::9%eth1 50000 fe80::2%eth1 22");
-        assert_eq!(
-            reason_for("eth1", ssh_connection).unwrap(),
-            "you are logged in through it (eth1)"
-        );
+        assert_eq!(reason_for("eth1", ssh_connection).unwrap(), "your SSH session uses eth1");
     }
 
     #[test]
@@ -142,7 +134,7 @@ mod tests {
             Ok(if args.contains(&"route") { ROUTES.to_owned() } else { String::new() })
         });
         let reason = in_use_reason(&["eth3".to_owned()], &system).unwrap();
-        assert_eq!(reason, "the machine's default route leads through it (br0)");
+        assert_eq!(reason, "the host's default route uses br0");
     }
 
     #[test]
@@ -159,17 +151,17 @@ mod tests {
         fs::write(directory.join("address"), "52:54:00:00:00:01\n").unwrap();
         assert_eq!(reason(), None);
         fs::write(directory.join("address"), "52:54:00:00:00:02\n").unwrap();
-        assert!(reason().unwrap().contains("out of sight"));
+        assert!(reason().unwrap().contains("not visible"));
     }
 
     #[test]
     fn invisible_interface_counts_as_in_use() {
         let system = System::under(std::path::Path::new("/nowhere"));
-        assert!(in_use_reason(&[], &system).unwrap().contains("out of sight"));
+        assert!(in_use_reason(&[], &system).unwrap().contains("not visible"));
         assert!(
             in_use_reason(&["eth0".to_owned()], &system)
                 .unwrap()
-                .contains("can't be told: ip is not")
+                .contains("whether the host uses it: ip is not")
         );
     }
 }

@@ -1,5 +1,5 @@
-//! The command that has the network deliver the service address here. Clouds ignore a node's
-//! MAC announcements: only their API moves an address.
+//! Runs the command that routes the service address to this node. Cloud networks ignore a node's MAC announcements, so
+//! an address can only be moved through the provider's API.
 
 use std::{
     io,
@@ -13,7 +13,7 @@ use tracing::{debug, error, info};
 use super::command::{self, Outcome};
 use crate::config::NodeConfig;
 
-/// How long one run may take.
+/// Time limit for one execution of the command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const DELAYS: Delays = Delays {
     after_failure: Duration::from_secs(1),
@@ -21,17 +21,17 @@ const DELAYS: Delays = Delays {
     max: Duration::from_secs(60),
 };
 
-/// How long to wait between two runs.
+/// Delays between executions of the command.
 #[derive(Debug, Clone, Copy)]
 struct Delays {
     after_failure: Duration,
-    /// After the first success, and then twice as long each time. An API moves addresses when it has
-    /// time, so what another node has asked for before may still be done after that.
+    /// The delay after the first success, which then doubles each time. Cloud APIs move addresses asynchronously, so an
+    /// earlier request from another node may still take effect after ours.
     first: Duration,
     max: Duration,
 }
 
-/// The thread that runs `node.claim`.
+/// A handle to the thread that runs `node.claim`.
 #[derive(Debug)]
 pub struct Claims {
     sender: Sender<bool>,
@@ -39,12 +39,12 @@ pub struct Claims {
 }
 
 impl Claims {
-    /// The channel for whether this node has claimed the service address, or does not serve any more.
+    /// Returns a sender for role updates: true when this node claims the service address, false when it stops serving.
     pub fn sender(&self) -> Sender<bool> {
         self.sender.clone()
     }
 
-    /// Ends the command, and the thread once all other senders are gone.
+    /// Cancels the command, and joins the thread once all other senders have been dropped.
     pub fn stop(self) {
         let _gone = self.sender.send(false);
         drop(self.sender);
@@ -52,10 +52,10 @@ impl Claims {
     }
 }
 
-/// Starts the thread, if there is such a command.
+/// Starts the thread if `node.claim` is configured.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
     let Some(command) = config.node.claim.clone() else { return Ok(None) };
     let vips: Vec<String> = config.cluster.vips.iter().map(|vip| vip.address.to_string()).collect();
@@ -72,8 +72,8 @@ pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
     Ok(Some(Claims { sender, thread }))
 }
 
-/// Makes the claim for as long as this node serves: until it has succeeded, and then now and then.
-/// `claim` receives whether the last run succeeded, and can ask whether this run is cancelled.
+/// Runs `claim` while this node is primary: retries until it succeeds, then refreshes the claim periodically. `claim`
+/// is passed whether the previous attempt succeeded, and a function that checks for cancellation.
 fn maintain_claim(
     updates: &Receiver<bool>,
     delays: Delays,
@@ -87,7 +87,7 @@ fn maintain_claim(
         };
         match received {
             Ok(update) => {
-                // Only the last update counts.
+                // Only the latest update matters.
                 serves = updates.try_iter().last().unwrap_or(update);
                 (succeeded, delay) = (false, delays.first);
             }
@@ -101,7 +101,7 @@ fn maintain_claim(
     }
 }
 
-/// Says nothing of what is as it was.
+/// Runs the command once and returns whether it succeeded. A successful refresh is logged only at debug level.
 fn run(
     command: &[String],
     variables: &[(&str, &str)],
@@ -112,31 +112,33 @@ fn run(
     match command::run(command, variables, COMMAND_TIMEOUT, is_canceled) {
         Ok(Outcome::Exited(status)) if status.success() => {
             match is_refresh {
-                true => debug!(event = "claim_done", command = shown, "it is here still"),
+                true => {
+                    debug!(event = "claim_done", command = shown, "service address claim refreshed")
+                }
                 false => info!(
                     event = "claim_done",
                     command = shown,
-                    "the service address is moved here"
+                    "service address moved to this node"
                 ),
             }
             return true;
         }
         Ok(Outcome::Exited(status)) => {
-            error!(event = "claim_failed", command = shown, "node.claim: {status}");
+            error!(event = "claim_failed", command = shown, "node.claim failed: {status}");
         }
         Ok(Outcome::TimedOut) => {
             let seconds = COMMAND_TIMEOUT.as_secs();
             error!(
                 event = "claim_failed",
                 command = shown,
-                "node.claim: not done after {seconds} s"
+                "node.claim timed out after {seconds} s"
             );
         }
         Ok(Outcome::Canceled) => {
             info!(
                 event = "claim_called_off",
                 command = shown,
-                "node.claim is ended: this node's role has changed"
+                "node.claim canceled: this node's role changed"
             );
         }
         Err(error) => {
@@ -156,7 +158,7 @@ mod tests {
         Delays { after_failure: Duration::ZERO, first: Duration::ZERO, max: Duration::ZERO };
     const NEVER: Duration = Duration::from_secs(3600);
 
-    /// The previous result that each claim receives, if they succeed as listed. Then the channel closes.
+    /// Runs claims with the given results, then closes the channel. Returns the previous result passed to each claim.
     fn claims(delays: Delays, succeed: &[bool]) -> Vec<bool> {
         let (sender, updates) = unbounded();
         sender.send(true).unwrap();
@@ -177,7 +179,7 @@ mod tests {
             claims(NO_DELAY, &[false, false, true, true, false, true]),
             [false, false, false, true, true, false]
         );
-        // These end at once only if each pause is the one that is due.
+        // These calls return immediately only if the correct delay is selected each time.
         claims(Delays { first: NEVER, max: NEVER, ..NO_DELAY }, &[false, false, true]);
         claims(Delays { after_failure: NEVER, ..NO_DELAY }, &[true, true, true]);
     }
@@ -196,7 +198,9 @@ mod tests {
         sender.send(true).unwrap();
         sender.send(false).unwrap();
         drop(sender);
-        maintain_claim(&updates, NO_DELAY, |_, _| panic!("another node serves"));
+        maintain_claim(&updates, NO_DELAY, |_, _| {
+            panic!("a demoted node must not claim the address")
+        });
     }
 
     #[test]
@@ -230,8 +234,8 @@ mod tests {
         assert!(with("10.77.0.100 fd77::64") && !with("10.77.0.101"));
     }
 
-    /// A stand-in for Amazon's command. It notes what it is asked to change, and moves addresses between
-    /// files named after interfaces.
+    /// A mock of the AWS CLI. It records each requested change and moves addresses between files that are named after
+    /// interfaces.
     const AWS: &str = r#"#!/bin/sh
 shift
 case $1 in

@@ -1,4 +1,4 @@
-//! Commands of the operator's, which get some time and no more.
+//! Runs operator-supplied commands with a timeout.
 
 use std::{
     io,
@@ -10,24 +10,24 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// How often to look whether a command has ended.
+/// Interval between checks for whether a command has exited.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How a command ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Exited(ExitStatus),
-    /// It took too long, and was ended.
+    /// The command exceeded its timeout and was killed.
     TimedOut,
-    /// Nobody wants it any more, so it was ended.
+    /// The command was canceled and killed.
     Canceled,
 }
 
-/// Runs a program with its arguments and these variables, until it has ended, takes too long, or
-/// `is_canceled` returns true. Its child processes then end with it.
+/// Runs a program with the given arguments and environment variables until it exits. If it times out or `is_canceled`
+/// returns true, it is killed along with its child processes.
 ///
 /// # Errors
-/// It cannot be started.
+/// Fails if the program cannot be started.
 pub fn run(
     command: &[String],
     variables: &[(&str, &str)],
@@ -35,7 +35,7 @@ pub fn run(
     is_canceled: impl Fn() -> bool,
 ) -> io::Result<Outcome> {
     let Some((program, arguments)) = command.split_first() else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "no command is given"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
     };
     let mut child = Command::new(program)
         .args(arguments)
@@ -60,7 +60,7 @@ pub fn run(
     }
 }
 
-/// A script's own commands would go on without it, so all of its group ends.
+/// Kills the whole process group, because the children of a script would otherwise keep running.
 fn kill(child: &mut Child) -> io::Result<()> {
     kill_process_group(Pid::from_child(child), Signal::KILL)?;
     child.wait().map(drop)
@@ -81,9 +81,9 @@ mod tests {
         let sleeper = std::fs::read_to_string(file).unwrap();
         let state = format!("/proc/{}/stat", sleeper.trim());
         let deadline = Instant::now() + Duration::from_secs(10);
-        // Nobody may be there to take its exit code.
+        // The orphan may never be reaped, so a zombie counts as terminated.
         while std::fs::read_to_string(&state).is_ok_and(|stat| !stat.contains(") Z")) {
-            assert!(Instant::now() < deadline, "the script's command goes on");
+            assert!(Instant::now() < deadline, "the script's child process is still running");
             thread::sleep(POLL_INTERVAL);
         }
     }

@@ -1,5 +1,5 @@
-//! A log line for each connection that has ended, of services that ask for it. What finds no room on its
-//! way here is counted (`connections_unlogged`), so that no poll loop waits for a terminal.
+//! Logs a line for each closed connection of the services that enable it. If the queue to this thread is full, records
+//! are dropped and counted (`connections_unlogged`), so that a poll loop never blocks on a terminal.
 
 use std::{
     sync::Arc,
@@ -13,10 +13,10 @@ use tracing::info;
 use super::reload::ConfigStore;
 use crate::config::Cluster;
 
-/// Starts the thread. It ends when all workers are gone.
+/// Starts the connection logging thread, which exits when all workers have been dropped.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(
     records: Receiver<EndRecord>,
     configs: Arc<ConfigStore>,
@@ -35,7 +35,7 @@ pub fn start(
     thread::Builder::new().name("connections".into()).spawn(log)
 }
 
-/// What services and servers are called.
+/// The names of the services and backends.
 struct Names {
     services: Vec<String>,
     backends: Vec<Vec<String>>,

@@ -1,4 +1,4 @@
-//! The log thread: formats the events of member and workers, so that no poll loop waits for a terminal.
+//! The logging thread. It formats member and worker events, so that a poll loop never blocks on a terminal.
 
 use std::{
     sync::Arc,
@@ -24,11 +24,11 @@ macro_rules! log_at {
     };
 }
 
-/// Starts the thread, which ends when both channels close. `history` gets the events for `holdfast events`.
-/// `claims` receives whether this node has the service address. `pools` maps a settings number to its pools.
+/// Starts the thread, which exits when both channels close. Events are stored in `history` for `holdfast events`.
+/// `claims` receives changes of VIP ownership. `pools` maps a settings number to its pools.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(
     groups: u8,
     member: Receiver<super::member::Stamped>,
@@ -71,7 +71,7 @@ pub fn start(
     thread::Builder::new().name("log".into()).spawn(log)
 }
 
-/// Whether the node has claimed the service address, or does not serve; nothing if that stays as it was.
+/// Returns `Some(true)` if the node claimed the VIP, `Some(false)` if it is not primary, or `None` for no change.
 fn ownership_change(event: &Event) -> Option<bool> {
     match event {
         Event::Claimed { .. } => Some(true),
@@ -80,7 +80,7 @@ fn ownership_change(event: &Event) -> Option<bool> {
     }
 }
 
-/// Logs a worker's event. Each arm is a row of the table: severity, name, fields and text.
+/// Logs a worker event. Each match arm lists the severity, name, fields and text.
 fn worker_event(
     Origin { worker, group }: Origin,
     at_us: u64,
@@ -93,7 +93,7 @@ fn worker_event(
             tracing::$level!(event = $name, group, worker, at_us, $($rest)+)
         };
     }
-    // Health checks have a log target of their own, and `holdfast events` lists their results.
+    // Health check events have their own log target, and are also listed by `holdfast events`.
     macro_rules! health {
         ($severity:ident $name:literal: $($text:tt)+) => {{
             let (severity, text) = (Severity::$severity, format!($($text)+));
@@ -109,45 +109,45 @@ fn worker_event(
     };
     match event {
         Event::Directive(new) => log!(debug "directive":
-            epoch = new.epoch.0, silent = new.silent, "worker is {}", role_name(new.role)),
-        Event::Stalled { for_us } => log!(debug "stalled": for_us, "poll loop stood still"),
+            epoch = new.epoch.0, silent = new.silent, "worker role set to {}", role_name(new.role)),
+        Event::Stalled { for_us } => log!(debug "stalled": for_us, "poll loop stalled"),
         Event::LogApplied { epoch, records, took_us } => log!(info "log_applied":
-            epoch = epoch.0, records, took_us, "the rest of the log is applied"),
+            epoch = epoch.0, records, took_us, "remaining log records applied"),
         Event::Claimed { epoch } => log!(info "claimed":
             epoch = epoch.0, "service address claimed"),
         Event::FirstPacket { after_us } => log!(info "first_packet":
-            after_us, "first packet of the service"),
+            after_us, "first service packet sent"),
         Event::LastKick { after_us, kicked } => log!(info "last_kick":
             after_us, kicked, "all connections kicked"),
         Event::FloodBufferDrained { frames, logged, took_us } => log!(info "replayed":
-            frames, logged, took_us, "what clients had sent meanwhile is taken in"),
+            frames, logged, took_us, "client frames from the flood buffer processed"),
         Event::NotFlooded => log!(warn "not_flooded":
-            "the primary hears clients and this node does not: the switch sends what is for the \
-             virtual MAC to one port; see `ingress` in docs/clusters.md"),
+            "the primary receives client frames but this node does not: the switch sends frames for the virtual MAC \
+             to only one port; see `ingress` in docs/clusters.md"),
         Event::AddressConflict { address, mac } => log!(warn "address_conflict": %address, %mac,
-            "another host has the service address {address}: clients that believe {mac} do not reach \
-             the service; remove the address from that host, or set net.ipv4.conf.all.arp_ignore=1 there if it \
-             is a backend of a direct pool"),
+            "another host is using the service address {address}: clients that resolve it to {mac} cannot reach the \
+             service; remove the address from that host or, if it is a backend of a direct pool, set \
+             net.ipv4.conf.all.arp_ignore=1 on it"),
         Event::DigestMismatch(mismatch) => log!(error "digest_mismatch": "{mismatch}"),
         Event::RecordRefused { shard, reason } => log!(error "record_refused": shard,
-            "a record of the log can't be applied: {reason}; run the same release on both nodes"),
+            "cannot apply a log record: {reason}; run the same release on both nodes"),
         Event::GateDiscarded { packets } => log!(info "gate_discarded":
-            packets, "packets of an ended role"),
+            packets, "gated packets discarded after a role change"),
         Event::NoBackend { pool, clients } => {
             let text = no_backend(pool_name(pool), clients);
             log!(warn "no_backend": pool = pool_name(pool), clients, "{text}");
             history.push(group, Severity::Warning, "no_backend", text);
         }
         Event::BackendUp { pool, backend } => health!(Info "backend_up":
-            "{} is up: it gets clients", backend_name(pool, backend)),
+            "{} is up and receives new clients", backend_name(pool, backend)),
         Event::BackendDown { pool, backend, fault } => health!(Warning "backend_down":
-            "{} is down: {fault}; others get its clients", backend_name(pool, backend)),
+            "{} is down: {fault}; new clients go to other backends", backend_name(pool, backend)),
         Event::PoolDown { pool } => health!(Error "pool_down":
-            "no server of pool \"{}\" is up, so its clients are refused; `holdfast backends` says what is \
-             wrong with each", pool_name(pool)),
+            "all backends of pool \"{}\" are down, so its clients are refused; run `holdfast backends` to see the \
+             cause for each", pool_name(pool)),
         Event::BackendsUnreachable { pool } => health!(Warning "backends_unreachable":
-            "this backup reaches no server of pool \"{}\", though the primary does: it could take over, but \
-             not serve; see to its way to them: `holdfast backends` says what it finds", pool_name(pool)),
+            "this backup cannot reach any backend of pool \"{}\", although the primary can, so it could not serve the \
+             pool after a takeover; check its connectivity to the backends and run `holdfast backends` for details", pool_name(pool)),
     }
 }
 
@@ -165,8 +165,8 @@ fn no_backend(pool: &str, clients: u64) -> String {
     let refused =
         if clients == 1 { "1 client was".into() } else { format!("{clients} clients were") };
     format!(
-        "{refused} refused since no server of pool \"{pool}\" accepted a connection; see to it that they \
-         run and are reached: `holdfast backends` lists them"
+        "{refused} refused because no backend of pool \"{pool}\" accepted a connection; check that the backends are \
+         running and reachable, and run `holdfast backends` to list them"
     )
 }
 

@@ -1,5 +1,5 @@
-//! Fencing: a command that switches the peer off, before this node goes on without it. One command
-//! serves all groups.
+//! Fencing: runs a command that powers the peer off before this node continues without it. One execution covers all
+//! groups.
 
 use std::{
     thread,
@@ -13,19 +13,19 @@ use tracing::{error, info, warn};
 use super::command::{self, Outcome, POLL_INTERVAL};
 use crate::config::Fence;
 
-/// The head start that a lower-ranking node gives its peer, by default.
+/// The default head start that a lower-ranking node gives its peer.
 const DELAY: Duration = Duration::from_secs(2);
-/// A pause after a failure, so that a command that fails at once does not run all the time.
+/// Delay after a failure, so that a command that fails immediately is not retried in a tight loop.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long an outcome holds for other groups. Their detectors fire a little apart, and no machine starts so fast.
+/// How long other groups may reuse a result. Their detectors fire slightly apart, and no machine boots this fast.
 const RESULT_TTL: Duration = Duration::from_millis(250);
 
-/// The outcome of a command.
+/// The result of one execution of the fence command.
 struct FenceResult {
     is_off: bool,
     incarnation: Option<Incarnation>,
     at: Instant,
-    /// The groups that have it. One that asks again has met the peer since, or wants another try.
+    /// Groups that have received this result. A repeated request means the group saw the peer again or wants a retry.
     notified: Vec<u8>,
 }
 
@@ -37,10 +37,10 @@ impl FenceResult {
     }
 }
 
-/// Starts the thread that takes orders. It ends when nobody can give any.
+/// Starts the thread that handles fence requests. It exits when all senders have been dropped.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(fence: Fence, peer: String, mut channels: FenceChannels) -> std::io::Result<()> {
     let work = move || {
         let started = Instant::now();
@@ -50,7 +50,10 @@ pub fn start(fence: Fence, peer: String, mut channels: FenceChannels) -> std::io
             let is_wanted =
                 if is_cached { request.begin() } else { wait_for_turn(&fence, &request, started) };
             if !is_wanted {
-                info!(event = "fence_called_off", peer, "{peer} is heard again: it is not fenced");
+                info!(
+                    event = "fence_called_off",
+                    peer, "fencing canceled: {peer} is responding again"
+                );
                 last = None;
                 continue;
             }
@@ -76,8 +79,8 @@ pub fn start(fence: Fence, peer: String, mut channels: FenceChannels) -> std::io
     thread::Builder::new().name("fence".into()).spawn(work).map(drop)
 }
 
-/// Lets a peer that ranks higher go first, and one that was never heard start. False: the order was
-/// called off meanwhile.
+/// Waits so that a higher-ranking peer can fence first, and so that a peer that has never been seen can finish booting.
+/// Returns false if the request was canceled in the meantime.
 fn wait_for_turn(fence: &Fence, request: &FenceRequest, started: Instant) -> bool {
     let default_delay = if request.priority.first { Duration::ZERO } else { DELAY };
     let mut deadline = Instant::now() + fence.delay.unwrap_or(default_delay);
@@ -90,30 +93,39 @@ fn wait_for_turn(fence: &Fence, request: &FenceRequest, started: Instant) -> boo
     request.begin()
 }
 
-/// Runs the command; whether it says that the peer is off.
+/// Runs the fence command and returns whether it reported the peer as powered off.
 fn run(fence: &Fence, peer: &str) -> bool {
     let began = Instant::now();
     let command = fence.command.join(" ");
-    warn!(event = "fence_began", peer, command, "runs the fence command");
+    warn!(event = "fence_began", peer, command, "fence command started");
     let variables = [("HOLDFAST_FENCE_NODE", peer)];
     let outcome = command::run(&fence.command, &variables, fence.timeout, || false);
     let took_ms = began.elapsed().as_millis() as u64;
     match outcome {
         Ok(Outcome::Exited(status)) if status.success() => {
-            warn!(event = "fence_done", peer, command, took_ms, "{peer} is fenced");
+            warn!(event = "fence_done", peer, command, took_ms, "{peer} was fenced");
             true
         }
         Ok(Outcome::Exited(status)) => {
-            error!(event = "fence_failed", peer, command, took_ms, "the fence command: {status}");
+            error!(
+                event = "fence_failed",
+                peer, command, took_ms, "fence command failed: {status}"
+            );
             false
         }
         Ok(Outcome::TimedOut | Outcome::Canceled) => {
             let ms = fence.timeout.as_millis();
-            error!(event = "fence_failed", peer, command, took_ms, "not done after {ms} ms, ended");
+            error!(
+                event = "fence_failed",
+                peer, command, took_ms, "fence command timed out after {ms} ms"
+            );
             false
         }
         Err(error) => {
-            error!(event = "fence_failed", peer, command, took_ms, "cannot run it: {error}");
+            error!(
+                event = "fence_failed",
+                peer, command, took_ms, "cannot run the fence command: {error}"
+            );
             false
         }
     }
@@ -129,7 +141,7 @@ mod tests {
         Fence { command, timeout, delay: None, boot: Duration::ZERO }
     }
 
-    /// How long an order waits for its turn, in milliseconds.
+    /// Returns how long a fence request is delayed, in milliseconds.
     fn waits_ms(delay: Option<u64>, boot_ms: u64, first: bool, was_seen: bool) -> u128 {
         let (mut registers, mut channels) = FencedRegister::for_groups(1);
         let mut register = registers.remove(0);
@@ -150,7 +162,7 @@ mod tests {
         assert!(waits_ms(None, 0, false, true) >= 2000);
         assert!(waits_ms(Some(100), 0, true, true) >= 100);
         assert!(waits_ms(Some(0), 300, true, false) >= 300);
-        // What is not waited for: these would take an hour.
+        // These cases must not be delayed. Waiting for the boot time would take an hour.
         waits_ms(None, 0, true, true);
         waits_ms(Some(0), 3_600_000, false, true);
     }
@@ -173,11 +185,15 @@ mod tests {
             calls.as_file().metadata().unwrap().len()
         };
         assert_eq!(calls_after(&[0, 1], 1), 1);
-        assert_eq!(calls_after(&[2], 1), 1, "an instant later");
-        assert_eq!(calls_after(&[0], 1), 2, "the same group again");
-        assert_eq!(calls_after(&[1], 2), 3, "another run");
+        assert_eq!(calls_after(&[2], 1), 1, "a recent result is reused");
+        assert_eq!(
+            calls_after(&[0], 1),
+            2,
+            "a repeated request from one group runs the command again"
+        );
+        assert_eq!(calls_after(&[1], 2), 3, "a new incarnation is fenced again");
         thread::sleep(RESULT_TTL);
-        assert_eq!(calls_after(&[2], 2), 4, "too late");
+        assert_eq!(calls_after(&[2], 2), 4, "the result has expired");
     }
 
     fn outcome(script: &str) -> bool {

@@ -1,5 +1,5 @@
-//! Lines of the log on their way to standard error. A reader that hangs blocks no thread here, and
-//! what finds no room is dropped and counted.
+//! A non-blocking writer for log lines. A stalled reader of standard error never blocks the threads that log; lines
+//! that do not fit in the queue are dropped and counted.
 
 use std::{
     io::{self, Write},
@@ -14,31 +14,31 @@ use std::{
 use crossbeam::channel::{self, Receiver, Sender};
 use tracing::warn;
 
-/// Lines that wait for the reader.
+/// Maximum number of queued lines.
 const QUEUE_CAPACITY: usize = 10_000;
-/// At the end the reader has so long for the last ones.
+/// Time allowed at shutdown for the reader to consume the remaining lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Takes lines, one with each write, and never waits.
+/// A writer that queues one line per write and never blocks.
 #[derive(Clone, Debug)]
 pub struct LineWriter {
-    /// An empty one is the last.
+    /// The queued lines. An empty line marks the end.
     queue: Sender<Box<[u8]>>,
     dropped: Arc<AtomicU64>,
 }
 
-/// Lets the last lines out when it goes.
+/// A guard that flushes the remaining lines when dropped.
 #[derive(Debug)]
 pub struct FlushGuard {
     lines: LineWriter,
-    /// Closed when all is written.
+    /// A channel that closes once all lines have been written.
     written: Receiver<()>,
 }
 
-/// Starts the thread that writes.
+/// Starts the writer thread.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(LineWriter, FlushGuard)> {
     let (queue, receiver) = channel::bounded::<Box<[u8]>>(QUEUE_CAPACITY);
     let (done, written) = channel::bounded(0);
@@ -47,11 +47,11 @@ pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(LineWriter, Fl
     thread::Builder::new().name("log-out".into()).spawn(move || {
         let _done = done;
         for line in receiver.iter().take_while(|line| !line.is_empty()) {
-            // Without a reader the error cannot be reported.
+            // A write error cannot be reported, because this is the log output itself.
             let _ = out.write_all(&line);
             let lines = dropped.swap(0, Ordering::Relaxed);
             if lines > 0 {
-                warn!(lines, "lines of the log were dropped, since its reader did not take them");
+                warn!(lines, "log lines were dropped because the reader did not keep up");
             }
         }
     })?;
@@ -93,7 +93,7 @@ mod tests {
         drop(guard);
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
-        // `writeln!` writes in pieces, `tracing` whole lines.
+        // `writeln!` writes fragments, whereas `tracing` writes whole lines.
         assert_eq!(text.lines().count(), 100);
     }
 

@@ -1,4 +1,4 @@
-//! The log: lines on standard error, as text or JSON.
+//! Sets up logging to standard error, as text or JSON.
 
 use anyhow::anyhow;
 use tracing::{info, warn};
@@ -9,33 +9,33 @@ use tracing_subscriber::{
 use super::lines;
 use crate::config::{Log, LogFormat};
 
-/// The log of a process. Its last lines are written on drop.
+/// The process's logger. Dropping it flushes the remaining lines.
 #[derive(Debug)]
 pub struct Logging {
     filter: reload::Handle<Targets, Registry>,
-    /// It was given with the command, and stays.
+    /// Whether the level was set on the command line, in which case a reload does not change it.
     fixed: bool,
     _flush_guard: lines::FlushGuard,
 }
 
 impl Logging {
-    /// Takes the level of a configuration that was read again.
+    /// Applies the log level of a reloaded configuration.
     pub fn change_level(&self, log: &Log) {
         if self.fixed {
             return;
         }
         let changed = parse(&log.level).and_then(|filter| Ok(self.filter.reload(filter)?));
         match changed {
-            Ok(()) => info!(level = log.level, "the log has this level now"),
-            Err(error) => warn!("the log's level stays: {error}"),
+            Ok(()) => info!(level = log.level, "log level set"),
+            Err(error) => warn!("log level left unchanged: {error}"),
         }
     }
 }
 
-/// Installs the process's log. `level` goes before the configuration's.
+/// Installs the global logger. `level` overrides the level in the configuration.
 ///
 /// # Errors
-/// `level` is neither a level nor a list of directives, or the thread cannot be spawned.
+/// Fails if `level` is neither a level nor a list of directives, or if the thread cannot be spawned.
 pub fn install(log: &Log, level: Option<&str>) -> anyhow::Result<Logging> {
     let (targets, handle) = reload::Layer::new(parse(level.unwrap_or(&log.level))?);
     let (out, guard) = lines::start(std::io::stderr())?;
@@ -51,6 +51,6 @@ pub fn install(log: &Log, level: Option<&str>) -> anyhow::Result<Logging> {
 
 fn parse(level: &str) -> anyhow::Result<Targets> {
     level.parse().map_err(|error| {
-        anyhow!("log level \"{level}\": {error}; expected e.g. info or info,worker=debug")
+        anyhow!("invalid log level \"{level}\": {error}; expected e.g. info or info,worker=debug")
     })
 }

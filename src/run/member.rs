@@ -1,4 +1,4 @@
-//! The control plane's member, on the lead worker's thread.
+//! Runs the control plane member on the main worker's thread.
 
 use controlplane::{
     Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Offer, ReloadView, RoleCommand,
@@ -8,16 +8,16 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use replication::{Directive, KeyRing, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
-/// Events that wait for the log thread before the member keeps them itself.
+/// Capacity of the event queue to the logging thread. When it is full, the member buffers events itself.
 const EVENTS: usize = 256;
-/// Questions about the member that wait for an answer.
+/// Capacity of the query queue to the member.
 const QUERIES: usize = 16;
 
 /// An event with its group and the node's time in microseconds.
 pub type Stamped = (u8, u64, Event);
 
-/// What the poll loop asks about the node's role: a [`Member`] with its ways to other threads.
-/// Nothing here waits for anybody.
+/// A [`Member`] and its channels to other threads. The poll loop calls it to determine the node's role, so none of its
+/// methods block.
 #[derive(Debug)]
 pub struct LocalMember {
     member: Member<AnyRegister>,
@@ -25,11 +25,11 @@ pub struct LocalMember {
     group: u8,
     queries: Receiver<MemberQuery>,
     commands: Sender<PeerCommand>,
-    /// Waits for the outcome of this node's command.
+    /// The reply channel for this node's pending command.
     outcome: Option<Sender<bool>>,
 }
 
-/// An operator's command that another node has sent to this one.
+/// An operator command that was forwarded by another node.
 #[derive(Debug)]
 pub struct PeerCommand {
     pub group: u8,
@@ -37,39 +37,39 @@ pub struct PeerCommand {
     pub text: Vec<u8>,
 }
 
-/// What other threads want of the member, each with the channel for its answer.
+/// A request from another thread to the member, usually with a reply channel.
 #[derive(Debug)]
 pub enum MemberQuery {
-    /// Its status.
+    /// Requests the member's status.
     Status(Sender<MemberStatus>),
-    /// Whether it follows an order.
+    /// Submits an operator command. The reply indicates whether it was accepted.
     RoleCommand(RoleCommand, Sender<Result<Accepted, RoleCommandError>>),
-    /// Whether the card on the service LAN has a carrier; nobody waits for an answer.
+    /// Reports the carrier state of the service LAN NIC. There is no reply.
     Carrier(bool),
-    /// Other keys, from now on.
+    /// Replaces the shared keys.
     Keys(KeyRing, Sender<()>),
-    /// A configuration that this node has read again.
+    /// Offers a configuration that this node has reloaded.
     Offer(Offer, Sender<()>),
-    /// What becomes of that.
+    /// Requests the progress of the reload.
     Reload(Sender<ReloadView>),
-    /// A command for the group's primary, one at a time. The reply says whether it was executed.
+    /// Forwards a command to the group's primary, one at a time. The reply indicates whether it was executed.
     Command(Vec<u8>, Sender<bool>),
-    /// Whether a peer's command was executed.
+    /// Reports whether a peer's command was executed.
     CommandOutcome(CommandId, bool),
 }
 
-/// The other threads' ends of all [`LocalMember`]s.
+/// The channel endpoints through which other threads communicate with the [`LocalMember`]s.
 #[derive(Debug)]
 pub struct MemberChannels {
-    /// What happened.
+    /// The events of all members.
     pub events: Receiver<Stamped>,
-    /// Takes what each group's member is asked.
+    /// The query channel of each group's member.
     pub queries: Vec<Sender<MemberQuery>>,
     pub commands: Receiver<PeerCommand>,
 }
 
 impl LocalMember {
-    /// Puts each group's member to work.
+    /// Wraps each group's member and creates the channels.
     pub fn for_groups(members: Vec<Member<AnyRegister>>) -> (Vec<Self>, MemberChannels) {
         let (events, their_events) = bounded(EVENTS * members.len());
         let (commands, their_commands) = bounded(QUERIES);
@@ -99,7 +99,7 @@ impl LocalMember {
 
 impl ControlPlane for LocalMember {
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
-        // A refusal is counted by the member, which is all that an unwelcome datagram deserves.
+        // The member counts rejected datagrams, so no further handling is needed.
         let _refused = self.member.receive(now_us, path, datagram);
     }
 
@@ -150,7 +150,7 @@ impl ControlPlane for LocalMember {
         while !self.events.is_full()
             && let Some((at_us, event)) = self.member.next_event()
         {
-            // The log thread ends after this one: there is somebody to take it.
+            // The logging thread outlives this thread, so the send cannot fail.
             let _ended = self.events.try_send((self.group, at_us, event));
         }
         directive

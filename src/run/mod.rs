@@ -1,8 +1,8 @@
-//! `holdfast run`: a node, put together from its parts.
+//! `holdfast run`: assembles and runs a node.
 //!
-//! Threads: a worker on each core of `node.cores` (the first one carries the control plane's
-//! member), one for the cards, one for the log, one for the admin API, one for the register if
-//! others keep it, too, and the main thread, which waits for a signal.
+//! A node runs one worker thread on each core in `node.cores`; the first also runs the control plane member. Other
+//! threads handle NIC monitoring, logging, the admin API and, if it is shared with other voters or stored in etcd, the
+//! register. The main thread waits for signals.
 
 mod api;
 mod claim;
@@ -59,27 +59,27 @@ use reload::ConfigStore;
 /// Runs a node until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// The configuration is wrong, the content can't be loaded, or a device can't be had.
+/// Fails if the configuration is invalid, the content cannot be loaded, or a device cannot be opened.
 pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = config::load(&args.config, &mut ignored)
         .inspect_err(|_| warnings::print(&ignored))
-        .context("the configuration is wrong")?;
-    // Before any other thread: all of them must leave these signals to the one that waits.
+        .context("invalid configuration")?;
+    // Install the handlers before spawning any thread, so that only the main thread handles these signals.
     let mut signals = Signals::catch()?;
     let log = Arc::new(logging::install(&config.log, args.log_level.as_deref())?);
     process::abort_on_panic();
     warnings::log(&ignored);
-    // First of all: a second run of the same node ends here, before it touches a device. Questions
-    // wait until the node can answer.
+    // Bind the socket first, so that a second instance of this node exits before it touches a device. Requests queue up
+    // until the node is ready to respond.
     let socket = AdminSocket::bind(&config.admin_socket)?;
     let content =
         Arc::new(content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"))?);
-    info!(files = content.len(), bytes = content.size(), "content is loaded");
+    info!(files = content.len(), bytes = content.size(), "content loaded");
     config.nonfatal.iter().for_each(|issue| warn!("{}:{issue}", args.config.display()));
 
     let incarnation = incarnation()?;
-    // Before EAL, which binds this thread to a core and all that it starts from then on.
+    // Do this before EAL starts, because EAL pins this thread, and any thread spawned from it later, to one core.
     let (registers, register_task) = register::open(&config, incarnation.0, args.init)?;
 
     machine::prepare(&config, &args.config)?;
@@ -94,29 +94,29 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         node = config.node.name,
         cluster = config.cluster.name,
         socket = %config.admin_socket.display(),
-        "node runs"
+        "node started"
     );
     signals.wait(|| reload(&config));
     node.stop();
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does what `holdfast reload` does, and logs the result.
+/// Performs the equivalent of `holdfast reload` and logs the result.
 fn reload(running: &NodeConfig) {
     match AdminClient::new(&running.admin_socket).reload() {
         Ok(report) if report.differs.is_empty() => info!("{}", describe(&report).trim_end()),
         Ok(report) => warn!("{}", describe(&report).trim_end()),
-        Err(error) => warn!("not all that was to be reloaded is: {error}"),
+        Err(error) => warn!("reload did not complete: {error}"),
     }
 }
 
-/// What a node is made of, apart from its devices.
+/// The components of a node other than its devices.
 struct Core {
     incarnation: Incarnation,
-    /// One for each group.
+    /// One register per group.
     registers: Vec<AnyRegister>,
     register_task: Option<RegisterThread>,
-    /// Runs that an operator vouches to have ended.
+    /// Incarnations that an operator has declared to be terminated.
     assumed_ended: Vec<Incarnation>,
     content: Arc<Content>,
     configs: Arc<ConfigStore>,
@@ -168,7 +168,7 @@ fn start(
     let built = worker::build(worker_config, shares, members)?;
 
     let history = Arc::new(api::EventLog::default());
-    let claims = claim::start(config).context("cannot start the thread for node.claim")?;
+    let claims = claim::start(config).context("cannot start the node.claim thread")?;
     let named = Arc::clone(&configs);
     let pools = move |number| named.activate(number);
     let serves = claims.as_ref().map(claim::Claims::sender);
@@ -180,15 +180,15 @@ fn start(
         serves,
         pools,
     )
-    .context("cannot start the log thread")?;
+    .context("cannot start the logging thread")?;
     let connections = connection_log::start(built.ends, Arc::clone(&configs))
-        .context("cannot start the thread that logs connections")?;
+        .context("cannot start the connection logging thread")?;
     let names = ResolverThread::start(&configs, &built.queries)
-        .context("cannot start the thread that looks up names of servers")?;
+        .context("cannot start the DNS resolver thread")?;
     let health = register_task.as_ref().map(RegisterThread::health);
     let nic_status = nics::NicStatus::default();
     let nics = nics::start(config, ports, channels.queries.clone(), nic_status.clone())
-        .context("cannot start the thread that reads the cards")?;
+        .context("cannot start the NIC monitoring thread")?;
     let queries = (channels.queries, built.queries);
     let sources = api::Sources::new(config, configs, clock, queries, history, health, nic_status);
     let sources = Arc::new(sources);
@@ -211,7 +211,7 @@ fn start(
     Ok(Node { stop, workers, nics, admin, logs, names, metrics, claims, supervisor, register })
 }
 
-/// One share of a port for each worker; the first ones get the queues that there are.
+/// Returns one handle to the port per worker. The available queues are assigned to the first workers.
 fn shares(open: &mut OpenPort, workers: usize) -> anyhow::Result<Vec<DpdkNic>> {
     let mac = Mac(open.port.mac()?);
     let mut queues = open.port.take_queues().into_iter();
@@ -219,18 +219,18 @@ fn shares(open: &mut OpenPort, workers: usize) -> anyhow::Result<Vec<DpdkNic>> {
     Ok((0..workers).map(share).collect())
 }
 
-/// Gives the worker's thread a cache of its own in the frame pools.
+/// Registers a worker thread with EAL, which gives it a private cache in the mbuf pools.
 fn register_thread(eal: &Eal) -> Option<ThreadRegistration> {
     let registration = ThreadRegistration::new(eal);
     if let Err(error) = &registration {
-        warn!(%error, "this worker allocates frames more slowly");
+        warn!(%error, "cannot register the worker thread with EAL; frame allocation will be slower");
     }
     registration.ok()
 }
 
 impl Node {
-    /// Stops the workers, then everything that listens to them. The admin socket goes first, so
-    /// that nobody asks workers that are gone.
+    /// Stops the workers and then the threads that consume their output. The admin socket is closed first, so that no
+    /// request reaches a stopped worker.
     fn stop(self) {
         self.admin.stop();
         self.names.stop();
@@ -239,18 +239,18 @@ impl Node {
         self.nics.stop();
         self.stop.store(true, Ordering::Relaxed);
         for worker in self.workers {
-            // A worker that panicked has aborted the process. Dropping it gives its frames and
-            // queues back, and ends the channels to the log thread.
+            // A worker panic would already have aborted the process. Dropping the worker releases its frames and
+            // queues, and closes its channels to the logging thread.
             drop(worker.join());
         }
-        // They end by themselves once the last worker is gone.
+        // The logging threads exit on their own once the last worker has been dropped.
         for log in self.logs {
             let _panicked = log.join();
         }
         self.claims.into_iter().for_each(claim::Claims::stop);
         if let Some(Err(problem)) = self.register.map(RegisterThread::stop) {
-            warn!(%problem, "this node's part in the register had ended before");
+            warn!(%problem, "the register thread had already failed before shutdown");
         }
-        info!("node ended");
+        info!("node stopped");
     }
 }

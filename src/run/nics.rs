@@ -1,8 +1,8 @@
-//! The node's cards: a thread beside the poll loops reads their links and counters, since DPDK's
-//! control calls may sleep, and those of one port must not run at once.
+//! NIC monitoring. A separate thread reads link state and counters, because DPDK control calls may sleep and must not
+//! run concurrently on the same port.
 //!
-//! The member learns when the service LAN's card loses or regains its carrier. A card that has
-//! had none since the start may be slow to find it, or unable to report it: that is only shown.
+//! The member is notified when the service LAN NIC loses or regains its carrier. A NIC that has had no carrier since
+//! startup may be slow to negotiate or unable to report it, so that case only appears in the status.
 
 mod kernel;
 
@@ -22,34 +22,34 @@ use super::{member::MemberQuery, ports::Ports};
 use crate::config::NodeConfig;
 use kernel::{Interface, InterfaceState};
 
-/// Drivers for interfaces of the kernel.
+/// Drivers that attach to kernel interfaces.
 const KERNEL_INTERFACE_DRIVERS: [&str; 2] = [hw_profiles::PACKET_SOCKET, "net_af_packet"];
 const NAMES: [&str; 3] = ["lan", "link", "link2"];
-/// Time between two readings of all ports, with their counters.
+/// Interval between full polls of all ports, including their counters.
 const FULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The running thread, which keeps the ports.
+/// A handle to the monitoring thread, which owns the ports.
 #[derive(Debug)]
 pub struct NicMonitor {
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
 
-/// What was read last.
+/// The most recently read status of all ports.
 #[derive(Debug, Clone, Default)]
 pub struct NicStatus(Arc<Mutex<Vec<PortStatus>>>);
 
 impl NicStatus {
-    /// The port on the service LAN, then those of the links.
+    /// Returns the status of the service LAN port, followed by that of the links.
     pub fn ports(&self) -> Vec<PortStatus> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Starts the thread.
+/// Starts the monitoring thread.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(
     config: &NodeConfig,
     ports: Ports,
@@ -62,7 +62,7 @@ pub fn start(
     let nics = NAMES.into_iter().zip(devices).zip(ports);
     let nics = nics.map(|((name, device), port)| Nic::new(name, device, port));
     let mut nics: Vec<Nic> = nics.collect();
-    // Several readings in the time for which a carrier must be gone to count.
+    // Poll several times within the period for which the carrier must be down to count as lost.
     let interval = Duration::from_micros(config.member().detection_timeout_us / 10);
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
     let (stop, stopped) = bounded(0);
@@ -72,7 +72,7 @@ pub fn start(
 }
 
 impl NicMonitor {
-    /// Ends the thread, and gives the ports back as soon as nobody has a queue of them.
+    /// Stops the thread. The ports are closed once all of their queues have been dropped.
     pub fn stop(self) {
         drop(self.stop);
         let _panicked = self.thread.join();
@@ -98,7 +98,7 @@ fn watch(
         }
         let carrier = nics.first().is_some_and(|lan| lan.status.carrier);
         let changed = reported.has_changed(carrier);
-        // If the poll loop has no room for it, it is still news the next time.
+        // If a member's queue is full, the change is sent again on the next poll.
         let notify = |member: &Sender<_>| member.try_send(MemberQuery::Carrier(carrier)).is_ok();
         if changed && members.iter().all(notify) {
             reported.carrier = carrier;
@@ -113,11 +113,11 @@ fn watch(
     }
 }
 
-/// What the member knows of the LAN's carrier.
+/// The LAN carrier state that was last reported to the member.
 #[derive(Debug)]
 struct ReportedCarrier {
     carrier: bool,
-    /// There was one since the start.
+    /// Whether the carrier has been up at any time since startup.
     was_up: bool,
 }
 
@@ -137,20 +137,20 @@ impl ReportedCarrier {
 #[derive(Debug)]
 struct Nic {
     port: Port,
-    /// And how it was at the start.
+    /// The kernel interface behind the port, if any, and its state at startup.
     interface: Option<(Interface, InterfaceState)>,
     status: PortStatus,
     carrier_check: CarrierCheck,
-    /// A read has failed; this is logged once.
+    /// Whether a read has failed. Only the first failure is logged.
     failed: bool,
 }
 
-/// Whether the card can be believed when it reports no carrier. A `tap` whose interface was moved away cannot.
+/// Detects a NIC that falsely reports no carrier, such as a `tap` whose interface was moved to another namespace.
 #[derive(Debug, Default)]
 struct CarrierCheck {
     received: u64,
-    /// Readings in a row between which frames came although there was no carrier. The first ones may have waited in
-    /// the card.
+    /// Number of consecutive polls in which frames arrived although there was no carrier. One is not conclusive,
+    /// because those frames may have been queued in the NIC.
     contradictions: u8,
 }
 
@@ -168,7 +168,7 @@ impl CarrierCheck {
     }
 }
 
-/// The kernel interface behind a port, if it has one, with its current state.
+/// Opens the kernel interface behind a port, if it has one, and reads its current state.
 fn kernel_interface(name: &str, device: &str, port: &Port) -> Option<(Interface, InterfaceState)> {
     let open = || {
         let mut interface = Interface::new(device)?;
@@ -177,7 +177,7 @@ fn kernel_interface(name: &str, device: &str, port: &Port) -> Option<(Interface,
     };
     KERNEL_INTERFACE_DRIVERS.contains(&port.driver()).then(open).transpose().unwrap_or_else(
         |error| {
-            warn!(port = name, device, "cannot detect a loss of carrier: {error}");
+            warn!(port = name, device, "cannot monitor the carrier state: {error}");
             None
         },
     )
@@ -186,13 +186,13 @@ fn kernel_interface(name: &str, device: &str, port: &Port) -> Option<(Interface,
 impl Nic {
     fn new(name: &str, device: &str, port: Port) -> Nic {
         let interface = kernel_interface(name, device, &port);
-        // Until a reading says otherwise.
+        // Assume that there is a carrier until the first poll.
         let (name, device, carrier) = (name.to_owned(), device.to_owned(), true);
         let status = PortStatus { name, device, carrier, ..PortStatus::default() };
         Nic { port, interface, status, carrier_check: CarrierCheck::default(), failed: false }
     }
 
-    /// Whether there is a carrier, and how fast it is.
+    /// Reads the carrier state and link speed.
     fn read_link(&mut self) {
         let read = match &mut self.interface {
             Some((interface, _)) => {
@@ -208,7 +208,7 @@ impl Nic {
         self.log_first_error(read);
     }
 
-    /// Follows an interface that was deleted and created again, as by a driver reload.
+    /// Reopens the port if its interface was deleted and recreated, for example by a driver reload.
     fn reattach(&mut self) {
         let PortStatus { name, device, .. } = &self.status;
         match self.port.reattach() {
@@ -239,7 +239,7 @@ impl Nic {
         status.receive_errors = rx_errors;
         status.send_errors = tx_errors;
         status.counters = counters.into_iter().filter(|(_, count)| *count > 0).collect();
-        // DPDK counts at its ring, the kernel at the card.
+        // DPDK counts only losses at its ring, so add those that the kernel counts at the NIC.
         if let Some((interface, at_start)) = &mut self.interface
             && let Ok(now) = interface.read()
         {
@@ -256,7 +256,10 @@ impl Nic {
             && !std::mem::replace(&mut self.failed, true)
         {
             let PortStatus { name, device, .. } = &self.status;
-            warn!(port = name, device, "cannot read the card's state, so it may be old: {error}");
+            warn!(
+                port = name,
+                device, "cannot read the NIC state; the reported values may be stale: {error}"
+            );
         }
     }
 }
@@ -277,7 +280,7 @@ mod tests {
         assert!(after(&[(false, 10), (false, 20), (false, 20)]));
         assert!(
             !after(&[(true, 10), (false, 20), (false, 20), (false, 20)]),
-            "the cable was pulled"
+            "queued frames may arrive after the cable is pulled"
         );
     }
 

@@ -1,4 +1,4 @@
-//! The node's ports, from profile and configuration to opened devices.
+//! Opens the node's ports according to its profiles and configuration.
 
 use anyhow::Context;
 use dpdk::{
@@ -16,25 +16,25 @@ use crate::{doctor::system::System, machine::nic::is_cloud_nic};
 #[derive(Debug)]
 pub struct Ports {
     pub lan: OpenPort,
-    /// In the order of the configuration.
+    /// The link ports, in configuration order.
     pub links: Vec<OpenPort>,
-    /// From where the node serves: the service's address, or that of a card which can have no other.
+    /// The source MAC for service traffic: the virtual MAC, or the NIC's own address if it cannot use another.
     pub service_mac: [u8; 6],
 }
 
-/// A port and the frames that it and its users share.
+/// A port and the mbuf pool that it shares with its users.
 #[derive(Debug)]
 pub struct OpenPort {
     pub port: Port,
     pub pool: Mempool,
 }
 
-/// Starts EAL with what all profiles ask for.
+/// Starts EAL with the combined requirements of all profiles.
 ///
 /// # Errors
-/// EAL refuses; the error says what to do.
+/// Fails if EAL cannot be initialized. The error includes the remedy.
 pub fn start_eal(config: &NodeConfig) -> anyhow::Result<Eal> {
-    Eal::init(&eal_config(config)?).context("DPDK did not start")
+    Eal::init(&eal_config(config)?).context("cannot start DPDK")
 }
 
 fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
@@ -57,10 +57,10 @@ fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
     })
 }
 
-/// Memory that DPDK needs for the frames of all ports, or what a profile asks for if that is more.
+/// Returns the memory in MiB that DPDK needs for the mbufs of all ports, or a profile's setting if that is larger.
 ///
 /// # Errors
-/// A profile does not carry its port's MTU.
+/// Fails if a profile does not support its port's MTU.
 pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
     let mut bytes = 0;
     for spec in port_specs(config) {
@@ -74,43 +74,43 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
     Ok(configured.unwrap_or(0).max(needed))
 }
 
-/// For queues, tables of drivers, and what alignment costs.
+/// Memory for queues, driver tables and alignment overhead, in MiB.
 const DRIVERS_MIB: u32 = 128;
-/// What log lines and pools call the ports of the links.
+/// The names of the link ports in log messages and pool names.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 
-/// Opens all ports with a queue pair for each worker, as far as the devices have them.
+/// Opens all ports, with one queue pair per worker if the device has enough.
 ///
 /// # Errors
-/// A device can't be had, or not with this MTU; the error says what to do.
+/// Fails if a device cannot be opened or does not support the MTU. The error includes the remedy.
 pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
     let mut ports = port_specs(config).map(|spec| {
         let key = if spec.is_lan() { "node.lan" } else { "node.link" };
         open_port(eal, &spec).with_context(|| format!("{key}.device \"{}\"", spec.device))
     });
-    let mut lan = ports.next().context("a node has a port on the service LAN")??;
+    let mut lan = ports.next().context("the node has no service LAN port")??;
     let vmac = config.cluster.vmac.0;
     let service_mac = match lan.port.add_mac(vmac) {
-        // Then the network sends what is for the service to the port's own address.
+        // With `node.claim`, the network delivers service traffic to the port's own MAC address.
         Err(PortError::OneAddress { .. }) if config.node.claim.is_some() => lan.port.mac()?,
         Ok(MacFilter::Promiscuous) if keeps_own_address(config) => lan.port.mac()?,
         Err(error @ PortError::OneAddress { .. }) if config.cluster.groups > 1 => {
-            return Err(error).context("this card needs node.claim: remove cluster.groups");
+            return Err(error).context("this NIC requires node.claim: remove cluster.groups");
         }
         Err(error @ PortError::OneAddress { .. }) => {
-            let advice = "name the command that moves the service address to this node: node.claim";
+            let advice = "set node.claim to a command that moves the service address to this node";
             return Err(error).context(advice);
         }
         added => added.map(|_| vmac)?,
     };
     for vmac in config.cluster.vmacs().skip(1) {
-        let advice = || format!("the card does not take {vmac}: set cluster.group_by = \"hash\"");
+        let advice = || format!("cannot add {vmac} to the NIC; set cluster.group_by = \"hash\"");
         lan.port.add_mac(vmac.0).with_context(advice)?;
     }
     Ok(Ports { lan, links: ports.collect::<anyhow::Result<_>>()?, service_mac })
 }
 
-/// Whether the LAN delivers to the cards' own addresses alone, and the service's is moved by `node.claim`.
+/// Returns whether the LAN delivers only to each NIC's own MAC address and `node.claim` moves the service address.
 fn keeps_own_address(config: &NodeConfig) -> bool {
     let (device, profile) = (&config.node.lan.device, &config.profiles.lan);
     let in_cloud = !profile.device.flooded || is_cloud_nic(device, &System::default());
@@ -122,18 +122,18 @@ struct PortSpec<'a> {
     profile: &'a Profile,
     device: &'a str,
     vlan: Option<u16>,
-    /// Number of the port in the process.
+    /// The port's index within this process.
     index: u16,
-    /// What log lines and pools call it.
+    /// The port's name in log messages and pool names.
     name: &'static str,
     workers: u16,
-    /// Bytes.
+    /// The MTU in bytes.
     mtu: u16,
-    /// Frames that each worker may keep, beside those that the profile counts.
+    /// Number of frames that each worker may hold in addition to those the profile accounts for.
     extra_frames: u32,
 }
 
-/// All ports of a node: that on the service LAN, then the links.
+/// Returns the settings of all ports: the service LAN port first, then the links.
 fn port_specs(config: &NodeConfig) -> impl Iterator<Item = PortSpec<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let workers = u16::try_from(node.cores.len()).unwrap_or(u16::MAX);
@@ -141,7 +141,7 @@ fn port_specs(config: &NodeConfig) -> impl Iterator<Item = PortSpec<'_>> {
         IngressSettings::Switch => 0,
         IngressSettings::Flood { keep_frames, .. } => keep_frames,
     };
-    // The profile counts one gate.
+    // The profile already accounts for the frames of one gate.
     let (groups, gate) =
         (u32::from(config.cluster.groups), worker::WorkerConfig::DEFAULT_GATE_FRAMES as u32);
     let extra_frames = groups * flood_frames + (groups - 1) * gate;
@@ -171,14 +171,14 @@ impl PortSpec<'_> {
 
     fn pool(&self, port: &PortConfig) -> anyhow::Result<MempoolConfig> {
         let mut pool = port.mempool(self.profile).with_context(|| self.mtu_error())?;
-        // The profile counts frames for each queue, but each worker holds frames, queue or not.
+        // The profile sizes the pool per queue, but every worker holds frames, even if it has no queue.
         let share = pool.mbufs.div_ceil(port.queues.into()) + self.extra_frames;
         pool.mbufs = share * u32::from(self.workers);
         Ok(pool)
     }
 
     fn mtu_error(&self) -> String {
-        format!("profile {} does not carry an MTU of {}", self.profile.name, self.mtu)
+        format!("profile {} does not support an MTU of {}", self.profile.name, self.mtu)
     }
 }
 
@@ -201,7 +201,7 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
         queues = port.queues(),
         mtu = port.mtu(),
         offloads = offload_names(&port),
-        "port is open"
+        "port opened"
     );
     Ok(OpenPort { port, pool })
 }
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn memory_is_enough_for_the_frames_of_all_workers() {
         let memory = |cores| memory_mib(&with("cores = [0]", cores).unwrap()).unwrap();
-        assert_eq!(memory("cores = [0]"), 512, "as the profile says");
+        assert_eq!(memory("cores = [0]"), 512, "the profile's setting applies");
         assert!(memory("cores = [0, 1, 2, 3]") > 600);
     }
 }

@@ -1,4 +1,4 @@
-//! The process around the workers: its random run number, its signals, its panics.
+//! Process-wide concerns: the incarnation number, signal handling and panics.
 
 use std::{fs::File, io::Read, panic, process, thread, time::Duration};
 
@@ -10,10 +10,10 @@ use signal_hook::{
 };
 use tracing::info;
 
-/// A number that no other run of a node has: random, never zero.
+/// Returns a new incarnation number, which is random and never zero.
 ///
 /// # Errors
-/// The kernel gives no random bytes.
+/// Fails if `/dev/urandom` cannot be read.
 pub fn incarnation() -> anyhow::Result<Incarnation> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")
@@ -22,21 +22,21 @@ pub fn incarnation() -> anyhow::Result<Incarnation> {
     Ok(Incarnation(u64::from_le_bytes(bytes).max(1)))
 }
 
-/// The signals of a node or witness. A closed terminal or a rotated log does not end it.
+/// The signal handlers of a node or witness. Closing the terminal or rotating the log does not stop the process.
 #[derive(Debug)]
 pub struct Signals(Caught);
 
 impl Signals {
-    /// Catches from now on what would end the process.
+    /// Installs handlers for the signals that would otherwise terminate the process.
     ///
     /// # Errors
-    /// The kernel refuses.
+    /// Fails if a handler cannot be installed.
     pub fn catch() -> anyhow::Result<Self> {
         let signals = [SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2];
-        Caught::new(signals).map(Self).context("cannot catch SIGTERM and other signals")
+        Caught::new(signals).map(Self).context("cannot install signal handlers")
     }
 
-    /// Waits for a while; returns whether to end. Calls `reload` at a SIGHUP.
+    /// Handles pending signals, calling `reload` on SIGHUP. Returns true to exit; otherwise sleeps for `interval`.
     pub fn poll_exit(&mut self, interval: Duration, reload: impl Fn()) -> bool {
         let should_exit = self.0.pending().any(|signal| handle_signal(signal, &reload));
         if !should_exit {
@@ -45,35 +45,35 @@ impl Signals {
         should_exit
     }
 
-    /// Waits until it is time to end. Calls `reload` at each SIGHUP.
+    /// Blocks until a termination signal arrives. Calls `reload` on each SIGHUP.
     pub fn wait(&mut self, reload: impl Fn()) {
         self.0.forever().any(|signal| handle_signal(signal, &reload));
     }
 }
 
-/// Whether a signal ends the process.
+/// Handles one signal and returns whether the process should exit.
 fn handle_signal(signal: i32, reload: impl Fn()) -> bool {
     match signal {
         SIGTERM | SIGINT => {
             let name = if signal == SIGINT { "SIGINT" } else { "SIGTERM" };
-            info!(signal = name, "ending");
+            info!(signal = name, "shutting down");
             return true;
         }
         SIGHUP => reload(),
-        _ => info!(signal, "this signal means nothing here"),
+        _ => info!(signal, "signal ignored"),
     }
     false
 }
 
-/// Makes a panic of any thread end the whole process: a node with a dead worker would answer
-/// heartbeats and serve nothing.
+/// Makes a panic in any thread abort the process. A node with a dead worker would otherwise keep exchanging heartbeats
+/// without serving clients.
 pub fn abort_on_panic() {
     panic::set_hook(Box::new(|panic| {
         let thread = thread::current();
         let thread = thread.name().unwrap_or("unnamed");
         eprintln!(
-            "holdfast: thread {thread} failed: {panic}\nholdfast: this node ends at once, so that \
-             its peer takes over; please report this"
+            "holdfast: thread {thread} failed: {panic}\nholdfast: aborting so that the peer can take over; please \
+             report this bug"
         );
         process::abort();
     }));

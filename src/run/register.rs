@@ -1,4 +1,4 @@
-//! The register that a node runs with, and its thread.
+//! Opens a node's register and starts its thread.
 
 mod health;
 
@@ -19,7 +19,7 @@ pub use health::Health;
 #[derive(Debug)]
 pub enum RegisterThread {
     Raft(quorum::thread::RegisterThread),
-    /// One for each group.
+    /// One thread per group.
     Etcd(Vec<etcd::thread::RegisterThread>),
 }
 
@@ -34,10 +34,10 @@ impl RegisterThread {
         }
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     ///
     /// # Errors
-    /// It had ended by itself before, for this reason.
+    /// Returns the thread's error if it had already failed.
     pub fn stop(self) -> anyhow::Result<()> {
         match self {
             Self::Raft(thread) => Ok(thread.end()?),
@@ -46,10 +46,10 @@ impl RegisterThread {
     }
 }
 
-/// Opens a register for each group. The thread runs until it is dropped. `init` creates its state.
+/// Opens a register for each group. The thread runs until it is dropped. If `init` is set, the state is created.
 ///
 /// # Errors
-/// Its memory or its socket cannot be had.
+/// Fails if the register's persistent state or its socket cannot be opened.
 pub fn open(
     config: &NodeConfig,
     incarnation: u64,
@@ -60,7 +60,7 @@ pub fn open(
         Register::Pair(fence) => {
             anyhow::ensure!(
                 !init,
-                "--init makes a register's memory, but register.kind is \"pair\""
+                "cannot use --init: it creates the state of a Raft or etcd register, but register.kind is \"pair\""
             );
             let peer = config.peers.first().map_or("", |peer| &peer.name);
             Ok((pair(fence.as_ref(), peer, groups)?, None))
@@ -68,14 +68,14 @@ pub fn open(
         Register::Raft(raft) => {
             let cluster = (config.cluster.name.as_str(), &config.cluster.secret);
             let voter = Prepared::new(setup(raft, cluster, incarnation, init)?)
-                .context("cannot take part in the register")?;
+                .context("cannot start the register's voter")?;
             let (registers, channels) =
                 (0..groups).map(|group| binding(voter.view(group).clone())).unzip();
             Ok((registers, Some(RegisterThread::Raft(voter.start(channels)?))))
         }
         Register::Etcd(etcd) => {
             let (registers, threads) =
-                open_etcd(etcd, groups, init).context("cannot use the register")?;
+                open_etcd(etcd, groups, init).context("cannot open the etcd register")?;
             Ok((registers, Some(RegisterThread::Etcd(threads))))
         }
     }
@@ -86,7 +86,7 @@ fn binding(view: View) -> (AnyRegister, QuorumChannels) {
     (AnyRegister::Quorum(register), channels)
 }
 
-/// Does not wait for etcd. Until it answers, the node knows of no view, and can change none.
+/// Opens the etcd registers without waiting for etcd. Until it responds, the node has no view and cannot change it.
 fn open_etcd(
     config: &Etcd,
     groups: u8,
@@ -113,10 +113,10 @@ fn pair(fence: Option<&Fence>, peer: &str, groups: u8) -> anyhow::Result<Vec<Any
     Ok(registers.into_iter().map(AnyRegister::Fenced).collect())
 }
 
-/// The settings of a voter of this cluster.
+/// Builds the settings for a voter in this cluster.
 ///
 /// # Errors
-/// A name that no voter can have.
+/// Fails if a voter's name is invalid.
 pub fn setup(
     raft: &Raft,
     (cluster, secret): (&str, &Secret),

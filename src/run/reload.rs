@@ -1,4 +1,4 @@
-//! A node reads its files again, and goes by them once all nodes in sync have read the same.
+//! Reloads a node's files, and applies them once all in-sync nodes have loaded the same configuration.
 
 use std::{
     path::PathBuf,
@@ -22,56 +22,56 @@ use crate::{
     content_loader,
 };
 
-/// What all nodes have read holds after some heartbeats; what they differ in is there a little later.
+/// Time to wait for a reload's outcome. Agreement takes a few heartbeats, and fetching a diff slightly longer.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// So many readings may be offered, and be what the nodes agree on.
+/// Number of recently offered configurations to retain, since the nodes may still agree on any of them.
 const MAX_OFFERED: usize = 4;
-/// How often to look whether connections still need old files.
+/// Interval between checks for old files that no connection uses anymore.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a node has read at one time.
+/// One loaded version of the configuration and the served files.
 #[derive(Debug)]
 pub struct LoadedConfig {
-    /// 0: at its start.
+    /// The settings number, which is 0 for the configuration loaded at startup.
     pub number: u64,
     pub config: NodeConfig,
     content: Arc<Content>,
 }
 
-/// All readings that the node goes by, or may go by.
+/// All loaded configurations that the node uses or may switch to.
 #[derive(Debug)]
 pub struct ConfigStore {
     path: PathBuf,
-    /// The newest is last.
+    /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
-    /// Number of the one that the node goes by.
+    /// The number of the active configuration.
     current: AtomicU64,
-    /// One reload at a time.
+    /// Serializes reloads.
     reload_lock: Mutex<()>,
-    /// A thread frees old files.
+    /// Whether a thread that frees old files is running.
     is_sweeping: AtomicBool,
-    /// A reload sets its level. The process has to end it.
+    /// The logger, whose level a reload updates. The reference is weak so that the process can flush it on exit.
     log: Weak<Logging>,
 }
 
-/// A reload's access to the node.
+/// The operations that a reload performs on the running node.
 pub trait RunningNode {
-    /// Workers and members get to know what was read, the workers first. Each group has its settings.
+    /// Passes a loaded configuration to the workers and then to the members. `settings` has one entry per group.
     ///
     /// # Errors
-    /// A poll loop did not answer.
+    /// Fails if a poll loop does not respond.
     fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), RequestError>;
 
-    /// The reload's progress, and whether all shards here use the settings of this number.
+    /// Returns the reload's progress, and whether all local shards use the settings with this number.
     ///
     /// # Errors
-    /// A poll loop did not answer.
+    /// Fails if a poll loop does not respond.
     fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError>;
 }
 
 impl ConfigStore {
-    /// Of a node that begins with this.
+    /// Creates the store with the configuration loaded at startup.
     pub fn new(
         path: PathBuf,
         config: NodeConfig,
@@ -89,29 +89,29 @@ impl ConfigStore {
         })
     }
 
-    /// What the node goes by whose member or workers name this number.
+    /// Returns the configuration with the settings number reported by a member or worker, or else the oldest one.
     pub fn get(&self, number: u64) -> Arc<LoadedConfig> {
         let loaded = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
         let found = loaded.iter().find(|entry| entry.number == number).or(loaded.first());
-        Arc::clone(found.expect("the node goes by one of them"))
+        Arc::clone(found.expect("the active configuration is always retained"))
     }
 
-    /// What the node goes by now.
+    /// Returns the active configuration.
     pub fn current(&self) -> Arc<LoadedConfig> {
         self.get(self.current.load(Ordering::Relaxed))
     }
 
-    /// The node goes by the reading of this number from now on. Returns its pools.
+    /// Makes the configuration with this number the active one, and returns its pools.
     pub fn activate(&self, number: u64) -> Vec<PoolConfig> {
         self.current.store(number, Ordering::Relaxed);
         self.get(number).config.cluster.pools.clone()
     }
 
-    /// Reads the files again, checks them, and offers them to the other nodes. Appends the warnings
-    /// about them to `warnings`, even if it returns an error.
+    /// Reloads and validates the files, and offers them to the other nodes. Any warnings are appended to `warnings`,
+    /// even if the reload fails.
     ///
     /// # Errors
-    /// They are wrong, or change what cannot change; or a poll loop did not answer.
+    /// Fails if the files are invalid or change a setting that needs a restart, or if a poll loop does not respond.
     pub fn reload(
         self: &Arc<Self>,
         node: &impl RunningNode,
@@ -143,7 +143,7 @@ impl ConfigStore {
         let settings: Vec<_> =
             (0..config.cluster.groups).map(group_settings).map(Arc::new).collect();
         self.keep(LoadedConfig { number, ..new }, current.number);
-        // Also what holds already: it takes back what was read before.
+        // Offer even an unchanged configuration, because that withdraws any earlier offer.
         node.offer(&settings, offer)?;
         if is_unchanged {
             return Ok(ReloadReport { holds: is_unchanged, ..ReloadReport::default() });
@@ -153,7 +153,7 @@ impl ConfigStore {
         Ok(report)
     }
 
-    /// Reads the files; fails if the changes need a restart.
+    /// Loads the files. Fails if the changes require a restart.
     fn load(
         &self,
         current: &LoadedConfig,
@@ -166,8 +166,8 @@ impl ConfigStore {
         let fixed = non_reloadable_changes(&current.config, &config);
         if !fixed.is_empty() {
             return Err(format!(
-                "only services, pools with their checks, and limits for each source can change while the node runs; undo \
-                 the rest, or restart the nodes (- before, + in the file):\n{}",
+                "only services, pools, their health checks and per-source limits can be reloaded; undo the other \
+                 changes or restart the nodes (- running, + in the file):\n{}",
                 fixed.trim_end()
             ));
         }
@@ -182,7 +182,7 @@ impl ConfigStore {
         info!(
             files = content.len(),
             bytes = content.size(),
-            "configuration and files are read again"
+            "configuration and files loaded for reload"
         );
         let content = match content.digest() == current.content.digest() {
             true => Arc::clone(&current.content),
@@ -206,7 +206,7 @@ impl ConfigStore {
         });
     }
 
-    /// Frees files that no connection needs any more. Not in a poll loop: that takes long.
+    /// Frees files that no connection uses anymore. This is too slow for a poll loop, so it runs on its own thread.
     fn sweep_later(self: &Arc<Self>) {
         if self.is_sweeping.swap(true, Ordering::Relaxed) {
             return;
@@ -219,21 +219,21 @@ impl ConfigStore {
             store.is_sweeping.store(false, Ordering::Relaxed);
         };
         if let Err(error) = thread::Builder::new().name("old-files".into()).spawn(sweep) {
-            warn!(%error, "old files stay in memory until the next reload");
+            warn!(%error, "cannot start the cleanup thread; old files remain in memory until the next reload");
         }
     }
 
-    /// Whether files of several readings are left.
+    /// Drops unused configurations. Returns whether more than one version of the files remains.
     fn sweep(&self) -> bool {
         let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
-        // Whoever goes by one of them, or may yet, has its files, too.
+        // Anything that uses a configuration, or may still switch to it, holds a reference to its files.
         let mut used = in_use(&loaded).into_iter();
         loaded.retain(|_| used.next() == Some(true));
         loaded.windows(2).any(|two| !Arc::ptr_eq(&two[0].content, &two[1].content))
     }
 }
 
-/// Of each reading, whether somebody else has its files.
+/// Returns, for each configuration, whether its files are referenced from outside this store.
 fn in_use(loaded: &[Arc<LoadedConfig>]) -> Vec<bool> {
     let own = |entry: &LoadedConfig| {
         loaded.iter().filter(|other| Arc::ptr_eq(&other.content, &entry.content)).count()

@@ -1,10 +1,9 @@
-//! Notifies a supervisor such as systemd: when this node has started, its status, and that its
-//! poll loops still run.
+//! Notifies a supervisor such as systemd of this node's readiness, its status and the liveness of its poll loops.
 //!
-//! A rolling restart goes on with the next node as soon as one has started. So a node
-//! has started when it holds the state, or serves alone: then the next one may end. A node that cannot
-//! get there has started, too, and its status line says why: ending it would fix nothing. Until then
-//! it asks for more time.
+//! A rolling restart moves on to the next node as soon as this one is ready. A node is therefore ready only when it
+//! holds the state or serves alone, so that the next node can stop safely. A node that cannot reach either state also
+//! reports ready, with the reason in its status line, because killing it would not help. Until then, the node keeps
+//! extending the startup timeout.
 
 use std::{
     env,
@@ -22,35 +21,35 @@ use controlplane::{MemberStatus, NodeState, events::SpareReason};
 use sd_notify::NotifyState;
 use tracing::warn;
 
-/// Between two looks at a node that has not started.
+/// Status polling interval before the node is ready.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Between two looks at one that has, unless signs of life are due earlier.
+/// Status polling interval once the node is ready, unless the watchdog requires a shorter one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a start may last from each sign of this node on.
+/// The additional startup time requested by each timeout extension.
 const EXTENSION: Duration = Duration::from_secs(60);
-/// What a node may take to start, beside the time after which it serves alone, without being given the
-/// state. The primary's first tries to give it are not further apart.
+/// How long a node may wait for a state transfer, in addition to the lone start delay, before it reports ready. The
+/// primary's first transfer attempts are at most this far apart.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
-/// Signs of life in the time after which the supervisor would end the process.
+/// Number of keepalive notifications sent per supervisor timeout.
 const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 
-/// The thread that notifies the supervisor; it ends on drop. Nobody waits for that, since a supervisor
-/// that is busy does not listen.
+/// A handle that stops the notification thread when dropped. The thread is not joined, because it may be blocked on a
+/// busy supervisor.
 #[derive(Debug)]
 pub struct Notifier {
     _stop: Sender<()>,
 }
 
-/// Tells the supervisor that the process has started.
+/// Notifies the supervisor that the process is ready.
 pub fn ready() {
     notify(&[NotifyState::Ready]);
 }
 
-/// Reports the node's status to the supervisor, if any. `lone_start` is the time after which it serves
-/// alone.
+/// Starts reporting the node's status to the supervisor, if there is one. `lone_start` is the delay after which the
+/// node serves without a peer.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn watch<S: AdminSource>(
     source: &Arc<S>,
     lone_start: Duration,
@@ -67,11 +66,11 @@ pub fn watch<S: AdminSource>(
         report(&mut start, keepalive, &stopped, poll, notify);
     };
     let thread = thread::Builder::new().name("supervisor".into()).spawn(report);
-    thread.context("cannot start the thread that tells the supervisor")?;
+    thread.context("cannot start the supervisor notification thread")?;
     Ok(Some(Notifier { _stop: stop }))
 }
 
-/// Tells until it is stopped.
+/// Sends notifications until the thread is stopped.
 fn report(
     start: &mut Startup,
     keepalive: Option<Duration>,
@@ -86,13 +85,13 @@ fn report(
             return;
         }
         let line =
-            member.as_ref().map_or_else(|| "its poll loops do not answer".into(), status_line);
+            member.as_ref().map_or_else(|| "poll loops are not responding".into(), status_line);
         if line != reported {
             notify(&[NotifyState::Status(&line)]);
             reported = line;
         }
         if start.is_complete {
-            // The supervisor ends a node whose poll loops stand still.
+            // Withhold the keepalive if the poll loops have stalled, so that the supervisor kills the node.
             if keepalive.is_some() && member.is_some() {
                 notify(&[NotifyState::Watchdog]);
             }
@@ -113,11 +112,11 @@ fn report(
     }
 }
 
-/// The start of a node, as the supervisor sees it.
+/// Tracks a node's startup as reported to the supervisor.
 #[derive(Debug)]
 struct Startup {
     is_complete: bool,
-    /// When it began, or the node was given the state last.
+    /// When startup began, or when the node was last seen receiving a state transfer.
     since: Instant,
     timeout: Duration,
 }
@@ -127,7 +126,7 @@ impl Startup {
         Self { is_complete: false, since: now, timeout }
     }
 
-    /// Whether the start is over, given the node's status; `None`: its poll loops do not answer.
+    /// Returns whether startup is complete. `member` is `None` if the poll loops are not responding.
     fn update(&mut self, now: Instant, member: Option<&MemberStatus>) -> bool {
         if member.is_some_and(|member| member.state == NodeState::Joining) {
             self.since = now;
@@ -137,14 +136,14 @@ impl Startup {
     }
 }
 
-/// A node has started when all its groups have.
+/// Returns the status of the group that is furthest from ready, since a node is ready only when all groups are.
 fn least_settled(status: Status) -> MemberStatus {
     let unsettled = status.members().filter(|member| !is_settled(member));
     let least = unsettled.min_by_key(|member| member.state != NodeState::Joining).cloned();
     least.unwrap_or(status.member)
 }
 
-/// Whether the node has settled: it has the state, or is kept out until somebody does something.
+/// Returns whether the node has settled: it holds the state, or is excluded until an operator intervenes.
 fn is_settled(member: &MemberStatus) -> bool {
     let refused = member.reason.as_deref() == Some(SpareReason::Refused.description());
     matches!(member.state, NodeState::Primary | NodeState::Backup)
@@ -158,14 +157,14 @@ fn status_line(member: &MemberStatus) -> String {
     match (&member.reason, member.state) {
         _ if member.pair_in_sync => format!("{state}, in sync"),
         (Some(reason), _) => format!("{state}: {}", reason.replace('\n', " ")),
-        (None, NodeState::Primary) => format!("{state}, alone"),
+        (None, NodeState::Primary) => format!("{state}, no backup"),
         (None, _) => state,
     }
 }
 
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        warn!(%error, "the supervisor cannot be told how this process is");
+        warn!(%error, "cannot notify the supervisor");
     }
 }
 
@@ -180,7 +179,7 @@ pub mod tests {
 
     use super::*;
 
-    /// A node in this state.
+    /// Returns the status of a node in the given state.
     pub fn member(state: &str, reason: Option<&str>) -> MemberStatus {
         let mut status = json!({
             "node": "a", "incarnation": "1", "since_us": 0, "silent": false, "epoch": 1, "in_sync": [],
@@ -209,15 +208,15 @@ pub mod tests {
         serde_json::from_value(status).unwrap()
     }
 
-    /// How many seconds it takes until the start is over, for a node that looks like this from each second
-    /// on, and like the last of them for ever.
+    /// Returns the startup time in seconds for a node that reports one of these statuses per second, and then repeats
+    /// the last one.
     fn seconds_to_start(statuses: &[MemberStatus]) -> usize {
         let began = Instant::now();
         let mut start = Startup::new(began, Duration::from_secs(30));
         let at = |second: usize| began + Duration::from_secs(second as u64);
         let is_complete =
             |second: &usize| start.update(at(*second), statuses.get(*second).or(statuses.last()));
-        (0..1_000).find(is_complete).expect("each start ends")
+        (0..1_000).find(is_complete).expect("startup should always complete")
     }
 
     #[test]
@@ -232,7 +231,7 @@ pub mod tests {
                 3
             );
         }
-        // Whatever that takes.
+        // A state transfer may take arbitrarily long.
         let mut long = vec![joining; 200];
         long.push(member("backup", None));
         assert_eq!(seconds_to_start(&long), 200);
@@ -247,17 +246,21 @@ pub mod tests {
         assert_eq!(seconds_to_start(&[member("joining", None), member("spare", None)]), 31);
         let mut start = Startup::new(Instant::now(), Duration::ZERO);
         let later = Instant::now() + Duration::from_secs(1);
-        assert!(start.update(later, None), "the supervisor shall end a node that does not answer");
+        assert!(
+            start.update(later, None),
+            "startup must complete so that the watchdog can kill an unresponsive node"
+        );
     }
 
-    /// The notifications for this sequence of statuses.
+    /// Returns the notifications sent for this sequence of statuses.
     fn reported(statuses: Vec<Option<MemberStatus>>) -> Vec<String> {
         let (stop, stopped) = mpsc::channel();
         let (stop, reported) = (Cell::new(Some(stop)), RefCell::new(Vec::new()));
         let statuses = RefCell::new(VecDeque::from(statuses));
         let poll = || {
             let mut statuses = statuses.borrow_mut();
-            let member = statuses.pop_front().expect("it was stopped");
+            let member =
+                statuses.pop_front().expect("the thread must not poll after it is stopped");
             if statuses.is_empty() {
                 drop(stop.take());
             }
@@ -283,7 +286,7 @@ pub mod tests {
                 "STATUS=backup, in sync",
                 "READY=1",
                 "WATCHDOG=1",
-                "STATUS=its poll loops do not answer",
+                "STATUS=poll loops are not responding",
             ]
         );
     }

@@ -1,17 +1,17 @@
-//! The groups of a node, a line for each.
+//! Formats a node's groups, one per line.
 
 use admin::{GroupStatus, Status};
 
 use crate::text::{self, Table};
 
-/// Who serves each group, and who follows. Nothing with one group.
+/// Renders a table of each group's primary and in-sync set. Returns an empty string if there is only one group.
 pub fn render(status: &Status) -> String {
     if status.groups.is_empty() {
         return String::new();
     }
     let mut table = Table::with_headings(&[
         "group",
-        "here",
+        "role",
         "primary",
         "home",
         "in sync",
@@ -20,7 +20,7 @@ pub fn render(status: &Status) -> String {
     ]);
     for group in &status.groups {
         let member = &group.member;
-        let name = |node: &Option<String>| text::printable(node.as_deref().unwrap_or("nobody"));
+        let name = |node: &Option<String>| text::printable(node.as_deref().unwrap_or("none"));
         let in_sync = if group.is_healthy() { member.in_sync.join(", ") } else { "NO".into() };
         table.row([
             group.group.to_string(),

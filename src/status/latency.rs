@@ -1,4 +1,4 @@
-//! A node's latencies for people: percentiles, and bars over a scale of 1, 2, 5, 10, …
+//! Formats a node's latencies as percentiles and as bar charts on a 1, 2, 5, 10, … scale.
 
 use std::fmt::Write;
 
@@ -6,27 +6,27 @@ use admin::{Bucket, Distribution, Distributions, LatencyReport};
 
 use crate::text::{self, Table};
 
-/// Length of a bar of 100 %.
+/// Length in characters of a bar that represents 100%.
 const BAR_CHARS: f64 = 50.0;
 
-/// What the node's names mean, in the order in which a packet meets them, and what is counted.
+/// The name, title and sample description of each histogram, in the order of the packet path.
 const TITLES: [(&str, &str, &str); 5] = [
     ("rx_to_tx_ns", "rx to tx", "packets"),
     ("gate_ns", "in the gate", "packets"),
     ("link_rtt_ns", "link round trip", "batches"),
-    ("poll_ns", "poll", "polls that had work"),
-    ("batch_segments", "segments per poll", "polls that had some"),
+    ("poll_ns", "poll", "busy polls"),
+    ("batch_segments", "segments per poll", "polls with segments"),
 ];
 
-/// All workers together; with `per_core` each of them, too.
+/// Renders the totals of all workers and, if `per_core` is set, each worker separately.
 pub fn render(report: &LatencyReport, per_core: bool) -> String {
     let age = text::duration_us(report.now_us.saturating_sub(report.since_us));
-    let begin = if report.since_us == 0 { "the node's start" } else { "the last reset" };
+    let begin = if report.since_us == 0 { "node startup" } else { "the last reset" };
     let mut text = format!("recorded since {begin}, {age} ago\n");
     let workers = report.workers.len();
     let _ = match workers {
         1 => writeln!(text, "\n{}", render_all(&report.all)),
-        _ => writeln!(text, "\n{workers} workers together\n\n{}", render_all(&report.all)),
+        _ => writeln!(text, "\ntotal of {workers} workers\n\n{}", render_all(&report.all)),
     };
     for worker in report.workers.iter().filter(|_| per_core) {
         let core = worker.core.map_or_else(String::new, |core| format!(" on core {core}"));
@@ -49,7 +49,7 @@ fn render_all(distributions: &Distributions) -> String {
     known.collect::<Vec<_>>().join("\n")
 }
 
-/// How values are written, by the unit at the end of their name.
+/// Returns the value formatter for the unit suffix of a histogram's name.
 fn unit_of(name: &str) -> fn(u64) -> String {
     if name.ends_with("_ns") { text::duration_ns } else { text::count }
 }
@@ -78,7 +78,7 @@ fn bars(buckets: &[Bucket], total: u64, write: fn(u64) -> String) -> String {
     let mut table = Table::default();
     for (from, count) in steps(buckets) {
         let share = count as f64 / total as f64;
-        // Rare values matter most, so they stay visible.
+        // Round up so that rare values, which matter most, remain visible.
         let bar = "#".repeat((share * BAR_CHARS).ceil() as usize);
         let percent = format!("{:.3} %", share * 100.0);
         table.row([format!("from {}", write(from)), format!("{percent:>9}"), bar]);
@@ -86,8 +86,8 @@ fn bars(buckets: &[Bucket], total: u64, write: fn(u64) -> String) -> String {
     table.render(2)
 }
 
-/// The buckets in steps of 1, 2, 5, 10, …: where each step begins and what it counts, without
-/// holes between the first and the last one.
+/// Regroups the buckets into steps of 1, 2, 5, 10, … Returns the lower bound and count of each step, including empty
+/// steps between the first and the last.
 fn steps(buckets: &[Bucket]) -> Vec<(u64, u64)> {
     let mut steps: Vec<(u64, u64)> = Vec::new();
     for bucket in buckets {
@@ -104,7 +104,7 @@ fn steps(buckets: &[Bucket]) -> Vec<(u64, u64)> {
     steps
 }
 
-/// The largest number of the scale that is not above `value`.
+/// Returns the largest step of the scale that does not exceed `value`.
 fn step_of(value: u64) -> u64 {
     let Some(digits) = value.checked_ilog10() else { return 0 };
     let decade = 10_u64.pow(digits);
@@ -115,7 +115,7 @@ fn step_of(value: u64) -> u64 {
     }
 }
 
-/// The next number of the scale.
+/// Returns the next step of the scale.
 fn step_after(step: u64) -> u64 {
     match step.checked_ilog10().map(|digits| (step, 10_u64.pow(digits))) {
         None => 1,
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn shows_percentiles_and_bars_for_rare_values() {
         let expected = "\
-recorded since the node's start, 5.0 s ago
+recorded since node startup, 5.0 s ago
 
 in the gate: 1,000 packets
   min     mean     p50      p90      p99      p99.9    p99.99   max
@@ -168,7 +168,7 @@ in the gate: 1,000 packets
   from 5.00 us    0.000 %
   from 10.0 us    0.100 %  #
 
-poll: no polls that had work
+poll: no busy polls
 ";
         assert_eq!(render(&report(), false), expected);
     }

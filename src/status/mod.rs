@@ -27,13 +27,13 @@ pub use render::role;
 use summary::Summary;
 pub use summary::{is_healthy, is_serving};
 
-/// Home and clear: what `watch` does between two pictures.
+/// Moves the cursor home and clears the screen, as `watch` does between updates.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
-/// Asks once, or again and again with `--watch`.
+/// Prints the status once, or repeatedly with `--watch`.
 ///
 /// # Errors
-/// No node answers, or standard output can't be written.
+/// Fails if the node does not respond or writing to standard output fails.
 pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let mut previous: Option<Status> = None;
@@ -46,8 +46,9 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         let passes = in_sync || !args.check;
         return Ok(if passes { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) });
     };
-    let pause = Duration::try_from_secs_f64(seconds.max(0.1))
-        .map_err(|_| Failure::usage(format!("--watch={seconds}: expected seconds, e.g. 1")))?;
+    let pause = Duration::try_from_secs_f64(seconds.max(0.1)).map_err(|_| {
+        Failure::usage(format!("invalid --watch={seconds}: expected a number of seconds, e.g. 1"))
+    })?;
     loop {
         let text = output()?;
         if !args.json && io::stdout().is_terminal() {
@@ -58,7 +59,7 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The node's status; `previous` is the last one, if there was one, and becomes this one.
+/// Fetches and formats the node's status. Rates are computed from `previous`, which is then updated.
 fn state(
     client: &AdminClient,
     args: &StatusArgs,
@@ -90,7 +91,7 @@ fn print(text: &str) -> io::Result<()> {
     stdout.flush()
 }
 
-/// The exit code that fits why a node gave no answer.
+/// Converts an admin API error into a failure with the appropriate exit code.
 pub fn failure(error: &AdminError) -> Failure {
     match error {
         AdminError::Refused { status: 400, message, column } => {

@@ -1,10 +1,10 @@
-//! The node's cards: a short line when all is well.
+//! Formats the status of the node's NICs, on a single line if there are no problems.
 
 use admin::PortStatus;
 
 use crate::text;
 
-/// Each port's link, and after them what ports have lost.
+/// Returns a line with the link state of all ports, followed by a line for each port that has lost frames.
 pub fn lines(ports: &[PortStatus]) -> Vec<String> {
     let links: Vec<String> = ports.iter().map(link).collect();
     let losses = ports.iter().filter_map(|port| {
@@ -28,13 +28,13 @@ fn link(port: &PortStatus) -> String {
     }
 }
 
-/// `None`: nothing.
+/// Describes a port's loss and error counters, or returns `None` if all of them are zero.
 fn losses(port: &PortStatus) -> Option<String> {
     let counts = [
         (port.missed, "FRAMES MISSED"),
-        (port.no_buffer, "frames lost without a buffer"),
-        (port.receive_errors, "errors of receiving"),
-        (port.send_errors, "errors of sending"),
+        (port.no_buffer, "frames dropped for lack of buffers"),
+        (port.receive_errors, "receive errors"),
+        (port.send_errors, "transmit errors"),
     ];
     let nonzero = counts.iter().filter(|(count, _)| *count > 0);
     let nonzero: Vec<_> =
@@ -60,7 +60,7 @@ mod tests {
         ports[1].send_errors = 1;
         let expected = [
             "lan HAS NO CARRIER (check the cable of lan0 and the switch port), link 2500 Mbit/s, link2 up",
-            "link (link0): 1,234 FRAMES MISSED, 1 errors of sending",
+            "link (link0): 1,234 FRAMES MISSED, 1 transmit errors",
         ];
         assert_eq!(lines(&ports), expected);
         assert_eq!(lines(&[]), [""; 0]);

@@ -1,4 +1,4 @@
-//! A node's status for people.
+//! Formats a node's status as human-readable text.
 
 use admin::{EtcdStatus, RegisterStatus, StateTransferStatus, Status, VoterStatus, VotingStatus};
 use controlplane::{
@@ -9,12 +9,15 @@ use controlplane::{
 use super::{groups, ports, services};
 use crate::text::{self, Table};
 
-/// `previous`: an earlier status of the same run, to compute rates.
+/// Renders the status. `previous` is an earlier status of the same incarnation, used to compute rates.
 pub fn render(status: &Status, previous: Option<&Status>) -> String {
     let mut table = Table::default();
     let mut line = |name: &str, value: String| table.row([name.into(), value]);
     let member = &status.member;
-    line("node", format!("{} of {}, version {}", member.node, status.cluster, status.version));
+    line(
+        "node",
+        format!("{} in cluster {}, version {}", member.node, status.cluster, status.version),
+    );
     line("role", role(status));
     if let Some(reason) = &member.reason {
         line("", reason.clone());
@@ -27,19 +30,23 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
         line("epoch", epoch(status));
     }
     for vip in &status.vips {
-        let owner = if vip.owned { "owned here" } else { "not here" };
+        let owner = if vip.owned { "owned by this node" } else { "not owned by this node" };
         line("service", format!("{} at {}, {owner}", vip.address, vip.mac));
         if let Some(mac) = &vip.conflict {
-            line("", format!("ANOTHER HOST HAS THIS ADDRESS: {mac}; take it from that host"));
+            line("", format!("ADDRESS CONFLICT with {mac}; remove the address from that host"));
         }
     }
     for (index, text) in ports::lines(&status.ports).into_iter().enumerate() {
         line(if index == 0 { "ports" } else { "" }, text);
     }
-    // The card's state is shown above.
+    // A missing carrier is already reported on the ports line.
     let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
     if member.lan == LanState::Silent && carrier {
-        line("LAN", "NO NEIGHBOUR ANSWERS this node there: check cable, card and port".into());
+        line(
+            "LAN",
+            "NO NEIGHBOR RESPONDS to this node: check the cable, the NIC and the switch port"
+                .into(),
+        );
     }
     for other in &member.peers {
         line("peer", peer(other));
@@ -65,7 +72,7 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     line("keys", keys(status));
     line("traffic", traffic(status, previous));
     line("log", log(status, previous));
-    state_transfers(status).into_iter().for_each(|text| line("handover", text));
+    state_transfers(status).into_iter().for_each(|text| line("transfers", text));
     line("dropped", dropped(status));
     line("uptime", text::duration_us(status.uptime_us));
     let mut text = table.render(0);
@@ -77,7 +84,7 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     text
 }
 
-/// What the node is, and for how long.
+/// Describes the node's role and how long it has had that role.
 pub fn role(status: &Status) -> String {
     let member = &status.member;
     let name = match member.state {
@@ -89,23 +96,27 @@ pub fn role(status: &Status) -> String {
         NodeState::Spare | NodeState::Withdrawn => "spare",
     };
     let since = text::duration_us(status.now_us.saturating_sub(member.since_us));
-    let silent = if member.silent { ", silent: it suspects itself" } else { "" };
+    let silent = if member.silent { ", paused in post-stall quarantine" } else { "" };
     let drained = if member.drained { ", drained" } else { "" };
     format!("{name} for {since}{drained}{silent}")
 }
 
-/// Why what was read again does not hold yet.
+/// Explains why a reloaded configuration is not in effect yet.
 fn pending_reload(reload: &ReloadStatus) -> String {
     let ReloadStatus { waits_for, differs_from } = reload;
     let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
     match (waits_for.is_empty(), differs_from.is_empty()) {
         (_, false) => {
-            format!("{differs} has read something else: `holdfast reload` shows the difference")
+            format!(
+                "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
+            )
         }
         (false, true) => {
-            format!("holds as soon as {waits} has read the same: run `holdfast reload` there")
+            format!(
+                "waiting for {waits} to load the same configuration: run `holdfast reload` there"
+            )
         }
-        (true, true) => "about to hold".into(),
+        (true, true) => "about to take effect".into(),
     }
 }
 
@@ -115,13 +126,15 @@ fn in_sync(status: &Status) -> String {
         (true, _) if !status.groups.is_empty() => "yes: all groups".into(),
         (false, _) if !status.groups.is_empty() => "NO: see the groups below".into(),
         (true, _) => format!("yes: {} hold the same state", member.in_sync.join(" and ")),
-        (false, NodeState::Primary) => "NO: this node's end would end all connections".into(),
+        (false, NodeState::Primary) => {
+            "NO: all connections would be lost if this node failed".into()
+        }
         (false, _) => "no".into(),
     }
 }
 
 fn epoch(status: &Status) -> String {
-    let primary = status.member.primary.as_deref().unwrap_or("nobody");
+    let primary = status.member.primary.as_deref().unwrap_or("unassigned");
     format!("{}, primary is {primary}", status.member.epoch)
 }
 
@@ -129,13 +142,13 @@ fn peer(peer: &PeerStatus) -> String {
     match &peer.state {
         Some(state) => {
             let drained = if peer.drained { ", drained" } else { "" };
-            format!("{}, last known as {state}{drained}", peer.name)
+            format!("{}, last seen as {state}{drained}", peer.name)
         }
-        None => format!("{}, never heard", peer.name),
+        None => format!("{}, never seen", peer.name),
     }
 }
 
-/// Of two links it is worth saying which one is in use.
+/// Describes a link. If there are two, marks the one that is in use.
 fn link(peer: &PeerStatus, number: u8, status: &PathStatus) -> String {
     let in_use = peer.second_link.is_some() && peer.active_link == number;
     format!("{}{}", path(status), if in_use { "; carries the log" } else { "" })
@@ -143,19 +156,19 @@ fn link(peer: &PeerStatus, number: u8, status: &PathStatus) -> String {
 
 fn path(path: &PathStatus) -> String {
     let last_seen = match (path.heard, path.last_heard_us_ago) {
-        (true, Some(ago)) => format!("heard {} ago", text::duration_us(ago)),
-        (false, Some(ago)) => format!("SILENT for {}", text::duration_us(ago)),
-        (_, None) => "never heard".into(),
+        (true, Some(ago)) => format!("last seen {} ago", text::duration_us(ago)),
+        (false, Some(ago)) => format!("NO HEARTBEAT for {}", text::duration_us(ago)),
+        (_, None) => "never seen".into(),
     };
-    format!("{last_seen}, counts as silent after {}", text::duration_us(path.timeout_us))
+    format!("{last_seen}, timeout {}", text::duration_us(path.timeout_us))
 }
 
-/// Whether the peer reaches its neighbours there.
+/// Describes whether the peer can reach its neighbors on the service LAN.
 fn lan(state: LanState) -> &'static str {
     match state {
         LanState::Untested => "",
-        LanState::Answers => "; neighbours answer it",
-        LanState::Silent => "; LOST THERE: no carrier, or no neighbour answers",
+        LanState::Answers => "; the peer reaches its neighbors",
+        LanState::Silent => "; PEER LOST THE LAN: no carrier, or no neighbor responds",
     }
 }
 
@@ -169,12 +182,12 @@ fn register(register: &RegisterStatus) -> String {
 fn etcd(etcd: &EtcdStatus) -> String {
     let EtcdStatus { key, endpoint, .. } = etcd;
     let last_response = match etcd.answered_us_ago {
-        Some(ago) => format!("answered {} ago", text::duration_us(ago)),
-        None => "never answered".into(),
+        Some(ago) => format!("last response {} ago", text::duration_us(ago)),
+        None => "no response yet".into(),
     };
     match &etcd.problem {
         Some(problem) => {
-            format!("NOTHING CAN CHANGE: {endpoint}: {problem}; {last_response}; {key}")
+            format!("ROLE CHANGES BLOCKED: {endpoint}: {problem}; {last_response}; {key}")
         }
         None => format!("etcd at {endpoint}, {last_response}; {key}"),
     }
@@ -182,15 +195,15 @@ fn etcd(etcd: &EtcdStatus) -> String {
 
 fn voting(voting: &VotingStatus) -> String {
     let voter = |voter: &VoterStatus| {
-        let state = if voter.heard { "heard" } else { "SILENT" };
+        let state = if voter.heard { "reachable" } else { "UNREACHABLE" };
         format!("{} {state}", voter.name)
     };
     let others: Vec<String> = voting.others.iter().map(voter).collect();
     let leader = match &voting.leader {
-        Some(leader) => format!("led by {leader}"),
-        None => "NO LEADER: nothing can change".into(),
+        Some(leader) => format!("leader is {leader}"),
+        None => "NO LEADER: role changes are blocked".into(),
     };
-    format!("{} of raft, {leader}; {}", voting.role, others.join(", "))
+    format!("Raft {}, {leader}; {}", voting.role, others.join(", "))
 }
 
 fn memory(status: &Status) -> String {
@@ -208,23 +221,23 @@ fn memory(status: &Status) -> String {
 fn gate(status: &Status) -> String {
     let rule = match status.member.gate {
         Some(Gate::Confirmed) => "confirmed: packets wait for the backup",
-        Some(Gate::Open) => "open: nobody else holds the state",
+        Some(Gate::Open) => "open: no other node holds the state",
         None => return "none".into(),
     };
     format!("{rule}; {} waiting", text::count(status.link.gate_waiting))
 }
 
-/// The key that seals this node's messages, and the messages it refused.
+/// Describes the key that encrypts this node's messages, and the numbers of rejected messages.
 fn keys(status: &Status) -> String {
     let member = &status.member;
     let sealing = member.keys.first().map_or("none", String::as_str);
     let more = member.keys.len().saturating_sub(1);
-    let more = if more > 0 { format!(", {more} more to open with") } else { String::new() };
+    let more = if more > 0 { format!(", {more} more for decryption") } else { String::new() };
     let counters = &member.counters;
     let on_link = |name| status.link.counters.get(name).copied().unwrap_or(0);
     let refused = [
-        ("of unknown keys", counters.unknown_key + on_link("rejected_unknown_key")),
-        ("forged or damaged", counters.unauthentic + on_link("rejected_unauthentic")),
+        ("with an unknown key", counters.unknown_key + on_link("rejected_unknown_key")),
+        ("forged or corrupted", counters.unauthentic + on_link("rejected_unauthentic")),
         ("replayed", counters.replayed + on_link("rejected_replayed")),
     ];
     let refused: Vec<String> = refused
@@ -232,11 +245,11 @@ fn keys(status: &Status) -> String {
         .filter(|(_, count)| *count > 0)
         .map(|(label, count)| format!("{} {label}", text::count(count)))
         .collect();
-    let refused = if refused.is_empty() { "nothing".into() } else { refused.join(", ") };
-    format!("seals with {sealing}{more}; refused: {refused}")
+    let refused = if refused.is_empty() { "none".into() } else { refused.join(", ") };
+    format!("encrypting with {sealing}{more}; rejected messages: {refused}")
 }
 
-/// The sum of a worker counter, and its rate since `previous` if there is one.
+/// Returns the sum of a counter over all workers.
 fn total(status: &Status, name: &str) -> u64 {
     status.workers.iter().filter_map(|worker| worker.counters.get(name)).sum()
 }
@@ -269,19 +282,19 @@ fn log(status: &Status, previous: Option<&Status>) -> String {
     let retransmitted = counter("frames_retransmitted")(status);
     let link = &status.link;
     format!(
-        "{sent} sent, {received} received, {} frames again; {} of {} sessions open",
+        "{sent} sent, {received} received, {} frames retransmitted; {} of {} sessions open",
         text::count(retransmitted),
         link.sessions_open,
         link.sessions
     )
 }
 
-/// Nothing until a node has joined.
+/// Describes the state transfers, or returns `None` if there have been none.
 fn state_transfers(status: &Status) -> Option<String> {
     let StateTransferStatus { shards_given, shards_taken, longest_pause_us } = status.handover;
     (shards_given + shards_taken > 0).then(|| {
         let pause = text::duration_us(longest_pause_us);
-        format!("{shards_given} shards given, longest pause {pause}; {shards_taken} taken in")
+        format!("{shards_given} shards sent, longest pause {pause}; {shards_taken} received")
     })
 }
 
@@ -298,7 +311,7 @@ fn dropped(status: &Status) -> String {
         .filter(|(_, count)| *count > 0)
         .map(|(name, count)| format!("{} {}", text::count(count), name.replace('_', " ")))
         .collect();
-    if reasons.is_empty() { "nothing".into() } else { reasons.join(", ") }
+    if reasons.is_empty() { "none".into() } else { reasons.join(", ") }
 }
 
 fn takeover(status: &Status) -> String {
@@ -310,7 +323,7 @@ fn takeover(status: &Status) -> String {
     }
     let kind = if timeline.planned { "switchover" } else { "takeover" };
     format!(
-        "\n{kind} to epoch {}, after the old primary's last heartbeat:\n{}",
+        "\n{kind} to epoch {}, timed from the old primary's last heartbeat:\n{}",
         timeline.epoch,
         table.render(2)
     )
@@ -324,17 +337,21 @@ fn switchover(status: &Status) -> String {
         table.row([step.into(), after]);
     }
     let outcome = match (&switchover.failed, switchover.epoch) {
-        (Some(reason), _) => format!("came to nothing: {reason}"),
+        (Some(reason), _) => format!("failed: {reason}"),
         (None, Some(epoch)) => format!("epoch {epoch}"),
-        (None, None) => "under way".into(),
+        (None, None) => "in progress".into(),
     };
-    format!("\nswitchover to {}, {outcome}; here:\n{}", switchover.to, table.render(2))
+    format!(
+        "\nswitchover to {}, {outcome}; timeline on this node:\n{}",
+        switchover.to,
+        table.render(2)
+    )
 }
 
 fn refusals(status: &Status) -> String {
     let refusal = |refusal: &controlplane::status::Refusal| {
         format!(
-            "\nthis node and its peer differ in their {} (- only here, + only there):\n{}\n",
+            "\nthis node and its peer differ in their {} (- this node only, + peer only):\n{}\n",
             refusal.what,
             refusal.diff.trim_end()
         )

@@ -1,10 +1,10 @@
-//! The services of a node, a line for each.
+//! Formats a node's services, one per line.
 
 use admin::{ServiceStatus, Status};
 
 use crate::text::{self, Table};
 
-/// What each service has, and what was refused on its behalf.
+/// Renders a table of each service's resource usage and refused connections.
 pub fn render(status: &Status) -> String {
     if status.services.is_empty() {
         return String::new();
@@ -36,7 +36,7 @@ fn cookies(service: &ServiceStatus) -> String {
     let active = if service.syn_cookies { "SENDING, " } else { "" };
     match sent + accepted {
         0 => format!("{active}none"),
-        _ => format!("{active}{} sent, {} good", text::count(sent), text::count(accepted)),
+        _ => format!("{active}{} sent, {} accepted", text::count(sent), text::count(accepted)),
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
             ("refused_source_rate".to_owned(), 7),
             ("refused_full".to_owned(), 0),
         ]);
-        assert_eq!(cookies(&service), "SENDING, 12,345 sent, 6 good");
+        assert_eq!(cookies(&service), "SENDING, 12,345 sent, 6 accepted");
         assert_eq!(refused(&service), "7 source rate");
         let quiet = ServiceStatus::default();
         assert_eq!((cookies(&quiet), refused(&quiet)), ("none".to_owned(), "none".to_owned()));

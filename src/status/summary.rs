@@ -1,4 +1,4 @@
-//! What `--json` prints: the questions that scripts ask at the top, everything below `details`.
+//! The `--json` output: the fields that scripts commonly need at the top level, and the full status in `details`.
 
 use admin::{GroupStatus, MemoryStatus, Status};
 use controlplane::{
@@ -7,25 +7,25 @@ use controlplane::{
 };
 use serde::Serialize;
 
-/// A node in short.
+/// A summary of a node's status.
 #[derive(Debug, Serialize)]
 pub struct Summary<'a> {
     node: &'a str,
     role: NodeState,
-    /// What the node waits for, or why it is spare.
+    /// The condition that the node is waiting for, or the reason it is a spare.
     reason: Option<&'a str>,
-    /// It owns the service addresses and answers clients.
+    /// Whether the node owns the service addresses and serves clients.
     serving: bool,
-    /// Primary and backup hold the same state.
+    /// Whether the primary and the backup hold the same state.
     in_sync: bool,
     epoch: u64,
-    /// An operator took this node out of the pair.
+    /// Whether an operator has drained this node.
     drained: bool,
     gate: Option<Gate>,
     peers: &'a [PeerStatus],
     connections: u64,
     memory: MemoryStatus,
-    /// This node's last takeover: steps in microseconds after the last heartbeat.
+    /// The steps of this node's last takeover, in microseconds after the old primary's last heartbeat.
     takeover: Option<Takeover>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     groups: Vec<Group<'a>>,
@@ -46,7 +46,7 @@ struct Group<'a> {
 #[derive(Debug, Serialize)]
 struct Takeover {
     epoch: u64,
-    /// It was a switchover.
+    /// Whether this was a switchover.
     planned: bool,
     suspicion_us: Option<u64>,
     epoch_won_us: Option<u64>,
@@ -110,12 +110,12 @@ impl Takeover {
     }
 }
 
-/// Whether the node answers clients, of any group.
+/// Returns whether the node serves clients in any group.
 pub fn is_serving(status: &Status) -> bool {
     status.vips.iter().any(|vip| vip.owned) || status.groups.iter().any(|group| group.serving)
 }
 
-/// Whether the node is in sync wherever it is needed.
+/// Returns whether the node is in sync in every group that needs it.
 pub fn is_healthy(status: &Status) -> bool {
     status.member.pair_in_sync || status.member.standby
 }

@@ -1,10 +1,10 @@
-//! A sample status, for tests of the code that shows it.
+//! Sample statuses for tests of the code that displays them.
 
 use admin::{ConnectionCounts, LinkStatus, MemoryStatus, StateTransferStatus, Status};
 use controlplane::status::MemberCounters;
 use serde_json::json;
 
-/// Of a primary with a backup, a service and a server.
+/// Returns the status of a primary with one backup, one service and one backend.
 pub fn primary() -> Status {
     let path = json!({ "heard": true, "last_heard_us_ago": 2000, "timeout_us": 50_000 });
     let versions = json!({ "control": 8, "link": 5, "log": 4, "snapshot": 7 });
@@ -41,10 +41,10 @@ pub fn primary() -> Status {
             "no_buffer": 0, "receive_errors": 0, "send_errors": 0, "counters": {},
         }],
     });
-    serde_json::from_value(status).expect("a whole status")
+    serde_json::from_value(status).expect("the sample status should be complete")
 }
 
-/// A node that follows for group 0, which has the address, and serves group 1.
+/// Returns the status of a node that is primary of group 1 and backup of group 0, which owns the VIP.
 pub fn two_groups() -> Status {
     use controlplane::{MemberStatus, NodeState};
     let mut status = primary();

@@ -1,4 +1,4 @@
-//! Lines for the screen. All text of others passes here, and leaves without control characters.
+//! Builds screen lines. All external text passes through this module, which escapes control characters.
 
 use std::iter;
 
@@ -14,17 +14,17 @@ pub const STRONG: Style = Style::new().bold();
 pub const DIM: Style = Style::new().dim();
 pub const GOOD: Style = Style::new().fg(Color::Green);
 pub const WARN: Style = Style::new().fg(Color::Yellow);
-/// Without colours it is still bold.
+/// Also bold, so that it stands out when colors are disabled.
 pub const BAD: Style = Style::new().fg(Color::Red).bold();
 
-/// Heights of a bar, lowest first.
+/// The bar characters, from lowest to highest.
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 fn span(text: &str, style: Style) -> Span<'static> {
     Span::styled(text::printable(text), style)
 }
 
-/// Text that goes on in the next line, `indent` spaces from the left, where `width` ends.
+/// Wraps styled text at `width`, indenting continuation lines by `indent` spaces.
 pub fn wrap(parts: &[(&str, Style)], width: usize, indent: usize) -> Vec<Line<'static>> {
     let mut lines = vec![Line::default()];
     for (text, style) in parts {
@@ -40,7 +40,7 @@ pub fn wrap(parts: &[(&str, Style)], width: usize, indent: usize) -> Vec<Line<'s
     lines
 }
 
-/// A line of headings, and one for each row in its style.
+/// Renders a table with a heading line and one styled line per row.
 pub fn table(
     headings: &[&str],
     rows: impl IntoIterator<Item = (Vec<String>, Style)>,
@@ -54,18 +54,18 @@ pub fn table(
     with_heading(&table.render(0), styles)
 }
 
-/// The lines of `text`, the first one as a heading. Lines without a style are plain.
+/// Styles the first line of `text` as a heading and the rest with `styles`. Any remaining lines are unstyled.
 pub fn with_heading(text: &str, styles: Vec<Style>) -> Vec<Line<'static>> {
     let styles = styles.into_iter().chain(iter::repeat(PLAIN));
     let mut lines = text.lines();
-    // The line's own style reaches to the right end of the window.
+    // Apply the style to the line rather than the span, so that it extends to the right edge of the window.
     let heading = lines.next().map(|line| Line::from(span(line, PLAIN)).reversed());
     let rows = lines.zip(styles).map(|(line, style)| span(line, style).into());
     heading.into_iter().chain(rows).collect()
 }
 
-/// The most of each span of time as a bar, the newest at the right. Where nothing is known there is a gap.
-/// `values` have their time in spans, ascending.
+/// Draws the maximum of each time slot as a bar, with the newest on the right and gaps for slots without data. `values`
+/// holds pairs of slot number and value, in ascending slot order.
 pub fn bars(values: &[(u64, Option<u64>)], width: usize) -> String {
     let newest = values.last().map_or(0, |(time, _)| *time);
     let mut columns = vec![None; width];

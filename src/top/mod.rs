@@ -1,4 +1,4 @@
-//! `holdfast top`: a node's status on a terminal, as it changes.
+//! `holdfast top`: a live view of a node's status in the terminal.
 
 mod lines;
 mod parts;
@@ -28,50 +28,49 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use crate::{cli::TopArgs, events, exit::Failure, node_socket};
 use screen::Screen;
 
-/// How long an answer or a signal waits at most to be seen.
+/// Maximum delay before a response or a signal is handled.
 const TICK: Duration = Duration::from_millis(100);
 
-/// One poll of a node.
+/// The result of polling a node once.
 struct Response {
     status: Status,
     latency: LatencyReport,
-    /// Events since the last answer.
+    /// The events since the previous poll.
     new_events: Vec<EventRecord>,
 }
 
-/// Shows the node until a key or a signal ends it.
+/// Displays the node's status until the user quits or a signal arrives.
 ///
 /// # Errors
-/// Standard output is no terminal or fails, or there is no socket to ask.
+/// Fails if standard output is not a terminal or cannot be written, or if no admin socket is found.
 pub fn top(args: &TopArgs) -> anyhow::Result<ExitCode> {
     if !io::stdout().is_terminal() {
-        let message = "`top` draws on a terminal, and standard output is none; scripts take \
-                   `holdfast status --json`";
+        let message = "cannot run `top`: standard output is not a terminal; in scripts, use `holdfast status --json`";
         return Err(Failure::usage(message).into());
     }
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let should_exit = Arc::new(AtomicBool::new(false));
     for signal in [SIGTERM, SIGINT, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&should_exit))
-            .context("cannot catch signals")?;
+            .context("cannot install signal handlers")?;
     }
     let interval = Duration::from_secs(args.interval);
     let responses = spawn_poller(client, interval);
-    // From here on a panic restores the terminal, too.
-    let mut terminal = ratatui::try_init().context("cannot draw on this terminal");
+    // From here on, a panic also restores the terminal.
+    let mut terminal = ratatui::try_init().context("cannot initialize the terminal");
     let shown = match &mut terminal {
         Ok(terminal) => show(terminal, Screen::new(interval), &responses, &should_exit),
         Err(_) => Ok(()),
     };
     if ratatui::try_restore().is_err() {
-        // The terminal is gone. `ratatui` would complain on it as it drops its part, and panic.
+        // The terminal is gone. When dropped, `ratatui` would try to print an error to it and panic.
         mem::forget(terminal);
         return Ok(ExitCode::SUCCESS);
     }
     terminal.and(shown).map(|()| ExitCode::SUCCESS)
 }
 
-/// Reads keys on a thread of its own: `crossterm` never returns from a terminal that is gone (its issue 793).
+/// Reads keys on a separate thread, because `crossterm` blocks forever on a closed terminal (crossterm issue 793).
 fn keys() -> Receiver<Event> {
     let (sender, keys) = mpsc::channel();
     thread::spawn(move || {
@@ -82,7 +81,7 @@ fn keys() -> Receiver<Event> {
     keys
 }
 
-/// Asks on a thread of its own, since a frozen node takes 10 s to fail, and keys must work meanwhile.
+/// Polls on a separate thread, so that keys still work during the 10 s timeout of a stalled node.
 fn spawn_poller(client: AdminClient, interval: Duration) -> Receiver<Result<Response, AdminError>> {
     let (sender, responses) = mpsc::channel();
     thread::spawn(move || {
@@ -94,7 +93,7 @@ fn spawn_poller(client: AdminClient, interval: Duration) -> Receiver<Result<Resp
     responses
 }
 
-/// `last` is the last event that is known.
+/// Polls the node once. `last` tracks the most recent event received.
 fn poll_once(client: &AdminClient, last: &mut Option<EventRecord>) -> Result<Response, AdminError> {
     let (status, latency) = (client.status()?, client.latency()?);
     let new_events =
@@ -114,7 +113,7 @@ fn show(
         match responses.try_recv() {
             Ok(response) => screen.update(response),
             Err(TryRecvError::Empty) => {}
-            Err(TryRecvError::Disconnected) => bail!("the thread that asks the node has failed"),
+            Err(TryRecvError::Disconnected) => bail!("the thread that polls the node has failed"),
         }
         terminal.draw(|frame| screen.draw(frame)).context("cannot draw on this terminal")?;
         match keys.recv_timeout(TICK) {

@@ -1,4 +1,4 @@
-//! The parts of the screen below its first lines.
+//! The sections of the screen below the header.
 
 use std::{iter, time::Duration};
 
@@ -13,7 +13,7 @@ use crate::{
     status, text,
 };
 
-/// Numbers of now, and bars of the last minutes. There is a sample `interval` so often.
+/// Renders the current measurements with bar charts of recent minutes. `interval` is the sampling interval.
 pub fn measurements(
     status: &Status,
     samples: &[Sample],
@@ -26,10 +26,10 @@ pub fn measurements(
         [
             rates(text::bytes(last.received), text::bytes(last.sent)),
             rates(text::count(last.packets_received), text::count(last.packets_sent)),
-            format!("median {}, 99 % below {}", time(last.p50_ns), time(last.p99_ns)),
+            format!("median {}, p99 {}", time(last.p50_ns), time(last.p99_ns)),
         ]
     });
-    // A rate needs two answers.
+    // Rates are available only after the second poll.
     let [throughput, packets, latency] = numbers.unwrap_or_else(|| ["-"; 3].map(Into::into));
     let open = text::count(status.connections.open);
     let connections = format!("{open}, {} half-open", text::count(status.connections.half_open));
@@ -37,7 +37,7 @@ pub fn measurements(
     let line = |name: &str, numbers: &str, value: fn(&Sample) -> Option<u64>| {
         let text = format!("{name:11} {numbers:35} ");
         let columns = width.saturating_sub(text.len());
-        // A bar stands for two samples at least, or a late one would leave a gap.
+        // Each bar covers at least two samples, so that a late sample does not leave a gap.
         let samples_each = u32::try_from(SAMPLES.div_ceil(columns.max(1)).max(2));
         let each_ms = (interval * samples_each.unwrap_or(u32::MAX)).as_millis() as u64;
         let values = samples.iter().map(|sample| (sample.unix_ms / each_ms, value(sample)));
@@ -53,7 +53,7 @@ pub fn measurements(
     ]
 }
 
-/// The cards: links, then what was lost there.
+/// Renders the link state of the NICs, followed by their loss counters.
 pub fn ports(ports: &[PortStatus], width: usize) -> Vec<Line<'static>> {
     let all_up = ports.iter().all(|port| port.carrier);
     let styles = [if all_up { PLAIN } else { BAD }].into_iter().chain(iter::repeat(WARN));
@@ -65,17 +65,17 @@ pub fn ports(ports: &[PortStatus], width: usize) -> Vec<Line<'static>> {
     lines.flat_map(line).collect()
 }
 
-/// The other nodes, and whether they are heard.
+/// Renders the peers and the state of each path to them.
 pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
-    let path_state = |path: &PathStatus| if path.heard { "heard" } else { "silent" }.to_owned();
+    let path_state = |path: &PathStatus| if path.heard { "up" } else { "down" }.to_owned();
     let row = |peer: &PeerStatus| {
         let second = peer.second_link.as_ref();
         let is_reachable =
             peer.link.heard || second.is_some_and(|link| link.heard) || peer.lan.heard;
         let role = match &peer.state {
-            None => "never heard".into(),
+            None => "never seen".into(),
             Some(state) if is_reachable => state.clone(),
-            Some(state) => format!("silent, was {state}"),
+            Some(state) => format!("unreachable, was {state}"),
         };
         let all_up = peer.link.heard && second.is_none_or(|link| link.heard) && peer.lan.heard;
         let cells = vec![
@@ -88,10 +88,10 @@ pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
         ];
         (cells, if peer.in_sync && all_up { PLAIN } else { BAD })
     };
-    lines::table(&["node", "is", "in sync", "link", "link 2", "LAN"], peers.iter().map(row))
+    lines::table(&["node", "role", "in sync", "link", "link 2", "LAN"], peers.iter().map(row))
 }
 
-/// Servers behind relays, if there are any.
+/// Renders the backends of all pools, if there are any.
 pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
     let row = |pool: &PoolStatus, backend: &BackendStatus| {
         let is_up = backend.health.as_ref().is_none_or(|health| health.state == "up");
@@ -107,14 +107,13 @@ pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
         ];
         (cells, if is_up { PLAIN } else { BAD })
     };
-    let headings =
-        ["server", "address", "health", "weight", "clients", "failed", "to it", "from it"];
+    let headings = ["backend", "address", "health", "weight", "clients", "failed", "tx", "rx"];
     let rows =
         pools.iter().flat_map(|pool| pool.backends.iter().map(move |backend| row(pool, backend)));
     if pools.is_empty() { Vec::new() } else { lines::table(&headings, rows) }
 }
 
-/// What happened, the newest first.
+/// Renders the recent events, newest first.
 pub fn events(events: &[EventRecord], width: usize) -> Vec<Line<'static>> {
     let event_lines = |event: &EventRecord| {
         let style = match event.severity.as_str() {
@@ -134,6 +133,6 @@ pub fn events(events: &[EventRecord], width: usize) -> Vec<Line<'static>> {
         ];
         lines::wrap(&parts, width, time.len() + 2)
     };
-    let heading = lines::with_heading("last events, times in UTC", Vec::new());
+    let heading = lines::with_heading("recent events (UTC)", Vec::new());
     heading.into_iter().chain(events.iter().flat_map(event_lines)).collect()
 }

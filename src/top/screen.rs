@@ -1,4 +1,4 @@
-//! What `holdfast top` shows. It has the words and rates of the status page (`src/run/metrics/page.html`).
+//! The screen of `holdfast top`. It shows the same states and rates as the status page (`src/run/metrics/page.html`).
 
 use std::time::{Duration, Instant};
 
@@ -24,25 +24,25 @@ use crate::{
     status::{self, groups, services},
 };
 
-/// Events that are kept for scrolling.
+/// Number of events retained for scrolling.
 const EVENTS: usize = 100;
-/// How long a node may take to answer before the screen shows it as silent.
+/// Time allowed for a response before the screen shows the node as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What is known of the node, and which part is visible.
+/// The latest state of the node and the scroll position.
 pub struct Screen {
     interval: Duration,
     colors: bool,
     status: Option<Status>,
     history: History,
-    /// The newest first.
+    /// The recent events, newest first.
     events: Vec<EventRecord>,
-    /// Why the last question has no answer.
+    /// The error from the last poll, if it failed.
     problem: Option<String>,
     last_update: Instant,
-    /// Lines above the window.
+    /// Number of lines scrolled past the top of the window.
     scroll: usize,
-    /// Lines in the window.
+    /// Height of the scrolling window, in lines.
     window_height: usize,
 }
 
@@ -75,7 +75,7 @@ impl Screen {
         }
     }
 
-    /// Whether to go on after `key`.
+    /// Handles a key press. Returns false if the user quit.
     pub fn press(&mut self, key: KeyEvent) -> bool {
         let page = self.window_height.max(1);
         match key.code {
@@ -83,7 +83,7 @@ impl Screen {
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
             KeyCode::Up => self.scroll = self.scroll.saturating_sub(1),
             KeyCode::PageUp => self.scroll = self.scroll.saturating_sub(page),
-            // The next picture knows where the end is.
+            // The next draw clamps the scroll position.
             KeyCode::Down => self.scroll += 1,
             KeyCode::PageDown => self.scroll += page,
             _ => {}
@@ -95,7 +95,7 @@ impl Screen {
         let area = frame.area();
         let width = usize::from(area.width);
         let mut head = self.head(width);
-        // In a tiny window some of the rest is seen, too.
+        // Limit the header so that part of the body is visible even in a tiny window.
         head.truncate(usize::from(area.height / 2).max(1));
         let body = self.body(width);
         let head_rows = Constraint::Length(u16::try_from(head.len()).unwrap_or(u16::MAX));
@@ -105,8 +105,8 @@ impl Screen {
         self.scroll = self.scroll.min(body.len().saturating_sub(self.window_height));
         let below = body.len().saturating_sub(self.scroll + self.window_height);
         let keys = match (self.scroll, below) {
-            (0, 0) => "q: end".to_owned(),
-            _ => format!("q: end   arrows, page keys: scroll; {below} more lines below"),
+            (0, 0) => "q: quit".to_owned(),
+            _ => format!("q: quit   arrows, page keys: scroll; {below} more lines below"),
         };
         let visible: Vec<_> = body.into_iter().skip(self.scroll).take(self.window_height).collect();
         frame.render_widget(Text::from(head), top);
@@ -117,27 +117,27 @@ impl Screen {
         }
     }
 
-    /// Who serves, whether the pair is in sync, and what is wrong. It is never scrolled away.
+    /// Renders the header, which does not scroll: the primary, the sync state and any problem.
     fn head(&self, width: usize) -> Vec<Line<'static>> {
         let late = self.last_update.elapsed() > self.interval + RESPONSE_TIMEOUT;
         let unresponsive = self.problem.is_some() || late;
         let cause = self.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
         let Some(status) = &self.status else {
             let text =
-                if unresponsive { "this node does not answer" } else { "asking the node …" };
+                if unresponsive { "the node is not responding" } else { "querying the node …" };
             return lines::wrap(&[(text, STRONG), (&cause, PLAIN)], width, 0);
         };
         let member = &status.member;
         let name = format!("{} / {}  ", status.cluster, member.node);
         if unresponsive {
-            let stale = "this node does not answer, and what is below is old";
+            let stale = "the node is not responding; the data below is stale";
             return lines::wrap(&[(&name, STRONG), (stale, BAD), (&cause, PLAIN)], width, 0);
         }
         let role = format!("{}  ", status::role(status));
         let serves = match &member.primary {
-            _ if status::is_serving(status) => ("serves clients  ".into(), GOOD),
+            _ if status::is_serving(status) => ("serving clients  ".into(), GOOD),
             Some(primary) => (format!("primary is {primary}  "), PLAIN),
-            None => ("nobody serves  ".into(), BAD),
+            None => ("no primary  ".into(), BAD),
         };
         let sync = match member.pair_in_sync {
             true if !status.groups.is_empty() => ("all groups in sync".into(), GOOD),
@@ -152,7 +152,7 @@ impl Screen {
         head
     }
 
-    /// Everything else, one part below the other.
+    /// Renders the scrolling sections, one below the other.
     fn body(&self, width: usize) -> Vec<Line<'static>> {
         let Some(status) = &self.status else { return Vec::new() };
         let style = |group: &admin::GroupStatus| if group.is_healthy() { PLAIN } else { BAD };

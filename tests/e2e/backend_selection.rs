@@ -1,4 +1,4 @@
-//! A relay's client gets the server that it asks for, whoever stands in front of the node.
+//! Backend selection in relays: routing by server name, also behind an upstream proxy, and queueing for full backends.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
@@ -10,7 +10,7 @@ use crate::lab::{Lab, VIP, in_namespace, wait_for};
 use crate::relay::serve;
 use crate::takeover::serving;
 
-/// Where the lab's clients are, which are proxies here.
+/// The address of the lab's clients, which act as proxies in these tests.
 const PROXY: &str = "10.77.0.10";
 
 fn config() -> String {
@@ -30,7 +30,7 @@ fn config() -> String {
     )
 }
 
-/// A TLS client's first record.
+/// Builds a TLS ClientHello record with the given server name.
 fn client_hello(name: &str) -> Vec<u8> {
     let number = |number: usize| (number as u16).to_be_bytes();
     let len = name.len();
@@ -42,24 +42,27 @@ fn client_hello(name: &str) -> Vec<u8> {
     [&[22, 3, 1][..], &number(message.len()), &message].concat()
 }
 
-/// A client behind the proxy says something, and returns its connection with how much came back of it.
+/// Sends `request` with a PROXY header for `client`. Returns the connection and the number of bytes echoed, which is 0
+/// unless the echo is complete.
 fn send_via_proxy(lab: &Lab, client: &str, request: &[u8]) -> (TcpStream, usize) {
     let to = format!("{VIP}:8443");
-    let mut stream = lab.as_client(|| TcpStream::connect(to).expect("the service listens"));
+    let mut stream =
+        lab.as_client(|| TcpStream::connect(to).expect("cannot connect to the service"));
     let header = format!("PROXY TCP4 {client} 192.0.2.1 4000 443\r\n");
     stream.write_all(header.as_bytes()).unwrap();
-    // A client that is refused may be reset before it has sent all.
+    // A rejected client may be reset before it has sent the whole request.
     let _refused = stream.write_all(request);
     let mut echo = vec![0; request.len()];
     let echoed = stream.read_exact(&mut echo).is_ok() && echo == request;
     (stream, if echoed { request.len() } else { 0 })
 }
 
-/// What node b tells monitoring.
+/// Fetches `path` from the metrics listener of node b.
 fn page(path: &str) -> String {
     let mut curl = in_namespace("hf-b", "curl");
     let curl = curl.args(["--silent", "--show-error", &format!("http://127.0.0.1:9464/{path}")]);
-    String::from_utf8(curl.output().expect("curl runs").stdout).expect("it is text")
+    String::from_utf8(curl.output().expect("cannot run curl").stdout)
+        .expect("the output is not valid UTF-8")
 }
 
 #[test]
@@ -69,16 +72,20 @@ fn sni_and_proxy_header_are_applied_and_logged() {
     lab.run(&["start"]);
     let (api_hello, other_hello) = (client_hello("a.example.org"), client_hello("example.com"));
     let (mut stream, echoed_len) = send_via_proxy(&lab, "203.0.113.9", &api_hello);
-    assert_eq!(echoed_len, api_hello.len(), "the hello arrives whole");
+    assert_eq!(echoed_len, api_hello.len(), "the ClientHello should arrive intact");
     assert_eq!(send_via_proxy(&lab, "203.0.113.10", &other_hello).1, other_hello.len());
-    assert_eq!(send_via_proxy(&lab, "198.51.100.1", &other_hello).1, 0, "denied");
+    assert_eq!(
+        send_via_proxy(&lab, "198.51.100.1", &other_hello).1,
+        0,
+        "the client should be denied"
+    );
     let seen = [web, api].map(|backend| backend.connections.load(Ordering::Relaxed));
     assert_eq!(seen, [1, 1]);
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
     stream.write_all(b"more").unwrap();
     let mut more = [0; 4];
-    stream.read_exact(&mut more).expect("the connection goes on");
+    stream.read_exact(&mut more).expect("the connection did not survive the takeover");
     let selected = ["--json", "dst", "203.0.113.9"];
     let rows: Vec<Value> = serde_json::from_str(&lab.holdfast("conns", "b", &selected)).unwrap();
     assert_eq!(rows.len(), 1, "{rows:?}");
@@ -94,14 +101,14 @@ fn sni_and_proxy_header_are_applied_and_logged() {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
         log.lines().find(|line| line.contains("connection_ended")).map(str::to_owned)
     };
-    wait_for("the end of the connection in the log", 10, || ended().is_some());
+    wait_for("the closed connection to be logged", 10, || ended().is_some());
     let line = ended().unwrap_or_default();
     for word in ["203.0.113.9:4000", "tls", "api/one", "client_closed"] {
         assert!(line.contains(word), "{word}: {line}");
     }
 }
 
-/// How many clients of a service have an answer, and how many are refused. Answered clients stay.
+/// Returns the numbers of clients that have received a response and that were refused. Does not close any connection.
 fn outcomes(clients: &mut [TcpStream]) -> (usize, usize) {
     let (mut served, mut refused) = (0, 0);
     for client in clients {
@@ -116,7 +123,7 @@ fn outcomes(clients: &mut [TcpStream]) -> (usize, usize) {
 
 #[test]
 fn clients_stay_queued_across_a_takeover() {
-    // More than enough for each of four shards to have some.
+    // Enough clients that each of the four shards gets several.
     const CLIENTS: usize = 40;
     let service = |name: &str, port: u16, queue_ms: u32| {
         format!(
@@ -131,26 +138,36 @@ fn clients_stay_queued_across_a_takeover() {
     lab.run(&["start"]);
     let open = |port: u16| {
         let open = |_| {
-            let mut client = lab.as_client(|| TcpStream::connect((VIP, port)).expect("it listens"));
-            client.write_all(b"?").expect("it may speak");
-            client.set_nonblocking(true).expect("it can");
+            let mut client = lab.as_client(|| {
+                TcpStream::connect((VIP, port)).expect("cannot connect to the service")
+            });
+            client.write_all(b"?").expect("cannot send the request");
+            client.set_nonblocking(true).expect("cannot make the socket nonblocking");
             client
         };
         (0..CLIENTS).map(open).collect::<Vec<_>>()
     };
     let mut short_wait = open(8002);
-    wait_for("the hasty to give up", 10, || outcomes(&mut short_wait) == (4, CLIENTS - 4));
+    wait_for("the queued clients to time out", 10, || {
+        outcomes(&mut short_wait) == (4, CLIENTS - 4)
+    });
     let mut long_wait = open(8001);
-    wait_for("a server to be full", 10, || outcomes(&mut long_wait) == (4, 0));
-    wait_for("the pair", 10, || lab.status()["a"]["in_sync"] == true);
+    wait_for("the backend to reach its connection limit", 10, || {
+        outcomes(&mut long_wait) == (4, 0)
+    });
+    wait_for("the pair to be in sync", 10, || lab.status()["a"]["in_sync"] == true);
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
-    // All are looked at before the first one goes.
+    // Classify all clients before closing any, because each close admits a queued client.
     let has_response = |client: &TcpStream| client.peek(&mut [0]).is_ok();
     let (served, mut long_wait): (Vec<_>, Vec<_>) = long_wait.into_iter().partition(has_response);
     drop(served);
-    wait_for("the next in the queue", 20, || outcomes(&mut long_wait) == (4, 0));
-    assert_eq!(backend.connections.load(Ordering::Relaxed), 12, "no server had more at once");
+    wait_for("the next queued clients to be served", 20, || outcomes(&mut long_wait) == (4, 0));
+    assert_eq!(
+        backend.connections.load(Ordering::Relaxed),
+        12,
+        "the backend should never have exceeded its connection limit"
+    );
     let status: Value = serde_json::from_str(&lab.holdfast("status", "b", &["--json"])).unwrap();
     let pool_counter =
         |pool: usize, name: &str| status["details"]["pools"][pool]["counters"][name].as_u64();

@@ -1,9 +1,9 @@
-//! Long segments through the kernel, in both directions: to a service, a relay and a forwarded connection.
+//! GSO segments through the kernel in both directions, for a built-in service, a relay and a forwarded connection.
 
 use crate::lab::{Lab, VIP, VIP6, wait_for};
 use crate::relay::{relay, serve};
 
-/// Node a leaves the cutting to the kernel. Node b, which takes over, does it by itself, checksums and all.
+/// Node a offloads segmentation to the kernel. Node b, which takes over, segments and checksums in software.
 #[test]
 fn gso_segments_pass_with_and_without_tso() {
     let (v4, v6) = ("10.77.0.10:9000", "[fd77::10]:9000");
@@ -11,7 +11,8 @@ fn gso_segments_pass_with_and_without_tso() {
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
     let lab = Lab::up().set("LAB_EXTRA", forwarded + &relay(9000, "swmu", &[v4]));
     let profile = lab.www().with_file_name("b.profile.toml");
-    std::fs::write(profile, "[offloads]\ntx_tcp_checksum = false").expect("the lab's folder");
+    std::fs::write(profile, "[offloads]\ntx_tcp_checksum = false")
+        .expect("cannot write the profile");
     let _backends = [v4, v6].map(|address| serve(&lab, address));
     lab.run(&["start"]);
     let targets = [
@@ -30,12 +31,15 @@ fn gso_segments_pass_with_and_without_tso() {
         let before = counts();
         upload(target, &[]).must_succeed();
         let [gso_segments, received] = counts();
-        assert!(gso_segments > before[0] + 100, "{target}: few long segments have left");
-        assert!(received - before[1] < 30_000_000 / 1500, "{target}: few have come in");
+        assert!(gso_segments > before[0] + 100, "{target}: too few GSO segments were sent");
+        assert!(
+            received - before[1] < 30_000_000 / 1500,
+            "{target}: too few received frames were coalesced"
+        );
     }
     let before = lab.counter("lan_rx_bytes");
     let clients = targets.map(|target| upload(&target, &["--rate", "100"]));
-    wait_for("the uploads to be under way", 20, || {
+    wait_for("the uploads to make progress", 20, || {
         lab.counter("lan_rx_bytes") > before + 20_000_000
     });
     lab.run(&["kill", "a"]);

@@ -1,4 +1,4 @@
-//! Health checks of servers behind the VIP: who is down gets no clients, on whichever node serves.
+//! Backend health checks: a backend that is down receives no clients, regardless of which node is the primary.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -12,28 +12,29 @@ use serde_json::Value;
 use crate::lab::{Lab, VIP, wait_for};
 use crate::takeover::serving;
 
-/// Where servers have clients, and where they say how they are.
+/// The backends' ports for clients and for health checks.
 const PORT: u16 = 9000;
 const HEALTH_PORT: u16 = 8008;
-/// What a server's health says when it has stopped.
+/// The health value that makes a backend stop.
 const STOPPED: u16 = 0;
 
-/// A server whose health has a port of its own, as Patroni has it.
+/// A backend with a separate health check port, like Patroni.
 struct Backend {
-    /// Its HTTP status, or [`STOPPED`].
+    /// The HTTP status returned to health checks, or [`STOPPED`].
     health: Arc<AtomicU16>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Backend {
-    /// It greets clients with the last letter of its address.
+    /// Starts a backend that greets each client with the last character of its address.
     fn start(lab: &Lab, address: &str) -> Backend {
         let health = Arc::new(AtomicU16::new(200));
         let letter = address.as_bytes()[address.len() - 1];
         let serve = |port, respond: fn(&mut TcpStream, u8, u16) -> std::io::Result<()>| {
-            let listener =
-                lab.as_client(|| TcpListener::bind((address, port)).expect("a free port"));
-            listener.set_nonblocking(true).expect("it can");
+            let listener = lab.as_client(|| {
+                TcpListener::bind((address, port)).expect("cannot bind the listening socket")
+            });
+            listener.set_nonblocking(true).expect("cannot make the listener nonblocking");
             let health = Arc::clone(&health);
             thread::spawn(move || {
                 let mut clients = Vec::new();
@@ -42,7 +43,8 @@ impl Backend {
                         Ok((mut client, _)) => {
                             let _result =
                                 respond(&mut client, letter, health.load(Ordering::Relaxed));
-                            // Clients stay until the server stops; whoever asks for its health does not.
+                            // Client connections stay open until the backend stops. Health check connections are
+                            // closed.
                             clients.extend((port == PORT).then_some(client));
                         }
                         Err(error) => {
@@ -57,7 +59,7 @@ impl Backend {
         let report_health = |client: &mut TcpStream, _, status| {
             client.set_nonblocking(false)?;
             let read = client.read(&mut [0; 1024])?;
-            assert!(read > 0, "a check asks");
+            assert!(read > 0, "the health check sent no request");
             write!(client, "HTTP/1.1 {status} x\r\nConnection: close\r\n\r\n{{}}")
         };
         let threads = vec![serve(PORT, greet), serve(HEALTH_PORT, report_health)];
@@ -70,11 +72,13 @@ impl Backend {
 
     fn stop(self) {
         self.set_health(STOPPED);
-        self.threads.into_iter().for_each(|thread| thread.join().expect("it ends well"));
+        self.threads
+            .into_iter()
+            .for_each(|thread| thread.join().expect("a backend thread panicked"));
     }
 }
 
-/// A pair with this pool, and its servers.
+/// Starts two backends and a pair of nodes configured with `pool`.
 fn start(pool: &str) -> (Lab, Backend, Backend) {
     let lab = Lab::up().set("LAB_EXTRA", pool);
     for address in ["10.77.0.11/24", "10.77.0.12/24"] {
@@ -85,16 +89,17 @@ fn start(pool: &str) -> (Lab, Backend, Backend) {
     (lab, one, two)
 }
 
-/// A client of the relay, and which server it has.
+/// Connects to the relay. Returns the connection and the character that identifies its backend.
 fn connect(lab: &Lab) -> (TcpStream, char) {
-    let mut client = lab.as_client(|| TcpStream::connect((VIP, 5432)).expect("a server takes it"));
-    client.set_read_timeout(Some(Duration::from_secs(10))).expect("it can");
+    let mut client =
+        lab.as_client(|| TcpStream::connect((VIP, 5432)).expect("cannot connect to the service"));
+    client.set_read_timeout(Some(Duration::from_secs(10))).expect("cannot set the read timeout");
     let mut letter = [0];
-    client.read_exact(&mut letter).expect("a greeting");
+    client.read_exact(&mut letter).expect("cannot read the greeting");
     (client, letter[0].into())
 }
 
-/// Which servers eight clients get.
+/// Connects eight clients and returns the identifiers of the backends that they reach.
 fn backends_reached(lab: &Lab) -> String {
     let mut letters: Vec<_> = (0..8).map(|_| connect(lab).1).collect();
     letters.sort_unstable();
@@ -102,21 +107,24 @@ fn backends_reached(lab: &Lab) -> String {
     letters.into_iter().collect()
 }
 
-/// State and reason of each server, as a node tells them.
+/// Returns the health state and reason of each backend, as reported by `node`.
 fn health(lab: &Lab, node: &str) -> Vec<String> {
     let pools: Value = serde_json::from_str(&lab.holdfast("backends", node, &["--json"])).unwrap();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let backends = pools[0]["backends"].as_array().expect("servers");
+    let backends = pools[0]["backends"].as_array().expect("the pool has no backend list");
     let describe =
         |backend: &Value| text(&backend["health"]["state"]) + &text(&backend["health"]["reason"]);
     backends.iter().map(describe).collect()
 }
 
-/// A node's events about its servers.
+/// Returns the names of the backend and pool events of `node`.
 fn backend_events(lab: &Lab, node: &str) -> Vec<String> {
     let lines = lab.holdfast("events", node, &["--json"]);
-    let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    let names = events.map(|event| event["name"].as_str().expect("a name").to_owned());
+    let events = lines
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).expect("the output is not valid JSON"));
+    let names =
+        events.map(|event| event["name"].as_str().expect("the event has no name").to_owned());
     names.filter(|name| name.starts_with("backend") || name.starts_with("pool")).collect()
 }
 
@@ -129,7 +137,7 @@ fn down_backends_get_no_clients_on_either_node() {
         [[cluster.pool.backend]]\nname = \"two\"\naddress = \"10.77.0.12:9000\"\n";
     let (lab, one, two) = start(POOL);
     let wait_for_health = |expected: [&str; 2]| {
-        wait_for(&format!("both nodes to find {expected:?}"), 10, || {
+        wait_for(&format!("both nodes to report {expected:?}"), 10, || {
             health(&lab, "a") == expected && health(&lab, "b") == expected
         });
     };
@@ -139,32 +147,38 @@ fn down_backends_get_no_clients_on_either_node() {
 
     one.set_health(503);
     wait_for_health(["downHTTP 503", "up"]);
-    wait_for("node a to tell of it", 5, || backend_events(&lab, "a") == ["backend_down"]);
+    wait_for("node a to report the event", 5, || backend_events(&lab, "a") == ["backend_down"]);
     assert_eq!(backends_reached(&lab), "2");
     for (client, letter) in &mut clients {
         let wait = if *letter == '1' { 5000 } else { 50 };
-        client.set_read_timeout(Some(Duration::from_millis(wait))).expect("it can");
-        let kind = client.read(&mut [0]).expect_err("no server says more").kind();
+        client
+            .set_read_timeout(Some(Duration::from_millis(wait)))
+            .expect("cannot set the read timeout");
+        let kind = client.read(&mut [0]).expect_err("the backend sent unexpected data").kind();
         let expected =
             if *letter == '1' { ErrorKind::ConnectionReset } else { ErrorKind::WouldBlock };
-        assert_eq!(kind, expected, "a client of {letter}");
+        assert_eq!(kind, expected, "client of backend {letter}");
     }
     one.set_health(200);
     wait_for_health(["up", "up"]);
-    wait_for("node a to tell of it", 5, || {
+    wait_for("node a to report the event", 5, || {
         backend_events(&lab, "a") == ["backend_down", "backend_up"]
     });
     assert_eq!(backends_reached(&lab), "12");
 
     one.stop();
     wait_for_health(["downrefused", "up"]);
-    wait_for("node a to tell of it", 5, || backend_events(&lab, "a").len() == 3);
+    wait_for("node a to report the event", 5, || backend_events(&lab, "a").len() == 3);
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
     assert_eq!(backends_reached(&lab), "2");
-    assert_eq!(backend_events(&lab, "b"), [""; 0], "node b has known it from node a");
+    assert_eq!(
+        backend_events(&lab, "b"),
+        [""; 0],
+        "node b should have inherited the backend state from node a"
+    );
     two.stop();
-    wait_for("node b to tell of it", 10, || {
+    wait_for("node b to report the events", 10, || {
         backend_events(&lab, "b") == ["backend_down", "pool_down"]
     });
 }
@@ -181,12 +195,12 @@ fn recovered_backend_uses_slow_start() {
     let wait_for_state =
         |state: &str| wait_for(state, 10, || health(&lab, "a")[0].starts_with(state));
     wait_for_state("up");
-    assert!((15..=25).contains(&clients_of_one()), "both get the same");
+    assert!((15..=25).contains(&clients_of_one()), "both backends should get a similar share");
     one.set_health(503);
     wait_for_state("down");
     one.set_health(200);
     wait_for_state("up");
-    // Each shard may begin with it, and then has to wait for minutes.
+    // Each shard may choose the recovered backend first, but then not again for several minutes.
     let during_slow_start = clients_of_one();
     assert!(during_slow_start <= 4, "{during_slow_start} of 40");
     one.stop();
@@ -205,14 +219,15 @@ fn reloading_health_checks_keeps_connections_open() {
         let pool = |keys| format!("[[cluster.pool]]\nname = \"db\"\n{keys}");
         for node in ["a", "b"] {
             let path = lab.www().with_file_name(format!("{node}.toml"));
-            let text = std::fs::read_to_string(&path).expect("the node's file");
+            let text = std::fs::read_to_string(&path).expect("cannot read the configuration file");
             assert!(text.contains(&pool(from)), "{text}");
-            std::fs::write(&path, text.replace(&pool(from), &pool(to))).expect("it can be written");
+            std::fs::write(&path, text.replace(&pool(from), &pool(to)))
+                .expect("cannot write the configuration file");
             lab.holdfast("reload", node, &[]);
         }
     };
     let wait_for_health = |expected: [&str; 2]| {
-        wait_for(&format!("both nodes to find {expected:?}"), 10, || {
+        wait_for(&format!("both nodes to report {expected:?}"), 10, || {
             health(&lab, "a") == expected && health(&lab, "b") == expected
         });
     };
@@ -223,15 +238,19 @@ fn reloading_health_checks_keeps_connections_open() {
     assert_eq!(backends_reached(&lab), "2");
     change(HTTP, "check = \"connect\"\ncheck_every_ms = 300\n");
     wait_for_health(["up", "up"]);
-    wait_for("clients to get both", 5, || backends_reached(&lab) == "12");
+    wait_for("clients to reach both backends", 5, || backends_reached(&lab) == "12");
     change("check = \"connect\"\ncheck_every_ms = 300\n", HTTP);
     wait_for_health(["downHTTP 503", "up"]);
     change(HTTP, "");
     wait_for_health(["", ""]);
-    wait_for("clients to get both", 5, || backends_reached(&lab) == "12");
-    client.set_read_timeout(Some(Duration::from_millis(50))).expect("it can");
-    let kind = client.read(&mut [0]).expect_err("its server says no more").kind();
-    assert_eq!(kind, ErrorKind::WouldBlock, "the connection from before all this is open");
+    wait_for("clients to reach both backends", 5, || backends_reached(&lab) == "12");
+    client.set_read_timeout(Some(Duration::from_millis(50))).expect("cannot set the read timeout");
+    let kind = client.read(&mut [0]).expect_err("the backend sent unexpected data").kind();
+    assert_eq!(
+        kind,
+        ErrorKind::WouldBlock,
+        "the connection opened before the reloads should still be open"
+    );
     one.stop();
     two.stop();
 }

@@ -1,4 +1,4 @@
-//! Servers that have the service's address themselves, and answer clients without the nodes.
+//! Direct server return: backends hold the VIP themselves and reply to clients directly, bypassing the nodes.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
@@ -8,10 +8,10 @@ use crate::lab::{Lab, VIP, VIP6, let_traffic_flow, wait_for};
 use crate::relay::relay;
 use crate::takeover::{paired, serving};
 
-/// A block that is sent over and over. 251 is prime, so a byte that is missing moves all others.
+/// Size of the repeated block in bytes. Its pattern has the prime period 251, so a missing byte shifts all later ones.
 const BLOCK: usize = 251 * 256;
 const BLOCKS: usize = 1500;
-/// Time between two blocks: a transfer takes at least three seconds.
+/// Delay between blocks, which makes a transfer last at least three seconds.
 const PACE: Duration = Duration::from_millis(2);
 
 fn block() -> Vec<u8> {
@@ -21,63 +21,67 @@ fn block() -> Vec<u8> {
 fn send(stream: &mut TcpStream) {
     let block = block();
     for _ in 0..BLOCKS {
-        stream.write_all(&block).expect("a connection that lasts");
+        stream.write_all(&block).expect("the connection failed while sending");
         std::thread::sleep(PACE);
     }
-    stream.shutdown(Shutdown::Write).expect("the end");
+    stream.shutdown(Shutdown::Write).expect("cannot shut down the connection");
 }
 
-/// Reads all blocks, and returns the longest time without a byte.
+/// Reads and verifies all blocks. Returns the longest interval without data.
 fn receive(stream: &mut TcpStream) -> Duration {
     let (expected, mut got) = (block(), vec![0; BLOCK]);
     let (mut longest, mut last, mut total) = (Duration::ZERO, Instant::now(), 0);
     loop {
         let at = total % BLOCK;
-        let len = stream.read(&mut got[at..]).expect("a connection that lasts");
+        let len = stream.read(&mut got[at..]).expect("the connection failed while receiving");
         longest = longest.max(last.elapsed());
         last = Instant::now();
         if len == 0 {
             assert_eq!(total, BLOCK * BLOCKS, "bytes are missing");
             return longest;
         }
-        assert_eq!(got[at..at + len], expected[at..at + len], "behind {total} bytes");
+        assert_eq!(got[at..at + len], expected[at..at + len], "data mismatch after {total} bytes");
         total += len;
     }
 }
 
-/// Clients that begin with a `d` download; others upload, and hear of the longest pause.
+/// Starts a backend. A client that first sends `d` gets a download. Any other client uploads and is then sent the
+/// longest pause that the backend observed.
 pub fn serve(lab: &Lab, port: u16) {
     let any = (IpAddr::from(Ipv6Addr::UNSPECIFIED), port);
-    let listener = lab.within("hf-backend", || TcpListener::bind(any).expect("a free port"));
+    let listener = lab
+        .within("hf-backend", || TcpListener::bind(any).expect("cannot bind the listening socket"));
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             std::thread::spawn(move || {
                 let mut mode = [0];
-                stream.read_exact(&mut mode).expect("a wish");
+                stream.read_exact(&mut mode).expect("cannot read the transfer mode");
                 if mode == *b"d" {
                     return send(&mut stream);
                 }
                 let pause = receive(&mut stream).as_millis() as u64;
-                stream.write_all(&pause.to_be_bytes()).expect("a client that waits");
+                stream
+                    .write_all(&pause.to_be_bytes())
+                    .expect("cannot send the result to the client");
             });
         }
     });
 }
 
 pub fn download(mut stream: TcpStream) -> Duration {
-    stream.write_all(b"d").expect("a server");
+    stream.write_all(b"d").expect("cannot request the download");
     receive(&mut stream)
 }
 
 fn upload(mut stream: TcpStream) -> Duration {
-    stream.write_all(b"u").expect("a server");
+    stream.write_all(b"u").expect("cannot request the upload");
     send(&mut stream);
     let mut pause = [0; 8];
-    stream.read_exact(&mut pause).expect("the server's verdict");
+    stream.read_exact(&mut pause).expect("cannot read the backend's result");
     Duration::from_millis(u64::from_be_bytes(pause))
 }
 
-/// What a node's file needs to forward this port of `vip` to a server that has the address, too.
+/// Returns the configuration that forwards `port` of `vip` to a backend that also holds that address.
 fn direct(port: u16, vip: &str, backend: &str) -> String {
     relay(port, "swmu", &[backend])
         .replace("kind =", &format!("vip = \"{vip}\"\nkind ="))
@@ -90,7 +94,7 @@ fn direct_return_transfers_survive_a_primary_crash() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn direct_return_transfers_survive_with_flood_ingress() {
     transfers_survive_takeover(Lab::up_with(&["--backend", "--ingress", "flood"]));
 }
@@ -98,7 +102,7 @@ fn direct_return_transfers_survive_with_flood_ingress() {
 fn transfers_survive_takeover(lab: Lab) {
     let tables = direct(9004, VIP, "10.77.0.20") + &direct(9006, VIP6, "fd77::20");
     let lab = lab.set("LAB_EXTRA", tables);
-    // As docs/relays.md has it.
+    // Configure the backend as described in docs/relays.md.
     let in_backend = |command: &str| {
         let words: Vec<&str> = command.split(' ').collect();
         lab.run(&[&["exec", "backend"], &words[..]].concat());
@@ -112,8 +116,8 @@ fn transfers_survive_takeover(lab: Lab) {
     lab.run(&["start"]);
     wait_for("the pair to be in sync", 30, || paired(&lab, "a"));
     let connect = |vip: &str, port: u16| {
-        let to = (vip.parse::<IpAddr>().expect("an address"), port);
-        lab.as_client(|| TcpStream::connect(to).expect("a server"))
+        let to = (vip.parse::<IpAddr>().expect("invalid IP address"), port);
+        lab.as_client(|| TcpStream::connect(to).expect("cannot connect to the service"))
     };
     let clients: Vec<_> = [(VIP, 9004), (VIP6, 9006)]
         .into_iter()
@@ -123,11 +127,14 @@ fn transfers_survive_takeover(lab: Lab) {
         })
         .collect();
     let_traffic_flow(1000);
-    assert!(clients.iter().all(|client| !client.is_finished()), "too early to tell");
+    assert!(
+        clients.iter().all(|client| !client.is_finished()),
+        "a transfer finished before the takeover"
+    );
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
     let pauses: Vec<Duration> =
-        clients.into_iter().map(|client| client.join().expect("all bytes")).collect();
-    eprintln!("longest pauses of download and upload, over IPv4 and IPv6: {pauses:?}");
+        clients.into_iter().map(|client| client.join().expect("a transfer failed")).collect();
+    eprintln!("longest download and upload pauses over IPv4 and IPv6: {pauses:?}");
     assert!(pauses.iter().all(|pause| *pause < Duration::from_secs(2)), "{pauses:?}");
 }

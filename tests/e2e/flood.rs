@@ -1,4 +1,4 @@
-//! Floods: with `hping3`, and over IPv6, which it does not know, by forgeries of our own.
+//! Flood generators. IPv4 floods use `hping3`. It does not support IPv6, so those packets are built here.
 
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::thread::sleep;
@@ -10,26 +10,25 @@ use rustix::net::{
 
 use crate::lab::{Lab, VIP, VIP6};
 
-/// Packets in a second, and how many leave at once.
+/// The rate in packets per second, and the number of packets per burst.
 const RATE: u64 = 50_000;
 const BURST: u64 = 50;
 
-/// Flags of TCP, as on the wire, in the order of `hping3`'s letters.
+/// TCP flag bits and the corresponding `hping3` options.
 const FLAG_OPTIONS: [(u8, &str); 6] =
     [(1, "-F"), (2, "-S"), (4, "-R"), (8, "-P"), (16, "-A"), (32, "-U")];
 const SYN: u8 = 2;
 
-/// What a flood consists of.
 #[derive(Clone, Copy)]
 pub enum Kind {
-    /// SYNs from everywhere.
+    /// SYNs from random source addresses.
     Syns,
-    /// Segments with these flags that might be of a client's connection, from its address and this
-    /// port, but for their numbers.
+    /// Segments with the given flags that match a client's address and source port `from`, but have random sequence and
+    /// acknowledgment numbers.
     Blind { flags: u8, from: u16 },
 }
 
-/// 50,000 packets in a second to `port`, over IPv4.
+/// Sends 50,000 packets per second to `port` over IPv4.
 pub fn flood(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
     let mut timeout = lab.client("timeout");
     timeout.arg(seconds.to_string()).args(["hping3", "-q", "-n", "-i", "u20", "-p"]);
@@ -42,24 +41,24 @@ pub fn flood(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
             timeout.args(["-a", "10.77.0.10", "-k", "-d", "20", "-s"]).arg(from.to_string())
         }
     };
-    // It ends by a signal.
-    let output = timeout.arg(VIP).output().expect("timeout runs");
-    assert_ne!(output.status.code(), Some(127), "hping3 is not there: run scripts/setup");
+    // `timeout` kills `hping3` with a signal, so a failure status is expected.
+    let output = timeout.arg(VIP).output().expect("cannot run timeout");
+    assert_ne!(output.status.code(), Some(127), "hping3 not found: run scripts/setup");
 }
 
-/// The same over IPv6.
+/// Like [`flood`], but over IPv6.
 pub fn flood_v6(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
-    let to: Ipv6Addr = VIP6.parse().expect("an address");
+    let to: Ipv6Addr = VIP6.parse().expect("invalid IP address");
     lab.as_client(|| {
         let flags = SocketFlags::empty();
         let socket = socket_with(AddressFamily::INET6, SocketType::RAW, flags, Some(ipproto::RAW));
-        let socket = socket.expect("we are root");
+        let socket = socket.expect("cannot open a raw socket; run the test as root");
         let (started, mut sent) = (Instant::now(), 0_u64);
         let destination = SocketAddr::V6(SocketAddrV6::new(to, 0, 0, 0));
         while started.elapsed() < Duration::from_secs(seconds) {
             for _ in 0..BURST {
                 let packet = forge(kind, splitmix64(sent), (to, port));
-                // A full queue is no reason to stop.
+                // Ignore errors, so that a full send queue does not stop the flood.
                 let _ = sendto(&socket, &packet, SendFlags::DONTWAIT, &destination);
                 sent += 1;
             }
@@ -69,7 +68,7 @@ pub fn flood_v6(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
     });
 }
 
-/// Bits that look like chance (SplitMix64).
+/// Returns pseudorandom bits derived from `count` (SplitMix64).
 fn splitmix64(count: u64) -> u64 {
     let mut bits = count.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -91,7 +90,7 @@ fn forge(kind: Kind, random: u64, to: (Ipv6Addr, u16)) -> Vec<u8> {
     packet(source, to, numbers, flags, payload)
 }
 
-/// An IPv6 packet with a segment of `payload` zeros. `numbers`: sequence and acknowledgment.
+/// Builds an IPv6 TCP packet with `payload` zero bytes. `numbers` holds the sequence and acknowledgment numbers.
 fn packet(
     (source, source_port): (Ipv6Addr, u16),
     (to, port): (Ipv6Addr, u16),
@@ -108,13 +107,13 @@ fn packet(
     bytes.extend(source_port.to_be_bytes());
     bytes.extend(port.to_be_bytes());
     bytes.extend(numbers);
-    // A header of five words, the flags, a window; the sum and the urgent pointer to come.
+    // Data offset (five words), flags and window, then zeros for the checksum and the urgent pointer.
     bytes.extend([0x50, flags, 0x20, 0, 0, 0, 0, 0]);
     bytes.resize(40 + usize::from(len), 0);
     let words = |bytes: &[u8]| -> u32 {
         bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum()
     };
-    // Both addresses, and the segment with its length and protocol (RFC 8200 8.1).
+    // The checksum covers both addresses, the segment, its length and the protocol number (RFC 8200 8.1).
     let sum = words(&bytes[8..]) + u32::from(len) + 6;
     let folded = (sum >> 16) + (sum & 0xffff);
     let sum = !((folded >> 16) + (folded & 0xffff)) as u16;

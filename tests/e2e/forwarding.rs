@@ -1,5 +1,4 @@
-//! Forwarded connections to a server of the kernel's: operators see of them what they see of relayed ones, on the
-//! node that serves next, too.
+//! Connections forwarded to a kernel backend are as visible to operators as relayed ones, also after a takeover.
 
 use serde_json::Value;
 
@@ -12,13 +11,13 @@ const CONNECTIONS: u64 = 5;
 
 fn rows(lab: &Lab, node: &str, filter: &str) -> Vec<Value> {
     let args: Vec<&str> = ["--json"].into_iter().chain(filter.split_whitespace()).collect();
-    serde_json::from_str(&lab.holdfast("conns", node, &args)).expect("JSON")
+    serde_json::from_str(&lab.holdfast("conns", node, &args)).expect("the output is not valid JSON")
 }
 
-/// Bytes to the server and from it, and its clients, as a node tells them.
+/// Returns the bytes sent to and received from the backend and its connection count, as reported by `node`.
 fn backend_counters(lab: &Lab, node: &str) -> [u64; 3] {
     let pools = lab.holdfast("backends", node, &["--json"]);
-    let pools: Value = serde_json::from_str(&pools).expect("JSON");
+    let pools: Value = serde_json::from_str(&pools).expect("the output is not valid JSON");
     let backend = &pools[0]["backends"][0];
     ["bytes_to", "bytes_from", "connections"].map(|name| count(&backend[name]))
 }
@@ -32,7 +31,8 @@ fn forwarded_connections_are_visible_on_both_nodes() {
     let seen = serve(&lab, BACKEND);
     lab.run(&["start"]);
     let (stop, target) = (lab.scratch("stop"), format!("{VIP}:5432"));
-    let until = ["--duration", "60", "--until-file", stop.to_str().expect("UTF-8")];
+    let until =
+        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let echo = ["echo", "--target", &target, "-n", "5", "--size", "64", "--interval", "10"];
     let client: Client = lab.probe(&[&echo[..], &until].concat());
 
@@ -41,7 +41,11 @@ fn forwarded_connections_are_visible_on_both_nodes() {
         wait_for("all connections to be listed", 10, || {
             count_matching("service relay-5432 state established") == CONNECTIONS
         });
-        assert_eq!(count_matching("dst 10.77.0.10:9000"), CONNECTIONS, "by their server");
+        assert_eq!(
+            count_matching("dst 10.77.0.10:9000"),
+            CONNECTIONS,
+            "filtering by backend should match all connections"
+        );
         assert_eq!(count_matching("state syn-sent"), 0);
         let row = rows(&lab, node, "service relay-5432").remove(0);
         assert_eq!(
@@ -62,7 +66,7 @@ fn forwarded_connections_are_visible_on_both_nodes() {
     let after = check("b");
     assert!(after[0] > before[0] && after[1] > before[1], "{before:?} {after:?}");
 
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
     let log = lab.www().with_file_name("b.log");
     let closed = || {
@@ -70,7 +74,7 @@ fn forwarded_connections_are_visible_on_both_nodes() {
         let closed = log.lines().filter(|line| line.contains("connection_ended"));
         closed.map(str::to_owned).collect::<Vec<_>>()
     };
-    wait_for("the log to have all ends", 10, || closed().len() as u64 == CONNECTIONS);
+    wait_for("all closed connections to be logged", 10, || closed().len() as u64 == CONNECTIONS);
     for line in closed() {
         assert!(line.contains("5432/server-0") && line.contains("client_closed"), "{line}");
     }

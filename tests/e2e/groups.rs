@@ -1,4 +1,4 @@
-//! Several groups: each node serves one, and each group moves by itself.
+//! Multiple groups: each node is the primary of one group, and each group fails over independently.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use crate::switchover::run_command;
 const BACKEND: &str = "10.77.0.10:9000";
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A relay at port 1007, and forwarded connections at 1008.
+/// Returns the configuration for a relay on port 1007 and for forwarding on port 1008.
 fn relays() -> String {
     let forward = relay(1008, "swmu", &[BACKEND])
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
@@ -28,23 +28,24 @@ fn lab(arguments: &str) -> Lab {
         .set("LAB_EXTRA", relays())
 }
 
-/// The groups in a node's status; none if it is down.
+/// Returns the groups in the status of `node`, or an empty slice if the node is down.
 pub fn groups_at<'a>(status: &'a Value, node: &str) -> &'a [Value] {
     status[node]["groups"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The nodes that have this role in a group, a letter each.
+/// Returns the concatenated one-letter names of the nodes that have `role` in `group`.
 fn with_role(status: &Value, group: usize, role: &str) -> String {
     let has = |node: &&str| status[node]["groups"][group]["role"] == role;
     NODES.into_iter().filter(has).collect()
 }
 
-/// Waits for each group's primary and backups, such as `"a:bc b:ac"`. `?` is any one primary, `*` any backups.
+/// Waits until each group has the given primary and backups, for example `"a:bc b:ac"`. `?` matches any single primary,
+/// and `*` matches any set of backups.
 pub fn wait_for_roles(lab: &Lab, roles: &str) {
     wait_for(&format!("the roles {roles}"), 30, || {
         let status = lab.status();
         roles.split(' ').enumerate().all(|(group, wanted)| {
-            let (primary, backups) = wanted.split_once(':').expect("primary:backups");
+            let (primary, backups) = wanted.split_once(':').expect("expected PRIMARY:BACKUPS");
             let serving = with_role(&status, group, "primary");
             (serving == primary || primary == "?" && serving.len() == 1)
                 && (backups == "*" || with_role(&status, group, "backup") == backups)
@@ -52,18 +53,19 @@ pub fn wait_for_roles(lab: &Lab, roles: &str) {
     });
 }
 
-/// Starts the nodes and clients of all groups, makes the trouble, and collects every verdict.
+/// Starts the nodes and clients for all groups, runs `inject_fault`, and asserts that every client succeeds.
 fn survives(lab: &Lab, roles: &str, inject_fault: impl FnOnce()) {
     serve(lab, BACKEND);
     lab.run(&["start"]);
     wait_for_roles(lab, roles);
     let stop = lab.scratch("stop");
-    let until = ["--duration", "80", "--until-file", stop.to_str().expect("UTF-8")];
+    let until =
+        ["--duration", "80", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let echo = [&["echo", "-n", "16", "--interval", "50"][..], &until].concat();
     let download = [&["download", "-n", "16", "--endless", "--rate", "1"][..], &until].concat();
     let kinds = [(7, &echo), (1007, &echo), (1008, &echo), (19, &download)];
     let clients: Vec<_> = kinds.iter().flat_map(|(port, args)| probes(lab, *port, args)).collect();
-    wait_for("all connections, and some in each group", 10, || {
+    wait_for("all connections to open, with at least one in each group", 10, || {
         let status = lab.status();
         let groups = NODES.into_iter().flat_map(|node| groups_at(&status, node));
         let served = groups.filter(|group| group["role"] == "primary");
@@ -72,29 +74,32 @@ fn survives(lab: &Lab, roles: &str, inject_fault: impl FnOnce()) {
     });
     inject_fault();
     let_traffic_flow(300);
-    fs::write(&stop, "").expect("the stop file");
+    fs::write(&stop, "").expect("cannot create the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
 
-/// A client for this port of each service address.
+/// Starts one probe for `port` on each VIP.
 fn probes(lab: &Lab, port: u16, args: &[&str]) -> Vec<Client> {
     let env = lab.run(&["env"]);
-    let vips = env.lines().find_map(|line| line.strip_prefix("VIPS=")).expect("VIPS in lab env");
+    let vips = env
+        .lines()
+        .find_map(|line| line.strip_prefix("VIPS="))
+        .expect("the lab environment has no VIPS");
     let probe = |vip| lab.probe(&[args, &["--target", &format!("{vip}:{port}")]].concat());
     vips.split(',').map(probe).collect()
 }
 
-/// New connections get their echo at this port. They are enough to reach all groups.
+/// Asserts that new connections to `port` receive an echo. Opens enough connections to reach every group.
 pub fn assert_all_groups_respond(lab: &Lab, port: u16) {
     for client in probes(lab, port, &["connect", "-n", "40", "--interval", "2"]) {
         client.must_succeed();
     }
 }
 
-/// How often a node has logged this event.
+/// Returns how many times `node` has logged `event`.
 fn logged(lab: &Lab, node: &str, event: &str) -> usize {
     let log = fs::read_to_string(lab.www().with_file_name(format!("{node}.log")));
-    log.expect("the node's log").matches(&format!("event=\"{event}\"")).count()
+    log.expect("cannot read the node's log").matches(&format!("event=\"{event}\"")).count()
 }
 
 fn kill_and_restart(lab: &Lab, node: &str, roles_after_kill: &str, roles_after_restart: &str) {
@@ -116,7 +121,7 @@ fn two_groups_survive_takeover_switchover_drain_and_reload() {
 
         lab.run(&["kill", "a"]);
         wait_for_roles(&lab, "b: b:");
-        // From here on node a sends groups home, and node b still keeps them.
+        // From now on, node a returns groups to their home node, while node b still keeps its groups.
         lab.run_with(&[("LAB_HOME_AFTER_S", "1")], &["start", "a"]);
         wait_for_roles(&lab, "b:a b:a");
         run_command(&lab, "b", "drain");
@@ -153,7 +158,7 @@ fn backend_commands_reach_every_group_from_any_node() {
     assert_eq!(weights(["a", "a"]), [7, 7]);
 }
 
-/// Each node dies once. Then one dies while `voter`, which the register needs, is down.
+/// Kills each node once. Then kills a node while `voter`, which the register depends on, is down.
 fn register_decides_for_each_group(lab: &Lab, voter: &str) {
     survives(lab, "a:b b:a", || {
         kill_and_restart(lab, "a", "b: b:", "a:b b:a");
@@ -162,27 +167,31 @@ fn register_decides_for_each_group(lab: &Lab, voter: &str) {
         assert_all_groups_respond(lab, 7);
         lab.run(&["kill", "a"]);
         let_traffic_flow(1_500);
-        assert_eq!(with_role(&lab.status(), 0, "primary"), "", "nobody decides alone");
+        assert_eq!(
+            with_role(&lab.status(), 0, "primary"),
+            "",
+            "a node must not take over without the register"
+        );
         lab.run(&["start", voter]);
         wait_for_roles(lab, "b: b:");
     });
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn witness_decides_for_each_group() {
     let lab = lab("--groups 2 --group-by hash --register raft");
     register_decides_for_each_group(&lab.set("LAB_BACKUP_TIMEOUT_MS", "400"), "w");
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn etcd_decides_for_each_group() {
     register_decides_for_each_group(&lab("--groups 2 --register etcd"), "etcd");
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn fence_runs_once_for_all_groups() {
     let lab = lab("--groups 2 --group-by hash --ingress flood");
     let (fence, calls) = (lab.scratch("fence"), lab.scratch("calls"));
@@ -197,7 +206,7 @@ fn fence_runs_once_for_all_groups() {
     let lab = lab.set("LAB_EXTRA", extra);
     let fenced = || fs::read_to_string(&calls).unwrap_or_default();
     survives(&lab, "a:b b:a", || {
-        // The answer about one run of a node must not count for its next one.
+        // A fence result for one incarnation of a node must not be reused for the next incarnation.
         for expected in ["b\n", "b\nb\n"] {
             lab.run(&["freeze", "b"]);
             wait_for_roles(&lab, "a: a:");
@@ -212,10 +221,10 @@ fn fence_runs_once_for_all_groups() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn three_nodes_keep_two_copies_of_each_group() {
     let lab = lab("--nodes 3 --groups 3 --copies 2");
-    // Which node is the backup depends on which one was there first.
+    // The choice of backup depends on which node joined first.
     let at_home = "a:* b:* c:*";
     let two_copies = || {
         wait_for("one backup in each group", 30, || {
@@ -237,7 +246,7 @@ fn three_nodes_keep_two_copies_of_each_group() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn four_nodes_serve_four_groups_at_one_address() {
     let lab = lab("--nodes 4 --groups 4 --group-by hash");
     let at_home = "a:bcd b:acd c:abd d:abc";

@@ -1,4 +1,4 @@
-//! Limits and floods: what goes beyond is refused and counted, and others do not notice.
+//! Limits and floods: excess traffic is rejected and counted, and other clients are unaffected.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
@@ -12,15 +12,14 @@ use serde_json::Value;
 use crate::flood::{Kind, flood, flood_v6};
 use crate::lab::{Client, ECHO, Lab, VIP, VIP6, count, wait_for};
 
-/// Ports of services that the lab does not have by itself.
 const OPEN: u16 = 1001;
 const FEW: u16 = 1002;
 const SLOW: u16 = 1003;
 const SMALL: u16 = 1004;
 const COOKIES: u16 = 1005;
 
-/// Limits of the cluster. Four shards share them, each with a margin for chance; what that comes to
-/// at most stands beside.
+/// Cluster-wide limits. They are split among four shards, each with a margin for uneven distribution. The trailing
+/// comments give the resulting effective maximums.
 const LIMITS: &str = r#"
 [[cluster.service]]
 name = "open"
@@ -62,7 +61,7 @@ connections_per_s = 300
 connections_burst = 300             # 432
 "#;
 
-/// No takeover is wanted here, however busy floods make the machine.
+/// A long detection timeout, to prevent a takeover when a flood overloads the machine.
 const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 
 impl Lab {
@@ -72,7 +71,7 @@ impl Lab {
         lab
     }
 
-    /// Another address of the client's: a source of its own.
+    /// Adds an address to the client's interface, to serve as a separate source.
     fn add_source(&self, source: Ipv4Addr) -> Ipv4Addr {
         let address = format!("{source}/24");
         let added = self.client("ip").args(["address", "add", &address, "dev", "lan"]).status();
@@ -82,41 +81,47 @@ impl Lab {
 
     fn service(&self, name: &str) -> Value {
         let status = self.status();
-        let services = status["a"]["details"]["services"].as_array().expect("services").clone();
-        services.into_iter().find(|service| service["name"] == name).expect("it is configured")
+        let services = status["a"]["details"]["services"]
+            .as_array()
+            .expect("the status has no service list")
+            .clone();
+        services
+            .into_iter()
+            .find(|service| service["name"] == name)
+            .expect("the service is missing from the status")
     }
 
     fn refused(&self, service: &str, reason: &str) -> u64 {
         count(&self.service(service)["counters"][format!("refused_{reason}")])
     }
 
-    /// What node a has sent to b of its log, in bytes.
+    /// Returns the number of log bytes that node a has sent to node b.
     fn log_bytes(&self) -> u64 {
         count(&self.status()["a"]["details"]["link"]["counters"]["bytes_sent"])
     }
 
-    /// Clients of the service at `target`, which has no limits, until `finish` is called.
+    /// Starts background clients of the unlimited service at `target`. They run until the returned closure is called.
     fn background(&self, target: &str) -> (Client, impl FnOnce(Client)) {
         let stop = self.scratch("stop");
-        let path = stop.to_str().expect("UTF-8").to_owned();
+        let path = stop.to_str().expect("the path is not valid UTF-8").to_owned();
         let echo = ["echo", "--target", target, "-n", "20", "--interval", "10", "--duration", "60"];
         let client = self.probe(&[&echo[..], &["--until-file", &path]].concat());
         let finish = move |client: Client| {
-            std::fs::write(&stop, "").expect("the stop file");
+            std::fs::write(&stop, "").expect("cannot create the stop file");
             client.must_succeed();
         };
         (client, finish)
     }
 }
 
-/// Connects from `source`; `None` if that is refused.
+/// Connects from `source`. Returns `None` if the connection is refused.
 fn open(source: impl Into<IpAddr>, port: u16) -> Option<TcpStream> {
     let source = source.into();
     let family = if source.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     connect_from(source, port, socket(family, SocketType::STREAM, None))
 }
 
-/// The same for a client that has hardly room for what comes.
+/// Like [`open`], but with a very small receive buffer.
 fn open_with_small_buffer(source: Ipv4Addr, port: u16) -> Option<TcpStream> {
     let socket = socket(AddressFamily::INET, SocketType::STREAM, None);
     let resized = socket.as_ref().map(|socket| set_socket_recv_buffer_size(socket, 4096));
@@ -129,18 +134,19 @@ fn connect_from(
     port: u16,
     socket: rustix::io::Result<OwnedFd>,
 ) -> Option<TcpStream> {
-    let socket = socket.expect("a socket");
-    set_socket_timeout(&socket, Timeout::Send, Some(Duration::from_secs(5))).expect("a timeout");
-    bind(&socket, &SocketAddr::from((source, 0))).expect("the address is ours");
-    let to: IpAddr = if source.is_ipv4() { VIP } else { VIP6 }.parse().expect("an address");
+    let socket = socket.expect("cannot create a socket");
+    set_socket_timeout(&socket, Timeout::Send, Some(Duration::from_secs(5)))
+        .expect("cannot set the send timeout");
+    bind(&socket, &SocketAddr::from((source, 0))).expect("cannot bind to the source address");
+    let to: IpAddr = if source.is_ipv4() { VIP } else { VIP6 }.parse().expect("invalid IP address");
     match connect(&socket, &SocketAddr::from((to, port))) {
         Ok(()) => Some(TcpStream::from(socket)),
         Err(rustix::io::Errno::CONNREFUSED) => None,
-        Err(error) => panic!("neither connected nor refused: {error}"),
+        Err(error) => panic!("unexpected connect error: {error}"),
     }
 }
 
-/// Opens so many, one after the other, and keeps those that were not refused.
+/// Opens `attempts` connections in sequence and returns those that were accepted.
 fn open_many(source: impl Into<IpAddr>, port: u16, attempts: usize) -> Vec<TcpStream> {
     let source = source.into();
     (0..attempts).filter_map(|_| open(source, port)).collect()
@@ -148,14 +154,14 @@ fn open_many(source: impl Into<IpAddr>, port: u16, attempts: usize) -> Vec<TcpSt
 
 fn assert_echoes(stream: &mut TcpStream) {
     let (sent, mut received) = (b"is anybody there?", [0; 17]);
-    stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
-    stream.write_all(sent).expect("it is open");
-    stream.read_exact(&mut received).expect("it is answered");
+    stream.set_read_timeout(Some(Duration::from_secs(5))).expect("cannot set the read timeout");
+    stream.write_all(sent).expect("cannot send the request");
+    stream.read_exact(&mut received).expect("cannot read the echo");
     assert_eq!(&received, sent);
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn limits_are_enforced_counted_and_isolated() {
     let lab = Lab::with_limits();
     let (background, finish) = lab.background(ECHO);
@@ -170,7 +176,10 @@ fn limits_are_enforced_counted_and_isolated() {
         ("small", &["memory"]),
         ("open", &["source connections", "source rate"]),
     ] {
-        let line = text.lines().find(|line| line.starts_with(service)).expect("it has a line");
+        let line = text
+            .lines()
+            .find(|line| line.starts_with(service))
+            .expect("the status has no line for the service");
         assert!(reasons.iter().all(|reason| line.contains(reason)), "{line}");
     }
     assert_eq!(lab.status()["in_sync"], true);
@@ -185,8 +194,8 @@ fn check_service_connection_limit(lab: &Lab) {
     assert_eq!(count(&lab.service("few")["connections"]), streams.len() as u64);
     streams.iter_mut().for_each(assert_echoes);
     drop(streams);
-    // A client that leaves makes room.
-    wait_for("the connections to end", 10, || lab.service("few")["connections"] == 0);
+    // Closing connections frees capacity for new ones.
+    wait_for("the connections to close", 10, || lab.service("few")["connections"] == 0);
     assert_eq!(lab.as_client(|| open_many(source, FEW, 5)).len(), 5);
 }
 
@@ -195,13 +204,19 @@ fn check_service_rate_limit(lab: &Lab) {
     let started = std::time::Instant::now();
     let opened = lab.as_client(|| open_many(source, SLOW, 150)).len();
     let allowed = 56 + 20 * (started.elapsed().as_secs() as usize + 1);
-    assert!((20..=allowed).contains(&opened), "{opened} of at most {allowed}");
+    assert!(
+        (20..=allowed).contains(&opened),
+        "{opened} connections opened, expected at most {allowed}"
+    );
     assert_eq!(lab.refused("slow", "rate"), 150 - opened as u64);
     std::thread::sleep(Duration::from_secs(2));
-    assert!(lab.as_client(|| open(source, SLOW)).is_some(), "time has passed");
+    assert!(
+        lab.as_client(|| open(source, SLOW)).is_some(),
+        "the rate limit should admit a connection after the pause"
+    );
 }
 
-/// Clients that send and do not read fill what the service may hold.
+/// Checks the service's buffer limit with clients that send but never read.
 fn check_service_memory_limit(lab: &Lab) {
     let source = Ipv4Addr::new(10, 77, 0, 22);
     let flood = vec![0x61; 64 * 1024];
@@ -209,8 +224,10 @@ fn check_service_memory_limit(lab: &Lab) {
     lab.as_client(|| {
         for _ in 0..60 {
             let stream = open_with_small_buffer(source, SMALL);
-            streams.extend(stream.inspect(|stream| stream.set_nonblocking(true).expect("it can")));
-            // As much as the kernels take.
+            streams.extend(stream.inspect(|stream| {
+                stream.set_nonblocking(true).expect("cannot make the socket nonblocking")
+            }));
+            // Write as much as the socket buffers accept.
             streams.iter_mut().for_each(|stream| drop(stream.write(&flood)));
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -218,12 +235,12 @@ fn check_service_memory_limit(lab: &Lab) {
     let held = count(&lab.service("small")["buffer_bytes"]);
     assert!((400_000..=1 << 20).contains(&held), "{held} bytes");
     assert!(streams.len() < 60 && lab.refused("small", "memory") > 0, "{}", streams.len());
-    // Those that were let in go on as soon as they read.
+    // Accepted connections resume as soon as the client reads.
     let mut first = streams.swap_remove(0);
-    first.set_nonblocking(false).expect("a socket");
-    first.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    first.set_nonblocking(false).expect("cannot make the socket blocking");
+    first.set_read_timeout(Some(Duration::from_secs(10))).expect("cannot set the read timeout");
     let mut bytes = vec![0; 64 * 1024];
-    first.read_exact(&mut bytes).expect("it is echoed");
+    first.read_exact(&mut bytes).expect("cannot read the echo");
     assert!(bytes.iter().all(|byte| *byte == 0x61));
 }
 
@@ -236,7 +253,7 @@ fn check_per_source_limits(lab: &Lab) {
     assert!((200..=316).contains(&streams.len()), "{} connections", streams.len());
     assert!(lab.refused("open", "source_connections") > 0);
     streams.iter_mut().for_each(assert_echoes);
-    // Another source has its own.
+    // A different source has its own limits.
     let opened = lab.as_client(|| {
         let mut opened = 0;
         for _ in 0..2_000 {
@@ -248,12 +265,12 @@ fn check_per_source_limits(lab: &Lab) {
     assert!(lab.refused("open", "source_rate") > 0);
 }
 
-/// The table of the cluster is full: clients that are there stay, new ones are refused.
+/// When the cluster's connection table is full, existing clients stay connected and new ones are refused.
 #[test]
 fn full_table_refuses_the_next_client() {
     let lab = Lab::up();
     lab.start_with(&[("LAB_CONNECTIONS", "100"), ("LAB_EXTRA", LIMITS), SLOW_DETECTION]);
-    // Two sources, so that neither meets a limit of its own.
+    // Use two sources, so that neither reaches the per-source limit.
     let (one, other) = (Ipv4Addr::new(10, 77, 0, 21), Ipv4Addr::new(10, 77, 0, 22));
     let [one, other] = [one, other].map(|source| lab.add_source(source));
     let mut streams = lab.as_client(|| {
@@ -261,13 +278,12 @@ fn full_table_refuses_the_next_client() {
         streams.extend(open_many(other, OPEN, 200));
         streams
     });
-    // A shard has room for half as many again as its share, and for a few more.
+    // Each shard has capacity for 1.5 times its share, plus a few connections.
     assert!((100..=212).contains(&streams.len()), "{} connections", streams.len());
     assert_eq!(lab.refused("open", "full"), 400 - streams.len() as u64);
     streams.iter_mut().for_each(assert_echoes);
 }
 
-/// Where the floods' client is, over IPv4 and over IPv6.
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 10));
 const CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x10));
 
@@ -276,26 +292,26 @@ type Flood = fn(&Lab, u64, u16, Kind);
 fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
     let lab = Lab::with_limits();
     let (background, finish) = lab.background(echo);
-    wait_for("the others", 10, || lab.status()["a"]["connections"] == 20);
+    wait_for("the background clients to connect", 10, || lab.status()["a"]["connections"] == 20);
     let memory = || lab.status()["a"]["memory"]["pool_blocks_used"].as_u64();
     let before = (lab.log_bytes(), lab.counter("segments"), memory());
     let opened = std::thread::scope(|scope| {
         let flooded = scope.spawn(|| flood(&lab, 4, COOKIES, Kind::Syns));
         std::thread::sleep(Duration::from_secs(1));
-        // A SYN of these may have to come again, as among all else that fills a card.
+        // The flood may fill the NIC's queue, so these SYNs may have to be retransmitted.
         let mut streams = lab.as_client(|| open_many(source, COOKIES, 20));
         streams.iter_mut().for_each(assert_echoes);
         let status = lab.status();
         assert_eq!(status["a"]["connections"], 20 + streams.len() as u64);
-        flooded.join().expect("the flood has ended");
+        flooded.join().expect("the flood thread panicked");
         streams.len()
     });
     let service = lab.service("cookies");
     let sent = count(&service["counters"]["cookies_sent"]);
-    assert!(sent > 20_000, "{sent} forged SYNs were answered");
+    assert!(sent > 20_000, "only {sent} forged SYNs received a cookie");
     assert_eq!(count(&service["counters"]["cookies_accepted"]), opened as u64);
     assert_eq!(service["half_open"], 0);
-    // What was logged is the clients': 20 with 100 exchanges in a second, and those that came.
+    // Only real clients are logged: 20 with 100 exchanges per second each, and the newly opened connections.
     let segments = lab.counter("segments") - before.1;
     assert!(segments < 40_000 && segments < sent, "{segments} segments for {sent} SYNs");
     assert!(memory() <= before.2.map(|blocks| blocks + 64), "{:?} blocks", memory());
@@ -308,33 +324,33 @@ fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn syn_flood_uses_no_log_or_memory_and_cookies_work() {
     check_syn_flood(ECHO, CLIENT, flood);
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn ipv6_syn_flood_uses_no_log_or_memory_and_cookies_work() {
     check_syn_flood(&format!("[{VIP6}]:7"), CLIENT_V6, flood_v6);
 }
 
 fn check_blind_segments_are_not_logged(source: IpAddr, flood: Flood) {
     let lab = Lab::with_limits();
-    let mut stream = lab.as_client(|| open(source, OPEN)).expect("it is open");
+    let mut stream = lab.as_client(|| open(source, OPEN)).expect("the connection was refused");
     assert_echoes(&mut stream);
-    let from = stream.local_addr().expect("it has one").port();
-    // SYN, RST, ACK, FIN with PSH and URG, SYN with ACK, none, RST with ACK.
+    let from = stream.local_addr().expect("the socket has no local address").port();
+    // The flags are SYN, RST, ACK, FIN+PSH+URG, SYN+ACK, none, and RST+ACK.
     for flags in [0x02, 0x04, 0x10, 0x29, 0x12, 0x00, 0x14] {
         let before = (lab.counter("segments"), lab.counter("suspects"));
         flood(&lab, 1, OPEN, Kind::Blind { flags, from });
         let logged = lab.counter("segments") - before.0;
         let screened = lab.counter("suspects") - before.1;
-        // A thousand that are ignored in a second, half as many again that are challenged at most;
-        // it touches three seconds.
+        // Each second, at most 1,000 ignored and 1,500 challenged segments are logged. The flood can overlap three
+        // one-second intervals.
         assert!(
             logged <= 8_000 && screened > 2_000,
-            "{flags:#x}: {logged} logged, {screened} kept out"
+            "{flags:#x}: {logged} segments logged, {screened} screened out"
         );
         assert_echoes(&mut stream);
     }
@@ -342,13 +358,13 @@ fn check_blind_segments_are_not_logged(source: IpAddr, flood: Flood) {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn blind_segments_on_an_open_connection_are_not_logged() {
     check_blind_segments_are_not_logged(CLIENT, flood);
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn blind_ipv6_segments_on_an_open_connection_are_not_logged() {
     check_blind_segments_are_not_logged(CLIENT_V6, flood_v6);
 }

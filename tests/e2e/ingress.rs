@@ -1,21 +1,24 @@
-//! A bridge that floods what is for the service: the node that takes over has heard the clients
-//! itself.
+//! Flood ingress: the bridge floods frames for the service, so the node that takes over has already received the
+//! clients' frames.
 
 use crate::lab::{Client, ECHO, Lab, RATE, VMAC, let_traffic_flow, wait_for};
 use crate::takeover::{serving, survives_in};
 
 const DISCARD6: &str = "[fd77::100]:9";
-/// Of nobody's group, so that switches have no use for it.
+/// A multicast MAC address that belongs to no assigned group, so switches do not treat it specially.
 const MULTICAST_MAC: &str = "03:48:46:4d:00:64";
 
-/// What a node's workers count under this name.
+/// Returns the sum of the counter `name` over the workers of `node`.
 fn worker_counter(lab: &Lab, node: &str, name: &str) -> u64 {
     let status = lab.status();
-    let workers = status[node]["details"]["workers"].as_array().expect("workers in status").clone();
+    let workers = status[node]["details"]["workers"]
+        .as_array()
+        .expect("the status has no worker list")
+        .clone();
     workers.iter().filter_map(|worker| worker["counters"][name].as_u64()).sum()
 }
 
-/// The port behind which the bridge believes the service to be.
+/// Returns the bridge port on which the service's MAC address was learned, if any.
 fn learned_port(lab: &Lab) -> Option<String> {
     let table = lab.run(&["exec", "client", "bridge", "fdb", "show"]);
     let line = table.lines().find(|line| line.starts_with(VMAC))?;
@@ -39,16 +42,21 @@ fn clients_survive_a_primary_crash_with_flood_ingress() {
         |lab| serving(lab, "b"),
     );
     assert!(worker_counter(&lab, "b", "replayed") > 0);
-    assert_eq!(learned_port(&lab), None, "nothing was sent from the service's address");
+    assert_eq!(
+        learned_port(&lab),
+        None,
+        "no frame should have been sent from the service's MAC address"
+    );
 }
 
-/// RFC 1812 3.3.2 would have routers refuse it; Linux does not.
+/// RFC 1812 3.3.2 requires routers to reject such an ARP reply, but Linux accepts it.
 #[test]
 fn service_mac_may_be_multicast() {
     let lab = flood_lab();
     lab.start_with(&[("LAB_VMAC", MULTICAST_MAC)]);
     let stop = lab.scratch("stop");
-    let until = ["--duration", "60", "--until-file", stop.to_str().expect("UTF-8")];
+    let until =
+        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let probe = |command: &str, target: &str, extra_args: &[&str]| -> Client {
         lab.probe(&[&[command, "--target", target][..], extra_args, &until].concat())
     };
@@ -58,9 +66,9 @@ fn service_mac_may_be_multicast() {
     ];
     let_traffic_flow(1000);
     lab.run(&["kill", "a"]);
-    wait_for("b to serve", 10, || serving(&lab, "b"));
+    wait_for("node b to serve", 10, || serving(&lab, "b"));
     let_traffic_flow(1000);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
     assert!(worker_counter(&lab, "b", "replayed") > 0);
     let neighbors = lab.run(&["exec", "client", "ip", "neighbour", "show"]);
@@ -72,7 +80,8 @@ fn learned_service_mac_is_detected_and_relearned() {
     let lab = flood_lab();
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
-    let until = ["--duration", "60", "--until-file", stop.to_str().expect("UTF-8")];
+    let until =
+        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let add_fdb_entry =
         ["exec", "client", "bridge", "fdb", "add", VMAC, "dev", "lan-a", "master", "dynamic"];
     lab.run(&add_fdb_entry);
@@ -80,13 +89,13 @@ fn learned_service_mac_is_detected_and_relearned() {
     let client = lab.probe(&[&echo[..], &until].concat());
     let log = lab.www().with_file_name("b.log");
     let noticed = || std::fs::read_to_string(&log).unwrap_or_default().contains("not_flooded");
-    wait_for("b to notice that it hears nobody", 10, noticed);
+    wait_for("node b to detect that client frames are not flooded", 10, noticed);
     lab.run(&["kill", "a"]);
-    wait_for("b to serve", 10, || serving(&lab, "b"));
-    wait_for("the bridge to learn where b is", 5, || {
+    wait_for("node b to serve", 10, || serving(&lab, "b"));
+    wait_for("the bridge to learn the port of node b", 5, || {
         learned_port(&lab).as_deref() == Some("lan-b")
     });
     let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }

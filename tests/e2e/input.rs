@@ -1,4 +1,4 @@
-//! Bad input from outside: an error or a counter, never a crash.
+//! Invalid external input must produce an error or increment a counter, and never cause a crash.
 
 use std::process::Command;
 
@@ -19,7 +19,7 @@ fn start_with_different_config(node: &str) {
         .env("LAB_EXTRA", EXTRA_SERVICE)
         .env("LAB_NO_WAIT", "1")
         .output()
-        .expect("lab runs");
+        .expect("cannot run scripts/lab");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -28,7 +28,7 @@ fn peer_with_different_config_is_rejected_with_a_diff() {
     let lab = Lab::up();
     lab.run(&["start", "a"]);
     start_with_different_config("b");
-    wait_for("the difference to be named", 20, || log_of(&lab, "b").contains("extra"));
+    wait_for("the difference to be logged", 20, || log_of(&lab, "b").contains("extra"));
     assert_ne!(lab.status()["b"]["role"], "backup");
     assert_eq!(lab.status()["in_sync"], false);
 }
@@ -42,7 +42,7 @@ fn peer_with_different_files_is_rejected_with_a_diff() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lab");
     let started = Command::new(script).args(["start", "b"]).env("LAB_NO_WAIT", "1").status();
     assert!(started.is_ok_and(|status| status.success()));
-    wait_for("the difference to be named", 20, || log_of(&lab, "b").contains("same-name.txt"));
+    wait_for("the difference to be logged", 20, || log_of(&lab, "b").contains("same-name.txt"));
     assert_ne!(lab.status()["b"]["role"], "backup");
 }
 
@@ -54,16 +54,16 @@ fn duplicate_node_reports_what_is_in_use() {
         .args(["run", "-c"])
         .arg(config)
         .output()
-        .expect("holdfast runs");
+        .expect("cannot run holdfast");
     assert!(!output.status.success());
     let text = String::from_utf8_lossy(&output.stderr).into_owned()
         + &String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("in use"), "{text}");
-    assert_eq!(lab.primary(), "a", "the first one is not disturbed");
+    assert_eq!(lab.primary(), "a", "the first node should be unaffected");
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn garbage_datagrams_are_counted_and_have_no_effect() {
     let lab = Lab::with_pair();
     let send = |namespace: &str, target: &str, bytes: &str| {
@@ -71,8 +71,7 @@ fn garbage_datagrams_are_counted_and_have_no_effect() {
         let sent = in_namespace(namespace, "sh").args(["-c", &script]).status();
         assert!(sent.is_ok_and(|status| status.success()), "{script}");
     };
-    // The kernel of hf-a gets an address on the link to send from; the nodes do not see it
-    // otherwise.
+    // Give the kernel in hf-a a source address on the link. Otherwise its datagrams do not reach the nodes.
     let address =
         in_namespace("hf-a", "ip").args("address add 10.78.0.77/24 dev link0".split(' ')).status();
     assert!(address.is_ok_and(|status| status.success()));
@@ -102,11 +101,14 @@ fn garbage_datagrams_are_counted_and_have_no_effect() {
 
 #[test]
 fn invalid_config_exits_with_an_error_message() {
-    let directory = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("cannot create a temporary directory");
     let path = directory.path().join("node.toml");
-    std::fs::write(&path, "[node]\nnam = \"a\"\n").expect("a file");
-    let output =
-        Command::new(holdfast_path()).args(["check", "-c"]).arg(&path).output().expect("runs");
+    std::fs::write(&path, "[node]\nnam = \"a\"\n").expect("cannot write the configuration file");
+    let output = Command::new(holdfast_path())
+        .args(["check", "-c"])
+        .arg(&path)
+        .output()
+        .expect("cannot run holdfast");
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(text.contains("nam") && text.contains("name"), "{text}");

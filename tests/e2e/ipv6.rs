@@ -1,4 +1,4 @@
-//! The same over IPv6: what ordinary tools see, and takeovers.
+//! IPv6 tests: the services as seen by standard tools, and takeovers.
 
 use std::process::Stdio;
 
@@ -12,12 +12,12 @@ const STREAM_N: &str = "[fd77::100]:20";
 fn download(lab: &Lab) -> Client {
     let mut curl = lab.client("curl");
     curl.args(["-6", "--silent", "--show-error", "--limit-rate", "3M", "--max-time", "60"])
-        .args(["-o", lab.scratch("download").to_str().expect("UTF-8")])
+        .args(["-o", lab.scratch("download").to_str().expect("the path is not valid UTF-8")])
         .arg(format!("http://[{VIP6}]/big.bin"));
     Client::start("curl", curl)
 }
 
-/// One client of each kind. They run until `stop` appears or their bytes are through.
+/// Starts one client of each kind. Each runs until the file `stop` appears or its transfer is complete.
 fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
     let until = ["--duration", "60", "--until-file", stop];
     let probe = |command: &str, target: &str, arguments: &[&str]| {
@@ -34,7 +34,7 @@ fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
     ]
 }
 
-/// The lab with a file to download, and its bytes.
+/// Creates a lab with a file to download. Returns the lab and the file's contents.
 fn lab_with_file() -> (Lab, Vec<u8>) {
     let lab = Lab::up();
     let bytes: Vec<u8> =
@@ -45,7 +45,7 @@ fn lab_with_file() -> (Lab, Vec<u8>) {
 
 fn ping(lab: &Lab) {
     let output = lab.client("ping").args(["-6", "-c", "2", "-W", "2", VIP6]).output();
-    let output = output.expect("ping runs");
+    let output = output.expect("cannot run ping");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
@@ -54,30 +54,32 @@ fn ipv6_only_lan_carries_heartbeats() {
     let lab = Lab::up();
     lab.start_ipv6_only();
     let stop = lab.scratch("stop");
-    let clients = echo(&lab, stop.to_str().expect("UTF-8"));
+    let clients = echo(&lab, stop.to_str().expect("the path is not valid UTF-8"));
     let_traffic_flow(500);
-    // Without heartbeats on the LAN the backup would take over now.
+    // Without heartbeats on the LAN, the backup would now take over.
     lab.run(&["loss", "link", "100"]);
-    wait_for("a to be alone", 10, || lab.status()["a"]["in_sync"] == false);
+    wait_for("node a to lose its backup", 10, || lab.status()["a"]["in_sync"] == false);
     let_traffic_flow(500);
     let status = lab.status();
     assert_eq!((&status["primary"], &status["b"]["role"]), (&"a".into(), &"spare".into()));
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     clients.must_succeed();
 }
 
-/// Echo connections until `stop` appears.
+/// Starts echo connections that run until the file `stop` appears.
 fn echo(lab: &Lab, stop: &str) -> Client {
     let command = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
     lab.probe(&[&command[..], &["--duration", "60", "--until-file", stop]].concat())
 }
 
-/// Where the client's kernel believes the service address to be.
+/// Returns the MAC address for the VIP in the client's neighbor cache.
 fn neighbor(lab: &Lab) -> String {
     let output = lab.client("ip").args(["-6", "neighbour", "show", VIP6]).output();
-    let text = String::from_utf8(output.expect("ip runs").stdout).expect("text");
+    let text = String::from_utf8(output.expect("cannot run ip").stdout)
+        .expect("the output is not valid UTF-8");
     let words: Vec<&str> = text.split_whitespace().collect();
-    let at = words.iter().position(|word| *word == "lladdr").expect("it is known");
+    let at =
+        words.iter().position(|word| *word == "lladdr").expect("the VIP has no neighbor entry");
     words[at + 1].to_owned()
 }
 
@@ -85,16 +87,19 @@ fn survives(start: impl FnOnce(&Lab)) {
     let (lab, bytes) = lab_with_file();
     start(&lab);
     let stop = lab.scratch("stop");
-    let clients = all_clients(&lab, stop.to_str().expect("UTF-8"));
+    let clients = all_clients(&lab, stop.to_str().expect("the path is not valid UTF-8"));
     let_traffic_flow(1500);
     lab.run(&["kill", "a"]);
-    wait_for("b to serve", 20, || lab.status()["primary"] == "b");
+    wait_for("node b to serve", 20, || lab.status()["primary"] == "b");
     let_traffic_flow(1500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     for client in clients {
         client.must_succeed();
     }
-    assert!(std::fs::read(lab.scratch("download")).expect("curl's file") == bytes, "curl's bytes");
+    assert!(
+        std::fs::read(lab.scratch("download")).expect("cannot read the downloaded file") == bytes,
+        "the downloaded file differs from the original"
+    );
 }
 
 #[test]
@@ -105,7 +110,7 @@ fn clients_survive_a_primary_crash() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_primary_crash_without_ipv4() {
     survives(|lab| {
         lab.start_ipv6_only();
@@ -114,7 +119,7 @@ fn clients_survive_a_primary_crash_without_ipv4() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_primary_crash_with_lan_and_link_loss() {
     survives(|lab| {
         lab.run(&["start"]);
@@ -129,7 +134,7 @@ fn ping_and_neighbor_entry_survive_a_takeover() {
     ping(&lab);
     assert_eq!(neighbor(&lab), VMAC);
     lab.run(&["kill", "a"]);
-    wait_for("b to serve", 20, || lab.status()["primary"] == "b");
+    wait_for("node b to serve", 20, || lab.status()["primary"] == "b");
     ping(&lab);
     assert_eq!(neighbor(&lab), VMAC);
 }
@@ -142,7 +147,7 @@ fn closed_port_refuses_immediately() {
         .args(["-T", "5", "-", &format!("TCP6:[{VIP6}]:4242,connect-timeout=5")])
         .stdin(Stdio::null())
         .output()
-        .expect("socat runs");
+        .expect("cannot run socat");
     assert!(String::from_utf8_lossy(&output.stderr).contains("Connection refused"));
 }
 
@@ -150,9 +155,11 @@ fn closed_port_refuses_immediately() {
 fn conns_lists_and_filters_ipv6_connections() {
     let lab = Lab::with_pair();
     let stop = lab.scratch("stop");
-    let stop_text = stop.to_str().expect("UTF-8");
+    let stop_text = stop.to_str().expect("the path is not valid UTF-8");
     let client = lab.probe(&["idle", "--target", ECHO, "-n", "3", "--until-file", stop_text]);
-    wait_for("the connections", 10, || lab.status()["a"]["connections"].as_u64() >= Some(3));
+    wait_for("the connections to open", 10, || {
+        lab.status()["a"]["connections"].as_u64() >= Some(3)
+    });
     let conns = |filter: &[&str]| {
         let output = lab.holdfast("conns", "a", filter);
         output.lines().filter(|line| line.contains("[fd77::100]:7")).count()
@@ -161,7 +168,7 @@ fn conns_lists_and_filters_ipv6_connections() {
     assert_eq!(conns(&["src", "fd77::/64"]), 3);
     assert_eq!(conns(&["dst", "[fd77::10]"]), 3);
     assert_eq!(conns(&["dst", "[fd77::11]"]), 0);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }
 
@@ -170,7 +177,7 @@ fn mld_snooping_switch_tracks_the_primary() {
     let lab = Lab::up();
     let bridge = |key: &str, value: &str| {
         let set = ["link", "set", "lan", "type", "bridge", key, value];
-        let done = lab.client("ip").args(set).status().expect("ip runs");
+        let done = lab.client("ip").args(set).status().expect("cannot run ip");
         assert!(done.success(), "{key} {value}");
     };
     bridge("mcast_snooping", "1");
@@ -180,18 +187,19 @@ fn mld_snooping_switch_tracks_the_primary() {
     lab.run(&["start"]);
     let groups = || {
         let output = lab.client("bridge").args(["mdb", "show", "dev", "lan"]).output();
-        String::from_utf8(output.expect("bridge runs").stdout).expect("text")
+        String::from_utf8(output.expect("cannot run bridge").stdout)
+            .expect("the output is not valid UTF-8")
     };
     let listens = |port: &str| {
         let on_port = |line: &&str| line.contains(&format!("port {port}"));
         groups().lines().filter(on_port).any(|line| line.contains("ff02::1:ff00:100"))
     };
-    wait_for("the switch to hear of a's groups", 10, || listens("lan-a"));
+    wait_for("the switch to learn the multicast groups of node a", 10, || listens("lan-a"));
     assert!(!listens("lan-b"), "{}", groups());
     ping(&lab);
     lab.run(&["kill", "a"]);
-    wait_for("the switch to hear of b's groups", 10, || listens("lan-b"));
+    wait_for("the switch to learn the multicast groups of node b", 10, || listens("lan-b"));
     let flush = ["-6", "neighbour", "flush", "dev", "lan"];
-    assert!(lab.client("ip").args(flush).status().expect("ip runs").success());
+    assert!(lab.client("ip").args(flush).status().expect("cannot run ip").success());
     ping(&lab);
 }

@@ -1,4 +1,4 @@
-//! The link is not trusted: keys change under load, and whoever has none gets nowhere.
+//! Link keys: they can be rotated under load, and a node without a shared key is rejected.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -16,15 +16,19 @@ fn lab_file(lab: &Lab, name: &str) -> PathBuf {
 }
 
 fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
-    std::fs::write(lab_file(lab, &format!("{node}.keys")), keys.join("\n")).expect("key file");
+    std::fs::write(lab_file(lab, &format!("{node}.keys")), keys.join("\n"))
+        .expect("cannot write the key file");
 }
 
 fn key_names(lab: &Lab, node: &str) -> Value {
-    serde_json::from_str(&lab.holdfast("keys", node, &["--json"])).expect("JSON")
+    serde_json::from_str(&lab.holdfast("keys", node, &["--json"]))
+        .expect("the output is not valid JSON")
 }
 
 fn counter(status: &Value, node: &str, part: &str, name: &str) -> u64 {
-    status[node]["details"][part]["counters"][name].as_u64().expect("a counter")
+    status[node]["details"][part]["counters"][name]
+        .as_u64()
+        .expect("the counter is missing from the status")
 }
 
 #[test]
@@ -33,7 +37,7 @@ fn keys_rotate_under_load_without_interruption() {
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD]));
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
-    let stop_text = stop.to_str().expect("UTF-8");
+    let stop_text = stop.to_str().expect("the path is not valid UTF-8");
     let until = ["--duration", "60", "--until-file", stop_text];
     let clients = [
         lab.probe(&[&["upload", "--target", DISCARD][..], &RATE, &until].concat()),
@@ -48,7 +52,7 @@ fn keys_rotate_under_load_without_interruption() {
         for node in NODES {
             write_keys(&lab, node, keys);
             lab.holdfast("keys", node, &["reload"]);
-            wait_for("the peer to hear of it", 5, || {
+            wait_for("the peer to see the new keys", 5, || {
                 key_names(&lab, NODES[usize::from(node == "a")])["peers"][node]
                     == key_names(&lab, node)["node"]
             });
@@ -56,27 +60,28 @@ fn keys_rotate_under_load_without_interruption() {
         let_traffic_flow(300);
     }
     let status = lab.status();
-    assert_ne!(key_names(&lab, "b")["node"][0], first, "the key is another one");
+    assert_ne!(key_names(&lab, "b")["node"][0], first, "the key should have changed");
     for node in NODES {
-        assert_eq!(status[node]["epoch"], 1, "no role changed");
+        assert_eq!(status[node]["epoch"], 1, "no role should have changed");
         assert_eq!(status[node]["in_sync"], true);
         assert_eq!(counter(&status, node, "member", "unknown_key"), 0);
         assert_eq!(counter(&status, node, "link", "rejected_unknown_key"), 0);
         assert_eq!(counter(&status, node, "link", "rejected_unauthentic"), 0);
     }
-    // A key that the peer does not have would part them; the node says so and goes on.
+    // Switching to a key that the peer lacks would split the pair, so the node rejects the reload and keeps running.
     write_keys(&lab, "a", &[OLD]);
     let socket = lab_file(&lab, "a.sock");
     let mut reload = Command::new(holdfast_path());
-    let refused = reload.args(["keys", "reload", "-s"]).arg(socket).output().expect("it runs");
+    let refused =
+        reload.args(["keys", "reload", "-s"]).arg(socket).output().expect("cannot run holdfast");
     assert_eq!(refused.status.code(), Some(1));
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(stderr.contains("b does not have key"), "{stderr}");
-    // And the pair still is one.
+    // The pair must still be able to fail over.
     lab.run(&["kill", "a"]);
-    wait_for("b to serve", 10, || lab.status()["primary"] == "b");
+    wait_for("node b to serve", 10, || lab.status()["primary"] == "b");
     let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
 
@@ -87,47 +92,55 @@ fn node_with_a_different_key_is_rejected_and_counted() {
     write_keys(&lab, "b", &[NEW]);
     lab.start_with(&[("LAB_NO_WAIT", "1"), ("LAB_LONE_START_MS", "2000")]);
     let reason = |node: &str| lab.status()[node]["reason"].as_str().unwrap_or("").to_owned();
-    wait_for("both to hear a stranger", 20, || {
+    wait_for("both nodes to report an unknown key", 20, || {
         NODES.iter().all(|node| reason(node).contains("key it does not have"))
     });
     let_traffic_flow(3_000);
     let status = lab.status();
     for node in NODES {
-        assert_eq!(status[node]["role"], "starting", "neither serves beside the other");
+        assert_eq!(
+            status[node]["role"], "starting",
+            "neither node may serve while the other is running"
+        );
         assert!(counter(&status, node, "member", "unknown_key") > 0);
     }
-    // Once they share a key they pair, and no node was restarted.
+    // Once the nodes share a key, they form a pair without a restart.
     write_keys(&lab, "b", &[OLD]);
     lab.holdfast("keys", "b", &["reload"]);
-    wait_for("the pair", 20, || NODES.iter().all(|node| lab.status()[node]["in_sync"] == true));
+    wait_for("the pair to be in sync", 20, || {
+        NODES.iter().all(|node| lab.status()[node]["in_sync"] == true)
+    });
 }
 
 #[test]
 fn nodes_survive_sighup_sigusr1_and_sigusr2() {
     let lab = Lab::up();
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD]));
-    // An editor is at work, too.
-    std::os::unix::fs::symlink("user@host.4711:1", lab.www().join(".#index.html")).expect("a link");
+    // Also add a dangling symlink, like an editor's lock file.
+    std::os::unix::fs::symlink("user@host.4711:1", lab.www().join(".#index.html"))
+        .expect("cannot create the symlink");
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
-    let until = ["--duration", "60", "--until-file", stop.to_str().expect("UTF-8")];
+    let until =
+        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let client = lab.probe(&[&["echo", "--target", ECHO, "-n", "5"][..], &until].concat());
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD, NEW]));
     for signal in ["USR1", "USR2", "HUP"] {
         for node in NODES {
             let pid = std::fs::read_to_string(lab_file(&lab, &format!("{node}.pid")));
-            let pid = pid.expect("the lab notes it");
-            let pid = pid.split_whitespace().next().expect("a number");
-            let killed = Command::new("kill").args(["-s", signal, pid]).status().expect("it runs");
-            assert!(killed.success(), "{node} ended before {signal}");
+            let pid = pid.expect("cannot read the PID file");
+            let pid = pid.split_whitespace().next().expect("the PID file is empty");
+            let killed =
+                Command::new("kill").args(["-s", signal, pid]).status().expect("cannot run kill");
+            assert!(killed.success(), "node {node} exited before {signal} was sent");
         }
     }
-    wait_for("both to read their keys again", 5, || {
+    wait_for("both nodes to reload their keys", 5, || {
         NODES
             .iter()
             .all(|node| key_names(&lab, node)["node"].as_array().is_some_and(|k| k.len() == 2))
     });
-    assert_eq!(lab.status()["a"]["epoch"], 1, "no role changed");
-    std::fs::write(&stop, "").expect("the stop file");
+    assert_eq!(lab.status()["a"]["epoch"], 1, "no role should have changed");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }

@@ -1,4 +1,4 @@
-//! The lab as a value: up when made, down when dropped.
+//! The test lab, which is set up on construction and torn down on drop.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -17,31 +17,31 @@ pub const STREAM: &str = "10.77.0.100:19";
 pub const STREAM_N: &str = "10.77.0.100:20";
 pub const VIP6: &str = "fd77::100";
 pub const VMAC: &str = "02:48:46:4d:00:64";
-/// For bulk transfers: without it they take all of two cores, and a test waits for each of its turns.
+/// Rate limit for bulk transfers. Without it, they saturate two cores and starve the test of CPU time.
 pub const RATE: [&str; 2] = ["--rate", "20"];
 
-/// The detection timeout of [`Lab::with_slow_detection`].
+/// The detection timeout set by [`Lab::with_slow_detection`], in milliseconds.
 pub const SLOW_DETECTION_MS: u64 = 500;
-/// The longest that any client of these tests may take, seconds.
+/// The maximum run time of a client, in seconds.
 const CLIENT_DEADLINE_S: u64 = 90;
 
-/// Tests of this binary share the lab's names, so only one lab lives at a time.
+/// Ensures that only one lab exists at a time, because all tests use the same namespace names.
 static LAB_LOCK: Mutex<()> = Mutex::new(());
 
 pub struct Lab {
     scratch: tempfile::TempDir,
-    /// Of `scripts/lab`, for all of its commands.
+    /// Environment variables for `scripts/lab` commands.
     settings: Vec<(&'static str, String)>,
     _guard: MutexGuard<'static, ()>,
 }
 
 impl Lab {
-    /// Namespaces, LAN and link; no node runs yet.
+    /// Creates the namespaces, the LAN and the link, but does not start any node.
     pub fn up() -> Self {
         Self::up_with(&[])
     }
 
-    /// The same, with arguments of `lab up`.
+    /// Like [`Lab::up`], with extra arguments for `lab up`.
     pub fn up_with(arguments: &[&str]) -> Self {
         let guard = LAB_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         lab(&["down"]);
@@ -49,59 +49,58 @@ impl Lab {
         Self { scratch: tempfile::tempdir().unwrap(), settings: Vec::new(), _guard: guard }
     }
 
-    /// For who watches that roles do not change: a machine that stands still for a moment must not
-    /// change them.
+    /// Sets a long detection timeout, so that a brief stall of the machine does not fail tests that expect stable
+    /// roles.
     pub fn with_slow_detection(self) -> Self {
         self.set("LAB_DETECTION_MS", SLOW_DETECTION_MS.to_string())
     }
 
-    /// Nodes run this binary, but for those of [`Lab::start_node`].
+    /// Makes the nodes run `binary`, except those started by [`Lab::start_node`].
     pub fn with_binary(self, binary: &str) -> Self {
         self.set("LAB_HOLDFAST", binary)
     }
 
-    /// A setting of `scripts/lab` for all of its commands.
+    /// Sets an environment variable for `scripts/lab` commands.
     pub fn set(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.settings.push((name, value.into()));
         self
     }
 
-    /// The lab with both nodes running and in sync.
+    /// Creates a lab with both nodes running and in sync.
     pub fn with_pair() -> Self {
         let this = Self::up();
         this.run(&["start"]);
         this
     }
 
-    /// Starts both nodes without IPv4, on the service LAN as on the link.
+    /// Starts both nodes without IPv4 on either the service LAN or the link.
     pub fn start_ipv6_only(&self) {
         self.start_with(&[("LAB_IPV6_ONLY", "1")]);
     }
 
-    /// Starts both nodes and waits until they are in sync, with settings of `scripts/lab` that are
-    /// not its defaults.
+    /// Starts both nodes with the given `scripts/lab` settings and waits until they are in sync.
     pub fn start_with(&self, settings: &[(&str, &str)]) {
         let mut command = Command::new(script("lab"));
         let started = command.arg("start").envs(settings.iter().copied()).output();
-        let (stdout, stderr) = output_strings(started.as_ref().expect("scripts/lab runs"));
+        let (stdout, stderr) = output_strings(started.as_ref().expect("cannot run scripts/lab"));
         assert!(started.is_ok_and(|output| output.status.success()), "{stdout}\n{stderr}");
     }
 
-    /// Starts one node with settings of `scripts/lab`, and waits for nothing but its answer.
+    /// Starts one node with the given `scripts/lab` settings, and waits only until it responds.
     pub fn start_node(&self, node: &str, settings: &[(&str, &str)]) {
         let mut command = Command::new(script("lab"));
         let settings = settings.iter().copied().chain([("LAB_NO_WAIT", "1")]);
         let started = command.args(["start", node]).envs(settings).output();
-        let (stdout, stderr) = output_strings(started.as_ref().expect("scripts/lab runs"));
+        let (stdout, stderr) = output_strings(started.as_ref().expect("cannot run scripts/lab"));
         assert!(started.is_ok_and(|output| output.status.success()), "{stdout}\n{stderr}");
     }
 
-    /// Runs a command of `scripts/lab`; panics with its words if it fails.
+    /// Runs a `scripts/lab` command. Panics with the command's output if it fails.
     pub fn run(&self, arguments: &[&str]) -> String {
         lab_with(&self.settings, arguments)
     }
 
-    /// The same with further settings.
+    /// Like [`Lab::run`], with additional settings.
     pub fn run_with(&self, settings: &[(&'static str, &str)], arguments: &[&str]) -> String {
         let mut all = self.settings.clone();
         all.extend(settings.iter().map(|&(name, value)| (name, value.into())));
@@ -113,20 +112,20 @@ impl Lab {
     }
 
     pub fn status(&self) -> Value {
-        serde_json::from_str(&lab(&["status", "--json"])).expect("status is JSON")
+        serde_json::from_str(&lab(&["status", "--json"])).expect("the status is not valid JSON")
     }
 
-    /// What `holdfast COMMAND` of a node prints.
+    /// Runs `holdfast COMMAND` against `node` and returns its standard output.
     pub fn holdfast(&self, command: &str, node: &str, arguments: &[&str]) -> String {
         let socket = self.www().with_file_name(format!("{node}.sock"));
         let mut holdfast = Command::new(holdfast_path());
         let output = holdfast.arg(command).arg("-s").arg(socket).args(arguments).output();
-        let (stdout, stderr) = output_strings(&output.expect("holdfast runs"));
+        let (stdout, stderr) = output_strings(&output.expect("cannot run holdfast"));
         assert!(stderr.is_empty(), "holdfast {command} {arguments:?}: {stderr}");
         stdout
     }
 
-    /// A file that the http service will offer, if made before the nodes start.
+    /// Writes a file to the document root. The HTTP service serves it if it is written before the nodes start.
     pub fn add_file(&self, name: &str, bytes: &[u8]) -> PathBuf {
         let path = self.www().join(name);
         std::fs::write(&path, bytes).unwrap();
@@ -135,16 +134,19 @@ impl Lab {
 
     pub fn www(&self) -> PathBuf {
         let text = lab(&["env"]);
-        let line = text.lines().find_map(|line| line.strip_prefix("WWW=")).expect("WWW in lab env");
+        let line = text
+            .lines()
+            .find_map(|line| line.strip_prefix("WWW="))
+            .expect("the lab environment has no WWW");
         PathBuf::from(line)
     }
 
-    /// A path in a folder of this test.
+    /// Returns a path in this test's temporary directory.
     pub fn scratch(&self, name: &str) -> PathBuf {
         self.scratch.path().join(name)
     }
 
-    /// A command in the client's namespace.
+    /// Returns a command that runs `program` in the client's namespace.
     pub fn client(&self, program: &str) -> Command {
         in_namespace("hf-client", program)
     }
@@ -154,22 +156,28 @@ impl Lab {
         self.within("hf-client", work)
     }
 
-    /// The same in another namespace.
+    /// Like [`Lab::as_client`], but in the given namespace.
     pub fn within<T: Send>(&self, namespace: &str, work: impl FnOnce() -> T + Send) -> T {
         let within = || {
             let namespace = Path::new("/run/netns").join(namespace);
-            let namespace = File::open(namespace).expect("the lab is up");
+            let namespace = File::open(namespace).expect("cannot open the network namespace");
             let net = Some(LinkNameSpaceType::Network);
-            move_into_link_name_space(namespace.as_fd(), net).expect("we are root");
+            move_into_link_name_space(namespace.as_fd(), net)
+                .expect("cannot enter the network namespace; run the test as root");
             work()
         };
-        std::thread::scope(|scope| scope.spawn(within).join().expect("the work is done"))
+        std::thread::scope(|scope| {
+            scope.spawn(within).join().expect("the thread in the namespace panicked")
+        })
     }
 
-    /// A counter of node a's workers.
+    /// Returns the sum of the counter `name` over the workers of node a.
     pub fn counter(&self, name: &str) -> u64 {
         let status = self.status();
-        let workers = status["a"]["details"]["workers"].as_array().expect("workers").clone();
+        let workers = status["a"]["details"]["workers"]
+            .as_array()
+            .expect("the status has no worker list")
+            .clone();
         workers.iter().map(|worker| count(&worker["counters"][name])).sum()
     }
 
@@ -178,12 +186,12 @@ impl Lab {
         self.probe_in("hf-client", arguments)
     }
 
-    /// The same in another namespace.
+    /// Like [`Lab::probe`], but in the given namespace.
     pub fn probe_in(&self, namespace: &str, arguments: &[&str]) -> Client {
         self.tool_in(namespace, "holdfast-probe", &[arguments, &["--json"]].concat())
     }
 
-    /// Another program of this project there. It ends with the lab.
+    /// Starts one of this project's tools in `namespace`. The tool is stopped when the lab is torn down.
     pub fn tool_in(&self, namespace: &str, name: &str, arguments: &[&str]) -> Client {
         let mut command = in_namespace(namespace, &tool_path(name));
         command.args(arguments);
@@ -205,7 +213,7 @@ impl Drop for Lab {
     }
 }
 
-/// A client that runs while the test makes trouble.
+/// A client process that runs while the test injects faults.
 pub struct Client {
     description: String,
     child: Child,
@@ -219,25 +227,25 @@ impl Client {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("client starts");
+            .expect("cannot start the client");
         Self { description: description.into(), child, started: Instant::now() }
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("client can be asked").is_none()
+        self.child.try_wait().expect("cannot poll the client process").is_none()
     }
 
-    /// Waits for the client's end; panics unless it says that all was right.
+    /// Waits for the client to exit and returns its standard output. Panics if the client fails or times out.
     pub fn must_succeed(mut self) -> String {
         let deadline = Duration::from_secs(CLIENT_DEADLINE_S);
         while self.is_running() {
             if self.started.elapsed() > deadline {
                 let _ = self.child.kill();
-                panic!("client '{}' did not end within {deadline:?}", self.description);
+                panic!("client '{}' did not exit within {deadline:?}", self.description);
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        let output = self.child.wait_with_output().expect("client's output");
+        let output = self.child.wait_with_output().expect("cannot read the client's output");
         let (stdout, stderr) = output_strings(&output);
         assert!(
             output.status.success(),
@@ -248,21 +256,21 @@ impl Client {
     }
 }
 
-/// A number of a status.
+/// Returns a status value as an integer. Panics if it has another type.
 pub fn count(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("expected a count, found {value}"))
 }
 
-/// Polls until `condition` holds; panics naming `description` after `seconds`.
+/// Polls until `condition` is true. After `seconds`, panics with a message that includes `description`.
 pub fn wait_for(description: &str, seconds: u64, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up after {seconds} s waiting for {description}");
+        assert!(Instant::now() < deadline, "timed out after {seconds} s waiting for {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Lets traffic flow for a while before the trouble starts; nothing is asserted about time.
+/// Sleeps to let traffic flow, typically before a fault is injected. This is not a timing assertion.
 pub fn let_traffic_flow(milliseconds: u64) {
     std::thread::sleep(Duration::from_millis(milliseconds));
 }
@@ -273,7 +281,7 @@ pub fn in_namespace(namespace: &str, program: &str) -> Command {
     command
 }
 
-/// The binary under test: cargo's, or like the scripts' the one in `HOLDFAST_BIN`.
+/// Returns the path of the binary under test: the one in `HOLDFAST_BIN` if set, as in the scripts, or else Cargo's.
 pub fn holdfast_path() -> String {
     let chosen = std::env::var("HOLDFAST_BIN").map(|directory| directory + "/holdfast");
     chosen.unwrap_or_else(|_| env!("CARGO_BIN_EXE_holdfast").into())
@@ -282,7 +290,7 @@ pub fn holdfast_path() -> String {
 fn tool_path(name: &str) -> String {
     let path = Path::new(&holdfast_path()).with_file_name(name);
     assert!(path.exists(), "{} is not built: run scripts/setup", path.display());
-    path.to_str().expect("path is UTF-8").into()
+    path.to_str().expect("the path is not valid UTF-8").into()
 }
 
 fn script(name: &str) -> PathBuf {
@@ -296,7 +304,7 @@ fn lab(arguments: &[&str]) -> String {
 fn lab_with(settings: &[(&str, String)], arguments: &[&str]) -> String {
     let mut command = Command::new(script("lab"));
     command.args(arguments).envs(settings.iter().cloned());
-    let output = command.output().expect("scripts/lab runs");
+    let output = command.output().expect("cannot run scripts/lab");
     let (stdout, stderr) = output_strings(&output);
     assert!(output.status.success(), "lab {arguments:?} failed:\n{stdout}\n{stderr}");
     stdout.trim_end().into()

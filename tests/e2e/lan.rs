@@ -1,4 +1,4 @@
-//! The service LAN fails at one node, while its link lives.
+//! The service LAN fails at one node while its replication link stays up.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -9,10 +9,10 @@ use serde_json::Value;
 use crate::lab::{Lab, SLOW_DETECTION_MS, count, in_namespace, let_traffic_flow, wait_for};
 use crate::takeover::{paired, survives_in};
 
-/// From when nodes have noticed the silence, a detection timeout after the fault, to the change.
+/// The maximum time from detecting the silent path (one detection timeout after the fault) to the switchover, in µs.
 const MAX_SWITCHOVER_US: u64 = 3_000_000;
 
-/// Directions of a node's port on the clients' bridge that carry nothing.
+/// The directions in which a node's port on the client bridge drops all frames.
 #[derive(Clone, Copy)]
 struct Cut {
     from_node: bool,
@@ -23,9 +23,17 @@ const BOTH: Cut = Cut { from_node: true, to_node: true };
 
 fn nft(lab: &Lab, text: &str) {
     let mut nft = lab.client("nft");
-    let mut child = nft.args(["-f", "-"]).stdin(Stdio::piped()).spawn().expect("nft starts");
-    child.stdin.take().expect("its input").write_all(text.as_bytes()).expect("nft listens");
-    assert!(child.wait().expect("nft ends").success(), "nft refuses:\n{text}");
+    let mut child = nft.args(["-f", "-"]).stdin(Stdio::piped()).spawn().expect("cannot run nft");
+    child
+        .stdin
+        .take()
+        .expect("nft has no stdin")
+        .write_all(text.as_bytes())
+        .expect("cannot write to nft");
+    assert!(
+        child.wait().expect("cannot wait for nft").success(),
+        "nft rejected the ruleset:\n{text}"
+    );
 }
 
 fn cut(lab: &Lab, node: &str, Cut { from_node, to_node }: Cut) {
@@ -44,7 +52,7 @@ fn repair(lab: &Lab) {
     nft(lab, "delete table bridge holdfast_way\n");
 }
 
-/// What a node says of its end of the LAN.
+/// Returns the LAN state that `node` reports.
 fn lan(lab: &Lab, node: &str) -> String {
     lab.status()[node]["details"]["member"]["lan"].as_str().unwrap_or("unknown").to_owned()
 }
@@ -55,27 +63,27 @@ fn epoch(lab: &Lab) -> u64 {
 
 fn log(lab: &Lab, node: &str) -> String {
     let path = lab.www().with_file_name(format!("{node}.log"));
-    std::fs::read_to_string(path).expect("the node's log")
+    std::fs::read_to_string(path).expect("cannot read the node's log")
 }
 
-/// When that happened first at a node, by its clock.
+/// Returns the time of the first `event` in the log of `node`, by that node's clock.
 fn at_us(lab: &Lab, node: &str, event: &str) -> Option<u64> {
     let log = log(lab, node);
     let line = log.lines().find(|line| line.contains(event));
     line?.split("at_us=").nth(1)?.split(' ').next()?.parse().ok()
 }
 
-/// Cuts the primary's port, and waits for the other node to serve.
+/// Cuts the primary's LAN port and waits for the other node to become the primary.
 fn cut_primary_lan(lab: &Lab, directions: Cut) {
     cut(lab, "a", directions);
-    wait_for("b to serve", 10, || lab.primary() == "b");
-    // Where one direction alone is cut, one node alone notices.
+    wait_for("node b to serve", 10, || lab.primary() == "b");
+    // If only one direction is cut, only one node detects the silent path.
     let took_us = [("a", "handed_over"), ("b", "switched_over")]
         .into_iter()
         .find_map(|(node, end)| Some(at_us(lab, node, end)? - at_us(lab, node, "path_silent")?));
-    let took_us = took_us.expect("one of the nodes logged both");
-    assert!(took_us <= MAX_SWITCHOVER_US, "it took {took_us} µs");
-    wait_for("both to know of their LAN", 5, || {
+    let took_us = took_us.expect("neither node logged both events");
+    assert!(took_us <= MAX_SWITCHOVER_US, "the switchover took {took_us} µs");
+    wait_for("both nodes to determine their LAN state", 5, || {
         lan(lab, "a") == "silent" && lan(lab, "b") == "answers"
     });
 }
@@ -87,16 +95,16 @@ fn assert_switchover_to_b(directions: Cut) {
         |lab| {
             cut_primary_lan(lab, directions);
             let_traffic_flow(1000);
-            assert!(paired(lab, "b"), "both hold the state all the while");
+            assert!(paired(lab, "b"), "the pair should stay in sync throughout");
             repair(lab);
         },
         |lab| paired(lab, "b") && lan(lab, "a") == "untested",
     );
-    assert_eq!(epoch(&lab), 2, "one change, and none back");
+    assert_eq!(epoch(&lab), 2, "expected exactly one role change");
     for event in ["lan_lost", "leaves_lan", "handed_over", "lan_regained"] {
-        assert!(log(&lab, "a").contains(event), "{event} is in the log of node a");
+        assert!(log(&lab, "a").contains(event), "{event} is missing from the log of node a");
     }
-    assert!(!log(&lab, "b").contains("took_over"), "nothing was taken");
+    assert!(!log(&lab, "b").contains("took_over"), "expected a switchover, not a takeover");
 }
 
 #[test]
@@ -105,25 +113,25 @@ fn clients_survive_the_loss_of_the_primarys_lan() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_one_way_loss_of_the_primarys_lan() {
     assert_switchover_to_b(Cut { to_node: false, ..BOTH });
     assert_switchover_to_b(Cut { from_node: false, ..BOTH });
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn roles_are_unchanged_when_the_backup_loses_its_lan() {
     let lab = survives_in(
         Lab::up().with_slow_detection(),
         &[],
         |lab| {
             cut(lab, "b", BOTH);
-            wait_for("both to know of their LAN", 5, || {
+            wait_for("both nodes to determine their LAN state", 5, || {
                 lan(lab, "b") == "silent" && lan(lab, "a") == "answers"
             });
             let_traffic_flow(2000);
-            assert!(paired(lab, "a"), "the backup holds the state all the while");
+            assert!(paired(lab, "a"), "the backup should stay in sync throughout");
             repair(lab);
         },
         |lab| paired(lab, "a") && lan(lab, "b") == "untested",
@@ -132,25 +140,26 @@ fn roles_are_unchanged_when_the_backup_loses_its_lan() {
     assert!(!log(&lab, "a").contains("switchover_began"));
 }
 
-/// Takes the cable of a node's card on the LAN out, or puts it in again.
+/// Sets the bridge port of `node` to `up` or `down`, which simulates plugging in or unplugging its LAN cable.
 fn set_lan_port(lab: &Lab, node: &str, state: &str) {
     let mut ip = lab.client("ip");
     let done = ip.args(["link", "set", &format!("lan-{node}"), state]).status();
-    assert!(done.expect("ip runs").success());
+    assert!(done.expect("cannot run ip").success());
 }
 
-/// What a node says of its card on the LAN, in its status and its metrics.
+/// Returns whether the LAN NIC of `node` has a carrier, according to its status and to its metrics.
 fn carrier(lab: &Lab, node: &str) -> (bool, bool) {
     let mut curl = in_namespace(&format!("hf-{node}"), "curl");
     let curl = curl.args(["--silent", "--max-time", "5", "http://127.0.0.1:9464/metrics"]);
-    let metrics = String::from_utf8(curl.output().expect("curl runs").stdout).expect("it is text");
+    let metrics = String::from_utf8(curl.output().expect("cannot run curl").stdout)
+        .expect("the output is not valid UTF-8");
     let up = "holdfast_port_up{port=\"lan\",device=\"lan0\"} 1";
     let status = &lab.status()[node]["details"]["ports"][0];
     (status["carrier"] == true, metrics.lines().any(|line| line == up))
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn carrier_loss_switches_over_within_the_detection_timeout() {
     let lab = survives_in(
         Lab::up()
@@ -160,26 +169,29 @@ fn carrier_loss_switches_over_within_the_detection_timeout() {
         |lab| {
             assert_eq!(carrier(lab, "a"), (true, true));
             set_lan_port(lab, "a", "down");
-            let unplugged_at =
-                SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
-            wait_for("b to serve", 10, || lab.primary() == "b");
+            let unplugged_at = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .expect("the system clock is before 1970");
+            wait_for("node b to serve", 10, || lab.primary() == "b");
             let events = lab.holdfast("events", "a", &["--json"]);
-            let mut events = events.lines().map(|line| serde_json::from_str(line).expect("JSON"));
+            let mut events = events
+                .lines()
+                .map(|line| serde_json::from_str(line).expect("the output is not valid JSON"));
             let moved = events.find(|event: &Value| event["name"] == "handed_over");
-            let moved_ms = count(&moved.expect("a has given the service away")["unix_ms"]);
+            let moved_ms = count(&moved.expect("node a did not log a switchover")["unix_ms"]);
             let took_ms = moved_ms.saturating_sub(unplugged_at.as_millis() as u64);
-            println!("it took {took_ms} ms");
-            assert!(took_ms <= SLOW_DETECTION_MS, "it took {took_ms} ms");
+            println!("the switchover took {took_ms} ms");
+            assert!(took_ms <= SLOW_DETECTION_MS, "the switchover took {took_ms} ms");
             assert_eq!(carrier(lab, "a"), (false, false));
             let text = lab.holdfast("status", "a", &[]);
             assert!(text.contains("lan HAS NO CARRIER"), "{text}");
             let_traffic_flow(1000);
-            assert!(paired(lab, "b"), "both hold the state all the while");
+            assert!(paired(lab, "b"), "the pair should stay in sync throughout");
             set_lan_port(lab, "a", "up");
         },
         |lab| paired(lab, "b") && lan(lab, "a") == "untested" && carrier(lab, "a") == (true, true),
     );
-    assert_eq!(epoch(&lab), 2, "one change, and none back");
+    assert_eq!(epoch(&lab), 2, "expected exactly one role change");
     assert!(log(&lab, "a").contains("has no carrier"));
-    assert!(!log(&lab, "b").contains("took_over"), "nothing was taken");
+    assert!(!log(&lab, "b").contains("took_over"), "expected a switchover, not a takeover");
 }

@@ -1,4 +1,4 @@
-//! The histograms inside a node, read while kernel clients load the pair.
+//! Reads the nodes' latency histograms while kernel clients put load on the pair.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::lab::{ECHO, Lab, holdfast_path};
 
-/// What one node answers to `holdfast status --latency`.
+/// Returns the output of `holdfast status --latency` for `node`.
 fn latency_of(lab: &Lab, node: &str, extra_args: &[&str]) -> String {
     let socket = lab.www().with_file_name(format!("{node}.sock"));
     let output = Command::new(holdfast_path())
@@ -14,14 +14,14 @@ fn latency_of(lab: &Lab, node: &str, extra_args: &[&str]) -> String {
         .arg(socket)
         .args(extra_args)
         .output()
-        .expect("holdfast runs");
+        .expect("cannot run holdfast");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("the output is not valid UTF-8")
 }
 
 fn histograms_of(lab: &Lab, node: &str, extra_args: &[&str]) -> Value {
     let text = latency_of(lab, node, &[&["--json"], extra_args].concat());
-    serde_json::from_str(&text).expect("JSON")
+    serde_json::from_str(&text).expect("the output is not valid JSON")
 }
 
 #[track_caller]
@@ -29,10 +29,10 @@ fn assert_consistent(report: &Value, name: &str) {
     let all = &report["all"][name];
     let values: Vec<u64> = ["min", "p50", "p90", "p99", "p99_9", "max"]
         .iter()
-        .map(|value| all[value].as_u64().expect("a number"))
+        .map(|value| all[value].as_u64().expect("the statistic is not a number"))
         .collect();
     assert!(values.is_sorted() && values[0] > 0, "{name}: {values:?}");
-    let buckets = all["buckets"].as_array().expect("buckets");
+    let buckets = all["buckets"].as_array().expect("the histogram has no buckets");
     let counted: u64 = buckets.iter().filter_map(|bucket| bucket["count"].as_u64()).sum();
     assert_eq!(all["count"].as_u64(), Some(counted), "{name}");
 }
@@ -66,14 +66,14 @@ fn histograms_fill_on_both_nodes_and_can_be_reset() {
         assert_consistent(&primary, name);
     }
     let [total, gate, link] = ["rx_to_tx_ns", "gate_ns", "link_rtt_ns"]
-        .map(|name| primary["all"][name]["min"].as_u64().expect("a number"));
-    assert!(link <= gate && gate <= total, "a packet waits for the link, and is then sent");
+        .map(|name| primary["all"][name]["min"].as_u64().expect("the minimum is not a number"));
+    assert!(link <= gate && gate <= total, "expected link RTT <= gate time <= total latency");
     let median = primary["all"]["rx_to_tx_ns"]["p50"].as_u64();
-    assert!(median < Some(1_000_000_000), "no echo takes a second");
+    assert!(median < Some(1_000_000_000), "the median latency should be below one second");
 
     let backup = histograms_of(&lab, "b", &[]);
     assert!(backup["all"]["batch_segments"]["count"].as_u64() >= Some(MESSAGES));
-    assert_eq!(backup["all"]["rx_to_tx_ns"]["count"], 0, "a backup sends no packet");
+    assert_eq!(backup["all"]["rx_to_tx_ns"]["count"], 0, "a backup must not send packets");
 
     let after_reset = histograms_of(&lab, "a", &[]);
     assert!(after_reset["since_us"].as_u64() > primary["since_us"].as_u64());

@@ -1,29 +1,29 @@
-//! Two replication links: the loss of one costs a log line, that of both what the loss of the only
-//! one costs.
+//! Two replication links. Losing one only produces a log line. Losing both has the same effect as losing the only link
+//! of a single-link pair.
 
 use serde_json::Value;
 
 use crate::lab::{Lab, count, let_traffic_flow, wait_for};
 use crate::takeover::{paired, role_of, serving, survives_in};
 
-/// What a node says of its peer.
+/// Returns the status that `node` reports for its peer.
 fn peer(lab: &Lab, node: &str) -> Value {
     lab.status()[node]["details"]["member"]["peers"][0].clone()
 }
 
-/// Each node's part of the log takes this link.
+/// Returns whether both nodes use `link` as their active link.
 fn both_use(lab: &Lab, link: u64) -> bool {
     ["a", "b"].iter().all(|node| count(&peer(lab, node)["active_link"]) == link)
 }
 
-/// Each node hears the other one on a link, or not.
+/// Returns whether both nodes report `expected` for the peer's reachability on `link`.
 fn both_reachable(lab: &Lab, link: &str, expected: bool) -> bool {
     ["a", "b"].iter().all(|node| peer(lab, node)[link]["heard"] == expected)
 }
 
 fn count_log_lines(lab: &Lab, node: &str, pattern: &str) -> usize {
     let log = std::fs::read_to_string(lab.www().with_file_name(format!("{node}.log")));
-    log.expect("the node's log")
+    log.expect("cannot read the node's log")
         .lines()
         .filter(|line| line.contains(pattern) && !line.contains("own_stall"))
         .count()
@@ -33,25 +33,29 @@ fn changes(lab: &Lab, node: &str) -> u64 {
     count(&lab.status()[node]["details"]["member"]["counters"]["link_changes"])
 }
 
-/// Loses a link, and says what its loss costs: its log line.
+/// Fails a link, and asserts that both nodes move to link `other` and log exactly one warning.
 fn fail_link(lab: &Lab, command: &str, key: &str, other: u64) {
     let before = ["a", "b"].map(|node| count_log_lines(lab, node, "WARN"));
     lab.run(&["loss", command, "100"]);
-    wait_for("both to have left the link", 5, || {
+    wait_for("both nodes to switch to the other link", 5, || {
         both_use(lab, other) && both_reachable(lab, key, false)
     });
     let_traffic_flow(1000);
     for (node, before) in ["a", "b"].into_iter().zip(before) {
-        assert_eq!(count_log_lines(lab, node, "WARN"), before + 1, "one line of node {node}");
+        assert_eq!(
+            count_log_lines(lab, node, "WARN"),
+            before + 1,
+            "node {node} should log exactly one warning"
+        );
     }
 }
 
 fn restore_link(lab: &Lab, command: &str, key: &str) {
     lab.run(&["loss", command, "0"]);
-    wait_for("both to hear each other on the link", 5, || both_reachable(lab, key, true));
+    wait_for("both nodes to reach each other on the link", 5, || both_reachable(lab, key, true));
 }
 
-/// Nobody has taken over, or left, since the pair formed.
+/// Asserts that no node has taken over or left since the pair formed.
 fn assert_no_role_change(lab: &Lab) {
     assert!(paired(lab, "a"));
     for node in ["a", "b"] {
@@ -61,7 +65,7 @@ fn assert_no_role_change(lab: &Lab) {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_the_loss_of_each_link_in_turn() {
     let lab = survives_in(
         Lab::up_with(&["--links", "2"]).with_slow_detection(),
@@ -86,14 +90,16 @@ fn clients_survive_the_loss_of_each_link_in_turn() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_one_way_link_loss() {
     let lab = survives_in(
         Lab::up_with(&["--links", "2"]).with_slow_detection(),
         &[],
         |lab| {
             lab.run(&["loss", "link", "100", "a"]);
-            wait_for("a to leave the link", 5, || count(&peer(lab, "a")["active_link"]) == 2);
+            wait_for("node a to switch to the second link", 5, || {
+                count(&peer(lab, "a")["active_link"]) == 2
+            });
             let_traffic_flow(500);
             lab.run(&["loss", "link2", "100", "b"]);
             let_traffic_flow(1000);
@@ -105,7 +111,7 @@ fn clients_survive_one_way_link_loss() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn losing_both_links_makes_the_backup_spare_until_one_recovers() {
     survives_in(
         Lab::up_with(&["--links", "2"]).with_slow_detection(),
@@ -113,7 +119,7 @@ fn losing_both_links_makes_the_backup_spare_until_one_recovers() {
         |lab| {
             lab.run(&["loss", "link", "100"]);
             lab.run(&["loss", "link2", "100"]);
-            wait_for("b to be spare", 10, || {
+            wait_for("node b to be spare", 10, || {
                 let alone = lab.status()["a"]["in_sync"] == false;
                 alone && serving(lab, "a") && role_of(lab, "b") == "spare"
             });

@@ -1,4 +1,4 @@
-//! A node prepares the machine at its start: what a boot has undone is no work for anybody.
+//! A node configures the machine at startup, so settings lost in a reboot need no manual repair.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ use crate::lab::{ECHO, Lab, RATE, holdfast_path, in_namespace};
 fn run(node: &str, command: &str) -> String {
     let args: Vec<&str> = command.split(' ').collect();
     let output = in_namespace(&format!("hf-{node}"), args[0]).args(&args[1..]).output();
-    let output = output.expect("it runs");
+    let output = output.expect("cannot run the command");
     assert!(output.status.success(), "{command}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
@@ -15,7 +15,7 @@ fn run(node: &str, command: &str) -> String {
 #[test]
 fn nodes_start_with_interfaces_down_and_gro_enabled() {
     let lab = Lab::up();
-    // Now the kernel cuts what it sends to the nodes, and their GRO puts it together again.
+    // Without TSO, the kernel segments what it sends to the nodes, and GRO on their interfaces coalesces it again.
     for port in ["lan-a", "lan-b"] {
         run("client", &format!("ethtool -K {port} tso off"));
     }
@@ -24,7 +24,7 @@ fn nodes_start_with_interfaces_down_and_gro_enabled() {
         run(node, "ip link set lan0 down");
         run(node, "ip link set link0 down mtu 1500");
     }
-    // Until both are in sync.
+    // This waits until both nodes are in sync.
     lab.run(&["start"]);
     for node in ["a", "b"] {
         assert!(run(node, "ethtool -k lan0").contains("generic-receive-offload: on"));
@@ -42,7 +42,8 @@ fn doctor_changes_an_interface_only_with_fix() {
     let doctor = |extra_args: &[&str]| -> Value {
         let mut doctor = in_namespace("hf-a", &holdfast_path());
         doctor.args(["doctor", "--json", "-c"]).arg(&file).args(extra_args);
-        serde_json::from_slice(&doctor.output().expect("it runs").stdout).expect("JSON")
+        serde_json::from_slice(&doctor.output().expect("cannot run holdfast doctor").stdout)
+            .expect("the output is not valid JSON")
     };
     let gro_enabled = || run("a", "ethtool -k lan0").contains("generic-receive-offload: on");
     run("a", "ethtool -K lan0 gro on");

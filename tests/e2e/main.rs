@@ -1,8 +1,8 @@
-//! End to end: two to four nodes and unmodified kernel clients in the namespaces of `scripts/lab`.
+//! End-to-end tests with two to four nodes and unmodified kernel clients in the namespaces of `scripts/lab`.
 //!
-//! These tests need root, and share one lab: `scripts/test` runs them one after the other, the ignored
-//! ones with `--all` only. What a client must see (every byte right, no reset) is judged by
-//! `holdfast-probe`, `curl` and `socat`; here the trouble is made and the verdicts are collected.
+//! These tests require root and share one lab, so `scripts/test` runs them sequentially. Ignored tests run only with
+//! `--all`. The tests inject faults and collect the results from `holdfast-probe`, `curl` and `socat`, which verify
+//! that every byte is correct and that no connection is reset.
 
 mod backend_selection;
 mod bulk;

@@ -1,4 +1,4 @@
-//! Servers that share a name come and go, as in a headless service of Kubernetes: their clients never notice.
+//! Backends that share a DNS name, as in a headless Kubernetes service, come and go without affecting clients.
 
 use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
@@ -16,17 +16,21 @@ use crate::reload::reload;
 use crate::takeover::serving;
 
 const PORT: u16 = 9100;
-/// The last bytes of addresses.
+/// The A records of a name, each given as the last octet of its address.
 type Records = Arc<Mutex<Vec<u8>>>;
 
-/// A name server on a node's own machine. Every name has these addresses for a second, and no IPv6 address.
+/// Starts a DNS server on the loopback interface of `node`. It resolves every name to `records` with a TTL of one
+/// second, and returns no AAAA records.
 fn start_name_server(lab: &Lab, node: &str, records: &Records) {
-    let bind = || UdpSocket::bind("127.0.0.1:53").expect("a free port");
+    let bind = || UdpSocket::bind("127.0.0.1:53").expect("cannot bind the listening socket");
     let (socket, records) = (lab.within(&format!("hf-{node}"), bind), Arc::clone(records));
     std::thread::spawn(move || {
         let mut query = [0; 1500];
         while let Ok((_, from)) = socket.recv_from(&mut query) {
-            let len = query[12..].iter().position(|&byte| byte == 0).expect("a name ends");
+            let len = query[12..]
+                .iter()
+                .position(|&byte| byte == 0)
+                .expect("the query name is not terminated");
             let query_section = &query[12..12 + len + 5];
             let is_a = query_section[len + 2] == 1;
             let addresses = if is_a { records.lock().unwrap().clone() } else { Vec::new() };
@@ -40,30 +44,31 @@ fn start_name_server(lab: &Lab, node: &str, records: &Records) {
     });
 }
 
-/// The pool's servers, where the node has them.
+/// Returns the name and address of each backend in the pool of `node`, in index order.
 fn backend_list(lab: &Lab, node: &str) -> Vec<String> {
-    let pools: Value =
-        serde_json::from_str(&lab.holdfast("backends", node, &["--json"])).expect("JSON");
-    let backends = pools[0]["backends"].as_array().expect("servers").iter();
+    let pools: Value = serde_json::from_str(&lab.holdfast("backends", node, &["--json"]))
+        .expect("the output is not valid JSON");
+    let backends = pools[0]["backends"].as_array().expect("the pool has no backend list").iter();
     let describe = |backend: &Value| {
-        let text = |key: &str| backend[key].as_str().expect("text").to_owned();
+        let text = |key: &str| backend[key].as_str().expect("the field is not a string").to_owned();
         format!("{} {}", text("name"), text("address"))
     };
     backends.map(describe).collect()
 }
 
 fn connect(lab: &Lab) -> TcpStream {
-    let mut stream = lab.as_client(|| TcpStream::connect((VIP, PORT))).expect("a server");
-    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("it can");
+    let mut stream =
+        lab.as_client(|| TcpStream::connect((VIP, PORT))).expect("cannot connect to the service");
+    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("cannot set the read timeout");
     assert_echoes(&mut stream);
     stream
 }
 
-/// The server sends back what it gets.
+/// Sends a message and asserts that the backend echoes it.
 fn assert_echoes(stream: &mut TcpStream) {
     let mut response = [0; 5];
-    stream.write_all(b"hello").expect("the connection is open");
-    stream.read_exact(&mut response).expect("the server answers");
+    stream.write_all(b"hello").expect("cannot send the request");
+    stream.read_exact(&mut response).expect("cannot read the echo");
     assert_eq!(&response, b"hello");
 }
 
@@ -73,25 +78,29 @@ fn dns_backends_change_without_affecting_clients() {
     let backends = [21, 22, 23, 24].map(|last_octet| {
         let address = format!("10.77.0.{last_octet}");
         let add = ["address", "add", &format!("{address}/24"), "dev", "lan"];
-        assert!(lab.client("ip").args(add).status().expect("ip runs").success());
+        assert!(lab.client("ip").args(add).status().expect("cannot run ip").success());
         serve(&lab, &format!("{address}:9000"))
     });
     let clients = || backends.each_ref().map(|backend| backend.connections.load(Ordering::Relaxed));
     let records: Records = Arc::new(Mutex::new(vec![21, 22, 23]));
     ["a", "b"].iter().for_each(|node| start_name_server(&lab, node, &records));
-    // What is mounted in a node's namespace is seen there alone, and ends with it.
+    // A mount in a node's namespace is visible only there, and disappears with the namespace.
     let (script, resolv_conf) = (lab.scratch("holdfast"), lab.scratch("resolv.conf"));
-    std::fs::write(&resolv_conf, "nameserver 127.0.0.1 # this machine\n").expect("written");
+    std::fs::write(&resolv_conf, "nameserver 127.0.0.1 # this machine\n")
+        .expect("cannot write resolv.conf");
     let mount = format!("mount --bind {} /etc/resolv.conf", resolv_conf.display());
     let text = format!("#!/bin/sh\n{mount}\nexec {} \"$@\"\n", holdfast_path());
-    std::fs::write(&script, text).expect("written");
-    std::fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("it is ours");
+    std::fs::write(&script, text).expect("cannot write the wrapper script");
+    std::fs::set_permissions(&script, Permissions::from_mode(0o755))
+        .expect("cannot make the wrapper script executable");
     let extra = format!(
         "[[cluster.service]]\nname = \"web-relay\"\nkind = \"relay\"\nport = {PORT}\npool = \"web\"\n\
          [[cluster.pool]]\nname = \"web\"\n[[cluster.pool.backend]]\nname = \"web\"\n\
          address = \"web.example.org:9000\"\nservers = 4\n"
     );
-    let lab = lab.with_binary(script.to_str().expect("UTF-8")).set("LAB_EXTRA", extra);
+    let lab = lab
+        .with_binary(script.to_str().expect("the path is not valid UTF-8"))
+        .set("LAB_EXTRA", extra);
     lab.run(&["start"]);
 
     let expected = |hosts: &[&str]| -> Vec<String> {
@@ -99,27 +108,30 @@ fn dns_backends_change_without_affecting_clients() {
         numbered.map(|(number, host)| format!("web-{number} {host}:9000")).collect()
     };
     let initial = expected(&["10.77.0.21", "10.77.0.22", "10.77.0.23", "web.example.org"]);
-    wait_for("three servers", 20, || backend_list(&lab, "a") == initial);
+    wait_for("three backends to be resolved", 20, || backend_list(&lab, "a") == initial);
     let mut connections: Vec<TcpStream> = (0..12).map(|_| connect(&lab)).collect();
     let before = clients();
     assert!(before[..3].iter().all(|&clients| clients > 0) && before[3] == 0, "{before:?}");
 
     *records.lock().unwrap() = vec![21, 23, 24];
     let updated = expected(&["10.77.0.21", "web.example.org", "10.77.0.23", "10.77.0.24"]);
-    wait_for("one to leave and one to come", 20, || backend_list(&lab, "a") == updated);
+    wait_for("one backend to be removed and another to be added", 20, || {
+        backend_list(&lab, "a") == updated
+    });
     connections.extend((0..12).map(|_| connect(&lab)));
     let after = clients();
     assert!(after[1] == before[1] && after[3] > 0, "{before:?}, then {after:?}");
 
     for node in ["a", "b"] {
         let path = lab.www().with_file_name(format!("{node}.toml"));
-        let text = std::fs::read_to_string(&path).expect("the node's file");
-        std::fs::write(&path, text.replace("servers = 4", "servers = 5")).expect("written");
+        let text = std::fs::read_to_string(&path).expect("cannot read the configuration file");
+        std::fs::write(&path, text.replace("servers = 4", "servers = 5"))
+            .expect("cannot write the configuration file");
         let (code, text) = reload(&lab, node);
         assert_eq!(code, Some(0), "{text}");
     }
     let updated = [updated, vec!["web-5 web.example.org:9000".to_owned()]].concat();
-    wait_for("one place more", 20, || backend_list(&lab, "b") == updated);
+    wait_for("the additional backend slot to appear", 20, || backend_list(&lab, "b") == updated);
     connections.iter_mut().for_each(assert_echoes);
 
     lab.run(&["kill", "a"]);

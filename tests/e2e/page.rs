@@ -1,4 +1,4 @@
-//! The status page, as a browser shows it.
+//! Tests the status page in a browser.
 
 use std::process::{Child, Command, Stdio};
 
@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 
 use crate::lab::{ECHO, Lab, in_namespace, wait_for};
 
-/// What the browser has fetched the page with, and goes on with by itself.
+/// The URL of the status page, which keeps updating itself once loaded.
 const PAGE: &str = "http://127.0.0.1:9464/";
 const DRIVER: &str = "http://127.0.0.1:9515/session";
-/// As wide as a phone.
+/// A window as narrow as a phone screen.
 const WINDOW: &str = "--window-size=400,800";
 
-/// A browser on the machine of node b, driven by WebDriver.
+/// A browser in the namespace of node b, controlled through WebDriver.
 struct Browser {
     driver: Child,
     session: String,
@@ -21,18 +21,20 @@ struct Browser {
 impl Browser {
     fn open(lab: &Lab) -> Browser {
         let mut driver = in_namespace("hf-b", "chromedriver");
-        // What the browser leaves ends with the lab.
+        // Redirect the browser's temporary files, so that they are removed with the lab.
         let driver = driver
             .arg("--port=9515")
             .env("TMPDIR", lab.scratch("."))
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let mut browser =
-            Browser { driver: driver.spawn().expect("it starts"), session: String::new() };
+        let mut browser = Browser {
+            driver: driver.spawn().expect("cannot start chromedriver"),
+            session: String::new(),
+        };
         let arguments = ["--headless=new", "--no-sandbox", "--disable-gpu", WINDOW];
         let options = json!({ "goog:chromeOptions": { "args": arguments } });
         let request = json!({ "capabilities": { "alwaysMatch": options } });
-        wait_for("a browser", 60, || {
+        wait_for("the browser to start", 60, || {
             let response = post(DRIVER, &request);
             browser.session = response["sessionId"].as_str().unwrap_or_default().into();
             !browser.session.is_empty()
@@ -72,15 +74,16 @@ fn curl(method: &str, url: &str) -> Command {
     curl
 }
 
-/// What a WebDriver answers; null while it does not.
+/// Sends a WebDriver request and returns the response value, or null if the driver does not respond.
 fn post(url: &str, body: &Value) -> Value {
-    let output = curl("POST", url).args(["--data", &body.to_string()]).output().expect("curl runs");
+    let output =
+        curl("POST", url).args(["--data", &body.to_string()]).output().expect("cannot run curl");
     let response: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     response["value"].clone()
 }
 
 #[test]
-#[ignore = "needs a browser"]
+#[ignore = "requires a browser"]
 fn page_shows_a_takeover_as_it_happens() {
     let lab = Lab::up().set("LAB_EXTRA", "[metrics]\nlisten = \"127.0.0.1:9464\"\n");
     lab.run(&["start"]);
@@ -91,7 +94,7 @@ fn page_shows_a_takeover_as_it_happens() {
     browser.wait_for("sync", "in sync: a, b");
     browser.wait_for("services", "echo");
     let fits = browser.evaluate("document.documentElement.scrollWidth <= window.innerWidth");
-    assert_eq!(fits, true, "a phone shows all of it");
+    assert_eq!(fits, true, "the page should fit the width of a phone screen");
     lab.run(&["kill", "a"]);
     browser.wait_for("role", "serves clients");
     browser.wait_for("sync", "not in sync");

@@ -1,5 +1,5 @@
-//! Servers of the kernel's behind the VIP: neither they nor their clients lose a connection when the
-//! primary dies, wherever they are.
+//! Relays to kernel backends: neither clients nor backends lose a connection when the primary crashes, wherever the
+//! backends are located.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -13,14 +13,14 @@ use crate::switchover::run_command;
 use crate::takeover::{paired, serving};
 use crate::trio::{all_but, wait_until_in_sync};
 
-/// A server beside the clients, at a port where nobody else listens.
+/// A backend in the client's namespace, on an otherwise unused port.
 const BACKEND: &str = "10.77.0.10:9000";
-/// Nobody listens there.
+/// An address on which nothing listens.
 const DOWN: &str = "10.77.0.10:9001";
-/// Connections of [`clients`].
+/// The number of connections that [`clients`] opens.
 const CONNECTIONS: u32 = 1 + 20 + 1 + 50;
 
-/// What a node's file needs to relay this port of the VIP to these servers.
+/// Returns the configuration that relays `port` of the VIP to `addresses`.
 pub fn relay(port: u16, rule: &str, addresses: &[&str]) -> String {
     let backend = |(index, address): (usize, &&str)| {
         format!("[[cluster.pool.backend]]\nname = \"server-{index}\"\naddress = \"{address}\"\n")
@@ -32,14 +32,14 @@ pub fn relay(port: u16, rule: &str, addresses: &[&str]) -> String {
     )
 }
 
-/// What an ordinary server saw.
+/// The counters of a test backend.
 #[derive(Default)]
 pub struct BackendStats {
     pub connections: AtomicU32,
     pub failures: AtomicU32,
 }
 
-/// Sends back what it gets, until the peer closes.
+/// Echoes all data until the peer closes the connection.
 fn echo(mut stream: TcpStream) -> std::io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
     loop {
@@ -51,7 +51,8 @@ fn echo(mut stream: TcpStream) -> std::io::Result<()> {
 }
 
 pub fn serve(lab: &Lab, address: &str) -> Arc<BackendStats> {
-    let listener = lab.as_client(|| TcpListener::bind(address).expect("a free port"));
+    let listener =
+        lab.as_client(|| TcpListener::bind(address).expect("cannot bind the listening socket"));
     let stats = Arc::new(BackendStats::default());
     let counts = Arc::clone(&stats);
     std::thread::spawn(move || {
@@ -66,7 +67,7 @@ pub fn serve(lab: &Lab, address: &str) -> Arc<BackendStats> {
     stats
 }
 
-/// One client of each kind at this port. They run until `stop` appears or their bytes are through.
+/// Starts one client of each kind on `port`. Each runs until the file `stop` appears or its transfer is complete.
 fn clients(lab: &Lab, port: u16, stop: &str) -> [Client; 4] {
     let target = format!("{VIP}:{port}");
     let until = ["--duration", "60", "--until-file", stop];
@@ -81,8 +82,8 @@ fn clients(lab: &Lab, port: u16, stop: &str) -> [Client; 4] {
     ]
 }
 
-/// Starts the nodes with relays from these ports to these servers, and clients; makes the trouble, and
-/// collects all verdicts.
+/// Starts the nodes with the given relays (port and backends), starts the clients, runs `inject_fault`, and asserts
+/// that no connection fails.
 fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl Fn(&Lab)) -> Lab {
     let tables = relays.iter().map(|(port, backends)| relay(*port, rule, backends));
     let lab = lab.set("LAB_EXTRA", tables.collect::<String>());
@@ -90,25 +91,25 @@ fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl 
     let backends: Vec<_> = up.map(|address| serve(&lab, address)).collect();
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
-    let stop_text = stop.to_str().expect("UTF-8");
+    let stop_text = stop.to_str().expect("the path is not valid UTF-8");
     let clients: Vec<_> =
         relays.iter().flat_map(|(port, _)| clients(&lab, *port, stop_text)).collect();
     let_traffic_flow(1500);
     inject_fault(&lab);
     let_traffic_flow(1500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     for client in clients {
         client.must_succeed();
     }
     for stats in backends {
         let opened = stats.connections.load(Ordering::Relaxed);
-        assert_eq!(opened, CONNECTIONS, "none was opened anew");
+        assert_eq!(opened, CONNECTIONS, "no backend connection should have been reopened");
         assert_eq!(stats.failures.load(Ordering::Relaxed), 0);
     }
     lab
 }
 
-/// The death of each node in turn.
+/// Kills each node in turn.
 fn kill_both_in_turn(lab: &Lab) {
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(lab, "b"));
@@ -129,16 +130,23 @@ fn neither_client_nor_backend_loses_a_connection() {
     let lab = survives(Lab::up(), "swmu", &[(5432, &[DOWN, BACKEND])], |lab| {
         lab.holdfast("backends", "a", &["drain", "5432/server-0"]);
         kill_both_in_turn(lab);
-        assert_eq!(weight_of_down(lab), 0, "an order outlives the node that had it");
+        assert_eq!(
+            weight_of_down(lab),
+            0,
+            "the drain command should outlive the node that received it"
+        );
         lab.holdfast("backends", "a", &["undrain", "5432/server-0"]);
         assert_eq!(weight_of_down(lab), 1);
         let selected = ["--json", "service", "relay-5432", "state", "established"];
         let rows: Vec<Value> =
             serde_json::from_str(&lab.holdfast("conns", "a", &selected)).unwrap();
         let relayed = rows.iter().filter(|row| row["backend"]["name"] == "server-1").count();
-        assert!(relayed >= 70 && rows.len() <= 72, "a row for both ends: {rows:?}");
+        assert!(
+            relayed >= 70 && rows.len() <= 72,
+            "expected one row for both legs of each connection: {rows:?}"
+        );
     });
-    // Node a has this from node b, which had it from node a.
+    // These counters were transferred from node a to node b and back.
     let pools: Value = serde_json::from_str(&lab.holdfast("backends", "a", &["--json"])).unwrap();
     let [down, up] = [0, 1].map(|index| &pools[0]["backends"][index]);
     assert_eq!((count(&up["opened"]), count(&up["failed"])), (72, 0), "{pools}");
@@ -146,10 +154,10 @@ fn neither_client_nor_backend_loses_a_connection() {
     assert!(count(&up["bytes_to"]) > 8_000_000, "{pools}");
 }
 
-/// Clients come over IPv4, to servers over IPv6 and in networks behind a router. The service moves by
-/// order, and back by a death.
+/// IPv4 clients connect to backends that use IPv6 or are behind a router. The service moves by a switchover, and moves
+/// back by a takeover.
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn backends_may_use_ipv6_or_be_behind_the_gateway() {
     let lab = Lab::up().set("LAB_GATEWAY", r#""10.77.0.10", "fd77::10""#);
     let add = ["exec", "client", "ip", "address", "add", "dev", "lan"];
@@ -166,14 +174,14 @@ fn backends_may_use_ipv6_or_be_behind_the_gateway() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn relays_survive_takeovers_with_flood_ingress() {
     let lab = Lab::up_with(&["--ingress", "flood"]);
     survives(lab, "swmu", &[(5432, &[BACKEND])], kill_both_in_turn);
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn relays_survive_with_two_backups_under_both_commit_rules() {
     for rule in ["swmu", "quorum"] {
         let lab = Lab::up_with(&["--nodes", "3"]);

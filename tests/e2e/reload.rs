@@ -1,4 +1,4 @@
-//! Services and files change while clients are connected.
+//! Reloads services and files while clients are connected.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -12,11 +12,12 @@ use crate::lab::{
 pub const SERVICE: &str = "[[cluster.service]]\nname = \"late\"\nkind = \"echo\"\nport = 8007\n";
 const LEN: usize = 6_000_000;
 
-/// Adds lines to a node's file.
+/// Appends lines to the configuration file of `node`.
 pub fn append_config(lab: &Lab, node: &str, lines: &str) {
     let path = lab.www().with_file_name(format!("{node}.toml"));
-    let mut file = OpenOptions::new().append(true).open(path).expect("the node's file");
-    write!(file, "\n{lines}\n").expect("it can be written");
+    let mut file =
+        OpenOptions::new().append(true).open(path).expect("cannot open the configuration file");
+    write!(file, "\n{lines}\n").expect("cannot write the configuration file");
 }
 
 pub fn reload(lab: &Lab, node: &str) -> (Option<i32>, String) {
@@ -26,7 +27,7 @@ pub fn reload(lab: &Lab, node: &str) -> (Option<i32>, String) {
     (status.code(), String::from_utf8([stdout, stderr].concat()).unwrap())
 }
 
-/// A client that gets the file, and where it puts it.
+/// Starts a download of the test file. Returns the client and the destination path.
 fn download(lab: &Lab, name: &str, arguments: &[&str]) -> (Client, PathBuf) {
     let (mut curl, to) = (lab.client("curl"), lab.scratch(name));
     curl.args(["--silent", "--show-error", "--max-time", "60", &format!("http://{VIP}/file.bin")]);
@@ -34,7 +35,7 @@ fn download(lab: &Lab, name: &str, arguments: &[&str]) -> (Client, PathBuf) {
     (Client::start("curl", curl), to)
 }
 
-/// It has come whole, and has nothing but this byte.
+/// Asserts that the download is complete and consists only of `byte`.
 fn assert_download((curl, path): (Client, PathBuf), byte: u8) {
     curl.must_succeed();
     let bytes = std::fs::read(path).unwrap();
@@ -47,7 +48,8 @@ fn reloading_services_and_files_keeps_all_connections() {
     let file = lab.add_file("file.bin", &vec![b'o'; LEN]);
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
-    let until = ["--duration", "80", "--until-file", stop.to_str().expect("UTF-8")];
+    let until =
+        ["--duration", "80", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let clients = [
         lab.probe(&[&["upload", "--target", DISCARD][..], &RATE, &until].concat()),
         lab.probe(&[&["download", "--target", STREAM, "--endless"][..], &RATE, &until].concat()),
@@ -55,14 +57,14 @@ fn reloading_services_and_files_keeps_all_connections() {
             &[&["echo", "--target", ECHO, "-n", "20", "--interval", "5"][..], &until].concat(),
         ),
     ];
-    // Most of it is in no buffer when the file changes.
+    // Limit the rate, so that most of the file is not yet buffered when it changes.
     let old = download(&lab, "old", &["--limit-rate", "1M"]);
     let_traffic_flow(500);
     std::fs::write(&file, vec![b'n'; LEN]).unwrap();
     append_config(&lab, "a", SERVICE);
     let (code, text) = reload(&lab, "a");
     assert!(code == Some(0) && text.contains("as soon as b has read the same"), "{text}");
-    // The other one's file has a slip of the pen, and then a mistake.
+    // Give node b a configuration with a mistyped port, and then an invalid one.
     append_config(&lab, "b", &SERVICE.replace("8007", "8008"));
     let (code, text) = reload(&lab, "b");
     assert!(code == Some(1) && text.contains("a has read something else"), "{text}");
@@ -85,14 +87,14 @@ fn reloading_services_and_files_keeps_all_connections() {
     let late =
         lab.probe(&["echo", "--target", &late, "-n", "5", "--interval", "5", "--duration", "10"]);
     assert_download(download(&lab, "new", &[]), b'n');
-    // The next primary goes on by the same, for old connections and new ones.
+    // The next primary must behave the same way, for both old and new connections.
     let dead = lab.primary();
     lab.run(&["kill", &dead]);
     assert_download(old, b'o');
     late.must_succeed();
     let lab = lab.set("LAB_EXTRA", SERVICE);
     lab.run(&["start", &dead]);
-    wait_for("the pair", 30, || lab.status()["a"]["in_sync"] == true);
+    wait_for("the pair to be in sync", 30, || lab.status()["a"]["in_sync"] == true);
     std::fs::write(stop, "").unwrap();
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }

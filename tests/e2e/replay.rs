@@ -1,4 +1,4 @@
-//! A server ends in the middle of an answer: what the client gets, and what operators see.
+//! A backend fails in the middle of a response. Checks what the client receives and what operators see.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -51,7 +51,8 @@ fn identical_response_resumes_and_different_one_is_detected() {
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nreplay = true\n")
         .replace("kind = \"relay\"\n", "kind = \"relay\"\nlog_connections = true\n");
     let lab = Lab::up().with_slow_detection().set("LAB_EXTRA", table);
-    let listener = lab.as_client(|| TcpListener::bind(BACKEND).expect("a free port"));
+    let listener =
+        lab.as_client(|| TcpListener::bind(BACKEND).expect("cannot bind the listening socket"));
     listener.set_nonblocking(true).unwrap();
     lab.run(&["start"]);
     let first_of = |command: &str, node: &str| {
@@ -80,14 +81,14 @@ fn identical_response_resumes_and_different_one_is_detected() {
     let counts = ["covered", "replayed", "diverged"].map(|name| count(&pool["counters"][name]));
     assert_eq!(counts, [1; 3], "{pool}");
     assert_eq!(count(&pool["replay_causes"]["body"]), 1, "{pool}");
-    wait_for("the log to have the end", 10, || {
+    wait_for("the closed connection to be logged", 10, || {
         let log = std::fs::read_to_string(lab.www().with_file_name("b.log")).unwrap();
         log.replace('"', "").contains("replay=diverged replay_cause=body")
     });
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn replay_and_forwarding_survive_upgrade_from_last_release() {
     let pool = |port, key: &str| {
         relay(port, "swmu", &[BACKEND])
@@ -95,7 +96,8 @@ fn replay_and_forwarding_survive_upgrade_from_last_release() {
     };
     let tables = pool(8080, "replay") + &pool(8081, "forward");
     let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build("last-release"));
-    let listener = lab.as_client(|| TcpListener::bind(BACKEND).expect("a free port"));
+    let listener =
+        lab.as_client(|| TcpListener::bind(BACKEND).expect("cannot bind the listening socket"));
     listener.set_nonblocking(true).unwrap();
     lab.run(&["start"]);
     let [(replayed, lost), (forwarded, mut kept)] = [8080, 8081].map(|port| {
@@ -115,7 +117,7 @@ fn replay_and_forwarding_survive_upgrade_from_last_release() {
     expect(&forwarded, &RESPONSE[PARTIAL_LEN..]);
 
     drop((forwarded, kept));
-    wait_for("the forwarded connection to end", 10, || {
+    wait_for("the forwarded connection to close", 10, || {
         let pools: Value =
             serde_json::from_str(&lab.holdfast("backends", "b", &["--json"])).unwrap();
         count(&pools[1]["backends"][0]["connections"]) == 0

@@ -1,12 +1,12 @@
-//! Many connections at once.
+//! Tests with many concurrent connections.
 
 use crate::lab::{ECHO, Lab, let_traffic_flow, wait_for};
 use crate::relay::relay;
 
 const CONNECTIONS: u64 = 10_000;
 
-/// They stay idle until the primary has died, and are asked for another echo then. `legs`: how many
-/// connections a node has for each.
+/// Keeps connections idle until the primary has crashed, then checks each with another echo. `legs` is the number of
+/// connections that a node holds per client connection.
 fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
     let stop = lab.scratch("stop");
     let count = CONNECTIONS.to_string();
@@ -17,7 +17,7 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
         "-n",
         &count,
         "--until-file",
-        stop.to_str().expect("UTF-8"),
+        stop.to_str().expect("the path is not valid UTF-8"),
     ]);
     let all = legs * CONNECTIONS;
     wait_for(&format!("{all} connections on both nodes"), 60, || {
@@ -28,20 +28,20 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
     assert!(bytes.is_some_and(|bytes| bytes > 0 && bytes <= 512), "{bytes:?} bytes per connection");
 
     lab.run(&["kill", "a"]);
-    wait_for("b to serve", 10, || lab.status()["primary"] == "b");
+    wait_for("node b to serve", 10, || lab.status()["primary"] == "b");
     let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn ten_thousand_idle_connections_survive_a_takeover() {
     idle_connections_survive(&Lab::with_pair(), ECHO, 1);
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn ten_thousand_relayed_connections_survive_a_takeover() {
     let lab = Lab::up_with(&["--backend"])
         .set("LAB_CONNECTIONS", "25000")
@@ -51,5 +51,8 @@ fn ten_thousand_relayed_connections_survive_a_takeover() {
     idle_connections_survive(&lab, "10.77.0.100:9000", 2);
     let accepted = lab.run(&["exec", "backend", "nstat", "-asz", "TcpPassiveOpens"]);
     let count = CONNECTIONS.to_string();
-    assert!(accepted.split_whitespace().any(|word| word == count), "opened anew: {accepted}");
+    assert!(
+        accepted.split_whitespace().any(|word| word == count),
+        "backend connections were reopened: {accepted}"
+    );
 }

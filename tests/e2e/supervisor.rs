@@ -10,7 +10,7 @@ use crate::takeover::{survives, survives_in};
 use crate::trio::wait_until_in_sync;
 use crate::upgrade::build;
 
-/// A node as systemd runs it by the package's unit.
+/// A node that is run the way systemd runs it with the packaged unit file.
 struct Unit<'a> {
     lab: &'a Lab,
     node: &'static str,
@@ -21,12 +21,19 @@ struct Unit<'a> {
 impl<'a> Unit<'a> {
     fn new(lab: &'a Lab, node: &'static str) -> Self {
         let path = lab.scratch(&format!("{node}.notify"));
-        let socket = UnixDatagram::bind(&path).expect("a free name");
-        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("it can");
-        Self { lab, node, socket, path: path.to_str().expect("UTF-8").to_owned() }
+        let socket = UnixDatagram::bind(&path).expect("cannot bind the notification socket");
+        socket
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .expect("cannot set the read timeout");
+        Self {
+            lab,
+            node,
+            socket,
+            path: path.to_str().expect("the path is not valid UTF-8").to_owned(),
+        }
     }
 
-    /// Starts the node with these settings. Returns what it says until it has started.
+    /// Starts the node with `settings`. Returns its notifications up to and including `READY=1`.
     fn start(&self, settings: &[(&str, &str)]) -> Vec<String> {
         let notify = [("NOTIFY_SOCKET", self.path.as_str()), ("WATCHDOG_USEC", "400000")];
         self.lab.start_node(self.node, &[settings, &notify].concat());
@@ -39,33 +46,33 @@ impl<'a> Unit<'a> {
 
     fn next(&self) -> String {
         let mut text = [0; 1024];
-        let len = self.socket.recv(&mut text).expect("the node says something");
+        let len = self.socket.recv(&mut text).expect("no notification received from the node");
         String::from_utf8_lossy(&text[..len]).trim_end().to_owned()
     }
 
-    /// `ExecStop=`, and then SIGTERM, whatever came of that. Returns what the first one said.
+    /// Runs the `ExecStop=` command, then sends SIGTERM regardless of the result. Returns the command's output.
     fn stop(&self) -> String {
         let directory = self.lab.www();
         let file = |kind: &str| directory.with_file_name(format!("{}.{kind}", self.node));
         let mut drain = Command::new(holdfast_path());
         let drain = drain.args(["drain", "--wait=60", "-c"]).arg(file("toml")).output();
-        let drain = drain.expect("holdfast runs");
-        let pid = std::fs::read_to_string(file("pid")).expect("the node runs");
-        let pid = pid.split(' ').next().expect("an id").to_owned();
+        let drain = drain.expect("cannot run holdfast");
+        let pid = std::fs::read_to_string(file("pid")).expect("cannot read the PID file");
+        let pid = pid.split(' ').next().expect("the PID file is empty").to_owned();
         let killed = Command::new("kill").args(["-TERM", &pid]).status();
-        assert!(killed.expect("kill runs").success());
-        wait_for("the node to end", 20, || !std::path::Path::new("/proc").join(&pid).exists());
+        assert!(killed.expect("cannot run kill").success());
+        wait_for("the node to exit", 20, || !std::path::Path::new("/proc").join(&pid).exists());
         String::from_utf8_lossy(&[drain.stdout, drain.stderr].concat()).into_owned()
     }
 
-    /// `systemctl restart`, after which the node has these settings.
+    /// Emulates `systemctl restart`, starting the node with `settings`.
     fn restart(&self, settings: &[(&str, &str)]) {
         let messages = self.stop();
         assert_eq!(messages, "drained: the node can be stopped\n", "node {}", self.node);
         while self.socket.set_nonblocking(true).is_ok() && self.socket.recv(&mut [0; 1024]).is_ok()
         {
         }
-        self.socket.set_nonblocking(false).expect("it can");
+        self.socket.set_nonblocking(false).expect("cannot make the socket blocking");
         self.start(settings);
     }
 }
@@ -82,7 +89,7 @@ fn node_is_ready_when_serving_and_then_pings_the_watchdog() {
     assert_eq!(messages, ["WATCHDOG=1", "WATCHDOG=1"]);
 }
 
-/// It must not be ended and started again for ever, nor hold up the start of its machine.
+/// A rejected node must neither be restarted in an endless loop nor delay the boot of its machine.
 #[test]
 fn node_rejected_by_its_peer_is_ready_and_reports_the_reason() {
     let lab = Lab::with_pair();
@@ -94,7 +101,7 @@ fn node_rejected_by_its_peer_is_ready_and_reports_the_reason() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_rolling_restart() {
     survives(
         &[],
@@ -109,7 +116,7 @@ fn clients_survive_a_rolling_restart() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_simultaneous_restart_of_both_nodes() {
     survives(
         &[],
@@ -124,7 +131,7 @@ fn clients_survive_a_simultaneous_restart_of_both_nodes() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_rolling_restart_of_three_nodes() {
     survives_in(
         Lab::up_with(&["--nodes", "3"]),
@@ -140,9 +147,9 @@ fn clients_survive_a_rolling_restart_of_three_nodes() {
     );
 }
 
-/// The first node that is upgraded cannot follow the others, and has started all the same.
+/// The first upgraded node cannot follow the log of the other nodes, but must still report that it is ready.
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_log_version_upgrade_by_rolling_restart() {
     let other = build("other-log");
     for nodes in [&["b", "a"][..], &["c", "b", "a"]] {

@@ -1,11 +1,11 @@
-//! An operator changes who serves; kernel clients must not notice.
+//! Operator-initiated switchovers, which must not affect kernel clients.
 
 use serde_json::Value;
 
 use crate::lab::{Lab, wait_for};
 use crate::takeover::{role_of, serving, survives};
 
-/// `holdfast COMMAND` at a node, waiting for what it orders.
+/// Runs `holdfast COMMAND` against `node` and waits for the command to take effect.
 pub fn run_command(lab: &Lab, node: &str, command: &str) {
     lab.holdfast(command, node, &["--wait=30"]);
 }
@@ -38,7 +38,7 @@ fn drained_node_leaves_and_rejoins() {
         &[],
         |lab| {
             run_command(lab, "a", "drain");
-            wait_for("b to serve", 10, || serving(lab, "b") && role_of(lab, "a") == "spare");
+            wait_for("node b to serve", 10, || serving(lab, "b") && role_of(lab, "a") == "spare");
             run_command(lab, "a", "undrain");
         },
         |lab| serving(lab, "b") && in_sync(lab),
@@ -46,7 +46,7 @@ fn drained_node_leaves_and_rejoins() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_crash_after_a_switchover() {
     survives(
         &[],

@@ -1,4 +1,4 @@
-//! Nodes die, freeze and lose frames; clients must not notice more than a pause.
+//! Nodes crash, stall and lose frames. Clients must notice at most a pause.
 
 use std::process::Command;
 
@@ -7,11 +7,11 @@ use crate::lab::{
     wait_for,
 };
 
-/// One client of each kind. They run until `stop` appears or their bytes are through.
+/// Starts one client of each kind. Each runs until the file `stop` appears or its transfer is complete.
 fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
     let mut curl = lab.client("curl");
     curl.args(["--silent", "--show-error", "--limit-rate", "3M", "--max-time", "60"])
-        .args(["-o", lab.scratch("download").to_str().expect("UTF-8")])
+        .args(["-o", lab.scratch("download").to_str().expect("the path is not valid UTF-8")])
         .arg(format!("http://{VIP}/big.bin"));
     let until = ["--duration", "60", "--until-file", stop];
     let probe = |command: &str, target: &str, extra_args: &[&str]| {
@@ -33,7 +33,7 @@ fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
     ]
 }
 
-/// Runs all clients, makes the trouble, waits for `recovered`, and collects every verdict.
+/// Starts all clients, runs `inject_fault`, waits for `recovered`, and asserts that every client succeeds.
 pub fn survives(
     prepare: &[&[&str]],
     inject_fault: impl Fn(&Lab),
@@ -42,7 +42,7 @@ pub fn survives(
     survives_in(Lab::up(), prepare, inject_fault, recovered)
 }
 
-/// The same in a lab that is up.
+/// Like [`survives`], but in an existing lab.
 pub fn survives_in(
     lab: Lab,
     prepare: &[&[&str]],
@@ -57,16 +57,19 @@ pub fn survives_in(
         lab.run(command);
     }
     let stop = lab.scratch("stop");
-    let clients = all_clients(&lab, stop.to_str().expect("UTF-8"));
+    let clients = all_clients(&lab, stop.to_str().expect("the path is not valid UTF-8"));
     let_traffic_flow(1500);
     inject_fault(&lab);
     wait_for("the lab to recover", 20, || recovered(&lab));
     let_traffic_flow(1500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     for client in clients {
         client.must_succeed();
     }
-    assert!(std::fs::read(lab.scratch("download")).expect("curl's file") == bytes, "curl's bytes");
+    assert!(
+        std::fs::read(lab.scratch("download")).expect("cannot read the downloaded file") == bytes,
+        "the downloaded file differs from the original"
+    );
     lab
 }
 
@@ -78,7 +81,7 @@ pub fn role_of(lab: &Lab, node: &str) -> String {
     lab.status()[node]["role"].as_str().unwrap_or("down").into()
 }
 
-/// `node` serves, and the other one holds the same state.
+/// Returns whether `node` is the primary and both nodes are in sync.
 pub fn paired(lab: &Lab, node: &str) -> bool {
     let status = lab.status();
     status["primary"] == node && ["a", "b"].iter().all(|node| status[node]["in_sync"] == true)
@@ -90,7 +93,7 @@ fn clients_survive_a_primary_crash() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_primary_crash_with_lan_and_link_loss() {
     survives(
         &[&["loss", "lan", "1"], &["loss", "link", "1"]],
@@ -99,29 +102,29 @@ fn clients_survive_a_primary_crash_with_lan_and_link_loss() {
     );
 }
 
-/// They have, and acknowledge, more than the node knows that takes over.
+/// Under the early commit rule, clients have received and acknowledged data that the new primary has not sent yet.
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_primary_crash_with_early_commit() {
     let lab = survives_in(
         Lab::up_with(&["--commit", "swfr"]),
         &[],
         |lab| {
-            assert!(lab.counter("packets_early") > 1_000, "payload leaves early");
+            assert!(lab.counter("packets_early") > 1_000, "payload should be sent early");
             lab.run(&["kill", "a"]);
         },
         |lab| serving(lab, "b"),
     );
-    // And again, with the other one.
+    // Restart the crashed node, which must rejoin.
     lab.run(&["start", "a"]);
-    wait_for("both to be in sync", 20, || paired(&lab, "b"));
+    wait_for("the pair to be in sync", 20, || paired(&lab, "b"));
 }
 
-/// How `holdfast status --check` ends at node a.
+/// Returns the exit code of `holdfast status --check` on node a.
 fn status_check_code(lab: &Lab) -> Option<i32> {
     let mut holdfast = Command::new(holdfast_path());
     holdfast.args(["status", "--check", "-s"]).arg(lab.www().with_file_name("a.sock"));
-    holdfast.output().expect("holdfast runs").status.code()
+    holdfast.output().expect("cannot run holdfast").status.code()
 }
 
 #[test]
@@ -142,7 +145,7 @@ fn paused_primary_steps_down_on_resume_and_rejoins() {
         &[],
         |lab| {
             lab.run(&["freeze", "a"]);
-            wait_for("b to serve", 10, || serving(lab, "b"));
+            wait_for("node b to serve", 10, || serving(lab, "b"));
             let_traffic_flow(2000);
             lab.run(&["thaw", "a"]);
         },
@@ -157,7 +160,7 @@ fn link_loss_makes_the_backup_spare_until_the_link_recovers() {
         &[],
         |lab| {
             lab.run(&["loss", "link", "100"]);
-            wait_for("b to be spare", 10, || {
+            wait_for("node b to be spare", 10, || {
                 let alone = lab.status()["a"]["in_sync"] == false;
                 alone && serving(lab, "a") && role_of(lab, "b") == "spare"
             });
@@ -192,17 +195,17 @@ fn connections_opened_during_the_takeover_are_accepted() {
     for client in clients {
         client.must_succeed();
     }
-    wait_for("b to serve", 5, || serving(&lab, "b"));
+    wait_for("node b to serve", 5, || serving(&lab, "b"));
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_crashes_of_both_nodes_in_turn() {
     survives(
         &[],
         |lab| {
             lab.run(&["kill", "a"]);
-            wait_for("b to serve", 10, || serving(lab, "b"));
+            wait_for("node b to serve", 10, || serving(lab, "b"));
             lab.run(&["start", "a"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "b"));
             let_traffic_flow(500);
@@ -213,13 +216,15 @@ fn clients_survive_crashes_of_both_nodes_in_turn() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_second_crash_with_packet_loss() {
     survives(
         &[&["loss", "lan", "1"], &["loss", "link", "1"]],
         |lab| {
             lab.run(&["kill", "b"]);
-            wait_for("a to know that it is alone", 10, || lab.status()["a"]["in_sync"] == false);
+            wait_for("node a to detect the loss of its backup", 10, || {
+                lab.status()["a"]["in_sync"] == false
+            });
             lab.run(&["start", "b"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "a"));
             let_traffic_flow(500);

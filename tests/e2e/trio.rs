@@ -1,5 +1,5 @@
-//! Three nodes without a witness: what one of them loses two others hold, and who comes back is
-//! given the state again.
+//! Three nodes without a witness. When one node fails, the other two still hold the state, and the node receives a
+//! state transfer when it returns.
 
 use std::process::Command;
 
@@ -17,53 +17,53 @@ pub fn all_but<'a>(node: &str) -> Vec<&'a str> {
     NODES.into_iter().filter(|other| *other != node).collect()
 }
 
-/// The node that serves, if just these nodes hold the same state and all of them know it.
+/// Returns the primary if exactly `nodes` are in the in-sync set and all of them report being in sync.
 fn primary_of(lab: &Lab, nodes: &[&str]) -> Option<String> {
     let status = lab.status();
     let primary = status["primary"].as_str()?;
-    let set = status[primary]["details"]["member"]["in_sync"].as_array().expect("a list of names");
+    let set = status[primary]["details"]["member"]["in_sync"]
+        .as_array()
+        .expect("the in-sync set is not a list");
     let mut set: Vec<&str> = set.iter().filter_map(|name| name.as_str()).collect();
     set.sort_unstable();
     let agree = set == nodes && nodes.iter().all(|node| status[node]["in_sync"] == true);
     agree.then(|| primary.to_owned())
 }
 
-/// Waits until just these nodes hold the same state; the one that serves. A node that stands still
-/// on a busy machine leaves, and each time it is admitted again after twice as long a pause.
+/// Waits until exactly `nodes` are in sync, and returns the primary. The timeout is long because a node that stalls on
+/// a busy machine is removed, and the delay before it is readmitted doubles each time.
 pub fn wait_until_in_sync(lab: &Lab, nodes: &[&str]) -> String {
     let mut primary = None;
     wait_for(&format!("{nodes:?} to be in sync"), 60, || {
         primary = primary_of(lab, nodes);
         primary.is_some()
     });
-    primary.expect("it was waited for")
+    primary.expect("wait_for returns only once there is a primary")
 }
 
-/// The third node.
 fn third_node(one: &str, other: &str) -> &'static str {
-    NODES.into_iter().find(|node| *node != one && *node != other).expect("they are three")
+    NODES.into_iter().find(|node| *node != one && *node != other).expect("there are three nodes")
 }
 
-/// No backup ever had another state than its primary's.
 fn assert_no_divergence(lab: &Lab) {
     let www = lab.www();
     for node in NODES {
         let log = std::fs::read_to_string(www.with_file_name(format!("{node}.log")));
-        let log = log.expect("the node's log");
+        let log = log.expect("cannot read the node's log");
         for event in ["diverged", "log_refused", "two_primaries"] {
-            assert!(!log.contains(&format!("\"{event}\"")), "{event} at node {node}");
+            assert!(!log.contains(&format!("\"{event}\"")), "node {node} logged {event}");
         }
     }
 }
 
-/// The primary dies when `successor` has missed the last of its log, and `other`, which has it, is asleep
-/// until `successor` had time to take over. Which of the two does is left to them.
+/// Kills the primary while `successor` is missing the end of the log. `other`, which has the whole log, is paused until
+/// `successor` has had time to take over. Either backup may become the new primary.
 fn crash_the_primary(lab: &Lab, primary: &str, successor: &str, other: &str) {
     let www = lab.www();
     let pid = |node: &str| {
         let file = www.with_file_name(format!("{node}.pid"));
-        let text = std::fs::read_to_string(file).expect("the node runs");
-        text.split(' ').next().expect("an id").to_owned()
+        let text = std::fs::read_to_string(file).expect("cannot read the PID file");
+        text.split(' ').next().expect("the PID file is empty").to_owned()
     };
     let (primary_pid, paused_pid) = (pid(primary), pid(other));
     let script = format!(
@@ -71,7 +71,7 @@ fn crash_the_primary(lab: &Lab, primary: &str, successor: &str, other: &str) {
          kill -STOP {paused_pid}; kill -KILL {primary_pid}; sleep 0.4
          kill -CONT {paused_pid}; ip -n hf-w link set link-{successor} up"
     );
-    let done = Command::new("sh").args(["-c", &script]).status().expect("sh runs");
+    let done = Command::new("sh").args(["-c", &script]).status().expect("cannot run sh");
     assert!(done.success());
 }
 
@@ -93,7 +93,7 @@ fn clients_survive_a_crash_of_each_primary() {
                 lab.run(&["start", &primary]);
                 primary = wait_until_in_sync(lab, &NODES);
             }
-            // Of two backups either may take over; one alone has to.
+            // Either of two backups may take over, so drain one to force the other to become the primary.
             for successor in
                 NODES.into_iter().filter(|node| !served.iter().any(|done| done == node))
             {
@@ -112,14 +112,14 @@ fn clients_survive_a_crash_of_each_primary() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_backup_failures_and_operator_commands() {
     let lab = survives_in(
         three_nodes(),
         &[],
         |lab| {
             let primary = lab.primary();
-            let [first, second] = all_but(&primary).try_into().expect("two backups");
+            let [first, second] = all_but(&primary).try_into().expect("expected two backups");
             lab.run(&["kill", second]);
             wait_until_in_sync(lab, &all_but(second));
             lab.run(&["start", second]);
@@ -127,7 +127,11 @@ fn clients_survive_backup_failures_and_operator_commands() {
             lab.run(&["freeze", first]);
             wait_until_in_sync(lab, &all_but(first));
             lab.run(&["thaw", first]);
-            assert_eq!(wait_until_in_sync(lab, &NODES), primary, "the service stayed");
+            assert_eq!(
+                wait_until_in_sync(lab, &NODES),
+                primary,
+                "the primary should not have changed"
+            );
 
             lab.run(&["switchover", "c"]);
             assert_eq!(wait_until_in_sync(lab, &NODES), "c");
@@ -141,18 +145,18 @@ fn clients_survive_backup_failures_and_operator_commands() {
     assert_no_divergence(&lab);
 }
 
-/// Packets wait for one of two backups, so the node that takes over may lack what the other one has,
-/// and waits for it.
+/// Packets wait for only one of the two backups. The node that takes over may therefore lack log records that the other
+/// backup has, and must wait for them.
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_primary_crash_with_majority_commit() {
     let lab = survives_in(
         Lab::up_with(&["--nodes", "3", "--commit", "quorum"]),
         &[],
         |lab| {
             let primary = wait_until_in_sync(lab, &NODES);
-            let [successor, other] = all_but(&primary).try_into().expect("two backups");
-            // What the first backup says of the log gets lost: nobody waits for that.
+            let [successor, other] = all_but(&primary).try_into().expect("expected two backups");
+            // Drop some of the first backup's confirmations. The primary does not have to wait for them.
             lab.run(&["loss", "link", "30", successor]);
             crash_the_primary(lab, &primary, successor, other);
             lab.run(&["loss", "link", "0", successor]);

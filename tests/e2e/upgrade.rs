@@ -1,4 +1,4 @@
-//! Another release takes the place of this one, node by node; kernel clients must not notice.
+//! Rolling upgrades to another release, which must not affect kernel clients.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,21 +8,22 @@ use crate::lab::{Lab, holdfast_path, let_traffic_flow, wait_for};
 use crate::switchover::{in_sync, run_command};
 use crate::takeover::{paired, role_of, serving, survives, survives_in};
 
-/// A build of the command that `scripts/test --all` puts beside the one under test.
+/// Returns the path of an alternative build, which `scripts/test --all` puts next to the binary under test.
 pub fn build(suffix: &str) -> String {
     let path = format!("{}-{suffix}", holdfast_path());
-    assert!(Path::new(&path).exists(), "{path} is not there: scripts/test --all builds it");
+    assert!(Path::new(&path).exists(), "{path} not found: run scripts/test --all to build it");
     path
 }
 
-/// The upgrade method from node a's release to `target`, which is a binary or `--peer`.
+/// Returns the upgrade method from the release on node a to `target`, which is a binary or `--peer`.
 fn upgrade_method(lab: &Lab, target: &str) -> String {
     let result = lab.holdfast("upgrade-check", "a", &[target, "--json"]);
-    let result: serde_json::Value = serde_json::from_str(&result).expect("the verdict is JSON");
-    result["way"].as_str().expect("the verdict names a way").into()
+    let result: serde_json::Value =
+        serde_json::from_str(&result).expect("the upgrade-check output is not valid JSON");
+    result["way"].as_str().expect("the upgrade-check output has no upgrade method").into()
 }
 
-/// Drains a node and restarts it with the build under test, or with the one that `environment` names.
+/// Drains a node and restarts it with the build under test, or with the build specified in `environment`.
 fn restart(lab: &Lab, node: &str, environment: &[(&str, &str)]) {
     run_command(lab, node, "drain");
     lab.run(&["kill", node]);
@@ -38,7 +39,7 @@ pub fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
     }
 }
 
-/// Upgrades b, then a. In between, each release follows the log of the other one.
+/// Upgrades node b, then node a. In between, each release follows the other release's log.
 fn upgrade_by_log(lab: &Lab, environment: &[(&str, &str)]) {
     restart(lab, "b", environment);
     wait_for("the upgraded node to be in sync", 20, || paired(lab, "a"));
@@ -53,9 +54,9 @@ fn upgrade_by_log(lab: &Lab, environment: &[(&str, &str)]) {
 /// Upgrades b, transfers the state to it in snapshots, then upgrades a.
 fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
     restart(lab, "b", environment);
-    wait_for("b to hear a", 10, || role_of(lab, "b") == "spare");
+    wait_for("node b to detect node a", 10, || role_of(lab, "b") == "spare");
     assert_eq!(upgrade_method(lab, "--peer"), "snapshot");
-    wait_for("a to hear b", 10, || {
+    wait_for("node a to detect node b and switch over", 10, || {
         let socket = lab.www().with_file_name("a.sock");
         let mut switchover = Command::new(holdfast_path());
         switchover.arg("switchover").arg("--wait").arg("-s").arg(socket);
@@ -67,7 +68,7 @@ fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn connections_survive_an_upgrade_from_the_last_release() {
     let last = build("last-release");
     let lab = survives_in(
@@ -80,20 +81,21 @@ fn connections_survive_an_upgrade_from_the_last_release() {
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn two_groups_survive_an_upgrade_from_the_last_release() {
     let last = build("last-release");
     let lab = Lab::up_with(&["--groups", "2", "--group-by", "hash"]);
     survives_in(lab.with_binary(&last), &[], |lab| upgrade(lab, &[]), |lab| paired(lab, "b"));
 }
 
-/// Both files change and both nodes restart, which ends all connections. Node b serves at first.
+/// Changes both configurations to two groups and restarts both nodes, which closes all connections. Node b must be the
+/// primary initially.
 fn migrate_to_two_groups(lab: Lab) {
     let lab = lab.set("LAB_HOME_AFTER_S", "1").set("LAB_LONE_START_MS", "5000");
     lab.run(&["up", "--groups", "2", "--group-by", "hash"]);
     lab.run(&["kill", "a"]);
     lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "a"]);
-    // Its second group hears no peer, and by now would have started alone.
+    // The second group of node a has no peer. Wait until after it would normally have started alone.
     let_traffic_flow(6_000);
     assert_all_groups_respond(&lab, 7);
     let status = lab.status();
@@ -108,9 +110,9 @@ fn migrate_to_two_groups(lab: Lab) {
     assert_all_groups_respond(&lab, 7);
 }
 
-/// To a release of which this one knows nothing.
+/// Upgrades to a release whose log version is unknown to this one.
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn connections_survive_an_upgrade_to_a_new_log_version() {
     let other = build("other-log");
     survives(

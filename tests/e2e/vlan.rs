@@ -1,4 +1,4 @@
-//! The service LAN and the link are tagged VLANs of the nodes' ports.
+//! The service LAN and the link are tagged VLANs on the nodes' ports.
 
 use crate::lab::{Lab, wait_for};
 use crate::takeover::{paired, serving, survives_in};
@@ -12,15 +12,15 @@ fn vlan_clients_survive_a_primary_crash() {
         |lab| serving(lab, "b"),
     );
     lab.run(&["start", "a"]);
-    wait_for("both to be in sync", 20, || paired(&lab, "b"));
-    // A packet socket gets frames of all interfaces until it is bound to one.
+    wait_for("the pair to be in sync", 20, || paired(&lab, "b"));
+    // The counter may be nonzero, because a packet socket receives from all interfaces until it is bound.
     let before = lab.counter("drop_vlan");
-    // From here on the switch puts no tag on what it sends to node a.
+    // From now on, the switch sends untagged frames to node a.
     let mut tc = lab.client("tc");
     let removed = tc.args(["qdisc", "del", "dev", "lan-a", "clsact"]).status();
-    assert!(removed.is_ok_and(|status| status.success()), "lan-a was a trunk");
-    wait_for("frames without a tag to be counted", 20, || {
-        // Nobody is there: the question who has the address goes to all.
+    assert!(removed.is_ok_and(|status| status.success()), "cannot remove VLAN tagging from lan-a");
+    wait_for("untagged frames to be counted", 20, || {
+        // The address is unused, so the ping causes a broadcast ARP request.
         let ping = lab.client("ping").args(["-c1", "-W1", "10.77.0.99"]).output();
         ping.is_ok() && lab.counter("drop_vlan") > before
     });

@@ -1,4 +1,4 @@
-//! A register of three voters, and a fence: who may serve is decided before anybody does.
+//! A register with three voters, and a fence. In both cases, the next primary is decided before it starts serving.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -12,44 +12,46 @@ fn serving(lab: &Lab, node: &str) -> bool {
     lab.status()["primary"] == node
 }
 
-/// Every byte of every connection is checked, from before the trouble to after it.
+/// Starts echo clients that verify every byte, before, during and after the fault.
 fn echo_until(lab: &Lab, stop: &str) -> Client {
     let args = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
     lab.probe(&[&args[..], &["--duration", "80", "--until-file", stop]].concat())
 }
 
 #[test]
-#[ignore = "long: scripts/test --all"]
+#[ignore = "slow: run with scripts/test --all"]
 fn takeover_requires_a_majority_of_voters() {
     let lab = Lab::up_with(&["--register", "raft"]);
     lab.run(&["start"]);
     let stop = lab.scratch("stop");
-    let client = echo_until(&lab, stop.to_str().expect("UTF-8"));
+    let client = echo_until(&lab, stop.to_str().expect("the path is not valid UTF-8"));
     let_traffic_flow(500);
     lab.run(&["kill", "b"]);
-    wait_for("a to serve alone", 10, || lab.status()["a"]["gate"] == "open" && serving(&lab, "a"));
+    wait_for("node a to serve without a backup", 10, || {
+        lab.status()["a"]["gate"] == "open" && serving(&lab, "a")
+    });
     lab.run(&["start", "b"]);
-    wait_for("b to be in sync again", 20, || lab.status()["in_sync"] == true);
+    wait_for("node b to be in sync again", 20, || lab.status()["in_sync"] == true);
     for node in ["b", "a"] {
         lab.run(&["switchover"]);
-        wait_for("the service to go over", 10, || {
+        wait_for("the switchover to complete", 10, || {
             serving(&lab, node) && lab.status()["in_sync"] == true
         });
     }
-    // A pair that is in sync needs no witness, until one of the two is gone.
+    // An in-sync pair does not need the witness until one of the nodes fails.
     lab.run(&["kill", "w"]);
     let_traffic_flow(500);
     assert!(serving(&lab, "a"));
     lab.run(&["kill", "a"]);
-    wait_for("b to ask the register", 5, || {
+    wait_for("node b to request a takeover from the register", 5, || {
         lab.status()["b"]["reason"].to_string().contains("to take over")
     });
     let_traffic_flow(1_000);
-    assert_eq!(role_of(&lab, "b"), "backup", "nobody decides without a majority");
+    assert_eq!(role_of(&lab, "b"), "backup", "no role may change without a majority");
     lab.run(&["start", "w"]);
-    wait_for("b to serve", 10, || serving(&lab, "b"));
+    wait_for("node b to serve", 10, || serving(&lab, "b"));
     let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }
 
@@ -57,14 +59,14 @@ fn takeover_requires_a_majority_of_voters() {
 fn register_survives_the_restart_of_all_its_voters() {
     let lab = Lab::up_with(&["--register", "raft"]);
     lab.run(&["start"]);
-    let epoch = |lab: &Lab| lab.status()["a"]["epoch"].as_u64().expect("an epoch");
+    let epoch = |lab: &Lab| lab.status()["a"]["epoch"].as_u64().expect("the status has no epoch");
     let before = epoch(&lab);
     for voter in ["a", "b", "w"] {
         lab.run(&["kill", voter]);
     }
     lab.run(&["start"]);
     wait_for("the pair to be in sync", 10, || lab.status()["in_sync"] == true);
-    assert!(epoch(&lab) > before, "it goes on from what it was");
+    assert!(epoch(&lab) > before, "the epoch should continue from its previous value");
 }
 
 #[test]
@@ -72,8 +74,8 @@ fn silent_primary_is_fenced_before_the_takeover() {
     let lab = Lab::up();
     let (fence, is_off) = (lab.scratch("fence"), lab.scratch("is-off"));
     let www = lab.www();
-    let state = www.parent().expect("the lab's folder");
-    // As slow as power switches are: whoever does not wait for it is seen to serve before.
+    let state = www.parent().expect("the document root has no parent directory");
+    // The fence is as slow as a real power switch, so the test catches a node that serves without waiting for it.
     let script = format!(
         "#!/bin/sh\nread -r pid _ <{}/$HOLDFAST_FENCE_NODE.pid\nsleep 0.5\nkill -KILL \"$pid\"\n: >{}\n",
         state.display(),
@@ -84,12 +86,12 @@ fn silent_primary_is_fenced_before_the_takeover() {
     let extra = format!("[register]\nfence = [\"{}\"]", fence.display());
     lab.start_with(&[("LAB_EXTRA", &extra)]);
     let stop = lab.scratch("stop");
-    let client = echo_until(&lab, stop.to_str().expect("UTF-8"));
+    let client = echo_until(&lab, stop.to_str().expect("the path is not valid UTF-8"));
     let_traffic_flow(500);
     lab.run(&["freeze", "a"]);
-    wait_for("b to serve", 10, || serving(&lab, "b"));
-    assert!(is_off.exists(), "b has switched it off");
+    wait_for("node b to serve", 10, || serving(&lab, "b"));
+    assert!(is_off.exists(), "node b should have fenced node a before taking over");
     let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("the stop file");
+    std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }

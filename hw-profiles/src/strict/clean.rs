@@ -1,11 +1,10 @@
-//! Turns text from editors, web pages and word processors into plain TOML.
+//! Normalizes text from editors, web pages and word processors to valid TOML.
 //!
-//! Line numbers do not change, so messages can cite them. Neither does the content of valid
-//! strings.
+//! Line numbers are preserved for error messages, as are the contents of valid strings.
 
 use super::file::{UNREADABLE, normalize_line_endings};
 
-/// Input that is left out of the TOML text.
+/// Input that is removed before parsing.
 pub(super) enum Ignored<'t> {
     /// A title or a Markdown code fence.
     Line(&'t str),
@@ -16,17 +15,17 @@ pub(super) enum Ignored<'t> {
 /// Text for the TOML parser.
 pub(super) struct Cleaned {
     pub text: String,
-    /// An upper bound on its keys, tables and lists: the `=`, `.`, `{` and `[` outside of strings
-    /// and comments.
+    /// An upper bound on the number of keys, tables and lists: the count of `=`, `.`, `{` and `[` outside strings and
+    /// comments.
     pub items: usize,
 }
 
-/// The text with ASCII quotes and spaces, and without the markup that was copied with it.
+/// Converts quotes and spaces to ASCII, and removes pasted titles and code fences.
 pub(super) fn clean(text: &str) -> Cleaned {
     clean_with(text, |_, _| {})
 }
 
-/// [`clean`] that passes ignored input and its line number to `on_ignored`.
+/// Like [`clean`], but passes ignored input and its line number to `on_ignored`.
 pub(super) fn clean_with(text: &str, mut on_ignored: impl FnMut(usize, Ignored<'_>)) -> Cleaned {
     let text = normalize_line_endings(text);
     let mut clean = String::with_capacity(text.len());
@@ -70,11 +69,11 @@ pub(super) fn clean_with(text: &str, mut on_ignored: impl FnMut(usize, Ignored<'
 struct Line {
     number: usize,
     start: usize,
-    /// The offset of its LF, or the length of the text.
+    /// The offset of the terminating LF, or the length of the text for the last line.
     end: usize,
     has_hidden: bool,
-    /// Searches that failed on this line. They would fail again further right, so skipping them
-    /// keeps the time linear.
+    /// Closing quotes that were not found on this line. A search from a later column would also fail, so skipping it
+    /// keeps the running time linear.
     unclosed: Vec<Closing>,
 }
 
@@ -108,12 +107,12 @@ fn is_blank_or_markup(line: &str) -> bool {
     line.is_empty() || line.starts_with('#') || is_fence(line)
 }
 
-/// Whether the line is a Markdown code fence.
+/// Returns whether the line is a Markdown code fence.
 fn is_fence(line: &str) -> bool {
     ["```", "~~~"].iter().any(|fence| line.trim_start().starts_with(fence))
 }
 
-/// Whether the line is a heading or sentence above the first table, and cannot be a setting.
+/// Returns whether the line looks like a heading or a sentence rather than a setting.
 fn is_title(line: &str) -> bool {
     let is_setting_char =
         |ch: char| ch.is_ascii_digit() || "=[]{}".contains(ch) || quote(ch).is_some();
@@ -123,7 +122,7 @@ fn is_title(line: &str) -> bool {
         && !matches!(last, Some("true" | "false"))
 }
 
-/// The ASCII form of a typographic quotation mark.
+/// Returns the ASCII form of a quotation mark, or `None` for any other character.
 fn quote(ch: char) -> Option<char> {
     match ch {
         '"' | '“' | '”' | '„' | '‟' | '″' | '＂' => Some('"'),
@@ -132,7 +131,7 @@ fn quote(ch: char) -> Option<char> {
     }
 }
 
-/// Zero-width spaces and joiners, direction marks and soft hyphens.
+/// Returns whether `ch` is a zero-width space or joiner, a direction mark or a soft hyphen.
 fn is_invisible(ch: char) -> bool {
     matches!(ch, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
 }
@@ -141,7 +140,7 @@ fn is_hidden(ch: char) -> bool {
     is_invisible(ch) || ch.is_control() && !ch.is_whitespace()
 }
 
-/// A character outside of strings and comments.
+/// Normalizes a character outside strings and comments. Returns `None` to drop it.
 fn normalize(ch: char) -> Option<char> {
     match ch {
         '\n' | '\r' | '\t' => Some(ch),
@@ -151,7 +150,7 @@ fn normalize(ch: char) -> Option<char> {
     }
 }
 
-/// Copies a comment up to the line's end, and returns its length.
+/// Copies a comment up to the end of the line, and returns its length.
 fn comment(text: &str, clean: &mut String) -> usize {
     let comment = text.split(['\n', '\r']).next().unwrap_or_default();
     let printable = |ch: char| ch == '\t' || !ch.is_control() && ch != UNREADABLE;
@@ -167,7 +166,7 @@ fn multiline_string(text: &str, clean: &mut String) -> Option<usize> {
         |rest| rest.starts_with(fence),
         fence.starts_with('"'),
     );
-    // Two more quotes at the end belong to the string, and would begin an empty one here.
+    // Up to two extra closing quotes belong to the string. They must not be read as the start of another one.
     let end = end.map_or(text.len(), |end| {
         let close = 2 * fence.len() + end;
         let more = text[close..].bytes().take(2).take_while(|byte| *byte == fence.as_bytes()[0]);
@@ -203,7 +202,7 @@ fn string(line: &str, unclosed: &mut Vec<Closing>, clean: &mut String) -> usize 
     open.len_utf8() + end + close
 }
 
-/// The end of a string's body. In basic strings a backslash escapes the next character.
+/// Returns the offset of the closing quote. If `escapes` is set, a backslash escapes the next character.
 fn find_closing_quote(body: &str, is_end: impl Fn(&str) -> bool, escapes: bool) -> Option<usize> {
     let mut chars = body.char_indices();
     while let Some((at, ch)) = chars.next() {

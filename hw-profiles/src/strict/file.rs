@@ -4,19 +4,19 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-/// The size limit of a configuration file. Parsing needs a multiple of the file's size in memory.
+/// Maximum size of a configuration file, in bytes. Parsing needs several times the file size in memory.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
-/// Replaces bytes that cannot be decoded. It is a Unicode noncharacter, so no text contains it.
+/// Placeholder for bytes that cannot be decoded. It is a Unicode noncharacter, so valid text never contains it.
 pub(super) const UNREADABLE: char = '\u{ffff}';
 
-/// Replaces an odd last byte of UTF-16. It is an invisible character, so it causes only a warning.
+/// Placeholder for an odd trailing byte in UTF-16. It is an invisible character, so it causes only a warning.
 const INCOMPLETE: char = '\u{feff}';
 
 /// Reads a file of at most [`MAX_FILE_BYTES`]. The file may be a pipe or a device.
 ///
 /// # Errors
-/// The file cannot be read, or it exceeds the limit ([`io::ErrorKind::FileTooLarge`]).
+/// Fails if the file cannot be read or exceeds the limit ([`io::ErrorKind::FileTooLarge`]).
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
@@ -30,11 +30,11 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a text file in UTF-8, or in UTF-16 as Windows may save it. Drops a byte order mark. Lines
-/// of the result end in LF or CRLF.
+/// Reads a text file in UTF-8, or in UTF-16 as saved by some Windows editors. Strips any byte order mark. Lines in the
+/// result end in LF or CRLF.
 ///
 /// # Errors
-/// As [`read_bytes`]. Undecodable bytes are not an error here, since they may be in a comment.
+/// Fails if [`read_bytes`] fails. Undecodable bytes are not an error here, since they may be in a comment.
 pub fn read_text(path: &Path) -> io::Result<String> {
     read_bytes(path).map(|bytes| decode(&bytes))
 }
@@ -48,7 +48,7 @@ fn decode(bytes: &[u8]) -> String {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        // These files begin with ASCII, so a zero there is half a character.
+        // Configuration files start with an ASCII character, so a zero byte here indicates UTF-16.
         [1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
         [0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
         _ => {
@@ -63,7 +63,7 @@ fn decode(bytes: &[u8]) -> String {
     normalize_line_endings(text.strip_prefix('\u{feff}').unwrap_or(&text))
 }
 
-/// Converts each CR that no LF follows to LF. TOML does not allow one inside a string.
+/// Converts each CR that is not followed by LF to LF. This is safe because TOML strings cannot contain a bare CR.
 pub(super) fn normalize_line_endings(text: &str) -> String {
     let mut lines = String::with_capacity(text.len());
     let mut rest = text;

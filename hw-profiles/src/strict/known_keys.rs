@@ -7,7 +7,7 @@ use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Vi
 
 use super::one_or_more;
 
-/// Ends the search in recursive types.
+/// Maximum nesting depth to probe, so that recursive types terminate.
 const MAX_DEPTH: usize = 6;
 
 /// The type of a key's value.
@@ -38,7 +38,7 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// The header that opens this key, if it is a table.
+    /// Returns the table header for this key, or `None` if the key is not a table.
     pub(super) fn header(&self) -> Option<String> {
         let Kind::Table(_) = self.shape.kind else { return None };
         let header = format!("[{}]", self.path);
@@ -46,7 +46,7 @@ impl Key {
     }
 }
 
-/// All keys of `T`, in the order of their declaration.
+/// Returns all keys of `T` in declaration order.
 pub(super) fn known_keys<T: DeserializeOwned>() -> Vec<Key> {
     let mut keys = Vec::new();
     add_children::<T>(&[], None, &mut keys);

@@ -1,4 +1,4 @@
-//! Finds the line of a byte offset without scanning the text again.
+//! Maps byte offsets to lines without rescanning the text.
 
 /// A text and the offsets at which its lines start.
 pub(super) struct LineIndex<'t> {
@@ -12,12 +12,12 @@ impl<'t> LineIndex<'t> {
         Self { text, starts: std::iter::once(0).chain(later).collect() }
     }
 
-    /// The number of the line that contains `offset`, counted from 1.
+    /// Returns the 1-based number of the line that contains `offset`.
     pub(super) fn number(&self, offset: usize) -> usize {
         self.starts.partition_point(|start| *start <= offset)
     }
 
-    /// The line that contains `offset`, with its line ending.
+    /// Returns the line that contains `offset`, including its line ending.
     pub(super) fn line(&self, offset: usize) -> &'t str {
         let number = self.number(offset);
         let end = self.starts.get(number).copied().unwrap_or(self.text.len());

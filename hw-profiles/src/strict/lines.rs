@@ -1,4 +1,4 @@
-//! The line of each key in a text.
+//! Line numbers of the keys in a TOML document.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::line_index::LineIndex;
 
-/// The lines of a text's keys, by their paths.
+/// A tree that maps key paths to line numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lines {
     line: usize,
@@ -20,14 +20,14 @@ impl Lines {
         Self { line: 1, keys: keys(table, &LineIndex::new(text)), elements: Vec::new() }
     }
 
-    /// The line of a key such as `cluster.pool[0].name`, or of the nearest enclosing table if the
-    /// key is absent. A single table counts as index 0.
+    /// Returns the line of a key such as `cluster.pool[0].name`, or of the nearest enclosing table if the key is
+    /// absent. A single table is treated as index 0.
     #[must_use]
     pub fn of(&self, key: &str) -> usize {
         let mut node = self;
         for name in key.split('.') {
             let (name, indices) = name.split_once('[').unwrap_or((name, ""));
-            // The only element of a list is also found without an index.
+            // The index may be omitted for a single-element list.
             if let [only] = node.elements.as_slice() {
                 node = only;
             }

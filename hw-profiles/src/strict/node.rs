@@ -1,4 +1,4 @@
-//! Hands a parsed text to serde: strict about keys, lenient about the way a value is written.
+//! A serde deserializer for parsed TOML that is strict about keys but lenient about the form of values.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use super::number;
 use super::one_or_more;
 use super::problem::{Error, Problems};
 
-/// One value of the document, with the path that leads to it.
+/// A value in the document, with its key path.
 struct Node<'a, 't> {
     value: &'a Spanned<DeValue<'t>>,
     path: String,
@@ -40,14 +40,14 @@ impl<'a, 't> Node<'a, 't> {
     /// Describes the value for a type error. Omits strings, which may be secret.
     fn kind(&self) -> String {
         match self.value.get_ref() {
-            DeValue::String(_) => "text".into(),
+            DeValue::String(_) => "a string".into(),
             DeValue::Array(_) => "a list".into(),
             DeValue::Table(_) => "a table".into(),
             _ => self.as_text().unwrap_or_default(),
         }
     }
 
-    /// A single value as a string.
+    /// Returns a scalar value as a string, or `None` for a list or table.
     fn as_text(&self) -> Option<String> {
         match self.value.get_ref() {
             DeValue::String(text) => Some(text.to_string()),
@@ -59,12 +59,12 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// Notes what is wrong with the value.
+    /// Records an error for this value.
     fn reject(&self, message: &str) {
         self.problems.value(&self.path, self.value.span().start, message);
     }
 
-    /// The value as an integer. If it is not one, this records a problem and returns 0.
+    /// Returns the value as an integer from `min` to `max`. Records an error and returns 0 if it is invalid.
     fn number(&self, min: i128, max: i128) -> i128 {
         let key = last_name(&self.path);
         let number = match self.value.get_ref() {
@@ -72,7 +72,7 @@ impl<'a, 't> Node<'a, 't> {
                 .map_err(|_| format!("{number} is out of range")),
             DeValue::String(text) => number::read(key, text),
             DeValue::Float(number) => number::read(key, number.as_str()),
-            _ => Err(format!("{} stands where a whole number is expected", self.kind())),
+            _ => Err(format!("expected an integer, found {}", self.kind())),
         };
         let number = number.and_then(|number| match number {
             _ if number < min && min == 0 => {
@@ -88,8 +88,8 @@ impl<'a, 't> Node<'a, 't> {
         })
     }
 
-    /// The items of a list that was written as one string, such as `"10.0.0.0/8, 192.168.0.0/16"`.
-    /// A program's arguments may include a password.
+    /// Formats the items of a list that was written as one string, such as `"10.0.0.0/8, 192.168.0.0/16"`. Omits the
+    /// arguments of a command line, which may include a password.
     fn list_in_text(&self, separators: &[char]) -> Option<String> {
         let text = self.value.get_ref().as_str()?;
         let parts = text.split(separators).map(str::trim).filter(|part| !part.is_empty());
@@ -101,7 +101,7 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// A list, or a lone value as a list of one.
+    /// Visits a list. A single value is treated as a one-element list.
     fn list<'de, V: Visitor<'de>>(
         self,
         separators: &[char],
@@ -117,7 +117,7 @@ impl<'a, 't> Node<'a, 't> {
         visitor.visit_seq(Elements { nodes: std::iter::once(self) })
     }
 
-    /// The table in a list of one: `[[node]]` for `[node]`.
+    /// Returns the table in a one-element list, so that `[[node]]` is accepted for `[node]`.
     fn only_element(&self) -> Option<Node<'_, 't>> {
         match self.value.get_ref().as_array()?.iter().as_slice() {
             [value] if value.get_ref().is_table() => {
@@ -127,13 +127,13 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// The message for a value that should be a table.
+    /// Returns the error for a value that should be a table.
     fn expected_table(&self) -> Error {
         let message = match self.value.get_ref() {
             DeValue::Array(list) if list.iter().all(|value| value.get_ref().is_table()) => {
-                format!("is there {} times; expected one", list.len())
+                format!("defined {} times; expected a single table", list.len())
             }
-            _ => format!("{} stands where a table with keys is expected", self.kind()),
+            _ => format!("expected a table, found {}", self.kind()),
         };
         Error::new(message).at(&self.path, &self.value.span(), self.problems)
     }
@@ -149,14 +149,14 @@ impl<'a, 't> Node<'a, 't> {
             DeValue::Datetime(value) => visitor.visit_string(value.to_string()),
             DeValue::Float(float) => match float.as_str().parse() {
                 Ok(value) => visitor.visit_f64(value),
-                Err(_) => Err(Error::custom(format!("`{float}` is no number"))),
+                Err(_) => Err(Error::custom(format!("invalid number `{float}`"))),
             },
             DeValue::Integer(integer) => {
                 let (digits, radix) = (integer.as_str(), integer.radix());
                 match (i64::from_str_radix(digits, radix), u64::from_str_radix(digits, radix)) {
                     (Ok(value), _) => visitor.visit_i64(value),
                     (_, Ok(value)) => visitor.visit_u64(value),
-                    _ => Err(Error::custom(format!("`{integer}` does not fit into 64 bits"))),
+                    _ => Err(Error::custom(format!("`{integer}` does not fit in 64 bits"))),
                 }
             }
             DeValue::Array(array) => visitor.visit_seq(Elements {
@@ -174,7 +174,7 @@ impl<'a, 't> Node<'a, 't> {
     }
 }
 
-/// Each integer type with its range.
+/// Implements the range-checked deserializer method for each integer type.
 macro_rules! integers {
     ($($deserialize:ident $visit:ident $type:ty),*) => {$(
         fn $deserialize<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -220,10 +220,10 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         self.at(visitor.visit_bool(value))
     }
 
-    /// Accepts any value that has a text form, since a name may be a number.
+    /// Accepts any scalar, since a name may consist of digits.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let text = self.as_text().unwrap_or_else(|| {
-            self.reject(&format!("{} stands where one text is expected", self.kind()));
+            self.reject(&format!("expected a single string, found {}", self.kind()));
             String::new()
         });
         self.at(visitor.visit_string(text))
@@ -243,7 +243,7 @@ impl<'de> Deserializer<'de> for Node<'_, '_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         match name {
-            // A value may have spaces in it, such as a range.
+            // Split only at commas, because a value such as a range may contain spaces.
             one_or_more::NAME => self.list(&[','], visitor),
             _ => visitor.visit_newtype_struct(self),
         }
@@ -336,7 +336,7 @@ pub(super) fn child_path(parent: &str, key: &str) -> String {
     if parent.is_empty() { key.to_owned() } else { format!("{parent}.{key}") }
 }
 
-/// The key's own name.
+/// Returns the last component of a key path, without any index.
 fn last_name(path: &str) -> &str {
     let name = path.rsplit('.').next().unwrap_or_default();
     name.split('[').next().unwrap_or_default()
@@ -352,7 +352,7 @@ struct Entries<'a, 't> {
 }
 
 impl<'a, 't> Entries<'a, 't> {
-    /// Notes each key that is not among the fields, and leaves it out.
+    /// Records an error for each key that is not in `fields`, and skips it.
     fn new(table: Table<'a, 't>, fields: Option<&'static [&'static str]>) -> Self {
         let Table { table, path, problems, .. } = table;
         let known = |(key, value): &Entry<'a, 't>| {
@@ -364,7 +364,7 @@ impl<'a, 't> Entries<'a, 't> {
                 (_, Some(hint)) => hint,
                 _ => did_you_mean(name, fields.iter().copied()),
             };
-            let list_known = || format!("; known here: {}", fields.join(", "));
+            let list_known = || format!("; expected one of: {}", fields.join(", "));
             let hint = if hint.is_empty() { list_known() } else { hint };
             problems.unknown_key(&path, key.span().start, &hint);
             false
@@ -374,7 +374,7 @@ impl<'a, 't> Entries<'a, 't> {
     }
 }
 
-/// What to write for `check_every = "2s"` if there is a `check_every_ms`.
+/// Returns a hint for a key that lacks its unit suffix, such as `check_every = "2s"` for `check_every_ms`.
 fn unit_suffix_hint(
     name: &str,
     value: &Spanned<DeValue<'_>>,
@@ -407,7 +407,7 @@ impl<'de> MapAccess<'de> for Entries<'_, '_> {
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, Error> {
         match self.value.take() {
             Some(node) => seed.deserialize(node),
-            None => Err(Error::custom("a value was asked for before its key")),
+            None => Err(Error::custom("value requested before its key")),
         }
     }
 }
@@ -427,7 +427,7 @@ impl<'de, 'a, 't: 'a, I: Iterator<Item = Node<'a, 't>>> SeqAccess<'de> for Eleme
     }
 }
 
-/// An enum's variant with content: a table of one key.
+/// An enum variant with data, written as a table with a single key.
 struct Variant<'a, 't> {
     table: &'a DeTable<'t>,
     path: &'a str,
@@ -454,7 +454,7 @@ impl<'de> VariantAccess<'de> for Node<'_, '_> {
     type Error = Error;
 
     fn unit_variant(self) -> Result<(), Error> {
-        self.at(Err(Error::custom("takes no content")))
+        self.at(Err(Error::custom("this variant takes no value")))
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Error> {

@@ -1,10 +1,10 @@
-//! Whole numbers as people write them: in quotes, and with a unit where the key's name has one.
+//! Parses integers that are quoted or, if the key has a unit suffix, include a unit.
 
 /// A quantity and its units. Sizes are multiples of the smallest unit.
 struct Measure {
-    /// A key's suffix, the size of its unit, and the unit's name.
+    /// Key suffixes, each with the size and name of its unit.
     keys: &'static [(&'static str, i128, &'static str)],
-    /// The suffixes of numbers, in lower case.
+    /// Value suffixes in lowercase, with the size of their unit.
     units: &'static [(&'static [&'static str], i128)],
 }
 
@@ -24,7 +24,7 @@ const MEASURES: [Measure; 3] = [
             (&["d", "day", "days"], 86_400_000_000),
         ],
     },
-    // Not kB, MB and GB, which are thousands to some and 1024 to others.
+    // kB, MB and GB are not accepted, because they can mean powers of either 1000 or 1024.
     Measure {
         keys: &[("_kib", 1, "KiB"), ("_mib", 1 << 10, "MiB")],
         units: &[
@@ -45,21 +45,21 @@ const MEASURES: [Measure; 3] = [
     },
 ];
 
-/// The unit in the name of a key.
+/// The unit given by a key's suffix.
 struct Unit {
     measure: &'static Measure,
     size: i128,
     name: &'static str,
 }
 
-/// The unit in which a key such as `idle_timeout_s` counts: `seconds`.
+/// Returns the name of a key's unit, such as `seconds` for `idle_timeout_s`.
 #[must_use]
 pub fn unit_of(key: &str) -> Option<&'static str> {
     unit(key).map(|unit| unit.name)
 }
 
 fn unit(key: &str) -> Option<Unit> {
-    // A rate has no unit of its own: `connections_per_s`.
+    // A rate such as `connections_per_s` ends in `_s` but is not a duration.
     if key.ends_with("_per_s") {
         return None;
     }
@@ -69,7 +69,7 @@ fn unit(key: &str) -> Option<Unit> {
     })
 }
 
-/// Whether `key` is `name` with a unit suffix.
+/// Returns whether `key` is `name` followed by a unit suffix.
 pub(super) fn has_unit(key: &str, name: &str) -> bool {
     let unit = key.strip_prefix(name);
     unit.is_some_and(|unit| {
@@ -77,7 +77,7 @@ pub(super) fn has_unit(key: &str, name: &str) -> bool {
     })
 }
 
-/// Parses `text` as a number in the unit of this key.
+/// Parses `text` as an integer in the unit of `key`.
 pub(super) fn read(key: &str, text: &str) -> Result<i128, String> {
     if let Ok(number) = text.trim().parse() {
         return Ok(number);
@@ -85,21 +85,21 @@ pub(super) fn read(key: &str, text: &str) -> Result<i128, String> {
     let Some(Unit { measure, size, name }) = unit(key) else {
         return match sum(text, &[], 1) {
             Some((number, divisor)) if number % divisor == 0 => Ok(number / divisor),
-            Some(_) => Err(format!("{} is no whole number", text.trim())),
-            None => Err(format!("\"{text}\" is no whole number; write it in digits alone")),
+            Some(_) => Err(format!("{} is not an integer", text.trim())),
+            None => Err(format!("\"{text}\" is not an integer; use digits only")),
         };
     };
     match sum(text, measure.units, size) {
         Some((number, divisor)) if number % (divisor * size) == 0 => Ok(number / (divisor * size)),
-        Some(_) => Err(format!("{} is no whole number of {name}", text.trim())),
-        None => Err(format!("\"{text}\" is no number of {name}; write it in digits alone")),
+        Some(_) => Err(format!("{} is not a whole number of {name}", text.trim())),
+        None => Err(format!("\"{text}\" is not a valid number of {name}; use digits only")),
     }
 }
 
-/// Sums terms such as `1h 30min`, as a numerator and a denominator. A number without a unit has the
-/// size `default_size`.
+/// Sums terms such as `1h 30min` and returns the result as a numerator and a denominator. A number without a unit is
+/// multiplied by `default_size`.
 fn sum(text: &str, units: &[(&[&str], i128)], default_size: i128) -> Option<(i128, i128)> {
-    // Limits the decimals, so that the sum cannot overflow.
+    // Limit the number of decimal digits so that the sum cannot overflow.
     const DIVISOR: i128 = 1_000_000_000;
     let mut rest = text.trim();
     let mut sum: i128 = 0;
@@ -159,16 +159,16 @@ mod tests {
     #[test]
     fn inexact_values_are_rejected_with_the_unit() {
         for (key, text, message) in [
-            ("idle_timeout_s", "1500ms", "1500ms is no whole number of seconds"),
-            ("weight", "0.5", "0.5 is no whole number"),
-            ("port", "https", "\"https\" is no whole number"),
-            ("port", "80s", "\"80s\" is no whole number"),
-            ("connections_per_s", "2m", "\"2m\" is no whole number"),
-            ("check_every_ms", "soon", "\"soon\" is no number of milliseconds"),
-            ("check_every_ms", "1 2s", "is no number of milliseconds"),
-            ("check_every_ms", "", "is no number of milliseconds"),
-            ("buffer_mib", "512MB", "\"512MB\" is no number of MiB"),
-            ("idle_timeout_s", "99999999999999999999999999d", "is no number of seconds"),
+            ("idle_timeout_s", "1500ms", "1500ms is not a whole number of seconds"),
+            ("weight", "0.5", "0.5 is not an integer"),
+            ("port", "https", "\"https\" is not an integer"),
+            ("port", "80s", "\"80s\" is not an integer"),
+            ("connections_per_s", "2m", "\"2m\" is not an integer"),
+            ("check_every_ms", "soon", "\"soon\" is not a valid number of milliseconds"),
+            ("check_every_ms", "1 2s", "is not a valid number of milliseconds"),
+            ("check_every_ms", "", "is not a valid number of milliseconds"),
+            ("buffer_mib", "512MB", "\"512MB\" is not a valid number of MiB"),
+            ("idle_timeout_s", "99999999999999999999999999d", "is not a valid number of seconds"),
         ] {
             let error = read(key, text).unwrap_err();
             assert!(error.contains(message), "{key} = {text}: {error}");

@@ -1,11 +1,11 @@
-//! A key that may have one value or a list of them.
+//! Support for keys that accept either a single value or a list.
 
 use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, SeqAccess, Visitor};
 
-/// This name makes the deserializer wrap a single value in a list.
+/// A newtype name that makes the deserializer wrap a single value in a list.
 pub(super) const NAME: &str = "one or more";
 
 /// One value, or a list of values.
@@ -30,7 +30,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Values<T> {
     type Value = OneOrMore<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value, or a list of such")
+        f.write_str("a value or a list of values")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {

@@ -1,4 +1,4 @@
-//! What is wrong with a text, in words for the person who wrote it.
+//! Collects and formats user-facing errors for a TOML document.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -8,13 +8,13 @@ use serde::de::{Expected, Unexpected};
 
 use super::{Advice, StrictError, line_index::LineIndex};
 
-/// The number of errors or warnings that are listed individually for one file.
+/// Maximum number of errors or warnings listed for one file.
 pub const MAX_MESSAGES: usize = 1000;
 
-/// The problems found so far, with their offsets into the text, and the advice for keys.
+/// The errors found so far with their byte offsets, and the source of per-key hints.
 pub(super) struct Problems {
     list: RefCell<Vec<(usize, String)>>,
-    /// Whether a key was unknown. It may be a misspelling of a missing one.
+    /// Whether an unknown key was seen. It may be a misspelling of a key that is reported as missing.
     unknown_key: Cell<bool>,
     advice: Advice,
 }
@@ -24,7 +24,7 @@ impl Problems {
         Self { list: RefCell::default(), unknown_key: Cell::new(false), advice }
     }
 
-    /// Notes what is wrong with the value of a key; reading goes on, to find the rest.
+    /// Records an invalid value. Parsing continues so that all errors are found.
     pub(super) fn value(&self, path: &str, at: usize, message: &str) {
         let advice = self.advice(path).map_or(String::new(), |advice| format!("; {advice}"));
         self.push(at, format!("`{path}`: {message}{advice}"));
@@ -40,18 +40,18 @@ impl Problems {
         if list.len() < MAX_MESSAGES {
             list.push((at, message));
         } else if list.len() == MAX_MESSAGES {
-            // It sorts last.
+            // The maximum offset sorts this message last.
             list.push((usize::MAX, "too many errors; fix the ones above to see the rest".into()));
         }
     }
 
-    /// The advice for a key, by its path with or without indices.
+    /// Returns the hint for a key path, ignoring any indices.
     pub(super) fn advice(&self, path: &str) -> Option<&'static str> {
         let names = path.split('.').map(|name| name.split('[').next().unwrap_or_default());
         (self.advice)(&names.collect::<Vec<_>>().join("."))
     }
 
-    /// The value, if nothing is wrong with it.
+    /// Returns the value if there were no errors, or else the errors sorted by offset.
     pub(super) fn finish<T>(self, result: Result<T, Error>) -> Result<T, Vec<(usize, String)>> {
         let mut list = self.list.take();
         match result {
@@ -71,7 +71,7 @@ impl Problems {
     }
 }
 
-/// The problems with their lines. Control characters are escaped.
+/// Prefixes each error with its source name and line number, and escapes control characters.
 pub(super) fn report(problems: Vec<(usize, String)>, text: &str, source_name: &str) -> StrictError {
     let index = LineIndex::new(text);
     let line = |(at, message): (usize, String)| {
@@ -89,12 +89,12 @@ pub(super) fn escape(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// An error that propagates upward. The innermost node adds its position.
+/// A deserialization error. The innermost node adds its position as the error propagates.
 #[derive(Debug)]
 pub(super) struct Error {
     message: String,
     offset: Option<usize>,
-    /// The key that is not there.
+    /// The name of the missing key, if that is the cause.
     missing: Option<&'static str>,
 }
 
@@ -144,17 +144,17 @@ impl serde::de::Error for Error {
             Unexpected::Str(value) => format!("\"{value}\""),
             Unexpected::Seq => "a list".into(),
             Unexpected::Map => "a table".into(),
-            _ => "this".into(),
+            _ => "another type".into(),
         };
         let expected = match expected.to_string().as_str() {
             "f32" | "f64" => "a number".to_owned(),
-            "a string" => "text in quotes".into(),
+            "a string" => "a quoted string".into(),
             "a map" => "a table".into(),
             "a sequence" => "a list".into(),
             words if words.starts_with("struct ") => "a table".into(),
             words => words.to_owned(),
         };
-        Self::new(format!("{found} does not fit; expected {expected}"))
+        Self::new(format!("expected {expected}, found {found}"))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {

@@ -61,25 +61,28 @@ fn unknown_keys_report_line_path_and_suggestion() {
 #[test]
 fn unknown_key_without_suggestion_lists_known_keys() {
     let text = "name = 'a'\nport = 1\n[[service]]\nzzz = 2\n";
-    assert_eq!(message(text), "node.toml:4: unknown key `service[0].zzz`; known here: rate_bps");
+    assert_eq!(
+        message(text),
+        "node.toml:4: unknown key `service[0].zzz`; expected one of: rate_bps"
+    );
 }
 
 #[test]
 fn invalid_value_reports_path_and_line() {
     for (text, expected) in [
-        ("name = 'a'\nport = 'x'", "2: `port`: \"x\" is no whole number; write it in digits alone"),
+        ("name = 'a'\nport = 'x'", "2: `port`: \"x\" is not an integer; use digits only"),
         ("name = 'a'\nport = 70000", "2: `port`: 70000 is out of range; expected at most 65535"),
-        ("name = 'a'\nport = [1]", "2: `port`: a list stands where a whole number is expected"),
-        ("name = ['a']\nport = 1", "1: `name`: a list stands where one text is expected"),
+        ("name = 'a'\nport = [1]", "2: `port`: expected an integer, found a list"),
+        ("name = ['a']\nport = 1", "1: `name`: expected a single string, found a list"),
         (
             "name = 'a'\nport = 1\n[[service]]\nrate_bps = -1",
             "4: `service[0].rate_bps`: -1 is out of range; expected 0 or more",
         ),
         (
             "name = 'a'\nport = 1\nservice = ['x']",
-            "3: `service[0]`: text stands where a table with keys is expected",
+            "3: `service[0]`: expected a table, found a string",
         ),
-        ("name = 'a'\nport = 1\nratio = 'x'", "3: `ratio`: \"x\" does not fit; expected a number"),
+        ("name = 'a'\nport = 1\nratio = 'x'", "3: `ratio`: expected a number, found \"x\""),
         (
             "name = 'a'\nport = 1\non = 'yes'",
             "3: `on`: \"yes\" is neither true nor false; write on = true or on = false",
@@ -182,25 +185,25 @@ fn syntax_errors_report_line_and_remedy() {
         ("port = = 1", "extra `=`"),
         (
             "Then start it:",
-            "is neither `key = value` nor a [table]; remove the line, or begin it with #",
+            "expected `key = value` or a [table] header; remove the line, or comment it out with #",
         ),
-        ("...", "is neither `key = value` nor"),
-        ("…", "is neither `key = value` nor"),
-        ("port 5432", "is neither `key = value` nor"),
-        ("port: 5432", "write = in place of the colon: port = …"),
-        ("port = 5432,", "remove what stands behind the value"),
-        ("port = ", "there is no value behind the ="),
-        ("port = 'a' 'b'", "there is more than one value"),
-        ("mode = fast", "text needs quotes, e.g. mode = \"…\""),
-        ("on = True", "write true or false in small letters, e.g. on = true"),
-        ("port = 10.0.0.1", "this is no number; text needs quotes"),
-        ("mode = \"C:\\pong\"", "a backslash has a meaning"),
-        ("mode = \"fast", "this text has no end"),
-        ("name = 'b'", "`name` is there twice in its table; remove one"),
-        ("service = [1,\n\n[labels]\nx = 'y'", "this list has no end; write ] behind it"),
+        ("...", "expected `key = value` or"),
+        ("…", "expected `key = value` or"),
+        ("port 5432", "expected `key = value` or"),
+        ("port: 5432", "use = instead of a colon: port = …"),
+        ("port = 5432,", "unexpected text after the value"),
+        ("port = ", "missing value after ="),
+        ("port = 'a' 'b'", "more than one value"),
+        ("mode = fast", "strings must be quoted, e.g. mode = \"…\""),
+        ("on = True", "write true or false in lowercase, e.g. on = true"),
+        ("port = 10.0.0.1", "invalid number; strings must be quoted"),
+        ("mode = \"C:\\pong\"", "invalid escape"),
+        ("mode = \"fast", "unterminated string"),
+        ("name = 'b'", "duplicate key `name`; remove one"),
+        ("service = [1,\n\n[labels]\nx = 'y'", "unclosed list; add the closing ]"),
         (
             "[labels]\nx = 'y'\n[labels]\nx = 'z'",
-            "[labels] is there twice; join the two, or write [[labels]] each time",
+            "duplicate table [labels]; merge the two, or write [[labels]] for each",
         ),
     ] {
         let text = format!("name = 'a'\n{line}\n");
@@ -307,7 +310,7 @@ fn long_lines_and_many_lines_are_read() {
     let text = format!("name = 'a'\nport = 1\n{}", "[[service]]\n".repeat(100_000));
     let (_, lines) = from_toml_with::<Node>(&text, "x", |_| None).unwrap();
     assert_eq!(lines.of("service[99999]"), 100_002);
-    assert!(message(&"a = b\n".repeat(40_000)).ends_with("39990 more lines are wrong"));
+    assert!(message(&"a = b\n".repeat(40_000)).ends_with("39990 more lines have errors"));
 }
 
 #[test]
@@ -317,5 +320,5 @@ fn documents_that_would_exhaust_memory_are_rejected() {
     let dots = ".".repeat(MAX_ITEMS);
     assert!(from_toml::<Node>(&format!("name = '{dots}' # {dots}\nport = 1"), "x").is_ok());
     let errors = format!("port = 1\n{}", "a = b\n".repeat(MAX_RECOVERED_BYTES / 6));
-    assert_eq!(message(&errors), "node.toml:2: text needs quotes, e.g. a = \"…\"");
+    assert_eq!(message(&errors), "node.toml:2: strings must be quoted, e.g. a = \"…\"");
 }

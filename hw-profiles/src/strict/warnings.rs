@@ -9,14 +9,13 @@ use super::known_keys::{Key, Kind, Shape, known_keys};
 use super::problem::escape;
 use super::{Advice, MAX_MESSAGES};
 
-/// The number of characters that a warning quotes from a line.
+/// Maximum number of characters that a warning quotes from a line.
 const MAX_QUOTED: usize = 60;
 /// Replaces text that is unknown, too long or secret.
 const ELLIPSIS: &str = "…";
 
-/// One message for each line of `text` that the reader ignores, in whole or in part. If the line
-/// starts with a key of `T`, the message suggests the TOML form. Lines beyond [`MAX_MESSAGES`] are
-/// summarized in one last message.
+/// Returns a warning for each line of `text` that the reader ignores in whole or in part. If the line starts with a key
+/// of `T`, the warning suggests the TOML form. Lines beyond [`MAX_MESSAGES`] are summarized in a final warning.
 ///
 /// Each message is a single line that starts with `source_name` and the line number, and is safe
 /// to print on a terminal.
@@ -25,7 +24,7 @@ pub fn warnings<T: DeserializeOwned>(text: &str, source_name: &str, advice: Advi
     let keys = LazyCell::new(known_keys::<T>);
     let warning = |line: usize, message: &str| escape(&format!("{source_name}:{line}: {message}"));
     let mut warnings = Vec::new();
-    // The first and last line that are not listed, and the number of such lines.
+    // The first and last line beyond the limit, and the number of such lines.
     let mut unlisted = None;
     clean_with(text, |line, ignored| {
         if warnings.len() < MAX_MESSAGES {
@@ -62,7 +61,7 @@ fn describe(ignored: &Ignored<'_>, keys: &[Key], advice: Advice) -> String {
     format!("ignored the line \"{line}\", which is not valid TOML; {remedy}")
 }
 
-/// The start of a line. It ends before anything that may be a secret.
+/// Returns the start of a line, truncated before anything that may be a secret.
 fn excerpt(line: &str) -> String {
     let start = &line[..line.char_indices().nth(MAX_QUOTED).map_or(line.len(), |(at, _)| at)];
     let lowercase = start.to_ascii_lowercase();
@@ -76,10 +75,10 @@ fn excerpt(line: &str) -> String {
     }
 }
 
-/// The TOML form of each key with this name, which may include tables: `tcp.ecn`.
+/// Suggests the TOML form of every key that matches `name`, which may be a dotted path such as `tcp.ecn`.
 fn suggestion(name: &str, value: &str, keys: &[Key]) -> Option<String> {
     let suffix = format!(".{name}");
-    // Each form with the tables in which it is valid.
+    // Group the tables by suggested form.
     let mut forms: Vec<(String, Vec<String>)> = Vec::new();
     for key in keys.iter().filter(|key| key.path == name || key.path.ends_with(&suffix)) {
         if let Some(header) = key.header() {

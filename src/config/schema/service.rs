@@ -1,4 +1,4 @@
-//! `[[cluster.service]]`, as it is written.
+//! The schema of `[[cluster.service]]`.
 
 use std::fmt;
 
@@ -6,83 +6,87 @@ use hw_profiles::strict::OneOrMore;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 
-/// `[[cluster.service]]`: what listens, and where.
+/// `[[cluster.service]]`: a service and the ports and addresses on which it listens.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ServiceSection {
     pub name: String,
-    /// `echo`, `discard`, `stream`, `http` or `relay`.
+    /// Type of service: `relay` (to a pool of backends), or the built-in `http`, `echo`, `discard` or `stream`.
     pub kind: String,
     pub port: OneOrMore<Ports>,
-    /// Those of `cluster.vip` at which it listens, without prefix length; all when absent.
+    /// Addresses from `cluster.vip` to listen on, without prefix length. Defaults to all of them.
     #[serde(default)]
     pub vip: OneOrMore<String>,
-    /// Of `http`: the folder whose files are served.
+    /// Directory to serve. It is read at startup and on reload. Required for `http`.
     pub root: Option<String>,
-    /// Of `stream`: `endless` or `requested`.
+    /// Stream length: `endless` (default), or `requested` if the client sends a byte count and a newline. Applies to
+    /// `stream` only.
     pub length: Option<String>,
-    /// Of `stream`: pace in bit/s; unpaced when absent.
+    /// Send rate in bit/s. Unlimited by default. Applies to `stream` only.
     pub rate_bps: Option<u64>,
-    /// Of `stream`: offset of the pattern's first byte.
+    /// Byte offset in the pattern at which the stream starts (default 0). Applies to `stream` only.
     pub seed: Option<u64>,
-    /// Of `http`: whether a folder without `index.html` answers with a list of its files.
+    /// Whether to serve a listing for a directory without `index.html` (default false). Applies to `http` only.
     pub directory_index: Option<bool>,
-    /// Of `http`: whether files are served whose names begin with a dot.
+    /// Whether to serve files whose names begin with a dot (default false). `/.well-known/` is always served. Applies
+    /// to `http` only.
     pub dotfiles: Option<bool>,
-    /// Of `relay`: the pool of servers.
+    /// Name of the pool for clients that match no route. Required for a `relay` without routes.
     pub pool: Option<String>,
-    /// `swmu`, `swfr` or `quorum`: what its packets wait for.
+    /// Commit rule for this service. Packets wait for all in-sync nodes (`swmu`) or a majority of them (`quorum`). With
+    /// `swfr`, which relays cannot use, payload is sent without waiting. Defaults to `cluster.commit.rule`.
     pub commit: Option<String>,
-    /// Hold back small segments while data is in flight (RFC 9293, 3.7.4).
+    /// Whether to delay small segments while data is in flight (Nagle's algorithm, RFC 9293 3.7.4; default false).
     pub nagle: Option<bool>,
-    /// Differentiated Services codepoint of what is sent.
+    /// Differentiated Services codepoint of outgoing packets, 0 (default) to 63.
     pub dscp: Option<u8>,
-    /// `cubic` or `newreno`.
+    /// Congestion control algorithm: `cubic` (default) or `newreno`.
     pub congestion: Option<String>,
-    /// Idle time before the first keepalive probe; no probes when absent.
+    /// Idle time before the first TCP keepalive probe, in seconds. The default is 300 for `relay`, and off otherwise.
     pub keepalive_s: Option<u32>,
-    /// Idle time after which a connection is closed, 0 for never. When absent: 75 for `http`, else
-    /// never.
+    /// Time without progress after which a connection is closed, in seconds. 0 disables the timeout. The default is 75
+    /// for `http`, and 0 otherwise.
     pub idle_timeout_s: Option<u32>,
     pub send_buffer_kib: Option<u32>,
     pub recv_buffer_kib: Option<u32>,
-    /// Half-open connections that may wait at once.
+    /// Maximum number of half-open connections (default 4096). Beyond that, each new one evicts the oldest.
     pub backlog: Option<u32>,
-    /// Half-open connections from which on SYNs are answered with cookies.
+    /// Number of half-open connections at which SYN cookies are enabled: 0 for always, `backlog` or more for never. The
+    /// default is 1024 or a quarter of `backlog`, whichever is less.
     pub syn_cookies_above: Option<u32>,
-    /// Connections at once.
+    /// Maximum number of concurrent connections, excluding TIME-WAIT. Unlimited by default.
     pub max_connections: Option<u32>,
-    /// Memory that its connections' buffers may take together.
+    /// Maximum total memory for the service's send and receive buffers, in MiB. Unlimited by default.
     pub max_buffer_mib: Option<u32>,
-    /// New connections in each second.
+    /// Maximum number of new connections per second. Unlimited by default.
     pub connections_per_s: Option<u32>,
-    /// New connections at once after a pause; as many as in a second when absent.
+    /// Maximum burst of new connections. Defaults to `connections_per_s`.
     pub connections_burst: Option<u32>,
-    /// `drop` or `reset`: what becomes of a client beyond a limit, or of one that may not come.
+    /// Action for a client that exceeds a limit or is denied: `drop` (default) ignores it, and `reset` sends a RST.
     pub at_limit: Option<String>,
     #[serde(default)]
     pub log_connections: LogConnections,
-    /// Networks whose clients may come; all when absent.
+    /// Addresses and networks from which clients may connect. By default, all are allowed.
     #[serde(default)]
     pub allow: OneOrMore<String>,
-    /// Networks whose clients may not.
+    /// Addresses and networks from which clients may not connect. Takes precedence over `allow`.
     #[serde(default)]
     pub deny: OneOrMore<String>,
-    /// Of `relay`: networks of proxies in front, which name their clients in a PROXY header.
+    /// Addresses and networks of downstream proxies, which must send a PROXY protocol header. Applies to `relay` only.
     #[serde(default)]
     pub proxy_from: OneOrMore<String>,
-    /// Of `relay`: pools for TLS clients that ask for a certain server.
+    /// Routes that select a pool by TLS server name (SNI). Applies to `relay` only.
     #[serde(default, rename = "route")]
     pub routes: Vec<RouteSection>,
 }
 
-/// `[[cluster.service.route]]`: a pool for certain server names.
+/// `[[cluster.service.route]]`: sends TLS clients that request one of the given server names to a pool.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RouteSection {
     pub server_name: OneOrMore<String>,
     pub pool: String,
 }
 
-/// A port or a range of them, as it is written: `5432` or `"50000-50100"`.
+/// An unparsed port or port range: `5432` or `"50000-50100"`.
 #[derive(Debug, Clone)]
 pub struct Ports(pub String);
 
@@ -108,13 +112,13 @@ impl<'de> Deserialize<'de> for Ports {
     }
 }
 
-/// Which connections get a line in the node's log when they have ended.
+/// Which connections are logged when they end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LogConnections {
     #[default]
     None,
     All,
-    /// Not those that a client closes without sending data.
+    /// All connections except those that the client closes without exchanging data.
     WithBytes,
 }
 

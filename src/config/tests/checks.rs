@@ -1,4 +1,4 @@
-//! Health checks as they are written, compared and reloaded.
+//! Tests for parsing, comparing and reloading health checks.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use super::super::{
 };
 use super::{GOOD, assert_contains};
 
-/// A relay whose pool has these lines more.
+/// Parses a configuration with a relay whose pool has the additional `keys`.
 fn checked(keys: &str) -> Result<NodeConfig, ConfigError> {
     let head = "[[cluster.service]]\nname = \"echo\"";
     let tables = format!(
@@ -27,7 +27,7 @@ fn kind(keys: &str) -> CheckKind {
     checked(keys).unwrap().cluster.checks.remove(0).kind
 }
 
-/// What nodes compare of it.
+/// Returns the manifest lines for the health check.
 fn lines(keys: &str) -> Vec<String> {
     let manifest = checked(keys).unwrap().manifest();
     let lines = manifest.text().lines().filter(|line| line.starts_with("cluster.check"));
@@ -48,11 +48,11 @@ fn database_checks_require_a_user() {
         ("check = \"mysql\"", ["check_user", "missing", "without a password"]),
         (
             "check = \"postgres\"\ncheck_user = \"a\\u0000\"",
-            ["check_user", "no user", "\"holdfast\""],
+            ["check_user", "invalid user name", "\"holdfast\""],
         ),
         (
             "check = \"redis\"\ncheck_user = \"a\"",
-            ["check_user", "no such key", "\"mysql\" or \"postgres\""],
+            ["check_user", "does not apply", "\"mysql\" or \"postgres\""],
         ),
     ] {
         assert_contains(&checked(keys).unwrap_err().to_string(), &words);
@@ -75,7 +75,7 @@ fn https_accepts_any_certificate_without_a_ca_file() {
     let file = |path: &Path| format!("check_ca_file = \"{}\"", path.display());
     assert!(matches!(trust(&file(&good)), Some(Trust::Authorities(_))));
     for (keys, words) in [
-        (file(&bad), ["check_ca_file", "bad.pem", "expected PEM"]),
+        (file(&bad), ["check_ca_file", "bad.pem", "expected a PEM file"]),
         ("check_ca_file = \"no.pem\"".to_owned(), ["/etc/holdfast/no.pem", "No such file", "PEM"]),
         ("check_host = \"a/b\"".to_owned(), ["check_host", "a/b", "db.example.org"]),
     ] {
@@ -104,7 +104,7 @@ fn payload_is_a_byte_list_or_utf8_string() {
     );
 }
 
-/// Nodes of the release before compare this text during an upgrade.
+/// Nodes running the previous release compare these lines during an upgrade.
 #[test]
 fn check_manifest_matches_the_previous_release() {
     let common = |rest: &[&str]| {

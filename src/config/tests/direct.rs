@@ -1,4 +1,4 @@
-//! Pools whose servers answer clients themselves.
+//! Tests for pools with direct server return.
 
 use super::relays::{backend_table, with_relay};
 use super::{ConfigError, NodeConfig, assert_contains};
@@ -15,10 +15,10 @@ fn direct_pool_accepts_backends_on_the_lan() {
     let pool = &config.pools[0];
     assert_eq!((pool.forward, pool.direct, pool.can_relay()), (true, true, false));
     let service = config.services.iter().find(|service| service.name == "db").unwrap();
-    assert!(!service.uses_cookies(), "nobody could go on from one");
+    assert!(!service.uses_cookies(), "a direct pool cannot relay a connection opened by a cookie");
 }
 
-/// Nodes of the last release do not know it.
+/// The previous release does not know the `direct` setting.
 #[test]
 fn manifest_mentions_direct_only_for_direct_pools() {
     let backends = backend_table("pg1", "10.77.0.11:5432", "");
@@ -41,11 +41,16 @@ fn invalid_direct_pools_are_rejected() {
             "",
             "",
             &backend_table("pg1", "db.example.org", ""),
-            ["goes by a name", "server's address"],
+            ["uses a host name", "backend's IP address"],
         ),
-        ("", "proxy_header = \"v2\"", &good, ["clients' own packets", "remove proxy_header"]),
-        ("", "source = [\"10.77.0.100\"]", &good, ["is at 10.77.0.100", "vip of the service"]),
-        ("syn_cookies_above = 9", "", &good, ["answer clients themselves", "add source"]),
+        ("", "proxy_header = \"v2\"", &good, ["clients' original packets", "remove proxy_header"]),
+        ("", "source = [\"10.77.0.100\"]", &good, ["listens on 10.77.0.100", "the service's vip"]),
+        (
+            "syn_cookies_above = 9",
+            "",
+            &good,
+            ["reply directly to clients", "set the pool's source"],
+        ),
     ] {
         let error = with_direct(service, pool, backends).unwrap_err().to_string();
         assert_contains(&error, &words);

@@ -1,4 +1,4 @@
-//! Several groups.
+//! Tests for clusters with several groups.
 
 use super::super::{
     ConfigError, NodeConfig,
@@ -19,7 +19,7 @@ name = "db"
 backend = [{ name = "one", address = "10.77.0.11:5432", max_connections = 101 }]
 "#;
 
-/// The good file with more addresses, and more keys in `[cluster]` and `[node]`.
+/// Parses the base configuration with additional VIPs and additional keys in `[cluster]` and `[node]`.
 fn file(vips: &str, cluster: &str, node: &str) -> Result<NodeConfig, ConfigError> {
     let text = GOOD.replace("100/24\"]", &format!("100/24\"{vips}]\n{cluster}"));
     read(&text.replace("[node]", &format!("[node]\n{node}")))

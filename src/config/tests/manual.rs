@@ -1,4 +1,4 @@
-//! The manual has every key, in the section where a reader looks for it.
+//! Checks that the manual documents every key in the appropriate section.
 
 use serde::de::value::Error;
 use serde::de::{Deserialize, Deserializer, Error as _, Visitor};
@@ -10,7 +10,7 @@ use super::super::schema::{
     RegisterSection, RouteSection, ServiceSection, TcpSection,
 };
 
-/// Fails with the names of the fields that a section asks for.
+/// A deserializer that returns a struct's field names as its error message.
 struct Fields;
 
 impl<'de> Deserializer<'de> for Fields {
@@ -26,7 +26,7 @@ impl<'de> Deserializer<'de> for Fields {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(Error::custom("no struct"))
+        Err(Error::custom("not a struct"))
     }
 
     forward_to_deserialize_any! {
@@ -35,9 +35,10 @@ impl<'de> Deserializer<'de> for Fields {
     }
 }
 
-/// A section's keys that `text` does not name. They may stand behind the name of their table.
+/// Returns the keys of section `T` that `text` does not mention, either alone or prefixed with a table name.
 fn missing<'de, T: Deserialize<'de>>(text: &str) -> Vec<String> {
-    let fields = T::deserialize(Fields).err().expect("it wants fields").to_string();
+    let fields =
+        T::deserialize(Fields).err().expect("`Fields` always returns an error").to_string();
     let names =
         |key: &str| ["`", "."].iter().any(|before| text.contains(&format!("{before}{key}`")));
     fields.split(' ').filter(|key| !names(key)).map(str::to_owned).collect()
@@ -54,7 +55,7 @@ fn manual_has_every_key() {
     };
     let tables = ["tcp", "commit", "per_source", "service", "pool"];
     let cluster = missing::<ClusterSection>(section("## [cluster]"));
-    assert_eq!(cluster, tables, "these have sections of their own");
+    assert_eq!(cluster, tables, "these tables have their own sections");
     let ports = section("### [node.lan], [node.link]");
     let node = missing::<NodeSection>(section("## [node]"));
     assert_eq!(node, ["lan", "link"]);
@@ -74,6 +75,6 @@ fn manual_has_every_key() {
         ("metrics", missing::<MetricsSection>(section("## [admin], [log], [metrics]"))),
         ("log", missing::<LogSection>(section("## [admin], [log], [metrics]"))),
     ] {
-        assert!(missing.is_empty(), "docs/ say nothing of {missing:?} in [{table}]");
+        assert!(missing.is_empty(), "keys {missing:?} of [{table}] are not documented in docs/");
     }
 }

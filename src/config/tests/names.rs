@@ -1,4 +1,4 @@
-//! Valid forms of a server's `address`, and several servers of one name.
+//! Tests for backend address formats, and for host names that expand to several backends.
 
 use engine::config::BackendConfig;
 
@@ -35,7 +35,10 @@ fn malformed_address_is_rejected() {
     let invalid =
         ["db:", "db:0", "db:+1", "10.0.5:5432", "10.0.5.300:5432", "a..b:1", ":1", "", ".", "a.."];
     for invalid in invalid {
-        assert_rejected(&backend_table("pg1", invalid, ""), &["no address", "db.example.org:5432"]);
+        assert_rejected(
+            &backend_table("pg1", invalid, ""),
+            &["invalid backend address", "db.example.org:5432"],
+        );
     }
     let same = backend_table("pg1", "db.example.org:1", "")
         + &backend_table("pg2", "db.example.org.:1", "");
@@ -55,7 +58,7 @@ fn url_or_bare_ipv6_address_gets_a_suggestion() {
     ] {
         assert_rejected(
             &backend_table("pg1", invalid, ""),
-            &["backend[0].address", "no address of a server", suggestion],
+            &["backend[0].address", "invalid backend address", suggestion],
         );
     }
 }
@@ -65,10 +68,7 @@ fn localhost_and_loopback_are_rejected() {
     for name in
         ["localhost:5432", "LocalHost.:5432", "db.localhost:5432", "127.0.0.1:5432", "0.1.2.3:5432"]
     {
-        assert_rejected(
-            &backend_table("pg1", name, ""),
-            &["no address by which another host is reached"],
-        );
+        assert_rejected(&backend_table("pg1", name, ""), &["not the address of a remote host"]);
     }
 }
 
@@ -101,7 +101,10 @@ fn host_name_may_expand_to_several_backends() {
     for (backends, words) in [
         (backend_table("web", name, "servers = 0"), ["backend[0].servers", "1 to 64"]),
         (backend_table("web", name, "servers = 65"), ["backend[0].servers", "1 to 64"]),
-        (backend_table("web", "10.0.5.9:80", "servers = 2"), ["backend[0].address", "one address"]),
+        (
+            backend_table("web", "10.0.5.9:80", "servers = 2"),
+            ["backend[0].address", "a single address"],
+        ),
         (backend_table(&"w".repeat(31), name, "servers = 2"), ["backend[0].name", "1 to 32"]),
         (
             backend_table("web", name, "servers = 2") + &backend_table("web-2", "10.0.5.9:80", ""),
@@ -116,7 +119,7 @@ fn host_name_may_expand_to_several_backends() {
     }
 }
 
-/// Nodes of the release before compare it.
+/// Nodes running the previous release compare the manifest during an upgrade.
 #[test]
 fn single_backend_manifest_is_unchanged() {
     let text = |more| {

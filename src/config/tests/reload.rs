@@ -1,4 +1,4 @@
-//! What a running node takes from its file.
+//! Tests for the settings that a reload can change.
 
 use super::super::{reload::non_reloadable_changes, testing::with};
 

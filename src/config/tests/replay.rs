@@ -1,4 +1,4 @@
-//! Pools with replay.
+//! Tests for pools with replay.
 
 use engine::config::Replay;
 
@@ -40,7 +40,7 @@ fn only_non_default_options_are_in_the_manifest() {
 fn invalid_replay_settings_are_rejected() {
     for (keys, words) in [
         ("replay = \"tls\"", ["\"tls\"", "true, false, \"http\" or \"plain\""]),
-        ("replay = true\nforward = true", ["not kept", "remove forward or replay"]),
+        ("replay = true\nforward = true", ["not buffered", "remove forward or replay"]),
         (
             "replay = \"plain\"\nreplay_validators = false",
             ["no effect", "remove replay_validators"],

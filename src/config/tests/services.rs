@@ -1,9 +1,9 @@
-//! Where services listen, and which of their connections are logged.
+//! Tests for service ports, addresses and connection logging.
 
 use super::super::{format_listeners, testing::GOOD};
 use super::{ConfigError, NodeConfig, assert_contains, read};
 
-/// [`GOOD`] with two addresses of each IP version, and these lines in place of its services.
+/// Parses [`GOOD`] with two VIPs of each IP version, and with its services replaced by `services`.
 fn with_services(services: &str) -> Result<NodeConfig, ConfigError> {
     let (head, rest) = GOOD.split_once("[[cluster.service]]").unwrap();
     let node = &rest[rest.find("[node]").unwrap()..];
@@ -47,7 +47,7 @@ fn services_may_share_a_port_at_different_addresses() {
         let keys = format!("port = 1\nvip = \"{invalid}\"");
         let other = "port = 1\nvip = \"10.77.0.101/24\"";
         let message = error_with(&[service("a", &keys), service("b", other)]);
-        let words = ["service[0].vip", invalid, "one of cluster.vip, without prefix length"];
+        let words = ["service[0].vip", invalid, "an address in cluster.vip, without prefix length"];
         assert_contains(&message, &words);
         assert_eq!(message.lines().count(), 2, "{message}");
     }
@@ -71,7 +71,7 @@ fn service_has_one_port_a_range_or_a_list() {
     }
 }
 
-/// Running nodes of the release before compare this text.
+/// Nodes running the previous release compare the manifest during an upgrade.
 #[test]
 fn manifest_is_unchanged_without_the_new_keys() {
     let basic = with_services(&service("a", "port = 7\nlog_connections = true")).unwrap();
@@ -97,13 +97,19 @@ fn relays_reserve_source_ports() {
     let relay = service("db", "port = \"20000-52767\"\npool = \"pg\"").replace("echo", "relay");
     let pool = "[[cluster.pool]]\nname = \"pg\"\n[[cluster.pool.backend]]\nname = \"pg1\"\n\
                 address = \"10.77.0.20:5432\"\n";
-    assert!(with_services(&format!("{relay}{pool}")).is_ok(), "all go to the port of the server");
+    assert!(
+        with_services(&format!("{relay}{pool}")).is_ok(),
+        "exactly 32768 ports must be accepted"
+    );
     let one_more = service("more", "port = 7\nvip = \"fd77::101\"");
     let message = error_with(&[relay, one_more.clone(), pool.to_owned()]);
     assert_contains(&message, &["32769 ports of fd77::101", "at most 32768", "relay"]);
     assert_eq!(message.lines().count(), 1, "{message}");
     let without = service("all", "port = \"8-65535\"");
-    assert!(with_services(&format!("{without}{one_more}")).is_ok(), "echo needs no servers");
+    assert!(
+        with_services(&format!("{without}{one_more}")).is_ok(),
+        "the limit applies only if there is a relay"
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Large configurations.
+//! Tests for large configurations.
 
 use hw_profiles::strict::MAX_MESSAGES;
 

@@ -1,4 +1,4 @@
-//! `node.toml` as people type it: each form is taken, or its message says what to write.
+//! Tests `node.toml` with common variations and mistakes. Each must be accepted or produce a helpful error.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use hw_profiles::strict::read_text;
 use super::super::{load, load_strict, parse, testing::GOOD, witness};
 use super::{ConfigError, NodeConfig, read};
 
-/// Lines that begin with `#` are places where more keys may go.
+/// Lines that begin with `#` mark where tests can insert keys.
 const BASE: &str = r#"[cluster]
 name = "books"
 secret = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
@@ -48,17 +48,17 @@ lan = "10.77.0.2"
 link = "10.78.0.2"
 "#;
 
-/// What becomes of a form.
+/// The expected result of parsing a variation.
 enum Outcome {
     Accepted,
-    /// Refused, with these words.
+    /// Rejected with an error that contains these strings.
     Rejected(&'static [&'static str]),
-    /// Taken, or refused with these words.
+    /// Either accepted, or rejected with an error that contains these strings.
     Either(&'static [&'static str]),
 }
 use Outcome::{Accepted, Either, Rejected};
 
-/// A text in [`BASE`], what someone types in its place, and the outcome.
+/// A fragment of [`BASE`], its replacement, and the expected outcome.
 type Case = (&'static str, &'static str, Outcome);
 
 const PORT: &str = "port = 5432";
@@ -68,10 +68,10 @@ const BACKEND_IN_TABLES: &str =
     "[[cluster.pool.backend]]\nname = \"pg1\"\naddress = \"10.77.0.21:5432\"";
 
 const SYNTAX: &[Case] = &[
-    (PORT, "port = 5432,", Rejected(&[":9: ", "remove what stands behind the value"])),
+    (PORT, "port = 5432,", Rejected(&[":9: ", "unexpected text after the value"])),
     (PORT, "port: 5432", Rejected(&[":9: ", "port = …"])),
-    (PORT, "port 5432", Rejected(&[":9: ", "neither `key = value` nor"])),
-    ("\"pg1\"", "pg1", Rejected(&[":18: ", "needs quotes", "name = \"…\""])),
+    (PORT, "port 5432", Rejected(&[":9: ", "expected `key = value` or"])),
+    ("\"pg1\"", "pg1", Rejected(&[":18: ", "must be quoted", "name = \"…\""])),
     ("\"pg1\"", "“pg1”", Accepted),
     ("#pool", "check = \"expect\"\ncheck_expect = \"C:\\pong\"", Rejected(&[":16: ", "backslash"])),
     (
@@ -98,7 +98,7 @@ const TABLES: &[Case] = &[
     (
         "#node",
         "[cluster.pool]\nname = \"x\"",
-        Rejected(&["[cluster.pool] is there twice", "[[cluster.pool]]"]),
+        Rejected(&["duplicate table [cluster.pool]", "[[cluster.pool]]"]),
     ),
     ("[[cluster.pool]]", "[[pool]]", Rejected(&[":13: unknown key `pool`", "[[cluster.pool]]"])),
     (
@@ -132,7 +132,7 @@ const TABLES: &[Case] = &[
         "servers = [\"10.77.0.21:5432\"]",
         Rejected(&["servers", "backend = [{ name ="]),
     ),
-    (BACKEND_IN_TABLES, "", Rejected(&[":13: cluster.pool[0].backend: ", "0 servers"])),
+    (BACKEND_IN_TABLES, "", Rejected(&[":13: cluster.pool[0].backend: ", "0 backends"])),
     ("name = \"pg1\"\n", "", Rejected(&[":17: `cluster.pool[0].backend[0].name` is missing"])),
     ("[[cluster.pool]]\nname = \"pg\"\n", "", Rejected(&["cluster"])),
 ];
@@ -152,9 +152,13 @@ const SERVICES: &[Case] = &[
         "[[cluster.service]]\nname = \"db2\"\nkind = \"echo\"\nport = 5432",
         Rejected(&["cluster.service[1]", "\"db\""]),
     ),
-    ("pool = \"pg\"", "pool = \"PG\"", Rejected(&[":10: ", "no pool \"PG\"", "\"pg\""])),
-    ("kind = \"relay\"", "kind = \"tcp\"", Rejected(&[":8: ", "\"tcp\" is unknown", "\"relay\""])),
-    ("kind = \"relay\"", "kind = \"proxy\"", Rejected(&["\"proxy\" is unknown", "\"relay\""])),
+    ("pool = \"pg\"", "pool = \"PG\"", Rejected(&[":10: ", "unknown pool \"PG\"", "\"pg\""])),
+    (
+        "kind = \"relay\"",
+        "kind = \"tcp\"",
+        Rejected(&[":8: ", "unknown value \"tcp\"", "\"relay\""]),
+    ),
+    ("kind = \"relay\"", "kind = \"proxy\"", Rejected(&["unknown value \"proxy\"", "\"relay\""])),
     (
         "kind = \"relay\"\n",
         "",
@@ -167,7 +171,7 @@ const SERVICES: &[Case] = &[
     (
         "#service",
         "idle_timeout_s = \"1500ms\"",
-        Rejected(&["1500ms is no whole number of seconds"]),
+        Rejected(&["1500ms is not a whole number of seconds"]),
     ),
     ("#service", "maxconn = 100", Rejected(&["maxconn", "max_connections"])),
     ("#service", "keepalive = true", Rejected(&["keepalive`", "keepalive_s"])),
@@ -180,7 +184,7 @@ const SERVICES: &[Case] = &[
         Rejected(&[":11: ", "allow", "write a list: [\"10.0.0.0/8\", \"192.168.0.0/16\"]"]),
     ),
     ("#service", "proxy_from = \"0.0.0.0/0\"", Accepted),
-    ("#service", "proxy_from = \"any\"", Rejected(&["\"any\" is no network", "10.0.0.0/8"])),
+    ("#service", "proxy_from = \"any\"", Rejected(&["invalid network \"any\"", "10.0.0.0/8"])),
 ];
 
 const ROUTES: &[Case] = &[
@@ -192,12 +196,12 @@ const ROUTES: &[Case] = &[
     (
         "#service",
         "route = { server_name = \"*\", pool = \"pg\" }",
-        Rejected(&[":11: ", "server_name", "pool is for everybody else"]),
+        Rejected(&[":11: ", "server_name", "pool handles all other clients"]),
     ),
     (
         "#service",
         "route = { server_name = \"https://a.example.org\", pool = \"pg\" }",
-        Rejected(&["server_name", "write the name alone"]),
+        Rejected(&["server_name", "write only the host name"]),
     ),
     (
         "#service",
@@ -221,7 +225,7 @@ const CHECKS: &[Case] = &[
     (
         "#pool",
         "check = true",
-        Rejected(&[":15: cluster.pool[0].check: \"true\" is unknown", "\"connect\""]),
+        Rejected(&[":15: cluster.pool[0].check: unknown value \"true\"", "\"connect\""]),
     ),
     ("#pool", "check = \"tcp\"", Either(&["\"tcp\"", "\"connect\""])),
     ("#pool", "check = \"httpchk\"", Rejected(&["\"httpchk\"", "\"http\""])),
@@ -298,19 +302,19 @@ const BACKENDS: &[Case] = &[
     (BACKEND, "tcp://10.77.0.21:5432", Rejected(&["address", ":5432\""])),
     (BACKEND, "10.77.0.21:postgresql", Rejected(&["address", ":5432\""])),
     (BACKEND, "localhost:5432", Either(&["address"])),
-    (BACKEND, "127.0.0.1:5432", Rejected(&["127.0.0.1 is no address"])),
+    (BACKEND, "127.0.0.1:5432", Rejected(&["127.0.0.1 is not the address of a remote host"])),
     (BACKEND, "db:5432", Either(&["address"])),
     (BACKEND, "db.example.org.:5432", Either(&["address"])),
-    (BACKEND, "10.77.0.1:5432", Rejected(&["a node's own", "the server's machine"])),
-    (BACKEND, "10.77.0.2:5432", Rejected(&["a node's own", "the server's machine"])),
-    ("\"pg1\"", "\"pg 1\"", Rejected(&[":18: ", "\"pg 1\" is not a usable name"])),
-    ("\"pg1\"", "\"rack1/pg1\"", Rejected(&["\"rack1/pg1\" is not a usable name"])),
+    (BACKEND, "10.77.0.1:5432", Rejected(&["a node's own", "the backend's machine"])),
+    (BACKEND, "10.77.0.2:5432", Rejected(&["a node's own", "the backend's machine"])),
+    ("\"pg1\"", "\"pg 1\"", Rejected(&[":18: ", "invalid name \"pg 1\""])),
+    ("\"pg1\"", "\"rack1/pg1\"", Rejected(&["invalid name \"rack1/pg1\""])),
     ("#server", "send_proxy = true", Rejected(&["proxy_header = \"v1\""])),
     ("#server", "maxconn = 100", Rejected(&["max_connections"])),
     ("#server", "max_connections = 1", Rejected(&["4 shards", "cluster.shards"])),
     ("#server", "backup = \"yes\"", Rejected(&[":20: ", "write backup = true"])),
     ("#server", "backup = \"true\"", Accepted),
-    ("#server", "weight = 0.5", Rejected(&["0.5 is no whole number", "0 to 256"])),
+    ("#server", "weight = 0.5", Rejected(&["0.5 is not an integer", "0 to 256"])),
     ("#server", "weight = 1000", Rejected(&["weight", "0 to 256"])),
 ];
 
@@ -322,13 +326,13 @@ const NODES: &[Case] = &[
     ("#node", "claim = \"/sbin/claim -v\"", Rejected(&["write a list: [\"/sbin/claim\", …]"])),
 ];
 
-/// The base with one form in it.
+/// Returns [`BASE`] with the first `old` replaced by `new`.
 fn base_with(old: &str, new: &str) -> String {
-    assert!(BASE.contains(old), "{old} is not in the base");
+    assert!(BASE.contains(old), "{old} not found in BASE");
     BASE.replacen(old, new, 1)
 }
 
-/// Words of programmers, which help nobody who writes a file.
+/// Returns whether `message` contains Rust or serde terms, which do not help an operator.
 fn is_jargon(message: &str) -> bool {
     let mut words = message.split(|ch: char| !ch.is_ascii_alphanumeric());
     let types = ["u8", "u16", "u32", "u64", "i64", "f64", "struct", "enum", "sequence", "Section"];
@@ -357,8 +361,10 @@ fn every_case_is_accepted_or_has_a_helpful_error() {
             }
         };
         if !passes {
-            failures
-                .push(format!("{new}\n  -> {}", result.map_or_else(|it| it, |_| "taken".into())));
+            failures.push(format!(
+                "{new}\n  -> {}",
+                result.map_or_else(|it| it, |_| "accepted".into())
+            ));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -386,7 +392,7 @@ fn lenient_forms_equal_strict_forms() {
     }
 }
 
-/// The same words as people, Windows editors and web pages leave them.
+/// Parses the same configuration as saved by Windows editors or pasted from web pages.
 #[test]
 fn encodings_and_pasted_text_are_accepted() {
     let directory = tempfile::tempdir().unwrap();
@@ -403,14 +409,14 @@ fn encodings_and_pasted_text_are_accepted() {
         ("CRLF", BASE.replace('\n', "\r\n").into_bytes()),
         ("CR", BASE.replace('\n', "\r").into_bytes()),
         ("byte order mark", format!("\u{feff}{BASE}").into_bytes()),
-        ("UTF-16, little end first", utf16(u16::to_le_bytes)),
-        ("UTF-16, big end first", utf16(u16::to_be_bytes)),
+        ("UTF-16LE", utf16(u16::to_le_bytes)),
+        ("UTF-16BE", utf16(u16::to_be_bytes)),
         ("typographic quotes", BASE.replace(" \"", " “").replace("\"\n", "”\n").into_bytes()),
         ("German quotes", BASE.replace(" \"", " „").replace("\"\n", "“\n").into_bytes()),
         ("single quotes", BASE.replace(" \"", " ‘").replace("\"\n", "’\n").into_bytes()),
         ("no-break spaces", BASE.replace(' ', "\u{a0}").into_bytes()),
         ("tabs", BASE.replace(" = ", "\t=\t").into_bytes()),
-        ("spaces at the ends", BASE.replace('\n', "  \n").into_bytes()),
+        ("trailing spaces", BASE.replace('\n', "  \n").into_bytes()),
         ("fence", format!("```toml\n{BASE}```\n").into_bytes()),
         ("title", format!("/etc/holdfast/node.toml\n\n{BASE}").into_bytes()),
         ("comment in Latin-1", [b"# f\xfcr\n", BASE.as_bytes()].concat()),
@@ -422,7 +428,7 @@ fn encodings_and_pasted_text_are_accepted() {
         for line_ending in ["\n", "\r\n", "\r"] {
             let text = format!("{BASE}{rest}").replace('\n', line_ending);
             let message = read(text.as_bytes()).unwrap_err().to_string();
-            let expected = "node.toml:39: is neither `key = value` nor a [table]";
+            let expected = "node.toml:39: expected `key = value` or a [table] header";
             assert!(message.contains(expected), "{message}");
         }
     }
@@ -439,7 +445,7 @@ fn invalid_values_report_the_line_of_their_key() {
     let keys = ["cluster.pool[0].backend[0].weight", "cluster.service[0].port", "node.cores"];
     for (key, line) in keys.iter().zip([20, 9, 25]) {
         let expected = format!("/etc/holdfast/node.toml:{line}: {key}: ");
-        assert!(message.contains(&expected), "{expected} is not in {message}");
+        assert!(message.contains(&expected), "{expected} not found in {message}");
     }
     let several = BASE.replace("[peer]", "[[peer]]")
         + "\n[[peer]]\nname = \"c\"\nlan = \"10.77.0.x\"\nlink = \"10.78.0.3\"\n";
@@ -447,7 +453,7 @@ fn invalid_values_report_the_line_of_their_key() {
     assert!(message.contains("node.toml:42: peer[1].lan: "), "{message}");
 }
 
-/// A file of single keys for a profile is typed by people, too.
+/// Profile override files are also written by hand, so they get the same lenient parsing.
 #[test]
 fn profile_file_errors_have_line_numbers() {
     let directory = tempfile::tempdir().unwrap();
@@ -465,11 +471,11 @@ fn profile_file_errors_have_line_numbers() {
     let lines: Vec<_> = message.lines().collect();
     assert_eq!(lines.len(), 2, "{message}");
     assert!(lines[0].contains("node.toml:25: node.profile_file: "), "{message}");
-    assert!(lines[0].contains("site.toml:1: `burst_size`: 1.5 is no whole number"), "{message}");
+    assert!(lines[0].contains("site.toml:1: `burst_size`: 1.5 is not an integer"), "{message}");
     assert!(lines[1].contains("site.toml:3: ") && lines[1].contains("`sleep_us`"), "{message}");
 }
 
-/// Nodes run with such files, where clients of that server wait in vain.
+/// Existing deployments may have such a backend and must still start, although its clients time out.
 #[test]
 fn unroutable_backend_is_rejected_only_by_check() {
     let directory = tempfile::tempdir().unwrap();
@@ -490,7 +496,11 @@ fn unroutable_backend_is_rejected_only_by_check() {
         far.replace("device = \"lan0\"", "device = \"lan0\"\ngateway = \"10.77.0.254\"");
     assert_eq!(refused(&with_gateway), None);
     assert_eq!(refused(&base_with(BACKEND, "db.example.org:5432")), None);
-    assert_eq!(refused(&far.replace("10.77.0.100/24", "10.79.0.100/24")), None, "on the same wire");
+    assert_eq!(
+        refused(&far.replace("10.77.0.100/24", "10.79.0.100/24")),
+        None,
+        "the backend is in the VIP's network"
+    );
     assert_eq!(refused(BASE), None);
 }
 

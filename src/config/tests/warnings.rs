@@ -1,4 +1,4 @@
-//! Warnings about ignored lines.
+//! Tests for warnings about ignored lines.
 
 use std::{fs, path::Path};
 

@@ -12,7 +12,7 @@ const I350: &str = "8086:1521";
 const X710: &str = "8086:1572";
 const GVE: &str = "1ae0:0042";
 
-/// A machine with so many cores, a kernel with `uio_pci_generic`, and no IOMMU.
+/// A mock machine with the given cores, a kernel with `uio_pci_generic`, and no IOMMU.
 struct Machine(tempfile::TempDir);
 
 impl Machine {
@@ -37,7 +37,7 @@ impl Machine {
         fs::write(path, text).unwrap();
     }
 
-    /// An interface; its `carrier` is "1", "0", or nothing while it is down.
+    /// Adds an interface. `carrier` is "1", "0", or empty if the interface is down.
     fn interface(&self, name: &str, carrier: &str, event: &str) {
         self.write(&format!("sys/class/net/{name}/type"), "1\n");
         self.write(&format!("sys/class/net/{name}/carrier"), carrier);
@@ -59,7 +59,7 @@ impl Machine {
         }
     }
 
-    /// The messages, and the lines.
+    /// Returns the messages of all findings, and the suggested settings.
     fn check(&self) -> (Vec<String>, Option<String>) {
         let mut report = Report::default();
         let lines =
@@ -76,7 +76,7 @@ fn default_route_via_eth0(_: &str, args: &[&str]) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The example with these lines pasted in passes `holdfast check`.
+/// Pastes `lines` into the example configuration and asserts that the result passes `holdfast check`.
 fn paste(lines: &str) -> NodeConfig {
     let (shared, own) = EXAMPLE.split_once("[node]").unwrap();
     let (_, peer) = own.split_once("[peer]").unwrap();
@@ -86,8 +86,7 @@ fn paste(lines: &str) -> NodeConfig {
         .unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
-const RESERVED: &str =
-    "eth0 stays with the machine: the machine's default route leads through it (eth0)";
+const RESERVED: &str = "eth0 is reserved for the host: the host's default route uses eth0";
 
 #[test]
 fn vm_suggestion_offers_dpdk_and_af_packet() {
@@ -96,16 +95,16 @@ fn vm_suggestion_offers_dpdk_and_af_packet() {
     machine.nic("0000:00:04.0", VIRTIO, "virtio-pci", "eth1", "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     let (messages, lines) = machine.check();
-    assert_eq!(messages, [RESERVED, "free for a node: eth1, eth2"]);
+    assert_eq!(messages, [RESERVED, "available for a node: eth1, eth2"]);
     let lines = lines.unwrap();
     let expected = r#"[node]
 name = "left"                                    # "right" on the other machine
-profile = "virtio"                               # or "af_packet": slower, and the kernel keeps the ports
+profile = "virtio"                               # or "af_packet": slower, but shares the ports with the kernel
 cores = [3]
 
 [node.lan]
 device = "0000:00:04.0"                          # with af_packet: "eth1"
-address = "192.0.2.11/24"                        # a free one of your network
+address = "192.0.2.11/24"                        # an unused address in your network
 gateway = "192.0.2.1"                            # your router
 
 [node.link]
@@ -130,8 +129,8 @@ fn ports_are_sorted_by_carrier_and_get_own_profiles() {
     let (messages, lines) = machine.check();
     let expected = [
         RESERVED,
-        "ens1f1 stays with the machine: br0 uses it",
-        "free for a node: eno4, ens1f0, eno3 (down), eno2 (no cable)",
+        "ens1f1 is reserved for the host: it is used by br0",
+        "available for a node: eno4, ens1f0, eno3 (down), eno2 (no carrier)",
     ];
     assert_eq!(messages, expected);
     let config = paste(&lines.unwrap());
@@ -157,7 +156,7 @@ fn nics_unusable_by_dpdk_fall_back_to_af_packet() {
     }
     assert_eq!(shared(&google), names);
 
-    // One core is too few for a driver that spins; and a group goes to DPDK as a whole.
+    // A busy-polling driver needs a second core, and an IOMMU group can only be bound as a whole.
     for (cores, group) in [("0", false), ("0-3", true)] {
         let machine = Machine::new(cores);
         for function in 0..3 {
@@ -184,9 +183,8 @@ fn only_wired_interfaces_count_as_ports() {
     notebook.interface("docker0", "1", "DEVTYPE=bridge\n");
     notebook.interface("veth1", "1", "INTERFACE=veth1\n");
     let (messages, lines) = notebook.check();
-    let too_few = "a node needs two free ports, one for clients and one for the cable to the other machine; \
-               free here: 1";
-    assert_eq!(messages, [RESERVED, "free for a node: enx0", too_few]);
+    let too_few = "a node needs two free ports, one for clients and one for the link to the other machine; found 1";
+    assert_eq!(messages, [RESERVED, "available for a node: enx0", too_few]);
     assert_eq!(lines, None);
 }
 
@@ -197,7 +195,7 @@ fn interface_names_are_escaped() {
     machine.nic("0000:00:04.0", "10ec:8168", "r8169", name, "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     let (messages, lines) = machine.check();
-    assert_eq!(messages, [r#"free for a node: e\"\'\\\u{1b}#, eth2"#]);
+    assert_eq!(messages, [r#"available for a node: e\"\'\\\u{1b}#, eth2"#]);
     assert_eq!(paste(&lines.unwrap()).node.lan.device, name);
 }
 
@@ -207,7 +205,7 @@ fn nic_already_bound_for_dpdk_is_free() {
     machine.nic("0000:00:04.0", VIRTIO, "uio_pci_generic", "", "");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     let (messages, lines) = machine.check();
-    assert_eq!(messages, ["free for a node: eth2, 0000:00:04.0 (the kernel does not drive it)"]);
+    assert_eq!(messages, ["available for a node: eth2, 0000:00:04.0 (no kernel driver)"]);
     assert_eq!(paste(&lines.unwrap()).node.links[0].device, "0000:00:04.0");
 }
 
@@ -226,7 +224,7 @@ fn free_devices_are_suggested_for_missing_ones() {
     }
 }
 
-/// What is wrong with the ports of a node with this profile, and what to do.
+/// Returns the message and fix of each port problem for a node with this profile.
 fn errors(machine: &Machine, profile: &str, lan: &str, link: &str) -> Vec<(String, String)> {
     let text = testing::GOOD.replace("mtu = 9000", "mtu = 1460").replace("af_packet", profile);
     let text = text.replace("lan0", lan).replace("link0", link);
@@ -253,7 +251,7 @@ fn hyper_v_adapters_get_binding_instructions() {
     assert_eq!(not_bound.1, "driverctl -b vmbus set-override 3a03 uio_hv_generic");
     let [in_use, missing] = &errors(&azure, "netvsc", "3a01", "3a09")[..] else { panic!() };
     assert!(in_use.0.contains("default route"), "{in_use:?}");
-    assert_eq!(missing.0, "there is no adapter 3a09 on the VMBus");
+    assert_eq!(missing.0, "adapter 3a09 not found on the VMBus");
 }
 
 #[test]
@@ -269,5 +267,5 @@ fn nic_in_shared_iommu_group_is_rejected() {
     }
     let messages = errors(&server, "igb", "0000:01:00.1", "0000:01:00.2");
     assert_eq!(messages.len(), 2, "{messages:?}");
-    assert!(messages[0].0.contains("only together with 0000:01:00.0:"), "{messages:?}");
+    assert!(messages[0].0.contains("without also binding 0000:01:00.0:"), "{messages:?}");
 }

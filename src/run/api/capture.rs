@@ -1,5 +1,5 @@
-//! `GET /v1/capture`: has the workers copy frames of the service LAN, and makes a pcapng file of them on a
-//! thread of its own. One capture runs at a time, since each costs the workers time and memory.
+//! `GET /v1/capture`: the workers copy service LAN frames, and a dedicated thread writes them in pcapng format. Only
+//! one capture runs at a time, because each costs the workers CPU time and memory.
 
 use std::{
     ops::RangeInclusive,
@@ -30,15 +30,15 @@ use worker::{
 use super::sources::send_query;
 use crate::pcapng;
 
-/// Room for frames at each worker: those of 10 ms at 6 Gbit/s.
+/// Capture ring size per worker, enough for 10 ms of traffic at 6 Gbit/s.
 const RING_BYTES: usize = 8 << 20;
-/// Time between two looks into the rings.
+/// Interval between polls of the capture rings.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Pieces of the file that wait for the client. While it reads no more, the rings fill.
+/// Maximum number of file chunks queued for the client. If the client stops reading, the rings fill up.
 const MAX_QUEUED_CHUNKS: usize = 2;
-/// Room for the block that a file ends with.
+/// Bytes reserved for the final block of the file.
 const LAST_BLOCK_BYTES: u64 = 64;
-/// Among so many frames before it, one is found again that was dropped later.
+/// Number of recent frames to search for the original of a frame that was dropped later.
 const LOOK_BACK: usize = 1024;
 
 /// Starts captures, one at a time.
@@ -47,7 +47,7 @@ pub struct Captures {
     running: Arc<AtomicBool>,
 }
 
-/// The sign that a capture runs.
+/// A guard that marks a capture as running until it is dropped.
 struct Running(Arc<AtomicBool>);
 
 impl Drop for Running {
@@ -57,10 +57,10 @@ impl Drop for Running {
 }
 
 impl Captures {
-    /// Begins a capture on the port that is called `device`.
+    /// Starts a capture on the port named `device`.
     ///
     /// # Errors
-    /// Another one runs, the filter asks for what a packet does not have, or a poll loop is stuck.
+    /// Fails if another capture is running, the filter does not apply to packets, or a poll loop is stuck.
     pub fn start(
         &self,
         (filter, request): (&Filter, CaptureRequest),
@@ -72,7 +72,8 @@ impl Captures {
             filter.expression().map(|expression| condition(expression, services)).transpose();
         let condition = condition.map_err(RequestError::BadRequest)?;
         if self.running.swap(true, Ordering::Acquire) {
-            let message = "another capture runs on this node: end it, or wait for its end";
+            let message =
+                "another capture is running on this node; stop it or wait for it to finish";
             return Err(RequestError::Conflict(message.into()));
         }
         let running = Running(Arc::clone(&self.running));
@@ -91,13 +92,13 @@ impl Captures {
         thread::Builder::new()
             .name("capture".into())
             .spawn(move || recording.run(&chunks))
-            .map_err(|error| Unavailable(format!("no thread for the capture: {error}")))?;
-        info!("a capture of packets has begun");
+            .map_err(|error| Unavailable(format!("cannot start the capture thread: {error}")))?;
+        info!("packet capture started");
         Ok(CaptureStream(stream))
     }
 }
 
-/// The workers that copy frames. They stop when this is dropped.
+/// The workers that are copying frames. Dropping this value stops the copying.
 struct Taps {
     workers: Vec<Sender<Query>>,
     readers: Vec<Reader>,
@@ -107,24 +108,24 @@ struct Taps {
 impl Drop for Taps {
     fn drop(&mut self) {
         for worker in &self.workers {
-            // One that is stuck stops at its next look at the questions.
+            // A stuck worker stops capturing when it next processes its queries.
             drop(send_query(worker, |reply| Query::Capture(None, reply)));
         }
     }
 }
 
-/// A capture while it runs.
+/// The state of a running capture.
 struct Recording {
     request: CaptureRequest,
     taps: Taps,
     clock: MonotonicClock,
-    /// When the node's clock was 0, since 1970.
+    /// The time at which the node's clock was 0, relative to the Unix epoch.
     origin: Duration,
-    /// Frames that are not in the file yet.
+    /// Frames that have not been written to the file yet.
     pending: Vec<Captured>,
-    /// What the client has not got yet.
+    /// File data that has not been sent to the client yet.
     chunk: Vec<u8>,
-    /// Bytes of the file so far.
+    /// The size of the file so far, in bytes.
     written: u64,
     packets: u64,
     lost: u64,
@@ -155,7 +156,8 @@ impl Recording {
             if self.chunk.is_empty() {
                 let now_ns = self.clock.now_ns();
                 self.collect();
-                // Workers may still copy newer frames than the newest that are here.
+                // Write only up to the previous poll, because workers may still add frames that belong before later
+                // ones.
                 is_full = !self.write(before_ns);
                 before_ns = now_ns;
             }
@@ -168,11 +170,11 @@ impl Recording {
         self.write_lost_count(true);
         let Self { taps, chunk, .. } = self;
         drop(taps);
-        // The client may be slow, or gone.
+        // The client may be slow or may have disconnected.
         let _gone = chunks.blocking_send(chunk);
     }
 
-    /// Takes what the workers have copied.
+    /// Drains the frames that the workers have copied into their rings.
     fn collect(&mut self) {
         for frame in self.taps.readers.iter_mut().flatten() {
             let latest = self.pending.iter_mut().rev().take(LOOK_BACK);
@@ -188,7 +190,7 @@ impl Recording {
         }
     }
 
-    /// Writes the frames up to this time, in their order. False: the file is as long as it may be.
+    /// Writes the frames up to `until_ns` in timestamp order. Returns false once the file has reached its limit.
     fn write(&mut self, until_ns: u64) -> bool {
         self.pending.sort_by_key(|frame| frame.time_ns);
         let count = self.pending.partition_point(|frame| frame.time_ns <= until_ns);
@@ -215,7 +217,7 @@ impl Recording {
         true
     }
 
-    /// Writes how many frames found no room, if that is news or has to be.
+    /// Writes the number of frames lost to full rings, if it has changed or `force` is set.
     fn write_lost_count(&mut self, force: bool) {
         let lost = self.taps.readers.iter().map(Reader::lost).sum();
         if force || lost != self.lost {
@@ -232,7 +234,7 @@ fn comment(reason: Counter) -> String {
     format!("Dropped ({}): {}", reason.name(), reason.about())
 }
 
-/// What a filter over connections asks of packets.
+/// Translates a connection filter into a condition on packets.
 fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Condition, String> {
     let all = |parts: &[Expression]| -> Result<Vec<_>, String> {
         parts.iter().map(|part| condition(part, services)).collect()
@@ -267,18 +269,20 @@ fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Cond
             let service = services.iter().find(|service| service.name == *name);
             let service = service.ok_or_else(|| {
                 let known: Vec<_> = services.iter().map(|known| known.name.as_str()).collect();
-                format!("there is no service {name:?}; there are {}", known.join(", "))
+                format!("unknown service {name:?}: expected one of {}", known.join(", "))
             })?;
             negate_unless(packets_of(service), *wanted)
         }
         Expression::State(_) => {
-            return Err("a packet has no state: ask for src, dst, sport, dport or service".into());
+            return Err(
+                "cannot filter packets by state; use src, dst, sport, dport or service".into()
+            );
         }
     };
     Ok(found)
 }
 
-/// What comes to a service, and from it.
+/// Returns a condition that matches packets to and from a service.
 fn packets_of(service: &ServiceConfig) -> Condition {
     let ports = service.port_ranges();
     let ports = ports.map(|range| Condition::Ports(Side::Local, range.first()..=range.last()));
@@ -351,9 +355,15 @@ mod tests {
 
     #[test]
     fn filter_not_applicable_to_packets_is_rejected() {
-        assert!(parse_condition("state established").unwrap_err().contains("no state"));
         assert!(
-            parse_condition("sport = 80 or service wbe").unwrap_err().contains("there are web")
+            parse_condition("state established")
+                .unwrap_err()
+                .contains("cannot filter packets by state")
+        );
+        assert!(
+            parse_condition("sport = 80 or service wbe")
+                .unwrap_err()
+                .contains("expected one of web")
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The last events of a node, for operators who were not looking when they happened.
+//! A node's recent events, retained so that operators can review them later.
 
 use std::{
     collections::VecDeque,
@@ -9,21 +9,21 @@ use std::{
 use admin::EventRecord;
 use controlplane::Severity;
 
-/// Events that are kept.
+/// Maximum number of events retained.
 const CAPACITY: usize = 1000;
 
-/// Events that repeat while a fault lasts. They are the first to go: how the roles
-/// came about is still wanted after a night of them.
+/// Events that recur for as long as a fault lasts. They are evicted first, so that a night of them does not displace
+/// the history of role changes.
 const REPEATED: [&str; 4] = ["no_backend", "backend_up", "backend_down", "pool_down"];
 
-/// A bounded list of events; the newest push the oldest out.
+/// A bounded list of events, in which new events evict old ones.
 #[derive(Debug, Default)]
 pub struct EventLog {
     records: Mutex<VecDeque<EventRecord>>,
 }
 
 impl EventLog {
-    /// Keeps an event that happened just now.
+    /// Records an event with the current time.
     pub fn push(&self, group: Option<u8>, severity: Severity, name: &str, text: String) {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let severity = match severity {
@@ -48,7 +48,7 @@ impl EventLog {
         });
     }
 
-    /// The first `limit` events with a number above `after`.
+    /// Returns the first `limit` events with a sequence number above `after`.
     pub fn after(&self, after: u64, limit: usize) -> Vec<EventRecord> {
         let records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
         records.iter().filter(|record| record.seq > after).take(limit).cloned().collect()

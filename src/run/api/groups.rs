@@ -1,9 +1,9 @@
-//! A node's groups as one: their status summed up, and orders for all of them.
+//! Treats a node's groups as a unit: aggregates their status and dispatches commands to all of them.
 
 use admin::CommandError;
 use controlplane::{Accepted, MemberStatus, NodeState, RoleCommand};
 
-/// The node's status, from that in each group.
+/// Combines the status of each group into the status of the node.
 pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     use NodeState::{Backup, Forming, Joining, Primary, Spare};
     if let [only] = members {
@@ -29,7 +29,7 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     let took_over = all().filter(|member| member.takeover.is_some());
     let last = took_over.max_by_key(|member| (member.state == Primary, member.since_us));
     node.takeover = last.and_then(|member| member.takeover);
-    // Stalls and strangers are the node's: each group would count them again.
+    // Stalls and messages from unknown senders are per node, so a sum over the groups would count them repeatedly.
     node.counters = members[0].counters;
     for member in members {
         if member.in_sync.len() < node.in_sync.len() {
@@ -39,7 +39,7 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
             node.refusals.clone_from(&member.refusals);
         }
         for (sum, peer) in node.peers.iter_mut().zip(&member.peers) {
-            // With `copies` no peer is in all groups.
+            // With `copies`, a peer is not necessarily a member of every group.
             sum.in_sync |= peer.in_sync && node.pair_in_sync;
             if peer.state.as_deref() == Some("primary") {
                 sum.state.clone_from(&peer.state);
@@ -49,8 +49,8 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     node
 }
 
-/// Has `send` pass an order to each group that it concerns, up to the first refusal. Served groups come first: a
-/// node that cannot hand them over stays a backup of the others.
+/// Passes a command to each affected group via `send`, and stops at the first rejection. Groups with their primary on
+/// this node go first, so that a node that cannot switch them over remains a backup of the others.
 pub fn dispatch(
     command: RoleCommand,
     members: &[MemberStatus],

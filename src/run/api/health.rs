@@ -3,7 +3,7 @@
 use admin::{BackendHealth, BackendStatus};
 use worker::{checks::Finding, query::Summary};
 
-/// Adds it to the servers of the pool at this place.
+/// Fills in the health of each backend in the pool with index `pool`.
 pub fn add(backends: &mut [BackendStatus], pool: usize, summaries: &[Summary]) {
     let findings = summaries.iter().flat_map(|summary| &summary.findings);
     for finding in findings.filter(|finding| usize::from(finding.pool) == pool) {

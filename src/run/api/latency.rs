@@ -1,9 +1,9 @@
-//! The workers' histograms for the admin API: each worker's, and all added up.
+//! Converts the workers' latency histograms for the admin API, both per worker and in aggregate.
 
 use admin::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
 use worker::{latency::Latency, query::LatencySummary};
 
-/// `cores`: each worker's core.
+/// Builds the latency report. `cores` lists the core of each worker.
 pub fn report(summaries: &[LatencySummary], cores: &[u16], now_us: u64) -> LatencyReport {
     let mut all = Latency::default();
     summaries.iter().for_each(|summary| all.add(&summary.latency));

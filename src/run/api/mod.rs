@@ -1,4 +1,4 @@
-//! The admin API's thread, and where its answers come from.
+//! The admin API thread and its data sources.
 
 mod capture;
 mod event_log;
@@ -23,17 +23,17 @@ use super::member::PeerCommand;
 pub use event_log::EventLog;
 pub use sources::Sources;
 
-/// The running thread.
+/// A handle to the admin API thread.
 #[derive(Debug)]
 pub struct AdminThread {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
 
-/// Answers on `socket` from a thread of its own.
+/// Serves the admin API on `socket` from a dedicated thread.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<AdminThread> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -42,13 +42,13 @@ pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<Admin
     let (stop, stopped) = oneshot::channel();
     let run = move || {
         let ended = async {
-            // A sender that is gone means the same as one that has spoken.
+            // A dropped sender also counts as a stop request.
             let _gone = stopped.await;
         };
         if let Err(error) = runtime.block_on(serve(socket, sources, ended)) {
-            error!(%error, "the admin API ended; the node goes on without it");
+            error!(%error, "the admin API failed; the node continues without it");
         }
-        // An answer may still be in the making, for a client that does not read it.
+        // Do not wait for responses that are still pending, since their clients may have stopped reading.
         runtime.shutdown_background();
     };
     let thread = thread::Builder::new()
@@ -58,21 +58,21 @@ pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<Admin
     Ok(AdminThread { stop, thread })
 }
 
-/// Starts the thread for the commands of other nodes. It ends with the members.
+/// Starts the thread that executes commands from other nodes. It exits when the members are dropped.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn execute_peer_commands(
     sources: Arc<Sources>,
     commands: Receiver<PeerCommand>,
 ) -> anyhow::Result<()> {
     let execute = move || sources.execute_peer_commands(&commands);
     let thread = thread::Builder::new().name("commands".into()).spawn(execute);
-    thread.map(drop).context("cannot start the thread for the commands of other nodes")
+    thread.map(drop).context("cannot start the peer command thread")
 }
 
 impl AdminThread {
-    /// Answers what was asked, closes the socket and removes its file.
+    /// Completes pending requests, then closes the socket and removes its file.
     pub fn stop(self) {
         let _ended = self.stop.send(());
         let _panicked = self.thread.join();

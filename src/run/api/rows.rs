@@ -1,4 +1,4 @@
-//! Connections as the admin API lists them.
+//! Converts connections into the rows that the admin API lists.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ use worker::query::{ListedConnection, ListedForwarded};
 
 use crate::config::Cluster;
 
-/// The row of a connection that ends here.
+/// Returns the row for a connection that terminates at this node.
 pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow {
     let info = &listed.client;
     ConnRow {
@@ -36,7 +36,7 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
     }
 }
 
-/// The row of a forwarded connection. Only its ends know queues and round-trip times.
+/// Returns the row for a forwarded connection. Queue sizes and RTTs are known only to its endpoints.
 pub fn forwarded_row(shard: u16, listed: &ListedForwarded, cluster: &Cluster) -> ConnRow {
     let ListedForwarded { info, state: tcp_state, idle_us } = listed;
     let (bytes_in, bytes_out) = (info.reported.bytes_in, info.reported.bytes_out);
@@ -73,7 +73,7 @@ fn backend_leg(info: &ConnectionInfo, name: Option<String>) -> BackendLeg {
     }
 }
 
-/// The server's name. `None`: the pool has it no more.
+/// Returns the backend's name, or `None` if the backend has been removed from the pool.
 fn backend_name((pool, backend): (u16, u16), cluster: &Cluster) -> Option<String> {
     let backends = &cluster.pools.get(usize::from(pool))?.backends;
     Some(backends.get(usize::from(backend))?.name.clone())

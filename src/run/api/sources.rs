@@ -1,5 +1,4 @@
-//! What the admin API answers with: the poll loops and the member are asked, and their answers put
-//! together.
+//! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
 
@@ -38,8 +37,8 @@ use crate::{
     },
 };
 
-/// How long a poll loop may take to answer. It looks at its questions every few loops; one that
-/// needs this long is stuck.
+/// Time allowed for a poll loop to reply. A poll loop checks for queries every few iterations, so one that takes this
+/// long is stuck.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The channels to all threads that the admin API queries.
@@ -49,20 +48,20 @@ pub struct Sources {
     keys: KeySource,
     cores: Vec<u16>,
     clock: MonotonicClock,
-    /// One for each group.
+    /// One channel per group.
     members: Vec<Sender<MemberQuery>>,
-    /// Those of the first group, then those of the next.
+    /// One channel per worker and group, ordered by group.
     workers: Vec<Sender<Query>>,
     events: Arc<EventLog>,
     register: Option<Health>,
     captures: Captures,
     nics: NicStatus,
-    /// A member carries one command at a time.
+    /// Serializes commands, because a member handles only one at a time.
     command_lock: Mutex<()>,
 }
 
 impl Sources {
-    /// Sources of a node whose time is `clock`'s.
+    /// Creates the data source for a node that uses `clock`.
     pub fn new(
         config: &NodeConfig,
         configs: Arc<ConfigStore>,
@@ -88,7 +87,7 @@ impl Sources {
         }
     }
 
-    /// The first group's also answer for the poll loop as a whole.
+    /// Returns a group's worker channels. Those of the first group also serve queries about the whole poll loop.
     fn workers_of(&self, group: usize) -> &[Sender<Query>] {
         &self.workers[group * self.cores.len()..][..self.cores.len()]
     }
@@ -112,11 +111,11 @@ impl AdminSource for Sources {
         let summaries = self.summaries()?;
         let loaded = self.active_config(&summaries);
         let cluster = &loaded.config.cluster;
-        // The clock starts with the node.
+        // The clock starts at node startup, so it also gives the uptime.
         let now_us = self.clock.clone().now_us();
         let cores = self.cores.len();
         let vip = |vip: &crate::config::Cidr| {
-            // The lead claims a group's addresses for all workers.
+            // The main worker claims a group's addresses on behalf of all workers.
             let group = cluster.announcer(vip.address.into());
             let main_worker = &summaries[usize::from(group) * cores];
             let conflict =
@@ -208,8 +207,8 @@ impl AdminSource for Sources {
 
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {
         if self.keys.file.is_none() {
-            let message = "node.key_file is not set: the only key is cluster.secret; put it into a \
-                           file, name the file, and restart this node";
+            let message = "cannot reload keys: node.key_file is not set, so the only key is cluster.secret; move the key to a \
+                 file, set node.key_file, and restart this node";
             return Err(RequestError::Conflict(message.into()));
         }
         let ring = self.keys.read().map_err(|error| RequestError::Conflict(error.to_string()))?;
@@ -226,14 +225,15 @@ impl AdminSource for Sources {
         for worker in &self.workers {
             send_query(worker, |done| Query::Keys(ring.clone(), done))?;
         }
-        info!(?keys, "shared keys are read again");
+        info!(?keys, "shared keys reloaded");
         Ok(KeyNames { keys })
     }
 
     fn reload(&self) -> Result<ReloadReport, RequestError> {
         let keys = self.keys.file.as_ref().map(|_| self.reload_keys(false)).transpose();
-        let keys = keys.map_err(|error| RequestError::Conflict(format!("the keys stay: {error}")));
-        // Neither waits for the other: a corrected file must be read.
+        let keys =
+            keys.map_err(|error| RequestError::Conflict(format!("keys left unchanged: {error}")));
+        // Reload the keys and the configuration independently, so that an error in one does not block the other.
         let mut warnings = Vec::new();
         let result = match (self.configs.reload(self, &mut warnings), keys) {
             (Ok(report), keys) => keys.map(|_| report),
@@ -281,7 +281,7 @@ impl RunningNode for Sources {
     fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError> {
         let views = self.members.iter().map(|member| send_query(member, MemberQuery::Reload));
         let mut views = views.collect::<Result<Vec<_>, _>>()?;
-        // The group that is furthest behind speaks for the node.
+        // Report the state of the group that is furthest behind.
         views.sort_by_key(|view| {
             (view.differs.is_empty(), view.waits_for.is_empty(), view.current == number)
         });
@@ -300,7 +300,7 @@ impl RunningNode for Sources {
 }
 
 impl Sources {
-    /// What the node goes by.
+    /// Returns the configuration that the node is currently using.
     fn active_config(&self, summaries: &[Summary]) -> Arc<LoadedConfig> {
         self.configs.get(summaries.first().map_or(0, |main_worker| main_worker.settings))
     }
@@ -330,7 +330,7 @@ impl Sources {
         }
     }
 
-    /// The worker of `summary`, with its shards in `all`.
+    /// Returns the status of the worker in `summary`, collecting its shards from `all`.
     fn worker_status(&self, summary: &Summary, all: &[Summary]) -> WorkerStatus {
         let shards = || {
             all.iter()
@@ -355,7 +355,7 @@ impl Sources {
     }
 }
 
-/// Whether this node and its peer would go on understanding each other.
+/// Checks that this node and its peer could still decrypt each other's messages with `keys`.
 fn check_peer_keys(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
     let second = peer.second_link.is_some_and(|link| link.heard);
     if !(peer.link.heard || second || peer.lan.heard) {
@@ -364,26 +364,26 @@ fn check_peer_keys(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
     let (name, sealing) = (&peer.name, keys.first());
     if let Some(key) = sealing.filter(|key| !peer.keys.contains(key)) {
         return Err(format!(
-            "{name} does not have key {key} and would not hear this node; add it there behind the \
-             first key, reload there, then reload here"
+            "{name} does not have key {key} and could not decrypt this node's messages; add the key on that node \
+             after the first key, reload there, then reload here"
         ));
     }
     if let Some(key) = peer.keys.first().filter(|key| !keys.contains(key)) {
         return Err(format!(
-            "{name} seals with key {key}, which is not in the file: this node would not hear it; \
-             keep it in the file until {name} seals with another"
+            "{name} encrypts with key {key}, which is not in the key file, so this node could not decrypt its \
+             messages; keep the key in the file until {name} uses another one"
         ));
     }
     Ok(())
 }
 
-/// Puts a question with a channel for its answer, and waits for it.
+/// Sends a query with a reply channel, and waits for the reply.
 pub fn send_query<Q, A>(
     target: &Sender<Q>,
     query: impl FnOnce(Sender<A>) -> Q,
 ) -> Result<A, Unavailable> {
     let stuck = |_| {
-        let message = "a poll loop does not answer: it is stuck or frozen; see the node's log";
+        let message = "a poll loop is not responding: it is stuck or stalled; see the node's log";
         Unavailable(message.into())
     };
     let (reply_tx, reply_rx) = bounded(1);
@@ -433,12 +433,12 @@ fn services(summaries: &[Summary], cluster: &Cluster) -> Vec<ServiceStatus> {
     cluster.services.iter().enumerate().map(status).collect()
 }
 
-/// A server's address, with its port unless that is the client's.
+/// Formats a backend's address, omitting the port if the backend uses the port that the client connected to.
 fn format_endpoint(endpoint: Endpoint) -> String {
     if endpoint.port == 0 { endpoint.addr.to_string() } else { endpoint.to_string() }
 }
 
-/// What the configuration calls a server's address.
+/// Returns a backend's address as written in the configuration.
 fn address(backend: &BackendConfig) -> String {
     match backend.host.as_str() {
         "" => format_endpoint(backend.endpoint),
@@ -448,7 +448,7 @@ fn address(backend: &BackendConfig) -> String {
 }
 
 fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
-    // Groups may differ in weights and addresses: those of a group that is served here are shown.
+    // Weights and addresses may differ between groups. Show those of a group whose primary is this node.
     let mut served_last: Vec<_> = summaries.iter().collect();
     served_last.sort_by_key(|summary| summary.serving);
     let status = |(index, config): (usize, &PoolConfig)| {
@@ -566,14 +566,14 @@ mod tests {
             let ours: Vec<String> = ours.iter().map(ToString::to_string).collect();
             check_peer_keys(&ours, &peer(theirs, true)).is_ok()
         };
-        // The way from one key to another, node by node.
+        // Rotating a key one node at a time is accepted.
         assert!(accepts(&["old", "new"], &["old"]));
         assert!(accepts(&["old", "new"], &["old", "new"]));
         assert!(accepts(&["new", "old"], &["old", "new"]));
         assert!(accepts(&["new"], &["new", "old"]));
-        // And the short cuts that would end in silence.
-        assert!(!accepts(&["new", "old"], &["old"]), "it would not hear us");
-        assert!(!accepts(&["new"], &["old", "new"]), "we would not hear it");
+        // Skipping a step would break communication.
+        assert!(!accepts(&["new", "old"], &["old"]), "the peer could not decrypt our messages");
+        assert!(!accepts(&["new"], &["old", "new"]), "we could not decrypt the peer's messages");
         assert_eq!(check_peer_keys(&["new".into()], &peer(&["old"], false)), Ok(()));
     }
 }

@@ -1,5 +1,4 @@
-//! Monitoring over HTTP: Prometheus' text, and a page for people. It only answers, and
-//! nothing can be ordered here.
+//! Read-only monitoring over HTTP: Prometheus metrics and a status page. No commands are accepted here.
 
 #[cfg(test)]
 mod monitoring;
@@ -30,33 +29,33 @@ use tracing::{error, info};
 use crate::history::History;
 use served::ServedTotals;
 
-/// Stands alone: no script or style comes from elsewhere.
+/// The self-contained status page, which loads no external scripts or styles.
 const PAGE: &str = include_str!("page.html");
-/// Time between two samples of the history, which has ten minutes of them.
+/// Interval between history samples. The history covers ten minutes.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
-/// Time between two tries to have the address.
+/// Interval between attempts to bind the listen address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Events on the page.
+/// Maximum number of events shown on the status page.
 const EVENTS: usize = 1000;
 
-/// The thread that answers.
+/// A handle to the HTTP server thread.
 pub struct Metrics {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
 
-/// What answers are made of.
+/// The state shared by the request handlers.
 struct Node<S> {
     source: Arc<S>,
     history: History,
     served: Mutex<ServedTotals>,
 }
 
-/// Answers on `listen`, if there is such an address, as soon as it can be had. That is no reason not to serve
-/// clients meanwhile.
+/// Starts serving on `listen`, if it is set, as soon as the address can be bound. A failure to bind does not prevent
+/// the node from serving clients.
 ///
 /// # Errors
-/// The thread cannot be spawned.
+/// Fails if the thread cannot be spawned.
 pub fn start<S: AdminSource>(
     listen: Option<SocketAddr>,
     source: Arc<S>,
@@ -65,7 +64,7 @@ pub fn start<S: AdminSource>(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("cannot start the metrics")?;
+        .context("cannot start the metrics server")?;
     let (stop, stopped) = oneshot::channel::<()>();
     let run = move || {
         let serving = async {
@@ -87,28 +86,30 @@ pub fn start<S: AdminSource>(
     Ok(Some(Metrics { stop, thread }))
 }
 
-/// Tries until it works: the address may come after the node, by DHCP or with a late VLAN.
+/// Retries until binding succeeds, because DHCP or a late VLAN may add the address after the node starts.
 async fn bind(listen: SocketAddr, retry_interval: Duration) -> TcpListener {
     let mut last_error = None;
     loop {
         let error = match TcpListener::bind(listen).await {
             Ok(listener) => {
-                info!(event = "metrics", %listen, "metrics and a status page are at http://{listen}/");
+                info!(event = "metrics", %listen, "serving metrics and the status page at http://{listen}/");
                 return listener;
             }
             Err(error) => error,
         };
         if last_error.replace(error.kind()) != Some(error.kind()) {
             let hint = match error.kind() {
-                ErrorKind::AddrInUse => "another program has this port: end it, or choose another",
-                ErrorKind::AddrNotAvailable => "no interface of this machine has this address yet",
+                ErrorKind::AddrInUse => {
+                    "another program is using this port: stop it or choose another port"
+                }
+                ErrorKind::AddrNotAvailable => "the address is not assigned to any interface yet",
                 _ => "choose another address or port",
             };
             error!(
                 event = "metrics_failed",
                 %listen,
-                "no metrics at metrics.listen, {listen}: {error}; {hint}. The node serves clients without \
-                 them, and tries again every {} s",
+                "cannot bind metrics.listen address {listen}: {error}; {hint}. The node serves clients without \
+                 metrics and retries every {} s",
                 retry_interval.as_secs()
             );
         }
@@ -117,7 +118,7 @@ async fn bind(listen: SocketAddr, retry_interval: Duration) -> TcpListener {
 }
 
 impl Metrics {
-    /// Ends the thread, even if clients still read.
+    /// Stops the thread, even if clients are still reading.
     pub fn stop(self) {
         drop(self.stop);
         let _panicked = self.thread.join();
@@ -125,7 +126,7 @@ impl Metrics {
 }
 
 impl<S: AdminSource> Node<S> {
-    /// Looks at the node, and counts what happened while it served.
+    /// Queries the node and updates the totals for the time in which it was primary.
     fn poll(&self) -> Result<(Status, LatencyReport), Unavailable> {
         let (mut status, latency) = (self.source.status()?, self.source.latency(false)?);
         self.served.lock().unwrap_or_else(PoisonError::into_inner).count(&mut status);
@@ -133,7 +134,7 @@ impl<S: AdminSource> Node<S> {
     }
 }
 
-/// Has the history and the totals go on for as long as the thread runs, whether or not anybody asks.
+/// Samples the node periodically, so that the history and totals advance even when there are no requests.
 async fn watch<S: AdminSource>(node: Arc<Node<S>>) {
     loop {
         let polled = Arc::clone(&node);
@@ -182,7 +183,7 @@ async fn json<T: Serialize + Send + 'static>(
         .map_or_else(|unavailable| unavailable, |found| Json(found).into_response())
 }
 
-/// Asks the node, which may take a moment, and leaves the thread free meanwhile.
+/// Runs a blocking query on a helper thread, so that the server stays responsive.
 async fn run_query<T: Send + 'static>(
     query: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
 ) -> Result<T, Response> {
@@ -201,7 +202,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes log lines, one with each write.
+    /// A writer that forwards one log line per write to a channel.
     #[derive(Clone)]
     struct Log(mpsc::Sender<String>);
 
@@ -235,11 +236,13 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let bound = runtime.block_on(async {
             let bound = tokio::spawn(bind(listen, RETRY_INTERVAL));
-            // Some tries fail.
+            // Let several attempts fail.
             sleep(20 * RETRY_INTERVAL).await;
             assert!(!bound.is_finished());
             drop(taken);
-            tokio::time::timeout(Duration::from_secs(10), bound).await.expect("it is tried again")
+            tokio::time::timeout(Duration::from_secs(10), bound)
+                .await
+                .expect("binding should be retried")
         });
         assert_eq!(bound.unwrap().local_addr().unwrap(), listen);
         let lines: Vec<String> = lines.try_iter().collect();

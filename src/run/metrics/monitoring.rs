@@ -1,4 +1,4 @@
-//! The manual's dashboard and alerts match a node's metrics.
+//! Tests that the documented dashboard and alerts match a node's metrics.
 
 use std::collections::BTreeSet;
 
@@ -12,14 +12,17 @@ use crate::{run::api::latency, status::testing};
 
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
 const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");
-/// `promtool` runs these.
+/// The rule tests that `promtool` runs.
 const RULE_TESTS: &str = include_str!("../../../docs/monitoring/alerts.test.yml");
 
 fn panels() -> Vec<String> {
-    let dashboard: Value = serde_json::from_str(DASHBOARD).expect("it is JSON");
-    let panels = dashboard["panels"].as_array().expect("it has panels");
+    let dashboard: Value =
+        serde_json::from_str(DASHBOARD).expect("the dashboard should be valid JSON");
+    let panels = dashboard["panels"].as_array().expect("the dashboard should have panels");
     let targets = panels.iter().flat_map(|panel| panel["targets"].as_array()).flatten();
-    targets.map(|target| target["expr"].as_str().expect("it asks for something").into()).collect()
+    targets
+        .map(|target| target["expr"].as_str().expect("a target should have a query").into())
+        .collect()
 }
 
 #[test]
@@ -32,7 +35,7 @@ fn dashboard_uses_rate_interval_and_tests_aggregations() {
         let test_line = format!("- expr: {}\n", panel.replace(RANGE, "[1m]"));
         assert!(
             !panel.contains("by (job") || RULE_TESTS.contains(&test_line),
-            "not tried: {panel}"
+            "query has no rule test: {panel}"
         );
     }
 }
@@ -55,6 +58,6 @@ fn dashboard_and_alerts_use_only_existing_metrics() {
     assert!(names.len() > 10, "{names:?}");
     for name in names {
         let metric = format!("# TYPE {} ", name.trim_end_matches("_bucket"));
-        assert!(text.contains(&metric), "there is no {name}");
+        assert!(text.contains(&metric), "metric {name} does not exist");
     }
 }

@@ -1,5 +1,5 @@
-//! A node's status as Prometheus reads it (text format 0.0.4): base units, totals of what was counted since
-//! the node's start. Those that all nodes keep alike count while their node serves; see `served`.
+//! Renders a node's status in the Prometheus text format 0.0.4, in base units and with totals since node startup.
+//! Replicated counters advance only while this node is primary; see `served`.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -8,7 +8,7 @@ use controlplane::{NodeState, status::PathStatus};
 
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Upper ends of a histogram's buckets, in the unit of its values.
+/// Upper bounds of the histogram buckets, in the unit of the recorded values.
 const NANOSECONDS: [u64; 19] = [
     1_000,
     2_000,
@@ -34,7 +34,7 @@ const SEGMENTS: [u64; 7] = [1, 2, 4, 8, 16, 32, 64];
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// Metrics by name, each with its kind, what it means, and its samples.
+/// Metric families by name, each with its type, help text and rendered samples.
 #[derive(Default)]
 struct Metrics(BTreeMap<String, (&'static str, String, String)>);
 
@@ -47,7 +47,7 @@ impl Metrics {
         self.add("gauge", name, help, labels, value);
     }
 
-    /// `suffix` belongs to the sample, not to the metric.
+    /// Appends a sample. `suffix` is added to the sample name but not to the name of the metric family.
     fn sample(
         &mut self,
         kind: &'static str,
@@ -67,7 +67,7 @@ impl Metrics {
         let _written = writeln!(samples, "{name}{suffix}{braced} {value}");
     }
 
-    /// Each gauge as a metric of its own, also by the name that it had as a counter, and the other counters.
+    /// Adds a metric for each gauge, a deprecated alias under its old counter name, and the remaining counters.
     fn gauges_and_counters(
         &mut self,
         (prefix, component): (&str, &str),
@@ -76,7 +76,7 @@ impl Metrics {
         counters: &Counters,
     ) {
         for (name, &value) in gauges {
-            let help = format!("Gauge {name} of the {component}.");
+            let help = format!("Current value of the {component} gauge {name}.");
             let name = format!("{prefix}_{name}");
             self.gauge(&name, &help, labels, value as f64);
             let help = format!("Deprecated: use holdfast_{name}.");
@@ -86,7 +86,7 @@ impl Metrics {
         self.counters((prefix, component), labels, counters);
     }
 
-    /// Each counter as a metric of its own; refusals as one, by reason.
+    /// Adds a metric for each counter, except that refusals share one metric with a `reason` label.
     fn counters<'a>(
         &mut self,
         (prefix, component): (&str, &str),
@@ -97,7 +97,7 @@ impl Metrics {
             if let Some(reason) = name.strip_prefix("refused_") {
                 let labels = [labels, &[("reason", reason)]].concat();
                 let help =
-                    format!("Connections refused, by the limit of the {component} that they met.");
+                    format!("Connections refused, by the {component} limit that was exceeded.");
                 self.add(
                     "counter",
                     &format!("{prefix}_refused_total"),
@@ -107,7 +107,7 @@ impl Metrics {
                 );
                 continue;
             }
-            let help = format!("Counter {name} of the {component}.");
+            let help = format!("Total of the {component} counter {name}.");
             self.add("counter", &format!("{prefix}_{name}_total"), &help, labels, value as f64);
         }
     }
@@ -117,7 +117,7 @@ impl Metrics {
             Some(name) => (format!("{name}_seconds"), 1e9, &NANOSECONDS[..]),
             None => (name.to_owned(), 1.0, &SEGMENTS[..]),
         };
-        let help = "Histogram of the poll loops; docs/operations.md says from where to where.";
+        let help = "Poll loop histogram; see docs/operations.md for what it measures.";
         let mut add = |suffix: &str, labels: Labels<'_>, value: f64| {
             self.sample("histogram", (&name, suffix), help, labels, value);
         };
@@ -128,7 +128,7 @@ impl Metrics {
             add("_bucket", &[("le", &bound)], count as f64);
         }
         add("_bucket", &[("le", "+Inf")], distribution.count as f64);
-        // From the buckets, like all else here, so that it never falls: a mean does.
+        // Derive the sum from the buckets so that it is monotonic. A sum derived from the mean can decrease.
         let doubled = |bucket: &Bucket| {
             u128::from(bucket.count) * (u128::from(bucket.from) + u128::from(bucket.to))
         };
@@ -138,7 +138,7 @@ impl Metrics {
     }
 }
 
-/// A label's value may have any text.
+/// Escapes a label value, which may contain arbitrary text.
 fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
@@ -151,7 +151,7 @@ fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-/// All of it.
+/// Renders all metrics.
 pub fn text(status: &Status, latency: &LatencyReport) -> String {
     let mut metrics = Metrics::default();
     node(status, &mut metrics);
@@ -164,7 +164,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     let link = &status.link;
     metrics.gauge(
         "gate_packets",
-        "Packets that wait for a confirmation.",
+        "Packets held in the gate until the log is confirmed.",
         &[],
         link.gate_waiting as f64,
     );
@@ -186,36 +186,76 @@ fn node(status: &Status, metrics: &mut Metrics) {
     let member = &status.member;
     let labels =
         [("cluster", &*status.cluster), ("node", &member.node), ("version", &status.version)];
-    metrics.gauge("info", "The node.", &labels, 1.0);
+    metrics.gauge(
+        "info",
+        "Cluster name, node name and version of this node; always 1.",
+        &labels,
+        1.0,
+    );
     let serves = crate::status::is_serving(status);
     metrics.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
-    let help = "Whether there is a backup, and all that are in sync agree on that.";
+    let help = "Whether a backup exists and all in-sync nodes agree on this.";
     metrics.gauge("in_sync", help, &[], number(member.pair_in_sync));
     let count = member.in_sync.len() as f64;
-    metrics.gauge("in_sync_nodes", "Nodes that hold the state of all connections.", &[], count);
-    metrics.gauge("epoch", "Grows by one at each change of roles.", &[], member.epoch as f64);
+    metrics.gauge(
+        "in_sync_nodes",
+        "Number of nodes that hold the state of all connections.",
+        &[],
+        count,
+    );
+    metrics.gauge(
+        "epoch",
+        "Current epoch, which is incremented at each role change.",
+        &[],
+        member.epoch as f64,
+    );
     for role in ["starting", "forming", "spare", "joining", "backup", "primary"] {
         let is_current = role_of(&member.state) == role;
         metrics.gauge(
             "role",
-            "1 for the role that the node has.",
+            "1 for the node's current role, 0 for the other roles.",
             &[("role", role)],
             number(is_current),
         );
     }
     let conflicts = status.vips.iter().filter(|vip| vip.conflict.is_some()).count();
-    let help = "Service addresses for which another host answers.";
+    let help = "Number of service addresses that another host is also using.";
     metrics.gauge("address_conflicts", help, &[], conflicts as f64);
-    metrics.gauge("uptime_seconds", "Since the node's start.", &[], seconds(status.uptime_us));
+    metrics.gauge(
+        "uptime_seconds",
+        "Time since the node started, in seconds.",
+        &[],
+        seconds(status.uptime_us),
+    );
     let connections = &status.connections;
-    metrics.gauge("connections", "Connections in any state.", &[], connections.open as f64);
-    metrics.gauge("connections_limit", "Connections that may be.", &[], connections.limit as f64);
+    metrics.gauge(
+        "connections",
+        "Number of connections in any TCP state.",
+        &[],
+        connections.open as f64,
+    );
+    metrics.gauge(
+        "connections_limit",
+        "Maximum number of connections.",
+        &[],
+        connections.limit as f64,
+    );
     let memory = &status.memory;
     let bytes = |blocks: u64| (blocks * memory.block_bytes) as f64;
-    metrics.gauge("buffer_bytes", "Buffers in use.", &[], bytes(memory.pool_blocks_used));
-    metrics.gauge("buffer_limit_bytes", "Buffers that there are.", &[], bytes(memory.pool_blocks));
+    metrics.gauge(
+        "buffer_bytes",
+        "Buffer memory in use, in bytes.",
+        &[],
+        bytes(memory.pool_blocks_used),
+    );
+    metrics.gauge(
+        "buffer_limit_bytes",
+        "Total buffer memory, in bytes.",
+        &[],
+        bytes(memory.pool_blocks),
+    );
     let stalls = member.counters.own_stalls as f64;
-    let help = "Times that the poll loop stood still for longer than the detection timeout.";
+    let help = "Number of times the poll loop stalled for longer than the detection timeout.";
     metrics.add("counter", "own_stalls_total", help, &[], stalls);
 }
 
@@ -224,23 +264,35 @@ fn group(group: &GroupStatus, metrics: &mut Metrics) {
     let label = ("group", &*index);
     let at_home = member.primary == member.home;
     for (name, help, value) in [
-        ("serving", "Whether this node serves the group.", number(group.serving)),
-        ("in_sync", "Whether the group is in sync, or has its copies.", number(group.is_healthy())),
-        ("at_home", "Whether the group's home serves it.", number(at_home)),
-        ("epoch", "Grows at each change of the group's roles.", member.epoch as f64),
-        ("connections", "The group's connections in any state.", group.connections as f64),
+        ("serving", "Whether this node is the group's active primary.", number(group.serving)),
+        (
+            "in_sync",
+            "Whether the group is in sync, or already has all its copies on other nodes.",
+            number(group.is_healthy()),
+        ),
+        ("at_home", "Whether the group's primary is its home node.", number(at_home)),
+        (
+            "epoch",
+            "The group's epoch, which is incremented at each role change.",
+            member.epoch as f64,
+        ),
+        (
+            "connections",
+            "Number of the group's connections in any TCP state.",
+            group.connections as f64,
+        ),
     ] {
         metrics.gauge(&format!("group_{name}"), help, &[label], value);
     }
     for service in &group.services {
         let (help, labels) =
-            ("The group's connections of a service.", [label, ("service", &service.name)]);
+            ("Number of the group's connections, by service.", [label, ("service", &service.name)]);
         metrics.gauge("group_service_connections", help, &labels, service.connections as f64);
     }
     for pool in &group.pools {
         for backend in &pool.backends {
             let labels = [label, ("pool", &pool.name), ("backend", &backend.name)];
-            let help = "The group's clients of a server.";
+            let help = "Number of the group's client connections, by backend.";
             metrics.gauge("group_backend_connections", help, &labels, backend.connections as f64);
         }
     }
@@ -260,10 +312,10 @@ fn peers(status: &Status, metrics: &mut Metrics) {
         for (path, path_status) in paths {
             let Some(PathStatus { heard, last_heard_us_ago, .. }) = path_status else { continue };
             let labels = [("peer", &*peer.name), ("path", path)];
-            let help = "Whether the peer was heard on a path within the detection timeout.";
+            let help = "Whether a message from the peer arrived on this path within the detection timeout.";
             metrics.gauge("path_heard", help, &labels, number(heard));
             if let Some(ago) = last_heard_us_ago {
-                let help = "Since the peer was last heard on a path.";
+                let help = "Time since the last message from the peer on this path, in seconds.";
                 metrics.gauge("path_silence_seconds", help, &labels, seconds(ago));
             }
         }
@@ -279,24 +331,33 @@ fn register(status: &Status, metrics: &mut Metrics) {
             2 * reachable > voting.others.len() + 1
         }
     };
-    let help = "Whether roles can change: etcd answers, or a majority of the voters is heard.";
+    let help = "Whether role changes are possible: etcd or a majority of the voters is reachable.";
     metrics.gauge("register_answers", help, &[], number(is_available));
 }
 
 fn ports(status: &Status, metrics: &mut Metrics) {
     for port in &status.ports {
         let labels = [("port", &*port.name), ("device", &port.device)];
-        let help = "Whether the card has a carrier: the cable is in, and the other end is up.";
+        let help =
+            "Whether the NIC has a carrier: the cable is connected and the remote end is up.";
         metrics.gauge("port_up", help, &labels, number(port.carrier));
         if let Some(mbit) = port.speed_mbit {
-            let help = "What the card has agreed on with the other end.";
+            let help = "Negotiated link speed of the NIC, in bits per second.";
             metrics.gauge("port_speed_bits_per_second", help, &labels, f64::from(mbit) * 1e6);
         }
         for (name, help, value) in [
-            ("missed", "Received frames that nobody fetched in time.", port.missed),
-            ("no_buffer", "Received frames for which there was no buffer.", port.no_buffer),
-            ("receive_errors", "Frames that arrived damaged.", port.receive_errors),
-            ("send_errors", "Frames that the card did not send.", port.send_errors),
+            (
+                "missed",
+                "Received frames dropped because they were not read from the NIC in time.",
+                port.missed,
+            ),
+            (
+                "no_buffer",
+                "Received frames dropped because no buffer was available.",
+                port.no_buffer,
+            ),
+            ("receive_errors", "Frames received with errors.", port.receive_errors),
+            ("send_errors", "Frames that the NIC failed to transmit.", port.send_errors),
         ] {
             let name = format!("port_{name}_total");
             metrics.add("counter", &name, help, &labels, value as f64);
@@ -310,19 +371,24 @@ fn services(status: &Status, metrics: &mut Metrics) {
         let connections = service.connections as f64;
         metrics.gauge(
             "service_connections",
-            "Connections, TIME-WAIT not counted.",
+            "Number of connections to the service, excluding TIME-WAIT.",
             &labels,
             connections,
         );
         let half_open = service.half_open as f64;
         metrics.gauge(
             "service_half_open",
-            "Connections without a whole handshake.",
+            "Number of connections that have not completed the handshake.",
             &labels,
             half_open,
         );
         let bytes = service.buffer_bytes as f64;
-        metrics.gauge("service_buffer_bytes", "What their buffers take.", &labels, bytes);
+        metrics.gauge(
+            "service_buffer_bytes",
+            "Buffer memory used by the service's connections, in bytes.",
+            &labels,
+            bytes,
+        );
         metrics.counters(("service", "service"), &labels, &service.counters);
     }
 }
@@ -333,18 +399,27 @@ fn pools(status: &Status, metrics: &mut Metrics) {
         for backend in &pool.backends {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
             if let Some(health) = &backend.health {
-                let help = "Whether this node's checks find that the server serves.";
+                let help = "Whether the backend passes this node's health checks.";
                 metrics.gauge("backend_up", help, &labels, number(health.state == "up"));
             }
-            let help = "The server's share of new clients.";
+            let help = "Weight of the backend, which determines its share of new clients.";
             metrics.gauge("backend_weight", help, &labels, backend.weight.into());
             let connections = backend.connections as f64;
-            metrics.gauge("backend_connections", "Clients of the server.", &labels, connections);
+            metrics.gauge(
+                "backend_connections",
+                "Number of client connections to the backend.",
+                &labels,
+                connections,
+            );
             for (name, help, value) in [
-                ("opened", "Connections opened to the server.", backend.opened),
-                ("failed", "Of these, those that it did not take.", backend.failed),
-                ("received_bytes", "From clients to the server.", backend.bytes_to),
-                ("sent_bytes", "From the server to clients.", backend.bytes_from),
+                ("opened", "Connections opened to the backend.", backend.opened),
+                (
+                    "failed",
+                    "Connection attempts that the backend refused or that timed out.",
+                    backend.failed,
+                ),
+                ("received_bytes", "Bytes sent from clients to the backend.", backend.bytes_to),
+                ("sent_bytes", "Bytes sent from the backend to clients.", backend.bytes_from),
             ] {
                 let name = format!("backend_{name}_total");
                 metrics.add("counter", &name, help, &labels, value as f64);
@@ -399,24 +474,24 @@ mod tests {
             "holdfast_worker_loops_total{worker=\"0\"} 7",
             "# TYPE holdfast_worker_neighbours gauge",
             "holdfast_worker_neighbours{worker=\"0\"} 7",
-            // The name of the last release.
+            // The previous release used this name.
             "# HELP holdfast_worker_neighbours_total Deprecated: use holdfast_worker_neighbours.",
             "# TYPE holdfast_worker_neighbours_total gauge",
             "holdfast_worker_neighbours_total{worker=\"0\"} 7",
         ] {
-            assert!(text.lines().any(|found| found == line), "{line} is not in:\n{text}");
+            assert!(text.lines().any(|found| found == line), "{line} is missing from:\n{text}");
         }
         let mut types: Vec<_> = text.lines().filter(|line| line.starts_with("# TYPE")).collect();
         let all = types.len();
         types.dedup();
         assert_eq!(types.len(), all);
     }
-    /// Prometheus takes a fall for a new start, and counts all again.
+    /// Prometheus interprets any decrease as a counter reset, and would count the whole value again.
     #[test]
     fn histogram_series_never_decrease() {
         let status = testing::primary();
         for seed in 1..=4_u64 {
-            // Xorshift: any value but 0, and often small ones.
+            // Xorshift needs a nonzero state. The final shift makes small values frequent.
             let mut state = seed;
             let mut random = || {
                 state ^= state << 13;
@@ -435,11 +510,11 @@ mod tests {
                 let lines =
                     text.lines().filter(|line| names.iter().any(|name| line.starts_with(name)));
                 for (name, value) in lines.filter_map(|line| line.rsplit_once(' ')) {
-                    let value: f64 = value.parse().expect("it is a number");
+                    let value: f64 = value.parse().expect("the sample value should be a number");
                     let last = before.insert(name.to_owned(), value).unwrap_or(0.0);
                     assert!(
                         value >= last,
-                        "seed {seed}, step {step}: {name} fell from {last} to {value}"
+                        "seed {seed}, step {step}: {name} decreased from {last} to {value}"
                     );
                 }
             }

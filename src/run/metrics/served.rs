@@ -1,31 +1,31 @@
-//! Totals that all nodes of a cluster keep alike, as the serving node counts them.
+//! Converts replicated counters into totals that cover only the time in which this node was primary.
 //!
-//! A backup makes the primary's steps and counts the same, and a node that joins gets all totals at once. So a
-//! sum over the nodes would count everything twice, and a join would look like a burst. Here a total grows by
-//! what happens while its node serves.
+//! A backup executes the same steps as the primary and has the same counters, and a joining node receives all totals at
+//! once. A sum over the nodes would therefore count everything twice, and a join would look like a burst. The totals in
+//! this module increase only while the node is primary.
 
 use std::{collections::HashMap, mem};
 
 use admin::{PoolStatus, ServiceStatus, Status, WorkerStatus};
 
-/// What was counted so far. What happens between two looks counts as a whole or not at all, so look every few
-/// seconds: a change of roles may be in between.
+/// The accumulated totals. Each interval between polls is counted either entirely or not at all, so poll every few
+/// seconds to limit the error at a role change.
 #[derive(Debug, Default)]
 pub struct ServedTotals {
-    /// Totals as each group had them at the last look.
+    /// Each group's counter values at the previous poll.
     previous: HashMap<(u8, String), u64>,
-    /// The groups that it served then, and since when.
+    /// The groups for which this node was primary at the previous poll, each with the time it took that role.
     served: Vec<(u8, u64)>,
-    /// What they have grown by while the node served.
+    /// The increase of each counter while this node was primary.
     counted: HashMap<String, u64>,
     shards_taken: u64,
 }
 
 impl ServedTotals {
-    /// Replaces the totals in `status` by what this node has counted of them.
+    /// Replaces the replicated counters in `status` with the totals accumulated by this node.
     pub fn count(&mut self, status: &mut Status) {
         let serves = status.vips.iter().any(|vip| vip.owned);
-        // What came with a shard happened elsewhere.
+        // Counts that arrived in a shard snapshot were accumulated on another node.
         let shards_taken = mem::replace(&mut self.shards_taken, status.handover.shards_taken);
         let took_none = shards_taken == self.shards_taken;
         let (before, served) = (mem::take(&mut self.previous), mem::take(&mut self.served));
@@ -42,7 +42,7 @@ impl ServedTotals {
             add(0, serves && took_none, replicated(status));
         }
         for group in &mut status.groups {
-            // If it has served all along, the shards were another group's.
+            // If this node was the group's primary for the whole interval, the received shards belong to another group.
             let term = (group.group, group.member.since_us);
             let is_ours = group.serving && (took_none || served.contains(&term));
             self.served.extend(group.serving.then_some(term));
@@ -58,7 +58,7 @@ impl ServedTotals {
     }
 }
 
-/// Each total of the replicated state, with a name of its own.
+/// The replicated counters, each with a unique key.
 type Totals<'a> = Vec<(String, &'a mut u64)>;
 
 fn replicated(status: &mut Status) -> Totals<'_> {
@@ -85,7 +85,7 @@ fn totals<'a>(
         let totals = pool.counters.iter_mut();
         all.extend(totals.map(|(name, total)| (format!("pool {:?} {name}", pool.name), total)));
         for backend in &mut pool.backends {
-            let prefix = format!("server {:?} {:?}", pool.name, backend.name);
+            let prefix = format!("backend {:?} {:?}", pool.name, backend.name);
             all.extend([
                 (format!("{prefix} opened"), &mut backend.opened),
                 (format!("{prefix} failed"), &mut backend.failed),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
     use crate::status::testing;
 
-    /// A node that has taken in so many shards, and whose totals are all `total`.
+    /// Returns the status of a node that has received `shards_taken` shards and whose counters all equal `total`.
     fn node(serves: bool, shards_taken: u64, total: u64) -> Status {
         let mut status = testing::primary();
         status.vips[0].owned = serves;
@@ -114,13 +114,16 @@ mod tests {
         status
     }
 
-    /// What monitoring reads after each look.
+    /// Returns the value that monitoring would read after each poll.
     fn read(polls: &[(bool, u64, u64)]) -> Vec<u64> {
         let mut served = ServedTotals::default();
         let poll = |&(serves, shards_taken, total): &_| {
             let mut status = node(serves, shards_taken, total);
             served.count(&mut status);
-            assert_eq!(status.workers[0].counters["lan_rx_frames"], total, "it is the node's own");
+            assert_eq!(
+                status.workers[0].counters["lan_rx_frames"], total,
+                "node-local counters must not be adjusted"
+            );
             let found: Vec<u64> =
                 replicated(&mut status).iter().map(|(_, found)| **found).collect();
             assert!(found.len() == 8 && found.iter().all(|value| *value == found[0]), "{found:?}");
@@ -152,13 +155,13 @@ mod tests {
     fn transferred_totals_are_not_counted_again() {
         let joins = [(false, 0, 0), (false, 2, 5_000), (false, 4, 9_000), (false, 4, 9_100)];
         assert_eq!(read(&joins), [0; 4]);
-        // It gets the state while nobody serves, and serves before the next look.
+        // The node receives the state while there is no primary, and becomes primary before the next poll.
         assert_eq!(read(&[(false, 0, 0), (true, 4, 9_000), (true, 4, 9_007)]), [0, 0, 7]);
     }
 
     #[test]
     fn totals_of_a_pair_add_up_to_the_real_count() {
-        // The second joins, the first hands over to it, it dies, and the first has the service again.
+        // The second node joins, becomes primary by switchover and fails. The first node then takes over again.
         let first =
             [(true, 0, 100), (true, 0, 200), (false, 0, 300), (false, 0, 400), (true, 0, 500)];
         let second = [(false, 0, 0), (false, 4, 200), (true, 4, 300), (true, 4, 400)];
@@ -168,7 +171,7 @@ mod tests {
 
     #[test]
     fn totals_never_decrease_after_state_loss() {
-        // It steps down, holds nothing, and starts again without the other.
+        // The node steps down, discards its state, and becomes primary again without its peer.
         let polls = [(true, 0, 50), (false, 0, 0), (true, 0, 8), (true, 0, 9)];
         assert_eq!(read(&polls), [50, 50, 58, 59]);
     }

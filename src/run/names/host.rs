@@ -1,6 +1,5 @@
-//! What is known of a name. Its IPv4 and IPv6 addresses are asked for at the same time, and each half is judged
-//! by itself: one that fails is no news, and what was known of it before stays valid (RFC 2308 7.1, RFC 4074 4.1,
-//! RFC 8767).
+//! The cached DNS state of a hostname. Its IPv4 and IPv6 addresses are queried together but tracked separately. If a
+//! lookup fails, the previous result for that family remains valid (RFC 2308 7.1, RFC 4074 4.1, RFC 8767).
 
 use std::{
     collections::BTreeSet,
@@ -14,38 +13,38 @@ use engine::addr::Addr;
 use super::query::Response;
 use crate::config::InvalidBackend;
 
-/// Names are asked for at most and at least so often, whatever their time to live.
+/// Lower and upper bounds on the refresh interval, regardless of a record's TTL.
 const MIN_TTL: Duration = Duration::from_secs(2);
 const MAX_TTL: Duration = Duration::from_secs(300);
-/// Time until the next question after one that has led to no address.
+/// Delay before retrying a lookup that produced no address.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A name.
+/// The DNS state of one hostname.
 #[derive(Debug)]
 pub struct Host {
-    /// IPv4 comes first where a name has both: a server may listen on IPv4 alone, whatever DNS says.
+    /// IPv4 is preferred if a name has both families, because a backend may listen only on IPv4 despite its records.
     families: Vec<Family>,
-    /// The faults logged since its addresses were last certain.
+    /// The errors logged since the name last resolved without errors.
     logged_faults: BTreeSet<String>,
 }
 
-/// Its addresses of one IP version.
+/// The DNS state of a hostname for one address family.
 #[derive(Debug)]
 struct Family {
     kind: Rtype,
     is_pending: bool,
-    /// When the last question was settled, with success or without.
+    /// When the last lookup completed, whether or not it succeeded.
     completed_at: Option<Instant>,
-    /// How long that holds. Nothing: there is no address.
+    /// How long the last result remains valid, or `None` if it contained no address.
     valid_for: Option<Duration>,
-    /// The last ones that could be had.
+    /// The most recent addresses that were resolved.
     addresses: Option<BTreeSet<IpAddr>>,
-    /// What is wrong, if anything is.
+    /// The error from the last lookup, if any.
     fault: Option<String>,
 }
 
 impl Host {
-    /// A name that is due, with the kinds of addresses that the service can use.
+    /// Creates an entry that is due for a lookup. `kinds` are the record types that the service can use.
     pub fn new(kinds: &[Rtype]) -> Host {
         let family = |&kind: &Rtype| Family {
             kind,
@@ -58,7 +57,7 @@ impl Host {
         Host { families: kinds.iter().map(family).collect(), logged_faults: BTreeSet::new() }
     }
 
-    /// What to ask for now, if one half is due. It counts as asked.
+    /// Returns the record types to query now if any family is due, and marks them as pending.
     pub fn queries(&mut self, now: Instant) -> Vec<Rtype> {
         let negative_ttl = if self.has_addresses() { MAX_TTL } else { RETRY_DELAY };
         let is_due = |family: &Family| {
@@ -82,12 +81,12 @@ impl Host {
         self.families.iter().any(Family::has_addresses)
     }
 
-    /// DNS has no address of it.
+    /// Returns whether DNS has no address for this name.
     pub fn is_unknown(&self) -> bool {
         self.families.iter().all(|family| family.addresses == Some(BTreeSet::new()))
     }
 
-    /// An answer has come, or none. `misplaced` says where no server can be.
+    /// Records the result of a lookup. `misplaced` identifies addresses that are invalid for a backend.
     pub fn record(
         &mut self,
         kind: Rtype,
@@ -107,8 +106,8 @@ impl Host {
         }
     }
 
-    /// Where servers of this name are. `known` is where they were: that holds for a half of which nothing was
-    /// learned yet. Nothing: as before.
+    /// Returns the addresses for this name's backends. For a family that has not been resolved yet, the previous
+    /// addresses in `known` apply. An empty set means that nothing should change.
     pub fn addresses(&self, known: &[Addr]) -> BTreeSet<Addr> {
         for family in &self.families {
             let is_ipv4 = family.kind == Rtype::A;
@@ -123,12 +122,12 @@ impl Host {
         BTreeSet::new()
     }
 
-    /// What is wrong with the addresses that count, unless that is logged already.
+    /// Returns the errors that affect the addresses in use, unless they have already been logged.
     pub fn new_fault(&mut self) -> Option<String> {
         let mut faults = Vec::new();
         for family in &self.families {
             family.completed_at?;
-            // Many names have addresses of one IP version alone.
+            // Many names have addresses in only one family, so an empty family is not an error.
             if family.addresses != Some(BTreeSet::new()) || self.is_unknown() {
                 faults.extend(family.fault.clone());
             }
@@ -156,16 +155,16 @@ impl Family {
         let valid: BTreeSet<IpAddr> =
             addresses.into_iter().filter(|&ip| misplaced(ip).is_none()).collect();
         let fault = match invalid {
-            Some((ip, reason)) => Some(format!("answered {ip}, but {}", reason.message("that"))),
+            Some((ip, reason)) => Some(format!("returned {ip}, but {}", reason.message("that"))),
             None if !valid.is_empty() => None,
             None if code == Rcode::NOERROR => {
-                Some("knows no address of an IP version of cluster.vip".into())
+                Some("returned no address in the IP version of cluster.vip".into())
             }
-            None => Some(format!("answered {code}")),
+            None => Some(format!("returned {code}")),
         };
-        self.fault = fault.map(|fault| format!("the name server {server} {fault}"));
+        self.fault = fault.map(|fault| format!("name server {server} {fault}"));
         self.valid_for = ttl.filter(|_| !valid.is_empty()).map(|ttl| ttl.clamp(MIN_TTL, MAX_TTL));
-        // An unusable address does not locate the server.
+        // Keep the previous addresses if the response contains only unusable ones.
         if invalid.is_none() || !valid.is_empty() {
             self.addresses = Some(valid);
         }

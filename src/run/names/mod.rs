@@ -1,8 +1,8 @@
-//! Servers that go by a name. Asks for their addresses again when the answers expire, and has the shards go
-//! on with new ones. Every node asks, so that one that takes over knows; only the serving one gives orders.
+//! Resolves backends that are configured by hostname. Re-resolves each name when its records expire and updates the
+//! shards. Every node resolves names so that it is ready to take over, but only the primary sends updates.
 //!
-//! [`resolver`] says which name servers there are, [`query`] asks them, [`host`] is what follows from the
-//! answers, and [`slots`] which server gets which address.
+//! [`resolver`] finds the name servers, [`query`] queries them, [`host`] caches the results for a name, and [`slots`]
+//! assigns the addresses to backends.
 
 mod host;
 mod query;
@@ -32,22 +32,22 @@ use self::{
 };
 use super::reload::{ConfigStore, LoadedConfig};
 
-/// Time between two looks at what has expired, and at what the shards know.
+/// Interval between checks for expired records and for shards with outdated addresses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a poll loop may take for an answer.
+/// Time allowed for a poll loop to reply.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The thread that asks.
+/// A handle to the DNS resolver thread.
 pub struct ResolverThread {
     thread: JoinHandle<()>,
     stop: oneshot::Sender<()>,
 }
 
 impl ResolverThread {
-    /// Starts the thread. `workers` are the poll loops.
+    /// Starts the thread. `workers` are the query channels of the poll loops.
     ///
     /// # Errors
-    /// The thread or its timer cannot be created.
+    /// Fails if the thread or its async runtime cannot be created.
     pub fn start(
         configs: &Arc<ConfigStore>,
         workers: &[Sender<Query>],
@@ -68,24 +68,24 @@ impl ResolverThread {
         Ok(ResolverThread { thread, stop })
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     pub fn stop(self) {
         drop(self.stop);
         let _panicked = self.thread.join();
     }
 }
 
-/// A name, what was asked for, and what came of it.
+/// A hostname, the queried record type and the result of the lookup.
 type Lookup = (String, Rtype, Result<Response, String>);
 
-/// The names of a configuration, and whose they are.
+/// The hostnames in a configuration, and the backends that use them.
 struct NameTable {
     loaded: Arc<LoadedConfig>,
     groups: Vec<NameGroup>,
     hosts: BTreeMap<String, Host>,
-    /// Names that have more addresses than servers, once logged.
+    /// Names that have more addresses than backends and have already been logged.
     overflow_logged: BTreeSet<String>,
-    /// The lack of a name server has been logged.
+    /// Whether the absence of a configured name server has been logged.
     is_fallback_logged: bool,
 }
 
@@ -99,7 +99,7 @@ async fn run(configs: &ConfigStore, workers: &[Sender<Query>]) {
                 workers.iter().filter_map(|worker| query_worker(worker, Query::Summary)).collect()
             }
         };
-        // The shards number their servers by the same configuration as the lead of a group that is served here.
+        // Backend indices in the shards follow the configuration of the main worker of a group that is primary here.
         let current = summaries
             .iter()
             .min_by_key(|entry: &&Summary| !entry.serving)
@@ -138,7 +138,7 @@ impl NameTable {
         table
     }
 
-    /// Goes on by another configuration.
+    /// Switches to a different configuration.
     fn set_config(&mut self, loaded: Arc<LoadedConfig>) {
         if !Arc::ptr_eq(&self.loaded, &loaded) {
             self.loaded = loaded;
@@ -160,7 +160,7 @@ impl NameTable {
         }
     }
 
-    /// Asks for what has expired.
+    /// Starts lookups for all records that have expired.
     fn start_lookups(&mut self, lookups: &mut JoinSet<Lookup>) {
         let now = Instant::now();
         let due = self.hosts.iter_mut().flat_map(|(name, host)| {
@@ -170,13 +170,13 @@ impl NameTable {
         if due.is_empty() {
             return;
         }
-        // The system's configuration is read each time: it may have changed.
+        // Reread the system's resolver configuration each time, because it may have changed.
         let resolver = Arc::new(Resolver::from_system());
         if resolver.is_fallback && !self.is_fallback_logged {
             warn!(
                 event = "no_name_server",
-                "/etc/resolv.conf has no line such as \"nameserver 10.0.0.1\": 127.0.0.1 is asked for the addresses \
-                 of servers"
+                "/etc/resolv.conf has no line such as \"nameserver 10.0.0.1\": using 127.0.0.1 to resolve backend \
+                 names"
             );
         }
         self.is_fallback_logged = resolver.is_fallback;
@@ -201,17 +201,17 @@ impl NameTable {
             event = "backend_unnamed",
             backend = backends.join(", "),
             host = name,
-            "{name}: {problem}; the last address stays, if there was one{advice}"
+            "cannot resolve {name}: {problem}; keeping the previous address, if any{advice}"
         );
     }
 
-    /// Has the shards of one group, if it is served here, go on with what they do not know yet.
+    /// Sends changed addresses to the shards of one group, if this node is its primary.
     fn update_shards(&mut self, summaries: &[Summary], workers: &[Sender<Query>]) {
         let shards: Vec<&ShardSummary> = summaries.iter().flat_map(|entry| &entry.shards).collect();
         let number = self.loaded.number;
         let serves = summaries.first().is_some_and(|main_worker| main_worker.serving);
         let (true, Some(first)) = (serves, shards.first()) else { return };
-        // Those that do not go by this configuration yet have other servers in these places.
+        // Shards that still use another configuration have different backends at these indices.
         if shards.iter().any(|shard| shard.settings != number) {
             return;
         }
@@ -226,7 +226,7 @@ impl NameTable {
                     continue;
                 }
                 let command = group.address_command(index, address);
-                // A worker that misses it gets it in the next round.
+                // A worker that misses the command receives it in the next round.
                 let accepted = workers.iter().filter_map(|entry| {
                     query_worker(entry, |accepted| Query::Backend(command, accepted))
                 });
@@ -243,19 +243,19 @@ fn log_address(group: &NameGroup, index: usize, address: Option<Addr>) {
     match address {
         Some(address) => {
             let address = address.to_string();
-            info!(event = "backend_address", backend, host, address, "name found");
+            info!(event = "backend_address", backend, host, address, "backend name resolved");
         }
         None => info!(
             event = "backend_address",
             backend,
             host,
             address = "none",
-            "its address has left the name: no new clients until another one comes"
+            "backend address removed from DNS: the backend gets no new clients until it has another address"
         ),
     }
 }
 
-/// Says once that servers are left out. One address of several is what most names are for.
+/// Warns once if a name has more addresses than backends. A single backend for several addresses is normal.
 fn warn_unused_addresses(
     overflow_logged: &mut BTreeSet<String>,
     group: &NameGroup,
@@ -269,13 +269,13 @@ fn warn_unused_addresses(
             event = "backends_left_out",
             backend = group.label(),
             host = group.host,
-            "{} has {addresses} addresses, of which {backends} get clients; set servers = {addresses}",
+            "{} has {addresses} addresses, but only {backends} receive clients; set servers = {addresses}",
             group.host
         );
     }
 }
 
-/// What else may be wrong with a name that DNS does not know. `hosts` is the text of /etc/hosts.
+/// Returns a hint for a name that does not exist in DNS. `hosts` is the content of /etc/hosts.
 fn advice(name: &str, hosts: &str) -> String {
     let lines = hosts.lines().map(|line| line.split('#').next().unwrap_or_default());
     let mut lines = lines.map(str::split_whitespace);
@@ -285,10 +285,10 @@ fn advice(name: &str, hosts: &str) -> String {
     });
     match address {
         Some(address) => {
-            format!(". /etc/hosts says {address}, but only DNS is asked: write the address itself")
+            format!(". /etc/hosts maps the name to {address}, but only DNS is used: configure the address directly")
         }
         None if !name.contains('.') => {
-            ". Write the whole name, such as \"db.example.org\": search domains and /etc/hosts are not used".into()
+            ". Use the fully qualified name, such as \"db.example.org\": search domains and /etc/hosts are not used".into()
         }
         None => String::new(),
     }
@@ -307,8 +307,8 @@ mod tests {
     #[test]
     fn local_only_names_get_a_hint() {
         let hosts = "127.0.0.1 localhost\n10.0.5.11\tdb.lan DB # the database\n#10.0.5.12 old\n";
-        assert!(advice("db", hosts).contains("/etc/hosts says 10.0.5.11"));
-        assert!(advice("old", hosts).contains("the whole name"));
+        assert!(advice("db", hosts).contains("/etc/hosts maps the name to 10.0.5.11"));
+        assert!(advice("old", hosts).contains("the fully qualified name"));
         assert_eq!(advice("db.example.org", hosts), "");
     }
 }

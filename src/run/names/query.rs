@@ -1,4 +1,4 @@
-//! One question to the name servers: the addresses that a name has of one IP version.
+//! Performs a single DNS lookup: the addresses of a name in one IP version.
 
 use std::{
     collections::BTreeSet,
@@ -20,44 +20,44 @@ use tokio::{
 
 use super::resolver::Resolver;
 
-/// The next name server is asked when one has been silent for so long. The first may still answer.
+/// Delay before also querying the next name server. A late response from the previous one is still accepted.
 const NEXT_SERVER_DELAY: Duration = Duration::from_millis(500);
-/// What fits into a datagram on any way (RFC 9715 3.1).
+/// The largest UDP payload that avoids fragmentation on any path (RFC 9715 3.1).
 const MAX_UDP_PAYLOAD: u16 = 1232;
 
-/// What a name server knows.
+/// The result of a completed lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// Its source.
+    /// The name server that sent the response.
     pub server: IpAddr,
-    /// `NOERROR`, or `NXDOMAIN`: there is no such name.
+    /// `NOERROR`, or `NXDOMAIN` if the name does not exist.
     pub code: Rcode,
     pub addresses: BTreeSet<IpAddr>,
-    /// How long that holds. Meaningless without an address.
+    /// The TTL of the addresses. Meaningless if there are none.
     pub ttl: Option<Duration>,
 }
 
-/// Why nothing was learned from a name server.
+/// The reason a query to a name server failed.
 #[derive(Debug, thiserror::Error)]
 enum Fault {
-    /// It did not want to answer, or could not.
-    #[error("the name server {0} answered {1}")]
+    /// The name server returned an error code.
+    #[error("name server {0} returned {1}")]
     Code(IpAddr, Rcode),
-    #[error("the name server {0} did not answer")]
+    #[error("name server {0} did not respond")]
     Timeout(IpAddr),
-    #[error("the name server {0} cannot be asked: {1}")]
+    #[error("cannot query name server {0}: {1}")]
     Io(IpAddr, io::Error),
 }
 
-/// Asks one name server after the other until one knows, as glibc's `__res_context_send` does. A round later
-/// all are asked again.
+/// Queries the name servers in turn until one gives a usable response, as glibc's `__res_context_send` does. Each
+/// further round queries all of them again.
 ///
 /// # Errors
-/// None did; what was wrong with each.
+/// Fails with the error of each name server if none of them gave a usable response.
 pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Response, String> {
     let mut remaining = Vec::new();
     for round in 0..resolver.rounds {
-        // Some name servers, and middleboxes before them, reject EDNS (RFC 6891 6.2.2).
+        // Only the first round uses EDNS, which some name servers and middleboxes reject (RFC 6891 6.2.2).
         remaining.extend(resolver.servers.iter().map(|&server| (server, round == 0)));
     }
     let (mut remaining, mut pending) = (remaining.into_iter(), JoinSet::new());
@@ -84,19 +84,20 @@ pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Resp
 }
 
 fn build_query(host: &str, kind: Rtype, edns: bool) -> Message<Vec<u8>> {
-    let name: Name<Vec<u8>> = host.parse().expect("checked when the file was read");
+    let name: Name<Vec<u8>> =
+        host.parse().expect("hostnames are validated when the configuration is loaded");
     let mut query = MessageBuilder::new_vec();
     query.header_mut().set_random_id();
     query.header_mut().set_rd(true);
     let mut query = query.question();
-    query.push((name, kind)).expect("a vector grows");
+    query.push((name, kind)).expect("appending to a Vec cannot fail");
     let mut query = query.additional();
     if edns {
         let size = |opt: &mut domain::base::message_builder::OptBuilder<'_, _>| {
             opt.set_udp_payload_size(MAX_UDP_PAYLOAD);
             Ok(())
         };
-        query.opt(size).expect("a vector grows");
+        query.opt(size).expect("appending to a Vec cannot fail");
     }
     query.into_message()
 }
@@ -116,7 +117,7 @@ async fn query_server(
         None => query_tcp(server, query).await.map_err(|error| {
             failed(io::Error::new(
                 error.kind(),
-                format!("it has more to say, and TCP fails: {error}"),
+                format!("the response was truncated and the TCP query failed: {error}"),
             ))
         })?,
     };
@@ -130,7 +131,7 @@ async fn query_server(
     }
 }
 
-/// Waits for what answers the question, whatever else comes.
+/// Sends the query over UDP and waits for the matching response, ignoring any other datagram.
 async fn query_udp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Message<Vec<u8>>> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -146,21 +147,22 @@ async fn query_udp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<M
     }
 }
 
-/// RFC 1035 4.2.2: the length goes before each message.
+/// Sends the query over TCP, where each message is prefixed with its length (RFC 1035 4.2.2).
 async fn query_tcp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Message<Vec<u8>>> {
     let mut stream = TcpStream::connect(server).await?;
     let bytes = query.as_slice();
     stream.write_all(&[&(bytes.len() as u16).to_be_bytes(), bytes].concat()).await?;
     let mut bytes = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut bytes).await?;
-    let mismatch = || io::Error::new(io::ErrorKind::InvalidData, "it answered another question");
+    let mismatch =
+        || io::Error::new(io::ErrorKind::InvalidData, "the response does not match the query");
     matching_response(query, &bytes).ok_or_else(mismatch)
 }
 
 fn matching_response(query: &Message<Vec<u8>>, bytes: &[u8]) -> Option<Message<Vec<u8>>> {
     let response = Message::from_octets(bytes.to_vec()).ok()?;
     let (header, count) = (response.header(), response.header_counts().qdcount());
-    // A server that cannot parse a question may not echo it.
+    // A server that cannot parse the query might omit the question section from its response.
     let is_error = header.rcode() != Rcode::NOERROR && count == 0;
     let is_bare = is_error && header.qr() && header.id() == query.header().id();
     (is_bare || response.is_answer(query)).then_some(response)
@@ -168,7 +170,7 @@ fn matching_response(query: &Message<Vec<u8>>, bytes: &[u8]) -> Option<Message<V
 
 type Found = (BTreeSet<IpAddr>, Option<Duration>);
 
-/// The addresses of an answer, and its shortest time to live: aliases expire, too.
+/// Returns the addresses in a response and the lowest TTL of all its records, because CNAMEs also expire.
 fn read(response: &Message<Vec<u8>>) -> Result<Found, domain::base::wire::ParseError> {
     let (mut addresses, mut ttl) = (BTreeSet::new(), None);
     for record in response.answer()? {

@@ -1,4 +1,4 @@
-//! Which name servers are asked, and how: `/etc/resolv.conf`, read as glibc does (`res_vinit_1` in its
+//! Reads the name servers and query options from `/etc/resolv.conf` in the same way as glibc (see `res_vinit_1` in
 //! resolv/res_init.c, and resolv.conf(5)).
 
 use std::{
@@ -9,33 +9,33 @@ use std::{
 
 const PATH: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;
-/// Further name servers are not asked.
+/// Any name servers beyond this number are ignored.
 const MAX_SERVERS: usize = 3;
 const MAX_TIMEOUT_S: u64 = 30;
 const MAX_ROUNDS: u64 = 5;
 
-/// What the system's resolver goes by.
+/// The system's resolver configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
-    /// In the order in which they are asked.
+    /// The name servers, in the order in which they are queried.
     pub servers: Vec<SocketAddr>,
-    /// Nobody has named one: this is the own machine, which glibc asks then.
+    /// Whether no name server is configured, in which case localhost is used, as in glibc.
     pub is_fallback: bool,
-    /// How long each may take for an answer.
+    /// Time allowed for each name server to respond.
     pub timeout: Duration,
-    /// How often all of them are asked. Twice at least: a datagram may be lost.
+    /// Number of times each name server is tried. The minimum is two, because a datagram may be lost.
     pub rounds: u64,
-    /// They are asked by TCP alone.
+    /// Whether to use only TCP.
     pub tcp: bool,
 }
 
 impl Resolver {
-    /// That of this machine, as it is now.
+    /// Reads this machine's current resolver configuration.
     pub fn from_system() -> Resolver {
         Resolver::parse(&String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default()))
     }
 
-    /// What is not understood is left out, as is all that follows a value.
+    /// Parses resolv.conf, ignoring unrecognized lines and any text after a value.
     fn parse(text: &str) -> Resolver {
         let mut resolver = Resolver {
             servers: Vec::new(),
@@ -72,7 +72,7 @@ impl Resolver {
     }
 }
 
-/// A link-local address has its interface behind it: `fe80::1%eth0`.
+/// Parses a name server address. A link-local address is followed by its interface, as in `fe80::1%eth0`.
 fn server(text: &str) -> Option<SocketAddr> {
     if let Ok(ip) = text.parse::<IpAddr>() {
         return Some((ip, PORT).into());

@@ -1,5 +1,5 @@
-//! Which server has which address of its name. What the shards know of them decides: so a node that takes over
-//! changes nothing.
+//! Assigns the addresses of a hostname to backends. The assignment is derived from the shards' current state, so it
+//! does not change after a takeover.
 
 use std::collections::BTreeSet;
 
@@ -11,18 +11,18 @@ use worker::query::ShardSummary;
 
 use crate::config::Cluster;
 
-/// The servers that share a name: one, or as many as `backends` says.
+/// The backends that share a hostname: one, or the number set by `backends`.
 #[derive(Debug)]
 pub struct NameGroup {
     pool: u16,
-    /// The place of the first one in the pool.
+    /// The index of the first of these backends in the pool.
     first: u16,
     pub host: String,
-    /// `pool/server` of each.
+    /// The `pool/backend` label of each backend.
     pub labels: Vec<String>,
 }
 
-/// All servers that go by a name.
+/// Returns all backends that are configured by hostname, grouped by configuration entry.
 pub fn groups(cluster: &Cluster) -> Vec<NameGroup> {
     let mut groups: Vec<NameGroup> = Vec::new();
     for (pool, config) in (0..).zip(&cluster.pools) {
@@ -41,7 +41,7 @@ pub fn groups(cluster: &Cluster) -> Vec<NameGroup> {
 }
 
 impl NameGroup {
-    /// What the log calls its servers.
+    /// Returns the name of these backends for log messages.
     pub fn label(&self) -> String {
         match &*self.labels {
             [first, .., last] => format!("{first} to {last}"),
@@ -49,23 +49,23 @@ impl NameGroup {
         }
     }
 
-    /// Where the servers are as far as this shard knows.
+    /// Returns the address that this shard currently has for each backend.
     pub fn current_addresses(&self, shard: &ShardSummary) -> Vec<Option<Addr>> {
         let backends = shard.pools.get(usize::from(self.pool)).map(|(_, backends)| backends);
         let backend = |index: usize| backends?.get(usize::from(self.first) + index)?.addr;
         (0..self.labels.len()).map(backend).collect()
     }
 
-    /// The order that gives the server in this place another address, or none.
+    /// Builds the command that sets or clears the address of the backend at `index`.
     pub fn address_command(&self, index: usize, address: Option<Addr>) -> ServerOrder {
         let change = ServerChange::Address(address.unwrap_or(Addr::UNSPECIFIED_IPV4));
         ServerOrder { pool: self.pool, server: self.first + index as u16, change, ends: false }
     }
 }
 
-/// Where servers are from now on. An address keeps its place as long as the name has it, and a new one gets a free
-/// place, if possible one that was free before: connections may be left where an address has gone. A name without
-/// any address changes nothing.
+/// Returns the new address of each backend. An address stays in its slot for as long as the name resolves to it. A new
+/// address takes a free slot, preferably one that was already free, because a slot that just lost its address may still
+/// have connections. If `addresses` is empty, nothing changes.
 pub fn assign(known: &[Option<Addr>], addresses: &BTreeSet<Addr>) -> Vec<Option<Addr>> {
     if addresses.is_empty() {
         return known.to_vec();

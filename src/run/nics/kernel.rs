@@ -1,7 +1,7 @@
-//! The kernel's view of an interface, for `af_packet`: to DPDK, the link of these is always up.
+//! Reads an interface's state from the kernel, because DPDK always reports the link of `af_packet` ports as up.
 //!
-//! Netlink answers for the process's own network namespace. `/sys/class/net` shows that of whoever
-//! mounted `/sys`, so the speed, which is only there, is taken if the interface is the same.
+//! Netlink covers the process's own network namespace, whereas `/sys/class/net` shows that of the process that mounted
+//! `/sys`. The speed is available only in sysfs, so it is used only if both show the same interface.
 
 use std::{fs, io};
 
@@ -21,27 +21,27 @@ const NAME: u16 = 3;
 const STATS: u16 = 23;
 const CARRIER: u16 = 33;
 const IFF_UP: u32 = 1;
-/// Bytes of the headers before a message's attributes.
+/// Length in bytes of the headers that precede a message's attributes.
 const HEADERS_LEN: usize = 32;
 /// Offsets of `ifi_index` and `ifi_flags` in a message.
 const INDEX_OFFSET: usize = 20;
 const FLAGS_OFFSET: usize = 24;
-/// Places among the 64-bit counters.
+/// Indices into the array of 64-bit counters.
 const RX_ERRORS: usize = 4;
 const TX_ERRORS: usize = 5;
 const RX_MISSED: usize = 15;
 
-/// An interface of this network namespace. Like a packet socket, it follows the index and not the name.
+/// An interface in this network namespace. As with a packet socket, it is tracked by index rather than by name.
 #[derive(Debug)]
 pub struct Interface {
     name: String,
-    /// 0 until the first reading.
+    /// The interface index, or 0 before the first read.
     index: u32,
     socket: OwnedFd,
     response: Vec<u8>,
 }
 
-/// How it is now. Counts are since the interface was made.
+/// The current state of an interface. Counters are cumulative since the interface was created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InterfaceState {
     pub carrier: bool,
@@ -54,7 +54,7 @@ pub struct InterfaceState {
 
 impl Interface {
     /// # Errors
-    /// The system gives no socket.
+    /// Fails if the netlink socket cannot be created.
     pub fn new(name: &str) -> io::Result<Interface> {
         let flags = SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
@@ -62,10 +62,10 @@ impl Interface {
     }
 
     /// # Errors
-    /// The kernel does not answer, or not as expected.
+    /// Fails if the kernel returns an error, a malformed response or no response.
     pub fn read(&mut self) -> io::Result<InterfaceState> {
         send(&self.socket, &request(self.index, &self.name), SendFlags::empty())?;
-        // The kernel has answered before `send` returns.
+        // The kernel queues its response before `send` returns.
         let (_, len) = recv(&self.socket, &mut self.response[..], RecvFlags::DONTWAIT)?;
         let response = self.response.get(..len).unwrap_or_default();
         let state = parse(response).unwrap_or_else(|| Err(io::ErrorKind::InvalidData.into()))?;
@@ -73,7 +73,7 @@ impl Interface {
         Ok(state)
     }
 
-    /// Mbit/s, if the kernel knows.
+    /// Returns the link speed in Mbit/s, if the kernel reports it.
     pub fn speed_mbit(&self, state: &InterfaceState) -> Option<u32> {
         let read = |file| fs::read_to_string(format!("/sys/class/net/{}/{file}", self.name)).ok();
         let mac: Vec<String> = state.mac.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -83,7 +83,7 @@ impl Interface {
     }
 }
 
-/// A query for the interface with this index. The kernel uses the name only if the index is 0.
+/// Builds a request for the interface with this index. The kernel uses the name only if the index is 0.
 fn request(index: u32, name: &str) -> Vec<u8> {
     let attribute = 4 + name.len() + 1;
     let len = HEADERS_LEN + attribute;
@@ -98,14 +98,14 @@ fn request(index: u32, name: &str) -> Vec<u8> {
     bytes
 }
 
-/// `None`: the answer is none that there should be.
+/// Parses a netlink response. Returns `None` if it is malformed or has an unexpected type.
 fn parse(message: &[u8]) -> Option<io::Result<InterfaceState>> {
     let u32_at = |offset: usize| Some(u32::from_ne_bytes(*message.get(offset..)?.first_chunk()?));
     let len = u32_at(0)? as usize;
     let kind = u16::from_ne_bytes(*message.get(4..)?.first_chunk()?);
     if kind == ERROR {
         let errno = Errno::from_raw_os_error(u32_at(16)?.cast_signed().wrapping_neg());
-        // An interface that is gone has no carrier.
+        // A deleted interface has no carrier.
         let gone = errno == Errno::NODEV;
         return Some(if gone { Ok(InterfaceState::default()) } else { Err(errno.into()) });
     }
@@ -175,7 +175,10 @@ mod tests {
         }
         let mut zero_length = response();
         zero_length[HEADERS_LEN] = 0;
-        assert!(parse(&zero_length).is_none(), "an attribute without its own header");
+        assert!(
+            parse(&zero_length).is_none(),
+            "an attribute shorter than its header must be rejected"
+        );
     }
 
     #[test]

@@ -4,16 +4,16 @@ use admin::{EtcdStatus, RegisterStatus, VoterStatus, VotingStatus};
 use quorum::Role;
 use tokio::sync::watch;
 
-/// Reads the register's status from any thread.
+/// A handle for reading the register's status from any thread.
 #[derive(Debug)]
 pub enum Health {
     Raft(watch::Receiver<quorum::thread::Status>),
-    /// One for each group.
+    /// One receiver per group.
     Etcd(Vec<watch::Receiver<etcd::thread::Status>>),
 }
 
 impl Health {
-    /// The current status. Of several keys in etcd it shows the first with a problem, if any has one.
+    /// Returns the current status. With multiple etcd keys, the first key that has a problem is shown, if any.
     pub fn status(&self) -> RegisterStatus {
         match self {
             Self::Raft(voter) => RegisterStatus::Raft(voting(&voter.borrow())),

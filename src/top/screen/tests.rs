@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::status::testing;
 
-/// So long that a slow machine does not make the node seem silent.
+/// A long interval, so that the node does not appear unresponsive on a slow test machine.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// A primary's status after so many seconds in which it moved 2 MiB each.
+/// Returns the response of a primary that has received 2 MiB/s for `second` seconds.
 fn response_at(second: u64) -> Response {
     let mut status = testing::primary();
     status.now_us = second * 1_000_000;
@@ -36,7 +36,7 @@ fn event(seq: u64, text: &str) -> EventRecord {
     EventRecord { group: None, seq, unix_ms: 3_723_000, severity, name, text: text.into() }
 }
 
-/// A screen that has had two answers.
+/// Returns a screen that has received two responses.
 fn screen() -> Screen {
     let mut screen = Screen::new(INTERVAL);
     screen.update(Ok(response_at(1)));
@@ -52,7 +52,7 @@ fn buffer(screen: &mut Screen, width: u16, height: u16) -> Buffer {
     terminal.draw(|frame| screen.draw(frame)).unwrap().buffer.clone()
 }
 
-/// The picture as lines of text.
+/// Draws the screen and returns its lines as text.
 fn render(screen: &mut Screen, width: u16, height: u16) -> Vec<String> {
     let buffer = buffer(screen, width, height);
     let rows = buffer.content.chunks(width.into());
@@ -67,20 +67,20 @@ fn press(screen: &mut Screen, key: KeyCode) -> bool {
 #[test]
 fn primary_fits_an_80x24_window() {
     let expected = "\
-shop / a  primary for 2.0 s  serves clients  in sync: a, b
+shop / a  primary for 2.0 s  serving clients  in sync: a, b
 throughput  2.0 MiB/s in, 3.0 MiB/s out                                        █
 packets     1,500/s in, 0/s out                                                █
 connections 0, 0 half-open                                                     ▁
-latency     median 12.5 us, 99 % below 12.5 us                                 █
+latency     median 12.5 us, p99 12.5 us                                        █
 ports       lan 10 Gbit/s
             lan (eth1): 3 FRAMES MISSED
-node  is      in sync  link   link 2  LAN
-b     backup  yes      heard  -       heard
+node  role    in sync  link  link 2  LAN
+b     backup  yes      up    -       up
 service  port  connections  half-open  buffers  cookies  refused
 web      80    4            0          0 B      none     2 rate
-server     address         health         weight  clients  failed  to it  from i
-db/pg \"1\"  10.0.5.11:5432  down: refused  1       5        1       10 B   20 B
-last events, times in UTC
+backend    address         health         weight  clients  failed  tx    rx
+db/pg \"1\"  10.0.5.11:5432  down: refused  1       5        1       10 B  20 B
+recent events (UTC)
 01:02:03  took_over  new
 01:02:03  took_over  old
 
@@ -90,7 +90,7 @@ last events, times in UTC
 
 
 
-q: end";
+q: quit";
     let found = render(&mut screen(), 80, 24);
     assert_eq!(found.join("\n"), expected, "\n{}", found.join("\n"));
 }
@@ -108,7 +108,7 @@ fn renders_at_any_window_size() {
         found[..3],
         [
             "shop / a  primary for 3.0 s",
-            "serves clients  in sync: a, b",
+            "serving clients  in sync: a, b",
             "throughput  2.0 MiB/s in, 3.0"
         ]
     );
@@ -118,12 +118,12 @@ fn renders_at_any_window_size() {
 fn keys_scroll_and_quit() {
     let mut screen = screen();
     let top = render(&mut screen, 80, 10);
-    assert_eq!(top[9], "q: end   arrows, page keys: scroll; 7 more lines below");
+    assert_eq!(top[9], "q: quit   arrows, page keys: scroll; 7 more lines below");
     press(&mut screen, KeyCode::Down);
     assert_eq!(render(&mut screen, 80, 10)[1..8], top[2..9]);
     (0..9).for_each(|_| assert!(press(&mut screen, KeyCode::PageDown)));
     let end = render(&mut screen, 80, 10);
-    assert_eq!(end[0], top[0], "who serves is always seen");
+    assert_eq!(end[0], top[0], "the header must stay visible");
     assert_eq!(end[8], "01:02:03  took_over  old");
     (0..9).for_each(|_| assert!(press(&mut screen, KeyCode::PageUp)));
     assert_eq!(render(&mut screen, 80, 10), top);
@@ -136,24 +136,24 @@ fn keys_scroll_and_quit() {
 #[test]
 fn unresponsive_node_is_flagged_until_it_responds() {
     let mut screen = Screen::new(INTERVAL);
-    assert_eq!(render(&mut screen, 80, 5)[0], "asking the node …");
+    assert_eq!(render(&mut screen, 80, 5)[0], "querying the node …");
     let gone = || Err(AdminError::NotListening(PathBuf::from("/run/a.sock")));
     screen.update(gone());
     let first = render(&mut screen, 80, 5).join(" ");
     assert!(
-        first.starts_with("this node does not answer: nobody answers on /run/a.sock"),
+        first.starts_with("the node is not responding: nobody answers on /run/a.sock"),
         "{first}"
     );
     screen.update(Ok(response_at(1)));
-    assert!(render(&mut screen, 80, 5)[0].contains("serves clients"));
+    assert!(render(&mut screen, 80, 5)[0].contains("serving clients"));
     screen.update(gone());
     let old = render(&mut screen, 80, 24).join(" ");
-    assert!(old.contains("what is below is old") && old.contains("web"), "{old}");
-    assert!(!old.contains("serves clients"), "nobody knows that: {old}");
+    assert!(old.contains("the data below is stale") && old.contains("web"), "{old}");
+    assert!(!old.contains("serving clients"), "a stale role must not be shown: {old}");
     screen.update(Ok(response_at(9)));
-    // Frozen: the question waits for an answer, and there is no error yet.
+    // Simulate a stalled node: the request is still pending, so there is no error yet.
     screen.last_update = Instant::now().checked_sub(2 * INTERVAL).unwrap();
-    assert!(render(&mut screen, 80, 5)[0].contains("does not answer, and what is below is old"));
+    assert!(render(&mut screen, 80, 5)[0].contains("not responding; the data below is stale"));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn spare_shows_the_primary_and_the_reason() {
     let found = render(&mut screen, 80, 24);
     assert_eq!(found[0], "shop / b  spare for 1.0 s  primary is a  not in sync");
     assert_eq!(found[1], "it is drained");
-    assert_eq!(found[9], "b     backup  yes      silent  -       heard");
+    assert_eq!(found[9], "b     backup  yes      down  -       up");
 }
 
 #[test]
@@ -191,8 +191,8 @@ fn status_of_older_release_is_rendered() {
     }
     let found = render(&mut screen, 80, 12);
     assert_eq!(found[1].split("  ").next().unwrap(), "throughput");
-    assert!(found[4].starts_with("latency     median -, 99 % below -"), "{}", found[4]);
-    assert!(!found.iter().any(|line| line.starts_with("server")), "{found:?}");
+    assert!(found[4].starts_with("latency     median -, p99 -"), "{}", found[4]);
+    assert!(!found.iter().any(|line| line.starts_with("backend")), "{found:?}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Commands about backends. Each group's primary logs them, so a node passes them on for the groups that it does not
-//! serve. Executing a command twice has the same effect as once.
+//! Backend commands. Each group's primary logs them, so a node forwards them for the groups in which it is not the
+//! primary. The commands are idempotent.
 
 use std::{
     sync::PoisonError,
@@ -20,14 +20,14 @@ use crate::{
     run::member::{MemberQuery, PeerCommand},
 };
 
-/// The largest weight of a backend.
+/// The maximum weight of a backend.
 const MAX_WEIGHT: u16 = 256;
-/// How long a group without a primary is tried again. It outlasts a failover, and ends before the client's timeout.
+/// How long to retry a group that has no primary. Longer than a failover, but shorter than the client's timeout.
 const RETRY_FOR: Duration = Duration::from_secs(4);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 impl Sources {
-    /// Returns the command with its effective weight, and with the groups that it did not reach.
+    /// Applies a command to all groups. Returns it with the effective weight and the groups that it did not reach.
     pub(super) fn command_all_groups(
         &self,
         command: BackendCommand,
@@ -50,12 +50,12 @@ impl Sources {
             thread::sleep(RETRY_EVERY);
         }
         if pending.len() == self.members.len() {
-            let message = "cannot reach a primary of this release: run the command on the node that \
-                           'holdfast status' names";
+            let message = "cannot reach a primary that runs this release; run the command on the primary shown by 'holdfast \
+                 status'";
             return Err(RequestError::Conflict(message.into()));
         }
         let BackendCommand { pool, backend, reset, .. } = &command;
-        info!(pool, backend, weight = resolved.weight, reset, "server ordered");
+        info!(pool, backend, weight = resolved.weight, reset, "backend command executed");
         let members = self.members()?;
         let missed = |group: usize| UnreachedGroup {
             group: group as u8,
@@ -64,14 +64,14 @@ impl Sources {
         Ok(BackendCommand { elsewhere: pending.into_iter().map(missed).collect(), ..command })
     }
 
-    /// Executes the commands of other nodes until the members have ended.
+    /// Executes commands from other nodes until all members have been dropped.
     pub fn execute_peer_commands(&self, commands: &Receiver<PeerCommand>) {
         for PeerCommand { group, id, text } in commands {
             let done = self.execute_for_peer(group, &text).unwrap_or_else(|error| {
-                warn!(group, "cannot execute a backend command of another node: {error:#}");
+                warn!(group, "cannot execute a backend command from another node: {error:#}");
                 false
             });
-            // If this is lost, the peer's command times out.
+            // If this reply is lost, the peer's command times out.
             let outcome = MemberQuery::CommandOutcome(id, done);
             let _lost = self.members[usize::from(group)].send_timeout(outcome, QUERY_TIMEOUT);
         }
@@ -84,7 +84,7 @@ impl Sources {
             let BackendCommand { pool, backend, weight, reset, .. } = command;
             info!(
                 group,
-                pool, backend, weight, reset, "executed a backend command of another node"
+                pool, backend, weight, reset, "executed a backend command from another node"
             );
         }
         Ok(done)
@@ -95,7 +95,7 @@ impl Sources {
         send_query(&self.members[group], |outcome| MemberQuery::Command(text, outcome))
     }
 
-    /// Returns false if this node does not serve the group.
+    /// Executes a command locally. Returns false if this node is not the group's primary.
     fn execute(&self, group: usize, command: &BackendCommand) -> Result<bool, RequestError> {
         let resolved = self.resolve(group, command)?;
         let Resolved { pool, backend, weight } = resolved;
@@ -114,7 +114,7 @@ impl Sources {
         resolve(&loaded.config.cluster, command).map_err(RequestError::Conflict)
     }
 
-    /// Waits until all shards of a group have the weight. Returns false if this node stops serving before that.
+    /// Waits until all shards of a group have the new weight. Returns false if this node stops being primary first.
     fn wait_for(&self, group: usize, resolved: Resolved) -> Result<bool, Unavailable> {
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let (pool, backend) = (usize::from(resolved.pool), usize::from(resolved.backend));
@@ -132,7 +132,8 @@ impl Sources {
                 return Ok(true);
             }
             if Instant::now() > deadline {
-                let message = "the command waits for the replication link: see 'holdfast status'";
+                let message =
+                    "the command is waiting for the replication link; see 'holdfast status'";
                 return Err(Unavailable(message.into()));
             }
             thread::sleep(Duration::from_millis(5));
@@ -151,20 +152,20 @@ struct Resolved {
 fn resolve(cluster: &Cluster, command: &BackendCommand) -> Result<Resolved, String> {
     let named = |pool: &PoolConfig| pool.name == command.pool;
     let pool = cluster.pools.iter().position(named);
-    let pool = pool.ok_or_else(|| format!("there is no pool \"{}\"", command.pool))?;
+    let pool = pool.ok_or_else(|| format!("unknown pool \"{}\"", command.pool))?;
     let backends = &cluster.pools[pool].backends;
     let backend = backends.iter().position(|config| config.name == command.backend);
     let backend = backend.ok_or_else(|| {
         let known: Vec<_> = backends.iter().map(|config| config.name.as_str()).collect();
         format!(
-            "pool \"{}\" has no \"{}\", but {}",
+            "pool \"{}\" has no backend \"{}\": expected one of {}",
             command.pool,
             command.backend,
             known.join(", ")
         )
     })?;
     if command.weight.is_some_and(|weight| weight > MAX_WEIGHT) {
-        return Err(format!("a weight is a number from 0 to {MAX_WEIGHT}"));
+        return Err(format!("invalid weight: expected 0 to {MAX_WEIGHT}"));
     }
     let weight = command.weight.unwrap_or(backends[backend].weight);
     Ok(Resolved { pool: pool as u16, backend: backend as u16, weight })

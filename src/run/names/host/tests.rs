@@ -1,4 +1,4 @@
-//! What follows from answers and from their absence.
+//! Tests how a host's state changes after successful and failed lookups.
 
 use super::*;
 
@@ -20,10 +20,10 @@ fn found(addresses: &[&str]) -> Result<Response, String> {
 }
 
 fn failed() -> Result<Response, String> {
-    Err("the name server 10.0.0.1 answered SERVFAIL".into())
+    Err("name server 10.0.0.1 returned SERVFAIL".into())
 }
 
-/// `10.77.0.100` is the service's own address.
+/// Validates an address for a service whose VIP is `10.77.0.100`.
 fn misplaced(ip: IpAddr) -> Option<InvalidBackend> {
     let vip = "10.77.0.100/24".parse().unwrap();
     let other = "fd77::100/64".parse().unwrap();
@@ -45,7 +45,7 @@ impl Fixture {
         self
     }
 
-    /// Where a server is that was at `known`.
+    /// Returns the addresses for a backend whose previous address was `known`.
     fn addresses(&self, known: &str) -> Vec<String> {
         let known: Vec<Addr> = known.parse().into_iter().collect();
         self.host.addresses(&known).iter().map(ToString::to_string).collect()
@@ -56,13 +56,13 @@ impl Fixture {
 fn failed_lookup_keeps_previous_addresses() {
     let mut fixture = Fixture::new();
     fixture.record(AAAA, found(&["fd77::21"]));
-    assert!(fixture.addresses("").is_empty(), "IPv4 addresses may come yet");
+    assert!(fixture.addresses("").is_empty(), "the IPv4 lookup is still pending");
     fixture.record(A, found(&["10.77.0.21"]));
     assert_eq!(fixture.addresses(""), ["10.77.0.21"]);
     fixture.record(A, failed());
     assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"]);
-    assert_eq!(fixture.host.new_fault().unwrap(), "the name server 10.0.0.1 answered SERVFAIL");
-    assert_eq!(fixture.host.new_fault(), None, "once is enough");
+    assert_eq!(fixture.host.new_fault().unwrap(), "name server 10.0.0.1 returned SERVFAIL");
+    assert_eq!(fixture.host.new_fault(), None, "an error is reported only once");
     fixture.record(A, found(&[]));
     assert_eq!(fixture.addresses("10.77.0.21"), ["fd77::21"]);
     assert_eq!(fixture.host.new_fault(), None);
@@ -77,7 +77,7 @@ fn missing_family_does_not_block_the_other() {
     let mut fixture = Fixture::new();
     fixture.record(AAAA, found(&["fd77::21"])).record(A, failed());
     assert_eq!(fixture.addresses(""), ["fd77::21"]);
-    // A node that has restarted knows less than the shards.
+    // After a restart, the shards may have an address that this node has not resolved yet.
     assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"]);
 }
 
@@ -92,8 +92,7 @@ fn invalid_backend_address_is_rejected() {
         assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.21"], "{invalid}");
         let fault = fixture.host.new_fault().unwrap();
         assert!(
-            fault
-                .starts_with(&format!("the name server 10.0.0.1 answered {invalid}, but that is "))
+            fault.starts_with(&format!("name server 10.0.0.1 returned {invalid}, but that is "))
         );
         fixture.record(A, found(&[invalid, "10.77.0.22"]));
         assert_eq!(fixture.addresses("10.77.0.21"), ["10.77.0.22"], "{invalid}");
@@ -104,14 +103,17 @@ fn invalid_backend_address_is_rejected() {
 fn fault_includes_the_response_code() {
     let mut fixture = Fixture::new();
     fixture.record(A, response(&[], Rcode::NXDOMAIN));
-    assert_eq!(fixture.host.new_fault(), None, "there may be IPv6 addresses");
+    assert_eq!(fixture.host.new_fault(), None, "the name may still have IPv6 addresses");
     fixture.record(AAAA, response(&[], Rcode::NXDOMAIN));
-    assert_eq!(fixture.host.new_fault().unwrap(), "the name server 10.0.0.1 answered NXDOMAIN");
+    assert_eq!(fixture.host.new_fault().unwrap(), "name server 10.0.0.1 returned NXDOMAIN");
     assert!(fixture.host.is_unknown());
     fixture.record(A, found(&["10.77.0.21"]));
     assert_eq!(fixture.host.new_fault(), None);
     fixture.record(A, response(&[], Rcode::NXDOMAIN));
-    assert!(fixture.host.new_fault().is_some(), "it was good in between");
+    assert!(
+        fixture.host.new_fault().is_some(),
+        "the error is reported again after a successful lookup"
+    );
 }
 
 #[test]
@@ -126,7 +128,7 @@ fn name_is_resolved_again_when_ttl_expires() {
     assert_eq!(due(&mut fixture, 0), []);
     fixture.record(A, found(&["10.77.0.21"]));
     assert_eq!(due(&mut fixture, 59), []);
-    assert_eq!(due(&mut fixture, 60), [A], "the other question is still open");
+    assert_eq!(due(&mut fixture, 60), [A], "the AAAA lookup is still pending");
     fixture.record(A, found(&["10.77.0.21"])).record(AAAA, found(&[]));
     assert_eq!(due(&mut fixture, 119), []);
     assert_eq!(due(&mut fixture, 120), [A, AAAA]);

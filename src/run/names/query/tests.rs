@@ -1,4 +1,4 @@
-//! Questions to name servers with the faults that name servers have.
+//! Tests lookups against mock name servers that exhibit common faults.
 
 use std::sync::{
     Arc,
@@ -12,17 +12,17 @@ use super::*;
 
 type Query = Message<Vec<u8>>;
 
-/// A name server.
+/// A mock name server.
 struct Server {
     address: SocketAddr,
-    /// Questions that it got.
+    /// The number of queries received.
     queries: Arc<AtomicU32>,
 }
 
-/// What a name server makes of its first, second, … question, which came by TCP or not.
+/// Builds a mock server's response from the query's 1-based number, the query, and whether it came over TCP.
 type Reply = fn(u32, &Query, bool) -> Option<Vec<u8>>;
 
-/// A port for both protocols: one that is free for UDP may be another program's for TCP.
+/// Binds the same port for UDP and TCP. Retries, because a free UDP port may be in use for TCP.
 async fn sockets() -> (UdpSocket, TcpListener) {
     loop {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -69,7 +69,7 @@ fn with_rcode(query: &Query, code: Rcode) -> Option<Vec<u8>> {
     Some(MessageBuilder::new_vec().start_answer(query, code).unwrap().finish())
 }
 
-/// `10.0.5.x` for each of these, for a minute.
+/// Builds a response with the address `10.0.5.x` for each x in `last`, and a TTL of one minute.
 fn with_addresses(query: &Query, last: &[u8]) -> Option<Vec<u8>> {
     let mut response = MessageBuilder::new_vec().start_answer(query, Rcode::NOERROR).unwrap();
     let name = query.sole_question().unwrap().into_qname();
@@ -79,7 +79,7 @@ fn with_addresses(query: &Query, last: &[u8]) -> Option<Vec<u8>> {
     Some(response.finish())
 }
 
-/// Asks such servers for the IPv4 addresses of a name. Says how often each was asked.
+/// Looks up a name's IPv4 addresses on mock servers. Also returns the number of queries that each received.
 fn lookup_with(replies: &[Reply]) -> (Result<Response, String>, Vec<u32>) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -165,21 +165,21 @@ fn response_to_another_query_is_ignored() {
         let mut response = with_addresses(query, &[number as u8])?;
         match number {
             1 => response[0] ^= 1,
-            // The first letter of the name.
+            // Corrupt the first letter of the name.
             2 => response[13] ^= 1,
             _ => {}
         }
         Some(response)
     }]);
     let message = response.unwrap_err();
-    assert!(message.contains("127.0.0.1 did not answer"), "{message}");
+    assert!(message.contains("127.0.0.1 did not respond"), "{message}");
     assert_eq!(queries, [2]);
 }
 
 #[test]
 fn query_is_retried_without_edns() {
     let (response, _) = lookup_with(&[|_, query, _| match query.opt() {
-        // RFC 6891 7: such a server may send the header alone.
+        // A server without EDNS support may respond with only the header (RFC 6891 7).
         Some(_) => Some([&query.as_slice()[..2], &[0x80, 1, 0, 0, 0, 0, 0, 0, 0, 0]].concat()),
         None => with_addresses(query, &[11]),
     }]);
@@ -203,7 +203,6 @@ fn nxdomain_is_a_final_response() {
 fn error_lists_each_name_server() {
     let (response, queries) =
         lookup_with(&[|_, query, _| with_rcode(query, Rcode::SERVFAIL), |_, _, _| None]);
-    let expected =
-        "the name server 127.0.0.1 answered SERVFAIL, the name server 127.0.0.1 did not answer";
+    let expected = "name server 127.0.0.1 returned SERVFAIL, name server 127.0.0.1 did not respond";
     assert_eq!((response.unwrap_err().as_str(), queries), (expected, vec![2, 2]));
 }
