@@ -1,5 +1,5 @@
-//! Makes the corpora of the repository from the project's own encoders: `cargo run -p fuzz --example seeds`,
-//! whenever a format has changed. Files that a finding left there stay.
+//! Generates the checked-in corpora with the project's own encoders. Run `cargo run -p fuzz --example seeds` whenever a
+//! format changes. Existing files from fuzzer findings are kept.
 
 use std::fs;
 use std::io;
@@ -39,7 +39,7 @@ fn main() -> io::Result<()> {
     nodes()
 }
 
-/// What a relay's client may say first. The byte before says where it is cut.
+/// Writes seeds for the first bytes from a relay's client. The leading byte selects where the input is split.
 fn first_bytes() -> io::Result<()> {
     let endpoint = |last, port| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), port);
     let flow = Flow { local: endpoint(100, 443), remote: endpoint(9, 40_000) };
@@ -130,7 +130,7 @@ fn frames() -> io::Result<()> {
     write_seed("frame", "syn", &[&[1], &ethernet(ETHERTYPE_IPV4), &syn, &[0; 6]])?;
     let data = segment(Flags::ACK | Flags::PSH, sack_options(), b"some bytes");
     write_seed("frame", "data", &[&[0], &ethernet(ETHERTYPE_IPV4), &data])?;
-    // What a router says of a segment that we have sent.
+    // A router's ICMP error about a segment that the node has sent.
     let sent = segment_between(
         [[10, 77, 0, 100], [10, 77, 0, 9]].map(Addr::from_ipv4_octets),
         Flags::ACK,
@@ -144,7 +144,6 @@ fn frames() -> io::Result<()> {
     write_seed("frame", "icmp-error", &[&[1], &ethernet(ETHERTYPE_IPV4), &error])
 }
 
-/// An ICMPv6 message for the service address.
 fn icmpv6_packet(source: Ipv6Addr, hop_limit: u8, message: &[u8]) -> Vec<u8> {
     let header = ipv6::Header {
         source,
@@ -159,7 +158,7 @@ fn icmpv6_packet(source: Ipv6Addr, hop_limit: u8, message: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// `packet` with an extension header of this type in front of what it carries.
+/// Returns `packet` with an extension header of type `kind` inserted before its payload.
 fn with_extension_header(packet: &[u8], kind: u8, body: &[u8]) -> Vec<u8> {
     let (header, rest) = packet.split_at(ipv6::HEADER_LEN);
     let mut packet = [header, &[header[6]], body, rest].concat();
@@ -203,7 +202,7 @@ fn frames_over_ipv6() -> io::Result<()> {
     let mut report = [0; mld::MAX_PACKET_LEN];
     let len = mld::report(CLIENT_V6, &[group], &mut report);
     write_seed("listener-report", &report[..len])?;
-    let router = "fe80::1".parse().expect("an address");
+    let router = "fe80::1".parse().expect("the address literal is valid");
     let query = [&[icmpv6::MULTICAST_LISTENER_QUERY][..], &[0; 27]].concat();
     write_seed("listener-query", &icmpv6_packet(router, 1, &query))?;
     let echo = [icmpv6::ECHO_REQUEST, 0, 0, 0, 0, 7, 0, 9, 1, 2, 3];
@@ -242,7 +241,7 @@ fn bytes_of(actions: &[Action]) -> Vec<u8> {
     actions.iter().flat_map(|action| action.to_bytes()).collect()
 }
 
-/// A whole life: handshake, data, and both FINs.
+/// Returns the actions for a complete connection: the handshake, data, and both FINs.
 fn lifecycle(peer: u8) -> Vec<Action> {
     vec![
         Action { a: 0b1111, b: 7, d: 1460, ..Action::of(Kind::Syn, peer) },
@@ -481,7 +480,7 @@ fn admin() -> io::Result<()> {
 
 fn control() -> io::Result<()> {
     let keys = KeyRing::single("fuzz", b"not one");
-    let name = NodeName::new("b").expect("a plain name");
+    let name = NodeName::new("b").expect("the node name is valid");
     let from = NodeId { name, incarnation: Incarnation(10) };
     let chunk =
         Body::ManifestChunk { which: ManifestKind::Config, chunk: 1, chunks: 3, bytes: b"x = 1\n" };
@@ -531,7 +530,7 @@ fn nodes() -> io::Result<()> {
     ];
     write_seed("node", "serve", &[serve.as_flattened()])?;
     for mode in 0..4 {
-        // A refusal, the handshake, data both ways, a silence, and the close.
+        // A RST, the handshake, data in both directions, an idle period, and the close.
         let open = [0x14, 0x12, 0x10].map(|flags| action(13, flags, 0, 0));
         let data =
             [action(13, 0x18, 0x900, 0), action(13, 0x18, 0x900, 0), action(15, 0, 20_000, 0)];
@@ -554,9 +553,9 @@ fn nodes() -> io::Result<()> {
         action(8, 0, 0, 0),
     ];
     write_seed("node", "follow", &[follow.as_flattened()])?;
-    // The last byte has the link speak IPv6.
+    // The last byte of the input selects IPv6 for the link.
     write_seed("node", "follow-ipv6", &[follow.as_flattened(), &action(8, 0, 0, 1 << 8)])?;
-    // A backup, and a node that joins, which has become a backup, too, when the first one is gone.
+    // A primary with a backup and a joining node. The joining node becomes a backup before the first backup is lost.
     let several = [
         action(5, 0b0000_1011, 1, 0),
         action(7, 0, 0, 0),

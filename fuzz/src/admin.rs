@@ -1,6 +1,5 @@
-//! The admin API: filter expressions, requests over HTTP in whatever pieces, and answers as a
-//! client reads them. A filter and its negation select each row once, and statuses are those of the
-//! API.
+//! Fuzzes the admin API: filter expressions, HTTP requests in arbitrary chunks, and the client's parsing of responses.
+//! Each row must match either a filter or its negation, and every HTTP status must be one that the API uses.
 
 use std::sync::{Arc, LazyLock};
 
@@ -30,7 +29,7 @@ fn filter(bytes: &[u8]) {
     match Filter::parse(text) {
         Ok(filter) => {
             let selected = rows().iter().filter(|row| filter.matches(row)).count();
-            // Its negation selects the others, if it is not too deep or too long by now.
+            // The negation must select all other rows, unless it exceeds the depth or length limit.
             if let Ok(negated) = Filter::parse(&format!("not ({text})")) {
                 let others = rows().iter().filter(|row| negated.matches(row)).count();
                 assert_eq!(selected + others, rows().len(), "{text}");
@@ -49,8 +48,8 @@ fn rows() -> Vec<ConnRow> {
         group: None,
         shard: 0,
         state,
-        local: local.parse().expect("an address"),
-        remote: remote.parse().expect("an address"),
+        local: local.parse().expect("the address literal is valid"),
+        remote: remote.parse().expect("the address literal is valid"),
         service: "web".to_owned(),
         stats: ConnStats::default(),
         client: None,
@@ -64,7 +63,7 @@ fn rows() -> Vec<ConnRow> {
     ]
 }
 
-/// A node that knows three connections and two events, and whose status cannot be had.
+/// A mock node with three connections and two events, whose status is unavailable.
 struct Source;
 
 impl AdminSource for Source {
@@ -76,7 +75,7 @@ impl AdminSource for Source {
     }
 
     fn status(&self) -> Result<Status, Unavailable> {
-        Err(Unavailable("worker 1 did not answer".to_owned()))
+        Err(Unavailable("worker 1 did not respond".to_owned()))
     }
 
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable> {
@@ -108,27 +107,27 @@ impl AdminSource for Source {
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {
         match force {
             true => Ok(KeyNames { keys: Vec::new() }),
-            false => Err(RequestError::Conflict("there is no file".to_owned())),
+            false => Err(RequestError::Conflict("no key file is configured".to_owned())),
         }
     }
 
     fn backend_command(&self, order: BackendCommand) -> Result<BackendCommand, RequestError> {
         match order.weight {
             Some(_) => Ok(order),
-            None => Err(RequestError::Conflict("there is no such server".to_owned())),
+            None => Err(RequestError::Conflict("unknown backend".to_owned())),
         }
     }
 
     fn capture(&self, _: &Filter, _: CaptureRequest) -> Result<CaptureStream, RequestError> {
-        Err(RequestError::Conflict("another capture runs".to_owned()))
+        Err(RequestError::Conflict("another capture is already running".to_owned()))
     }
 }
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    tokio::runtime::Builder::new_current_thread().build().expect("a runtime without I/O")
+    tokio::runtime::Builder::new_current_thread().build().expect("cannot create the Tokio runtime")
 });
 
-/// Whatever is asked, and in how many pieces, the answer is HTTP with a status that the API knows.
+/// Sends `bytes` as a request in chunks. Any response must be HTTP, with a status that the API uses.
 fn request(splits: u8, bytes: &[u8]) {
     let service = TowerToHyperService::new(router(Arc::new(Source)));
     let (mut client, server) = tokio::io::duplex(1 << 20);
@@ -161,14 +160,14 @@ fn request(splits: u8, bytes: &[u8]) {
     assert!(status.is_some_and(|status| known.contains(&status)), "{text}");
 }
 
-/// What a client makes of an answer.
 fn parse_response(bytes: &[u8]) {
     let _ = serde_json::from_slice::<Status>(bytes);
     let _ = serde_json::from_slice::<Vec<EventRecord>>(bytes);
     let _ = serde_json::from_slice::<LatencyReport>(bytes);
     if let Ok(page) = serde_json::from_slice::<ConnPage>(bytes) {
-        let text = serde_json::to_vec(&page).expect("plain data");
-        let reparsed: ConnPage = serde_json::from_slice(&text).expect("our own JSON");
+        let text = serde_json::to_vec(&page).expect("a page is always serializable");
+        let reparsed: ConnPage =
+            serde_json::from_slice(&text).expect("the serialized page should parse");
         assert_eq!(reparsed, page);
     }
 }

@@ -1,4 +1,4 @@
-//! Batches of records and link frames, as they come off the wire. What is read is what was written.
+//! Fuzzes the parsers for record batches and link frames. Re-encoding parsed input must reproduce it exactly.
 
 use arrayvec::ArrayVec;
 use replication::frame::{self, Confirm, Data, Frame};
@@ -17,7 +17,7 @@ fn records(bytes: &[u8]) {
     let mut at = 0;
     for record in Records::new(bytes) {
         let Ok(Record { shard, kind, body }) = record else {
-            assert!(at < bytes.len(), "an error without bytes");
+            assert!(at < bytes.len(), "a parse error was reported after the end of the input");
             assert!(Record::parse(&bytes[at..]).is_err());
             return;
         };
@@ -25,10 +25,10 @@ fn records(bytes: &[u8]) {
         assert_eq!(written, bytes[at..at + HEADER_BYTES + body.len()]);
         at += written.len();
     }
-    assert_eq!(at, bytes.len(), "bytes that nobody complained of");
+    assert_eq!(at, bytes.len(), "trailing bytes were ignored without an error");
 }
 
-/// With magic and version as they must be.
+/// Returns `bytes` with a valid magic number and version.
 fn with_valid_header(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if let Some(start) = bytes.first_chunk_mut::<5>() {
@@ -46,7 +46,7 @@ fn parse(bytes: &[u8]) {
     let confirm: Option<Confirm> = confirm;
     let mut written = frame::encode(&address, confirm.as_ref(), data.as_ref()).to_vec();
     written.extend_from_slice(data.map_or(&[], |data: Data<'_>| data.payload));
-    assert_eq!(written, bytes, "what was read is what was written");
+    assert_eq!(written, bytes, "re-encoding the frame should reproduce the input");
     if let Some(data) = data {
         records(data.payload);
     }

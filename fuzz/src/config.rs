@@ -1,6 +1,7 @@
-//! `node.toml` and hardware profiles: any text is either refused with a message or gives a working setup.
+//! Fuzzes `node.toml` and hardware profiles. Any text must either be rejected with a message or produce a working
+//! setup.
 
-/// The command's own reader, which is no library.
+/// The configuration parser of the `holdfast` binary, included by path because it is not in a library.
 #[path = "../../src/config/mod.rs"]
 #[allow(dead_code, unused_imports, clippy::pedantic)]
 mod node;
@@ -12,7 +13,7 @@ use engine::addr::Addr;
 use engine::content::Content;
 use replication::Incarnation;
 
-/// Longer texts only repeat themselves.
+/// The input length limit. Longer inputs add no coverage.
 const MAX_BYTES: usize = 16_384;
 
 pub fn run(input: &[u8]) {
@@ -25,49 +26,63 @@ pub fn run(input: &[u8]) {
 }
 
 fn node_file(text: &str) {
-    // Relative paths lead nowhere, so that no file of the machine decides anything.
+    // Resolve relative paths in a nonexistent directory, so that local files cannot affect the result.
     let mut warnings = Vec::new();
     let config = node::parse(text, Path::new("/nonexistent/node.toml"), &mut warnings);
-    assert!(!warnings.concat().contains(char::is_control), "a warning is not printable");
+    assert!(!warnings.concat().contains(char::is_control), "a warning contains control characters");
     let config = match config {
         Ok(config) => config,
-        Err(error) => return assert!(!error.to_string().trim().is_empty(), "refused in silence"),
+        Err(error) => {
+            return assert!(!error.to_string().trim().is_empty(), "the error message is empty");
+        }
     };
     let shard = config.cluster.engine(0);
     for group in 0..config.cluster.groups {
         assert_eq!(
             config.cluster.engine(group).validate(),
             Ok(()),
-            "a node with this file would not start"
+            "the accepted configuration has an invalid engine configuration"
         );
     }
     assert_eq!(config.member().validate(), Ok(()));
     let content = Arc::new(Content::default());
-    let identity = config.identity(Incarnation(1), &content).expect("its names are names");
-    assert!(!identity.config.text().contains(SECRET), "the secret is told");
-    assert!(shard.vips.len() <= worker::MAX_VIPS, "a node with this file would not start");
+    let identity = config
+        .identity(Incarnation(1), &content)
+        .expect("the accepted configuration has invalid node names");
+    assert!(!identity.config.text().contains(SECRET), "the manifest leaks the secret");
+    assert!(shard.vips.len() <= worker::MAX_VIPS, "the accepted configuration has too many VIPs");
     let worker = config.worker(Incarnation(1), content);
     let links = || worker.links.iter();
-    assert!((1..=2).contains(&links().count()), "a node with this file would not start");
+    assert!(
+        (1..=2).contains(&links().count()),
+        "the accepted configuration must have one or two links"
+    );
     for own in worker.lan.addresses.iter().chain(links().flat_map(|link| &link.addresses)) {
         assert!(own.prefix_len <= if own.address.is_ipv4() { 32 } else { 128 });
     }
     let mut on_lan = shard.vips.iter().chain(&worker.lan.peers);
-    assert!(on_lan.all(|address| worker.lan.own_address_for(*address).is_some()), "nobody to ask");
+    assert!(
+        on_lan.all(|address| worker.lan.own_address_for(*address).is_some()),
+        "a VIP or peer has no matching local LAN address"
+    );
     for link in links() {
-        assert_eq!(link.peers.len(), config.peers.len(), "a peer has no place there");
+        assert_eq!(link.peers.len(), config.peers.len(), "a peer has no address on this link");
         let has_source = |peer: &Addr| link.own_address_for(*peer).is_some();
-        assert!(link.peers.iter().all(has_source), "no address to send from");
+        assert!(link.peers.iter().all(has_source), "a peer has no matching local link address");
     }
     let mtus =
         [config.cluster.mtu].into_iter().chain(config.node.links.iter().map(|link| link.mtu));
     for (profile, mtu) in config.profiles.iter().zip(mtus) {
         let argument = profile.device.argument(0, "dev0", 1, mtu);
-        assert!(argument.is_some(), "profile {} has no room for {mtu} bytes", profile.name);
+        assert!(
+            argument.is_some(),
+            "profile {} does not support an MTU of {mtu} bytes",
+            profile.name
+        );
     }
 }
 
-/// The secret of the files in the corpus.
+/// The cluster secret used in the corpus files.
 const SECRET: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
 fn profile(selector: usize, text: &str) {
@@ -79,6 +94,6 @@ fn profile(selector: usize, text: &str) {
             assert!(profile.burst_size > 0 && profile.queues.pairs > 0);
             let _ = profile.device.argument(1, "dev1", profile.queues.pairs, mtu);
         }
-        Err(error) => assert!(!error.to_string().trim().is_empty(), "refused in silence"),
+        Err(error) => assert!(!error.to_string().trim().is_empty(), "the error message is empty"),
     }
 }

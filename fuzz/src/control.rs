@@ -1,4 +1,4 @@
-//! Control messages, authentic or not, and a member that receives them. Encoding and decoding round-trip.
+//! Fuzzes control messages, authentic or not, and a member that receives them. Decoding and encoding must round-trip.
 
 use arbitrary::{Arbitrary, Unstructured};
 use controlplane::NodeState;
@@ -11,7 +11,7 @@ use replication::{Epoch, Incarnation, KeyRing, LanResponses, Link, Path, Report}
 const CLUSTER: &str = "fuzz";
 const SECRET: &[u8] = b"not one";
 const TAG_BYTES: usize = 16;
-/// Bytes of a message that are not encrypted.
+/// The length of a message's unencrypted header, in bytes.
 const CLEAR_BYTES: usize = 28;
 const MAX_ACTIONS: usize = 200;
 
@@ -32,10 +32,14 @@ fn decode(datagram: &[u8]) {
     let mut opened = Datagram::new();
     let Ok(message) = Message::decode(datagram, &keys(), &mut opened) else { return };
     let written = message.encode(&keys());
-    assert_eq!(written[..], datagram[..written.len()], "what was read is what was written");
+    assert_eq!(
+        written[..],
+        datagram[..written.len()],
+        "re-encoding the message should reproduce the input"
+    );
 }
 
-/// A datagram with the right magic, version, length, key and seal around whatever it holds.
+/// Turns `bytes` into a datagram with a valid magic number, version, length, key ID and authentication tag.
 fn sealed(bytes: &[u8]) -> Vec<u8> {
     let mut datagram = bytes[..bytes.len().min(MAX_DATAGRAM - TAG_BYTES)].to_vec();
     if datagram.len() < CLEAR_BYTES {
@@ -48,13 +52,14 @@ fn sealed(bytes: &[u8]) -> Vec<u8> {
     clear[8..12].copy_from_slice(&keys.sealing_id().0.to_le_bytes());
     let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| clear[at + i]));
     let (sender, seq) = (Incarnation(number(12)), number(20));
-    let key = keys.control(keys.sealing_id(), sender).expect("its own key");
+    let key =
+        keys.control(keys.sealing_id(), sender).expect("the key ring contains its own sealing key");
     let tag = key.seal(seq, clear, text);
     datagram.extend_from_slice(&tag);
     datagram
 }
 
-/// What a peer with the right key says, sane or not.
+/// One fuzzer action, usually a correctly authenticated but possibly nonsensical message from a peer.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 struct Action {
     kind: u8,
@@ -67,12 +72,12 @@ struct Action {
 }
 
 fn id(name: &str, incarnation: u64) -> NodeId {
-    let name = NodeName::new(name).expect("a plain name");
+    let name = NodeName::new(name).expect("the node name is valid");
     NodeId { name, incarnation: Incarnation(incarnation) }
 }
 
 fn member() -> Member {
-    let name = |name| NodeName::new(name).expect("a plain name");
+    let name = |name| NodeName::new(name).expect("the node name is valid");
     let identity = Identity {
         name: name("a"),
         incarnation: Incarnation(1),
@@ -87,10 +92,10 @@ fn member() -> Member {
         older: None,
     };
     let config = MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() };
-    Member::new(config, identity, 1_000_000).expect("the default works")
+    Member::new(config, identity, 1_000_000).expect("the default member configuration is valid")
 }
 
-/// A member never panics, and never serves as the primary of an epoch that it also follows in.
+/// Feeds the actions in `bytes` to a member. The member must not panic, and must send only decodable messages.
 fn run_member(bytes: &[u8]) {
     let mut input = Unstructured::new(bytes);
     let mut member = member();
@@ -162,7 +167,7 @@ fn run_member(bytes: &[u8]) {
         member.poll(now_us, &report, &mut |_, _, datagram| {
             let mut opened = Datagram::new();
             let decoded = Message::decode(datagram, &keys(), &mut opened);
-            assert!(decoded.is_ok(), "it says what cannot be read");
+            assert!(decoded.is_ok(), "the member sent a message that cannot be decoded");
         });
         while member.next_event().is_some() {}
     }

@@ -1,5 +1,5 @@
-//! The first bytes of a relay's client: a PROXY header, a TLS hello. More bytes never change a decision, and the parser
-//! skips only bytes that exist.
+//! Fuzzes the parsers for the first bytes from a relay's client: the PROXY header and the TLS ClientHello. Additional
+//! bytes must never change a decision, and a parser must not consume more bytes than it was given.
 
 use engine::wire::hello::{self, Hello};
 use engine::wire::proxy::{self, Told};

@@ -1,5 +1,5 @@
-//! Forwarded connections for the targets `node` and `snapshot`: a service for each way to forward, and a shard that
-//! has such connections in every state.
+//! Forwarded connections for the `node` and `snapshot` targets. Provides one service per forwarding mode, and a shard
+//! with forwarded connections in every state.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, LazyLock};
@@ -15,15 +15,15 @@ use engine::wire::tcp::{Flags, Options};
 
 use crate::packets::Segment;
 
-/// Ports of the services: forwarded, with a PROXY header, direct, and to servers over IPv6.
+/// The ports of the services: basic forwarding, with a PROXY header, direct return, and IPv6 backends.
 pub const PORTS: [u16; 4] = [81, 82, 83, 84];
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 pub const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
-/// The servers are on the client's host.
+/// The client's address, which the backends also use.
 pub const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 9);
 pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
 
-/// These services, with limits and times that a short input reaches.
+/// Returns a configuration with the forwarding services, and with limits and timeouts that a short input can reach.
 #[must_use]
 pub fn config() -> Config {
     let pool = |name, host: Addr| {
@@ -52,7 +52,7 @@ pub fn config() -> Config {
     }
 }
 
-/// The SYN of a client. Its number chooses the service, too.
+/// Returns a client's SYN. `number` selects both the source port and the service.
 #[must_use]
 pub fn syn(number: u8) -> Segment {
     let (client, vip): (Addr, Addr) = match number & 3 {
@@ -71,7 +71,7 @@ pub fn syn(number: u8) -> Segment {
     }
 }
 
-/// The order that these bits stand for.
+/// Decodes `bits` into a backend command.
 #[must_use]
 pub fn backend_command(bits: u8) -> ServerOrder {
     let changes =
@@ -82,7 +82,7 @@ pub fn backend_command(bits: u8) -> ServerOrder {
 
 static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| Arc::new(config()));
 
-/// A snapshot with a connection behind each [`ForwardChange`].
+/// Returns a snapshot with one connection in the state after each [`ForwardChange`].
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
     let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
@@ -91,7 +91,7 @@ pub fn snapshot() -> Vec<u8> {
     save(&shard)
 }
 
-/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `actions` then.
+/// Restores a shard, unless the snapshot is rejected, and runs `actions` on it. The shard must stay consistent.
 pub fn restore_and_run(snapshot: &[u8], actions: &[u8]) {
     let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
@@ -104,7 +104,10 @@ pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Config>) {
     match Shard::restore(Arc::clone(config), Arc::default(), &save(shard)) {
         Ok(twin) => assert_eq!(twin.full_digest(), shard.full_digest()),
         Err(error) => {
-            assert!(crate::snapshot::is_counter_overflow(&error), "it was saved just now: {error}")
+            assert!(
+                crate::snapshot::is_counter_overflow(&error),
+                "a fresh snapshot should be restorable: {error}"
+            )
         }
     }
 }
@@ -115,14 +118,14 @@ pub(crate) fn save(shard: &Shard) -> Vec<u8> {
     bytes
 }
 
-/// Gives the shard one record of the log.
+/// Applies one log record to the shard.
 fn act(shard: &mut Shard, [kind, selector]: [u8; 2]) {
     let (now, egress) = (shard.now().plus_us(1000), &mut CountingEgress::default());
     let id = u32::from(selector % 10);
     match kind % 11 {
         8 => {
             let arrival = Arrival { packet: &syn(selector).to_bytes(), slot: NO_SLOT };
-            shard.step_packets(now, [arrival].into_iter(), egress).expect("a sound SYN");
+            shard.step_packets(now, [arrival].into_iter(), egress).expect("the SYN is well-formed");
         }
         9 => shard.take_order(now, &backend_command(selector), egress),
         10 => {

@@ -1,6 +1,6 @@
-//! Every wire format on any frame. The first byte says whether lengths and checksums are made right
-//! before: most mutations would not get past them. What is emitted is read again as it was, and a
-//! parser that checks more only refuses more.
+//! Fuzzes every wire format parser with arbitrary frames. The first byte selects whether lengths and checksums are
+//! fixed first, since most mutations would otherwise fail those checks. Emitted packets must parse back unchanged, and
+//! verifying checksums may only reject additional packets.
 
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use engine::wire::segment::{
@@ -20,7 +20,7 @@ pub fn run(input: &[u8]) {
     }
     let Ok((header, packet)) = ethernet::Header::parse(&frame) else { return };
     assert_eq!(header.to_bytes(), frame[..ethernet::HEADER_LEN]);
-    // Each parser on its own: what a frame says it carries is for the worker to act on.
+    // Run every parser regardless of the EtherType, because dispatching on it is the worker's job.
     arp(packet);
     ipv4(packet);
     ipv6(packet);
@@ -67,22 +67,22 @@ fn ipv6(bytes: &[u8]) {
     );
 }
 
-/// What we would say comes back as it was meant.
+/// Asserts that a neighbor discovery message round-trips.
 fn neighbor(message: &ndp::Message) {
     let packet = match *message {
         ndp::Message::Solicitation(solicitation) if solicitation.source_mac.is_some() => {
             solicitation.to_bytes(ipv6::solicited_node(solicitation.target.into()))
         }
         ndp::Message::Advertisement(advert) if advert.target_mac.is_some() => {
-            advert.to_bytes("fd77::9".parse().expect("an address"))
+            advert.to_bytes("fd77::9".parse().expect("the address literal is valid"))
         }
         _ => return,
     };
-    let ip = ipv6::Packet::parse(&packet).expect("our own header is right");
+    let ip = ipv6::Packet::parse(&packet).expect("the emitted packet should parse");
     assert_eq!(ndp::Message::parse(&ip, Checksums::Verify), Ok(*message));
 }
 
-/// Checking more can only refuse more.
+/// Asserts that checksum verification changes a result only by rejecting a bad checksum.
 fn assert_consistent<T: PartialEq + std::fmt::Debug>(
     verified: &Result<T, Malformed>,
     trusted: &Result<T, Malformed>,
@@ -98,7 +98,7 @@ fn emit_udp(ip: &ipv4::Header, datagram: &udp::Datagram<'_>) {
     }
     udp::emit(ip, ports, &[datagram.payload], &mut out);
     out.extend_from_slice(datagram.payload);
-    let ip = ipv4::Packet::parse(&out, Checksums::Verify).expect("our own header is right");
+    let ip = ipv4::Packet::parse(&out, Checksums::Verify).expect("the emitted packet should parse");
     assert_eq!(udp::Datagram::parse(&ip, Checksums::Verify), Ok(*datagram));
 }
 
@@ -115,7 +115,8 @@ fn tcp(segment: &Segment<'_>) {
     let mut out = [0; MAX_HEADER_LEN];
     let len = header.emit(0, &mut out);
     checksum::finish_tcp(&mut out[..len], ip_header_len(header.flow.local.addr), &[]);
-    let reparsed = Segment::parse(&out[..len], Checksums::Verify).expect("our own header is right");
+    let reparsed =
+        Segment::parse(&out[..len], Checksums::Verify).expect("the emitted segment should parse");
     assert_eq!((reparsed.flow, reparsed.hash), (segment.flow, segment.hash));
     assert_eq!(
         (reparsed.seq, reparsed.ack, reparsed.flags),
@@ -123,14 +124,15 @@ fn tcp(segment: &Segment<'_>) {
     );
     let mut reset = [0; RESET_LEN];
     let len = reset_for(segment, &mut reset);
-    assert_eq!(len == 0, segment.flags.rst(), "a reset answers everything but a reset");
+    assert_eq!(len == 0, segment.flags.rst(), "every segment except a RST should trigger a RST");
     if len > 0 {
-        let reset = Segment::parse(&reset[..len], Checksums::Verify).expect("it is right");
+        let reset =
+            Segment::parse(&reset[..len], Checksums::Verify).expect("the emitted RST should parse");
         assert!(reset.flags.rst() && reset.flow.local == segment.flow.remote);
     }
 }
 
-/// What is read as an error is one, and names two ends that can have a connection.
+/// Asserts that a packet parsed as an ICMP error really is one, and that it quotes a valid flow.
 fn icmp_error(bytes: &[u8]) {
     let Ok(error) = IcmpError::parse(bytes) else { return };
     assert!(error.flow.local.addr.is_same_version(&error.flow.remote.addr));
@@ -141,7 +143,10 @@ fn icmp_error(bytes: &[u8]) {
         _ => ipv6::Packet::parse(bytes).map(|ip| icmpv6::is_error(ip.payload[0])),
     };
     assert_eq!(is_error, Ok(true));
-    assert!(Segment::parse(bytes, Checksums::Trusted).is_err(), "it is no segment as well");
+    assert!(
+        Segment::parse(bytes, Checksums::Trusted).is_err(),
+        "an ICMP error must not also parse as a segment"
+    );
 }
 
 fn icmp(bytes: &[u8]) {
@@ -149,19 +154,24 @@ fn icmp(bytes: &[u8]) {
     match icmpv4::reply_in_place(&mut packet) {
         Ok(len) => {
             let reply = ipv4::Packet::parse(&packet[..len], Checksums::Verify);
-            let reply = reply.expect("our own header is right");
+            let reply = reply.expect("the emitted reply should parse");
             assert_eq!(checksum::checksum(reply.payload), 0);
             assert_eq!(icmpv4::reply_in_place(&mut packet), Err(Malformed::Protocol));
         }
-        Err(_) => assert_eq!(packet, bytes, "what is no request is left alone"),
+        Err(_) => {
+            assert_eq!(packet, bytes, "packets other than echo requests must not be modified")
+        }
     }
     let mut packet = bytes.to_vec();
     match icmpv6::reply_in_place(&mut packet) {
         Ok(len) => {
-            let reply = ipv6::Packet::parse(&packet[..len]).expect("our own header is right");
+            let reply =
+                ipv6::Packet::parse(&packet[..len]).expect("the emitted reply should parse");
             assert!(icmpv6::message(&reply, Checksums::Verify).is_ok());
             assert_eq!(icmpv6::reply_in_place(&mut packet), Err(Malformed::Protocol));
         }
-        Err(_) => assert_eq!(packet, bytes, "what is no request is left alone"),
+        Err(_) => {
+            assert_eq!(packet, bytes, "packets other than echo requests must not be modified")
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! The http service: a client's bytes in one piece, in many, and with hardly any memory for the
-//! answers. What comes back is the same. No answer has a file of another root in it.
+//! Fuzzes the HTTP service. The output must be the same whether the input arrives whole, in chunks, or with very little
+//! memory for responses. No response may contain a file from another document root.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -10,9 +10,9 @@ use engine::service::{ByteStream, ServiceState};
 use engine::snapshot::{Reader, Writer};
 use engine::time::Instant;
 
-/// Longer inputs only repeat themselves.
+/// The input length limit. Longer inputs add no coverage.
 const MAX_BYTES: usize = 20_000;
-/// What is in a file of another root.
+/// The contents of a file in another document root.
 const SECRET: &[u8] = b"NOBODY-MAY-SEE-THIS";
 
 static CONTENT: LazyLock<Content> = LazyLock::new(|| {
@@ -25,7 +25,7 @@ static CONTENT: LazyLock<Content> = LazyLock::new(|| {
     ];
     files.extend(listings("www", &files));
     files.push(file("other", "/secret", SECRET));
-    Content::new(files).expect("paths that differ")
+    Content::new(files).expect("the paths are distinct")
 });
 
 static CONFIG: LazyLock<ServiceConfig> = LazyLock::new(|| {
@@ -39,14 +39,13 @@ pub fn run(input: &[u8]) {
     let whole = serve([bytes].into_iter(), usize::MAX);
     let size = 1 + usize::from(*chunk_size);
     let split = serve(bytes.chunks(size), usize::MAX);
-    assert_eq!(whole, split, "pieces of {size} bytes");
+    assert_eq!(whole, split, "the output differs with chunks of {size} bytes");
     let starved = serve(bytes.chunks(size), 1 + usize::from(*memory) * 8);
-    assert_eq!(whole, starved, "{memory} times 8 bytes of memory");
+    assert_eq!(whole, starved, "the output differs with {memory} * 8 bytes of memory");
     validate(&whole, bytes);
 }
 
-/// Each answer but one to HTTP/0.9 begins with a status line, and nothing is sent that is not there to be
-/// served.
+/// Asserts that the response starts with a status line, except for HTTP/0.9, and does not leak the secret file.
 fn validate(response: &Response, request: &[u8]) {
     let request = request.trim_ascii_start();
     let line = request.split(|&byte| byte == b'\n').next().unwrap_or_default();
@@ -54,7 +53,7 @@ fn validate(response: &Response, request: &[u8]) {
         line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).count() == 2;
     assert!(!response.bytes.windows(SECRET.len()).any(|window| window == SECRET));
     assert!(is_http_0_9 || response.bytes.is_empty() || response.bytes.starts_with(b"HTTP/1.1 "));
-    assert!(response.closed, "the client has closed, and is not let go");
+    assert!(response.closed, "the service did not close the connection after the client did");
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -63,8 +62,8 @@ struct Response {
     closed: bool,
 }
 
-/// Feeds the pieces to the service and then closes. There is room for `memory` more bytes whenever
-/// the service is called.
+/// Feeds `chunks` to the service and then closes the connection. Each call to the service may write up to `memory`
+/// bytes.
 fn serve<'a>(chunks: impl Iterator<Item = &'a [u8]>, memory: usize) -> Response {
     let mut state = ServiceState::new(&CONFIG.kind);
     let mut stream = Stream { memory, ..Stream::default() };
@@ -81,18 +80,18 @@ fn serve<'a>(chunks: impl Iterator<Item = &'a [u8]>, memory: usize) -> Response 
     stream.memory = memory;
     state.closed(&CONFIG, &CONTENT, &mut stream);
     drain(&mut state, &mut stream, memory);
-    assert!(!stream.aborted, "an abort that nobody caused");
+    assert!(!stream.aborted, "the service aborted the connection unexpectedly");
     Response { bytes: stream.written, closed: stream.closed }
 }
 
-/// Memory comes back until the service makes no more use of it.
+/// Replenishes the memory until the service has nothing more to write.
 fn drain(state: &mut ServiceState, stream: &mut Stream, memory: usize) {
     while stream.blocked {
         stream.blocked = false;
         stream.memory = memory;
         let before = stream.written.len();
         state.writable(&CONFIG, &CONTENT, stream);
-        assert!(stream.written.len() > before || !stream.blocked, "no progress");
+        assert!(stream.written.len() > before || !stream.blocked, "the service made no progress");
     }
 }
 
@@ -100,12 +99,12 @@ fn save_and_restore(state: &ServiceState) -> ServiceState {
     let mut bytes = Vec::new();
     state.save(&mut Writer::new(&mut bytes));
     let restored = ServiceState::restore(&mut Reader::new(&bytes), &CONTENT);
-    let restored = restored.expect("it was saved just now");
+    let restored = restored.expect("a fresh snapshot should be restorable");
     assert_eq!(restored, *state);
     restored
 }
 
-/// A connection without a network.
+/// An in-memory connection.
 #[derive(Default)]
 struct Stream {
     unread: VecDeque<u8>,
@@ -135,7 +134,7 @@ impl ByteStream for Stream {
 
     fn read_slice(&self) -> &[u8] {
         let (front, rest) = self.unread.as_slices();
-        assert!(rest.is_empty(), "made contiguous when it came");
+        assert!(rest.is_empty(), "the input is made contiguous on arrival");
         front
     }
 
@@ -179,7 +178,7 @@ impl ByteStream for Stream {
     }
 
     fn write_pattern(&mut self, _offset: u64, _len: u64) -> bool {
-        unreachable!("files have nothing of the pattern")
+        unreachable!("the HTTP service never writes the stream pattern")
     }
 
     fn close(&mut self) {

@@ -1,8 +1,7 @@
-//! What the fuzz targets do with their input, one module for each. A finding is a panic: of the
-//! code under test, or of an assertion here about what must hold whatever the input is.
+//! The fuzz targets, one per module. A finding is a panic, either in the code under test or in an assertion of an
+//! invariant that must hold for every input.
 //!
-//! `fuzz_targets/` has only the entry points, `examples/seeds.rs` makes the corpora of the
-//! repository.
+//! `fuzz_targets/` contains only the entry points, and `examples/seeds.rs` generates the checked-in corpora.
 
 pub mod admin;
 pub mod batch;
@@ -20,7 +19,7 @@ pub mod packets;
 pub mod replay;
 pub mod snapshot;
 
-/// What the command's configuration prints its messages with.
+/// Text helpers that the `holdfast` configuration parser uses to format its messages.
 #[path = "../../src/text.rs"]
 #[allow(dead_code, clippy::pedantic)]
 mod text;

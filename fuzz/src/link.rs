@@ -1,7 +1,7 @@
-//! Link sessions: two honest ends over a link that does what the input says, and one end against
-//! datagrams that no honest end would send, some of them behind a seal that fits. Each record
-//! arrives once and in order, nothing is confirmed that was not received, and on a good link all
-//! settles.
+//! Fuzzes link sessions. Two correct endpoints communicate over a link whose behavior the input controls. In hostile
+//! mode, they also receive forged datagrams, some with a valid authentication tag. Each record must arrive exactly once
+//! and in order, nothing may be confirmed before it is received, and everything must be delivered once the link is
+//! reliable.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ const EPOCH: Epoch = Epoch(7);
 const INCARNATIONS: [Incarnation; 2] = [Incarnation(0xa), Incarnation(0xb)];
 const CHANNEL: u16 = 3;
 const MAX_ACTIONS: usize = 300;
-/// Rounds within which two connected ends must settle.
+/// The maximum number of rounds for two connected endpoints to deliver and confirm everything.
 const MAX_SETTLE_ROUNDS: usize = 3_000;
 
 const CONFIG: SessionConfig = SessionConfig {
@@ -33,7 +33,7 @@ const CONFIG: SessionConfig = SessionConfig {
     retransmit_max_us: 8_000,
 };
 
-/// Six bytes; what they mean depends on `kind`.
+/// One fuzzer action, encoded in six bytes. The meaning of the fields depends on `kind`.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub struct Action {
     pub kind: u8,
@@ -43,7 +43,6 @@ pub struct Action {
 }
 
 impl Action {
-    /// The bytes that this action is made of.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 6] {
         let ([a0, a1], [b0, b1]) = (self.a.to_le_bytes(), self.b.to_le_bytes());
@@ -69,20 +68,20 @@ struct Endpoint {
     session: Session,
     nonces: Nonces,
     log: ReceivedLog,
-    /// What was appended here: batch, shard, length and first byte of the body.
+    /// The batch number, shard and body of each record that this endpoint appended.
     appended: Vec<(BatchNumber, u16, Vec<u8>)>,
-    /// How much of what the other end appended was taken out of the log here.
+    /// The number of the peer's records that this endpoint has consumed from its log.
     consumed: usize,
 }
 
 struct Pair {
     endpoints: [Endpoint; 2],
-    /// Datagrams on their way to each end.
+    /// The datagrams in flight to each endpoint.
     wires: [VecDeque<Vec<u8>>; 2],
     now_us: u64,
-    /// Datagrams may come that the other end did not send.
+    /// Whether forged datagrams may be injected.
     hostile: bool,
-    /// What would make them the other end's.
+    /// The protection used to make forged datagrams authentic.
     protection: Protection,
 }
 
@@ -129,7 +128,7 @@ impl Pair {
         }
     }
 
-    /// A record of `a` bytes. What [`Session::available_bytes`] says has room is never refused.
+    /// Appends a record of `a` bytes. The append must succeed if [`Session::available_bytes`] reports enough space.
     fn append(&mut self, side: usize, action: &Action) {
         let Endpoint { session, appended, .. } = &mut self.endpoints[side];
         let body = vec![action.b as u8; usize::from(action.a) % 1_600];
@@ -137,7 +136,9 @@ impl Pair {
         let fits = session.available_bytes() >= HEADER_BYTES + body.len();
         match session.append(action.b, RecordKind::Input, &[one, two]) {
             Ok(position) => appended.push((position, action.b, body)),
-            Err(error) => assert!(!fits, "room() did not keep its promise: {error}"),
+            Err(error) => {
+                assert!(!fits, "the append failed despite sufficient reported space: {error}")
+            }
         }
     }
 
@@ -169,11 +170,11 @@ impl Pair {
 
     fn receive(&mut self, side: usize, mut datagram: Vec<u8>) {
         let Endpoint { session, log, .. } = &mut self.endpoints[side];
-        // What is refused is counted; what that does to the outcome is judged at the end.
+        // The session counts rejected datagrams. Their effect on the outcome is checked at the end.
         let _ = session.receive(self.now_us, &mut datagram, log);
     }
 
-    /// Changes a byte of a datagram on its way, cuts it, or loses it.
+    /// Corrupts, truncates or drops a datagram in flight.
     fn damage(&mut self, side: usize, action: &Action) {
         let wire = &mut self.wires[side];
         let Some(mut datagram) = wire.pop_front().filter(|datagram| !datagram.is_empty()) else {
@@ -202,12 +203,16 @@ impl Pair {
             *consumed += 1;
             if !self.hostile {
                 let got = (position, record.shard, record.body.to_vec());
-                assert_eq!(Some(got), expected, "each record once, in order");
+                assert_eq!(
+                    Some(got),
+                    expected,
+                    "each record should arrive exactly once and in order"
+                );
             }
         }
     }
 
-    /// A well-formed datagram with numbers that nobody agreed upon.
+    /// Injects a well-formed datagram with arbitrary sequence and confirmation numbers.
     fn forge(&mut self, side: usize, action: &Action) {
         if !self.hostile {
             return;
@@ -230,24 +235,27 @@ impl Pair {
         let data = (action.b & 2 == 2 || confirm.is_none()).then_some(data);
         let mut datagram = frame::encode(&address, confirm.as_ref(), data.as_ref()).to_vec();
         datagram.extend_from_slice(data.map_or(&[], |data| data.payload));
-        // With the sender's own numbers: it must not be taken for a repetition.
+        // Use the sender's own nonce counter, so that the datagram is not rejected as a duplicate.
         let mut sealer = Sealer::new(address, &self.protection);
         let trailer = sealer.seal(&mut self.endpoints[1 - side].nonces, &mut datagram);
         datagram.extend_from_slice(&trailer);
         self.receive(side, datagram);
     }
 
-    /// No end holds more to be confirmed than the other has.
+    /// Asserts that neither endpoint considers more batches confirmed than its peer has received.
     fn check(&self) {
         for (endpoint, other) in [(0, 1), (1, 0)] {
             let session = &self.endpoints[endpoint].session;
             assert!(session.confirmed() < session.position());
             let received = self.endpoints[other].log.received();
-            assert!(self.hostile || session.confirmed() <= received, "confirmed and not received");
+            assert!(
+                self.hostile || session.confirmed() <= received,
+                "a batch was confirmed but not received"
+            );
         }
     }
 
-    /// Over a link that has become good, all that was appended arrives and is confirmed.
+    /// Makes the link reliable, and asserts that every appended record arrives and is confirmed.
     fn settle(&mut self) {
         self.endpoints.iter_mut().for_each(|endpoint| {
             endpoint.session.close_batch();
@@ -271,7 +279,7 @@ impl Pair {
             let all = self.endpoints[other].appended.len();
             assert!(
                 self.hostile || self.endpoints[endpoint].consumed == all,
-                "a record never came"
+                "a record was never delivered"
             );
         }
     }

@@ -1,5 +1,5 @@
-//! A node's worker behind two cards in memory: any frames on either, under any directive, at any
-//! time. It never panics, what it sends is well-formed, and it speaks only where it may.
+//! Fuzzes a worker with two in-memory NICs, using arbitrary frames, directives and timing. The worker must not panic,
+//! must send only well-formed frames, and must send for the service only when its role allows it.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
@@ -52,7 +52,7 @@ const PEERS: [Incarnation; 2] = [Incarnation(101), Incarnation(102)];
 const MTU: u16 = 1500;
 const MAX_ACTIONS: usize = 200;
 
-/// Six bytes, and for a raw frame those that follow.
+/// One fuzzer action, encoded in six bytes. A raw frame action is followed by the frame's bytes.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 pub struct Action {
     pub kind: u8,
@@ -62,7 +62,6 @@ pub struct Action {
 }
 
 impl Action {
-    /// The bytes that this action is made of.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 6] {
         let ([b0, b1], [c0, c1]) = (self.b.to_le_bytes(), self.c.to_le_bytes());
@@ -71,7 +70,7 @@ impl Action {
 }
 
 pub fn run(input: &[u8]) {
-    // Whatever else the last byte means.
+    // The last byte also selects the link's IP version, in addition to its normal meaning.
     let link_over_ipv6 = input.last().is_some_and(|last| last & 1 == 1);
     let mut input = Unstructured::new(input);
     let mut world = World::new(link_over_ipv6);
@@ -84,7 +83,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// Says what the input says.
+/// A stub control plane that returns the directive set by the fuzzer input.
 #[derive(Clone)]
 struct Scripted(Arc<Mutex<Directive>>);
 
@@ -98,7 +97,7 @@ impl ControlPlane for Scripted {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         PeerIndex::all().for_each(|peer| emit(Path::Link(Link::First), peer, b"heartbeat"));
-        *self.0.lock().expect("one thread")
+        *self.0.lock().expect("the lock is used by only one thread")
     }
 
     fn next_deadline_us(&self) -> Option<u64> {
@@ -111,18 +110,18 @@ struct World {
     lan: Wire,
     link: Wire,
     link_over_ipv6: bool,
-    /// Of the datagrams that each of the peers seals.
+    /// The nonce counter of each peer.
     nonces: [Nonces; 2],
     directive: Scripted,
     now_us: u64,
     epoch: u64,
-    /// Of the frames that each of the peers sends on the link.
+    /// The next link frame sequence number of each peer.
     sequences: [u64; 2],
-    /// Of the batch that they carry.
+    /// The timestamp of the peers' latest batch.
     time_us: u64,
-    /// The segments that left on the LAN, from the IP header on.
+    /// The segments sent on the LAN, starting at the IP header.
     sent: Vec<Vec<u8>>,
-    /// A raw frame has come. If that was broken, it is forwarded as it is.
+    /// Whether a raw frame was injected on the LAN. A malformed one may be forwarded unchanged.
     had_raw: bool,
 }
 
@@ -186,7 +185,8 @@ impl World {
         let (link_nic, link) = MemoryNic::new(LINK_MAC, MTU);
         let directive = Scripted(Arc::new(Mutex::new(Directive::SPARE)));
         let shares = vec![Shares { lan: lan_nic, links: [link_nic].into_iter().collect() }];
-        let built = build(node, shares, [directive.clone()]).expect("one worker with both queues");
+        let built =
+            build(node, shares, [directive.clone()]).expect("the worker configuration is valid");
         let (now_us, epoch, sequences, time_us) = (1_000, 1, [0; 2], 1);
         World {
             built,
@@ -232,14 +232,14 @@ impl World {
         self.lan.deliver(frame_to(VMAC, ethertype, &segment.to_bytes()));
     }
 
-    /// A client or a server answers one of the last segments that left: flags in `a`, which segment and the
-    /// length in `b`, and in `c` how far the numbers are off.
+    /// Replies as a client or backend to one of the last segments sent. `a` holds the flags, `b` selects the segment
+    /// and the length, and `c` offsets the sequence and ACK numbers.
     fn reply(&mut self, action: &Action) {
         let Some(sent) = self.sent.iter().nth_back(usize::from(action.b & 7)) else { return };
         let Ok(sent) = Parsed::parse(sent, Checksums::Trusted) else { return };
         let mut endpoints =
             [(sent.flow.local, sent.ack), (sent.flow.remote, sent.seq + sent.len_seq())];
-        // On a direct connection only the client's packets pass here.
+        // On a direct connection, only the client's packets pass through the node.
         if sent.flow.local.addr == VIP.into() {
             endpoints.reverse();
         }
@@ -257,7 +257,8 @@ impl World {
         });
     }
 
-    /// Runs enough loops of `b` microseconds for the worker to check silent connections and the order in `a`.
+    /// Sends the backend command in `a`, if any, then runs enough iterations of `b` microseconds for the worker to
+    /// process it and to check idle connections.
     fn idle(&mut self, action: &Action) {
         if action.a & 0x80 != 0 {
             let (response, _) = crossbeam::channel::bounded(1);
@@ -270,7 +271,7 @@ impl World {
         }
     }
 
-    /// A frame of raw input bytes; `a` chooses which lengths, checksums and addresses to fix.
+    /// Delivers a frame of raw input bytes. `a` selects which lengths, checksums and addresses to fix.
     fn raw(&mut self, action: &Action, input: &mut Unstructured<'_>) {
         let len = usize::from(action.b) % 200;
         let mut frame = input.bytes(len.min(input.len())).unwrap_or_default().to_vec();
@@ -316,7 +317,7 @@ impl World {
         if action.a & 2 == 0 { self.lan.deliver(frame) } else { self.link.deliver(frame) }
     }
 
-    /// A solicitation or an advertisement: who says it about whom is in `b`, and in `a` how.
+    /// Delivers a neighbor solicitation or advertisement. `b` selects the addresses, and `a` the type and flags.
     fn neighbor(&mut self, action: &Action) {
         let bit = |n: u32| action.a >> n & 1 == 1;
         let own = ipv6::link_local(LAN_MAC);
@@ -332,7 +333,7 @@ impl World {
             let (target_mac, solicited, replaces) = (Some(CLIENT_MAC), bit(1), bit(2));
             ndp::Advertisement { target, target_mac, solicited, replaces }.to_bytes(to).to_vec()
         };
-        // Without the option, as who looks whether an address is free.
+        // Optionally drop the link-layer address option, as in duplicate address detection.
         packet.truncate(packet.len() - if bit(3) { 8 } else { 0 });
         if bit(4) {
             let index = usize::from(action.c) % packet.len();
@@ -343,7 +344,8 @@ impl World {
         wire.deliver(frame_to(mac_of(to), ETHERTYPE_IPV6, &packet));
     }
 
-    /// An ICMP error about the last segment sent. `a`: type and code. `b`: the quote's length and defects. `c`: MTU.
+    /// Delivers an ICMP error about the last segment sent. `a` selects the type and code, `b` the length and corruption
+    /// of the quoted packet, and `c` the MTU.
     fn icmp_error(&mut self, action: &Action) {
         let Some(sent) = self.sent.last() else { return };
         let is_ipv6 = sent[0] >> 4 == 6;
@@ -368,9 +370,10 @@ impl World {
         self.lan.deliver(frame_to(VMAC, ethertype, &packet));
     }
 
-    /// A message of ICMPv6 that says nothing of neighbours: type by `a`, `b` bytes of `c`.
+    /// Delivers an ICMPv6 message other than a neighbor solicitation or advertisement. `a` selects the type, and the
+    /// body is `b` bytes with the value `c`.
     fn other_icmpv6(&mut self, action: &Action) {
-        // Echo, listener query and reports, router solicitation and advertisement, redirect.
+        // The types are echo request, MLD query and reports, router solicitation and advertisement, and redirect.
         let kinds = [128, 130, 131, 143, 133, 134, 137, action.c as u8];
         let to = [ipv6::ALL_NODES, VIP_V6, LAN_V6, CLIENT_V6][usize::from(action.a >> 3 & 3)];
         let mut message = vec![kinds[usize::from(action.a & 7)], 0, 0, 0];
@@ -383,7 +386,7 @@ impl World {
         self.lan.deliver(frame_to(mac_of(to), ETHERTYPE_IPV6, &packet));
     }
 
-    /// The client and the link's peers say where they are.
+    /// Delivers ARP replies and neighbor advertisements for the client and the link peers.
     fn resolve(&mut self) {
         let (target, target_mac) = (CLIENT_V6, Some(CLIENT_MAC));
         let advert = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
@@ -402,7 +405,7 @@ impl World {
         }
     }
 
-    /// A datagram of one of the link's peers: the next batch, or a confirmation, or neither quite.
+    /// Delivers a datagram from a link peer: the next batch, a confirmation, or a malformed variant of either.
     fn session(&mut self, action: &Action) {
         let epoch = Epoch(self.epoch);
         let (peer, number) = (usize::from(action.b >> 15), u64::from(action.b & 0x7fff));
@@ -439,7 +442,7 @@ impl World {
         self.link.deliver(frame_to(LINK_MAC, ethertype, &packet));
     }
 
-    /// One record for one of the shards.
+    /// Builds a batch with one record for one of the shards.
     fn batch(&mut self, action: &Action) -> Vec<u8> {
         let bit = |n: u32| action.a >> n & 1 == 1;
         self.time_us += u64::from(action.c);
@@ -486,7 +489,7 @@ impl World {
         ];
         let role = roles[usize::from(action.a & 3)];
         let forward_to = !matches!(role, Role::Primary(_)) && action.b & 32 != 0;
-        *self.directive.0.lock().expect("one thread") = Directive {
+        *self.directive.0.lock().expect("the lock is used by only one thread") = Directive {
             epoch: Epoch(self.epoch),
             role,
             silent: action.a & 4 != 0,
@@ -498,8 +501,7 @@ impl World {
         };
     }
 
-    /// With the first peer, with the second, or with both; what they are used for makes sense or
-    /// not.
+    /// Returns log sessions with the first peer, the second peer or both. Their settings may be inconsistent.
     fn logs(&self, role: Role, action: &Action) -> [Option<PeerLog>; MAX_PEERS] {
         let bit = |n: u32| action.a >> n & 1 == 1;
         let follows = matches!(role, Role::Backup | Role::Primary(GateMode::Confirmed));
@@ -521,9 +523,10 @@ impl World {
     fn run_iteration(&mut self) {
         self.now_us += 1;
         self.built.workers[0].run_once(&mut At(self.now_us));
-        let directive = *self.directive.0.lock().expect("one thread");
+        let directive = *self.directive.0.lock().expect("the lock is used by only one thread");
         while let Some(frame) = self.lan.take() {
-            let (header, packet) = Header::parse(&frame).expect("a whole frame");
+            let (header, packet) =
+                Header::parse(&frame).expect("the worker sent a malformed frame");
             let forwards = self.built.workers[0].groups()[0].shards().any(Shard::has_forwarded);
             if !(self.had_raw && forwards && Plain::read(packet).is_some()) {
                 validate(&frame);
@@ -531,11 +534,11 @@ impl World {
             if Parsed::parse(packet, Checksums::Trusted).is_ok() {
                 self.sent.push(packet.to_vec());
             }
-            // A silent node still asks where its peers are.
+            // A silent node still resolves its peers' addresses, so only the VMAC is checked.
             let may_send = matches!(directive.role, Role::Primary(_)) && !directive.silent;
             assert!(
                 may_send || header.source != VMAC,
-                "it spoke for a service that is not its own"
+                "the node sent from the VMAC while not serving"
             );
         }
         while let Some(frame) = self.link.take() {
@@ -550,7 +553,7 @@ fn frame_to(destination: Mac, ethertype: u16, packet: &[u8]) -> Vec<u8> {
     [&header.to_bytes()[..], packet].concat()
 }
 
-/// The MAC address that packets for an address of ours, or for a group, go to.
+/// Returns the destination MAC address for a local or multicast IPv6 address.
 fn mac_of(destination: Ipv6Addr) -> Mac {
     match destination {
         group if group.is_multicast() => Mac::of_group(group),
@@ -570,7 +573,7 @@ fn icmpv6_header(destination: Ipv6Addr) -> ipv6::Header {
     }
 }
 
-/// A client's segment: IP version in `a`, flags in `c`, numbers and port in `b`.
+/// Builds a client's segment. `a` selects the IP version, `b` the ports and sequence number, and `c` the flags.
 fn segment(action: &Action) -> Vec<u8> {
     let [flags, low] = action.c.to_le_bytes();
     let (client, vip, ethertype): (Addr, Addr, u16) = match action.a & 1 {
@@ -591,20 +594,21 @@ fn segment(action: &Action) -> Vec<u8> {
     frame_to(VMAC, ethertype, &segment.to_bytes())
 }
 
-/// What leaves a card is whole and no longer than the network carries.
+/// Asserts that a transmitted frame is well-formed and fits the MTU.
 fn validate(frame: &[u8]) {
     assert!(frame.len() <= ethernet::HEADER_LEN + usize::from(MTU), "{} bytes", frame.len());
-    let (header, packet) = Header::parse(frame).expect("a whole frame");
+    let (header, packet) = Header::parse(frame).expect("the worker sent a malformed frame");
     match header.ethertype {
         ETHERTYPE_ARP => assert!(arp::Packet::parse(packet).is_ok()),
         ETHERTYPE_IPV4 => validate_ipv4(packet),
         ETHERTYPE_IPV6 => validate_ipv6(packet),
-        other => panic!("a frame of type {other:#06x}"),
+        other => panic!("unexpected EtherType {other:#06x}"),
     }
 }
 
 fn validate_ipv4(packet: &[u8]) {
-    let ip = ipv4::Packet::parse(packet, Checksums::Verify).expect("a whole packet");
+    let ip = ipv4::Packet::parse(packet, Checksums::Verify)
+        .expect("the worker sent a malformed IPv4 packet");
     match ip.header.protocol {
         ipv4::PROTOCOL_TCP => assert!(Parsed::parse(packet, Checksums::Verify).is_ok()),
         ipv4::PROTOCOL_UDP => assert!(udp::Datagram::parse(&ip, Checksums::Verify).is_ok()),
@@ -613,14 +617,18 @@ fn validate_ipv4(packet: &[u8]) {
 }
 
 fn validate_ipv6(packet: &[u8]) {
-    let ip = ipv6::Packet::parse(packet).expect("a whole packet");
+    let ip = ipv6::Packet::parse(packet).expect("the worker sent a malformed IPv6 packet");
     match ip.header.protocol {
         ipv6::PROTOCOL_TCP => assert!(Parsed::parse(packet, Checksums::Verify).is_ok()),
         ipv6::PROTOCOL_UDP => assert!(udp::Datagram::parse_ipv6(&ip, Checksums::Verify).is_ok()),
         _ => {
-            let (kind, _, _) = icmpv6::message(&ip, Checksums::Verify).expect("a whole message");
+            let (kind, _, _) = icmpv6::message(&ip, Checksums::Verify)
+                .expect("the worker sent a malformed ICMPv6 message");
             let is_ours = [VIP_V6, LAN_V6].contains(&ip.header.source);
-            assert!(!(icmpv6::is_error(kind) && is_ours), "a node only forwards errors");
+            assert!(
+                !(icmpv6::is_error(kind) && is_ours),
+                "a node may forward ICMPv6 errors but must not originate them"
+            );
             if [icmpv6::NEIGHBOUR_SOLICITATION, icmpv6::NEIGHBOUR_ADVERTISEMENT].contains(&kind) {
                 assert!(ndp::Message::parse(&ip, Checksums::Trusted).is_ok());
             }

@@ -1,4 +1,4 @@
-//! TCP options: any bytes in, and back onto the wire. What is emitted is read again as it was.
+//! Fuzzes the TCP option parser. Emitted options must parse back unchanged.
 
 use engine::wire::tcp::{MAX_OPTIONS_LEN, Options};
 
@@ -8,7 +8,7 @@ pub fn run(input: &[u8]) {
     let mut out = [0xee; MAX_OPTIONS_LEN];
     let len = options.emit(&mut out);
     assert!(len <= MAX_OPTIONS_LEN && len.is_multiple_of(4) && len == options.emitted_len());
-    let reparsed = Options::parse(&out[..len]).expect("our own options are well-formed");
+    let reparsed = Options::parse(&out[..len]).expect("the emitted options should parse");
     let mut expected = options.clone();
     expected.sack.truncate(options.sack_room());
     assert_eq!(reparsed, expected);

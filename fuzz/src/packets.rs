@@ -1,4 +1,5 @@
-//! Packets for the targets: right checksums on whatever bytes, and headers from plain values.
+//! Packet helpers for the fuzz targets, which fix the checksums of arbitrary bytes and build segments from field
+//! values.
 
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
@@ -7,7 +8,6 @@ use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{ipv4, ipv6, udp};
 
-/// One segment of a peer.
 #[derive(Clone, Debug)]
 pub struct Segment {
     pub from: Endpoint,
@@ -21,7 +21,7 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// The L3 packet.
+    /// Returns the segment as an IP packet.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let header = SegmentHeader {
@@ -41,7 +41,7 @@ impl Segment {
     }
 }
 
-/// Calls [`fix_ipv4`] or [`fix_ipv6`], by the version field.
+/// Calls [`fix_ipv4`] or [`fix_ipv6`], depending on the IP version field.
 pub fn fix(packet: &mut [u8]) {
     match packet.first() {
         Some(first) if first >> 4 == 6 => fix_ipv6(packet),
@@ -49,7 +49,7 @@ pub fn fix(packet: &mut [u8]) {
     }
 }
 
-/// Fixes what follows the header, or the extension headers where they are acceptable.
+/// Fixes the lengths and the transport checksum of an IPv6 packet, skipping any valid extension headers.
 pub fn fix_ipv6(packet: &mut [u8]) {
     let Some(len) = packet.len().checked_sub(ipv6::HEADER_LEN) else { return };
     let len = len.min(usize::from(u16::MAX)) as u16;
@@ -72,14 +72,14 @@ pub fn fix_ipv6(packet: &mut [u8]) {
         body[4..6].copy_from_slice(&len.to_be_bytes());
     }
     body[at..at + 2].fill(0);
-    let addresses = header[8..].first_chunk().expect("a header holds two addresses");
+    let addresses = header[8..].first_chunk().expect("an IP header contains two addresses");
     let mut sum = checksum::pseudo_header_ipv6(addresses, protocol, len);
     sum.add(body);
     body[at..at + 2].copy_from_slice(&sum.checksum().to_be_bytes());
 }
 
-/// Makes the lengths and checksums of an IPv4 packet right as far as its other bytes permit, so
-/// that a mutation is not lost at the first check.
+/// Fixes the lengths and checksums of an IPv4 packet as far as possible, so that a mutated packet gets past the first
+/// checks.
 pub fn fix_ipv4(packet: &mut [u8]) {
     if packet.len() < ipv4::HEADER_LEN {
         return;
@@ -91,7 +91,7 @@ pub fn fix_ipv4(packet: &mut [u8]) {
     }
     let total = packet.len().min(usize::from(u16::MAX)) as u16;
     packet[2..4].copy_from_slice(&total.to_be_bytes());
-    // No fragment: the bit that forbids them is left as it is.
+    // Clear the fragmentation fields, but keep the DF bit.
     packet[6] &= 0x40;
     packet[7] = 0;
     packet[10..12].fill(0);
@@ -121,7 +121,8 @@ fn fix_transport(packet: &mut [u8], header_len: usize) {
     let mut sum = match protocol {
         ipv4::PROTOCOL_ICMP => checksum::Sum::new(),
         _ => {
-            let addresses = header[12..].first_chunk().expect("a header holds two addresses");
+            let addresses =
+                header[12..].first_chunk().expect("an IP header contains two addresses");
             checksum::pseudo_header_ipv4(addresses, protocol, len as u16)
         }
     };

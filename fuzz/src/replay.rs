@@ -1,5 +1,5 @@
-//! Relays with replay for the target `snapshot`: a shard with journals in several states, whose
-//! clients and servers then send any bytes. An action is a kind, a peer, a length and those bytes.
+//! Relays with replay for the `snapshot` target. Provides a shard with journals in several states, whose clients and
+//! backends then send arbitrary bytes. Each action consists of a kind, a peer, a length and a payload.
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,7 +14,8 @@ use engine::wire::tcp::{Flags, Options};
 use crate::forwarding::{CLIENT, VIP, assert_restorable, backend_command, save};
 use crate::packets::Segment;
 
-/// Clients are the even peers, each followed by its server. The last client is a plain one.
+/// The number of clients. Even peers are clients, and each next odd peer is that client's backend. The last client uses
+/// raw replay.
 const CLIENTS: u8 = 5;
 const DATA: u8 = 0;
 const FIN: u8 = 1;
@@ -25,7 +26,8 @@ const COMMAND: u8 = 5;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: h\r\n\r\n";
 const SIZED: &str = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nabc";
-/// Leaves a new server behind, a chunk open, a head half read, a client parked, and a plain one behind.
+/// The actions before the snapshot. They leave a replacement backend catching up, an incomplete chunk, a partial
+/// header, a parked client, and a raw connection whose replacement backend is catching up.
 const BEFORE: &[(u8, u8, &str)] = &[
     (DATA, 0, GET),
     (DATA, 1, SIZED),
@@ -39,7 +41,7 @@ const BEFORE: &[(u8, u8, &str)] = &[
     (DATA, 9, "answer"),
     (RST, 9, ""),
 ];
-/// Goes on with each of these.
+/// The actions that continue each of those connections after the snapshot.
 const AFTER: &[(u8, u8, &str)] = &[
     (DATA, 1, SIZED),
     (DATA, 1, "def"),
@@ -67,7 +69,6 @@ static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
     })
 });
 
-/// A snapshot with journals.
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
     let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
@@ -80,7 +81,6 @@ pub fn snapshot() -> Vec<u8> {
     save(&shard)
 }
 
-/// Actions for the corpus.
 #[must_use]
 pub fn seed() -> Vec<u8> {
     let bytes = |&(kind, peer, text): &(u8, u8, &str)| {
@@ -89,7 +89,7 @@ pub fn seed() -> Vec<u8> {
     AFTER.iter().flat_map(bytes).collect()
 }
 
-/// Restores a shard, unless the snapshot is refused. It stays sound, whatever `actions` then.
+/// Restores a shard, unless the snapshot is rejected, and runs `actions` on it. The shard must stay consistent.
 pub fn restore_and_run(snapshot: &[u8], mut actions: &[u8]) {
     let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
@@ -113,7 +113,7 @@ fn act(shard: &mut Shard, kind: u8, peer: u8, payload: &[u8]) {
         }
         (_, None) => {}
     }
-    // Servers accept at once.
+    // Backends accept connections immediately.
     let opening: Vec<_> = shard.states().filter(|(_, state)| *state == State::SynSent).collect();
     opening.into_iter().for_each(|(flow, _)| send(shard, flow, Flags::SYN | Flags::ACK, &[]));
     assert_eq!(shard.check(), Ok(()));
@@ -130,10 +130,10 @@ fn flow_of(shard: &Shard, peer: u8) -> Option<Flow> {
     Some(shard.server_leg(ConnectionId(id))?.flow)
 }
 
-/// A peer's next segment, which acknowledges everything.
+/// Sends a peer's next in-order segment, which acknowledges everything.
 fn send(shard: &mut Shard, flow: Flow, flags: Flags, payload: &[u8]) {
     let (from, to) = (flow.remote, flow.local);
-    // A changed snapshot may have connections that no packet can belong to.
+    // A mutated snapshot may contain connections that no packet can match.
     if !from.addr.is_same_version(&to.addr) {
         return;
     }
@@ -152,10 +152,11 @@ mod tests {
 
     use super::*;
 
-    /// [`snapshot`] in the format of 0.3.0, which compared neither validators nor payload without its framing.
+    /// [`snapshot`] in the format of release 0.3.0, which compared neither validators nor the payload without its
+    /// framing.
     const VERSION_10: &[u8] = include_bytes!("../snapshots/replay-10.bin");
 
-    /// Returns a client's coverage after these actions, and the bytes that it has been sent meanwhile.
+    /// Returns a client's replay coverage after `actions`, and the number of bytes sent to it during them.
     fn run_from_version_10(peer: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
         let mut shard = Shard::restore(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
         assert_restorable(&shard, &CONFIG);

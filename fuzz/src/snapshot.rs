@@ -1,6 +1,6 @@
-//! A snapshot with some of its bytes changed: it is refused, or what it becomes runs on like any
-//! shard. First come the scenario and the number of changes, three bytes for each change (where,
-//! and to what), and what happens after.
+//! Fuzzes snapshot restoration. A mutated snapshot must either be rejected or produce a shard that works like any
+//! other. The input consists of the scenario, the number of mutations, three bytes per mutation (offset and new value),
+//! and the actions to run afterward.
 
 use std::sync::LazyLock;
 
@@ -10,13 +10,12 @@ use crate::engine::action::{Action, Kind};
 use crate::engine::{World, actions};
 use crate::{forwarding, replay};
 
-/// Says that the bytes behind the first two are the snapshot itself.
+/// The scenario for which the input after the first two bytes is the snapshot itself.
 const RAW: u8 = 0xff;
-/// Scenarios from this one on have forwarded connections.
+/// The first scenario with forwarded connections.
 pub const FORWARDED: u8 = 0x80;
-/// Those from this one on have relays with replay instead.
+/// The first scenario with replay relays instead of forwarded connections.
 pub const REPLAYED: u8 = 0xc0;
-/// Changes at most.
 const MAX_MUTATIONS: usize = 16;
 
 pub fn run(input: &[u8]) {
@@ -52,7 +51,8 @@ pub fn run(input: &[u8]) {
     world.settle();
 }
 
-/// Whether a total has passed the bound that snapshots have for it. Only a changed snapshot comes near that.
+/// Returns whether a counter has exceeded its limit in the snapshot format. Only a mutated snapshot gets close to that
+/// limit.
 pub(crate) fn is_counter_overflow(error: &SnapshotError) -> bool {
     matches!(error, SnapshotError::Invalid { value, .. } if value >> 32 == 1 << 31)
 }
@@ -60,7 +60,7 @@ pub(crate) fn is_counter_overflow(error: &SnapshotError) -> bool {
 static FORWARDING: LazyLock<Vec<u8>> = LazyLock::new(forwarding::snapshot);
 static REPLAYING: LazyLock<Vec<u8>> = LazyLock::new(replay::snapshot);
 
-/// Variants of the configuration, and snapshots of shards under them.
+/// Pairs of a configuration variant and a snapshot of a shard with that configuration.
 static SCENARIOS: LazyLock<Vec<(u8, Vec<u8>)>> = LazyLock::new(|| {
     let variants = [0, 0b1000, 0b111, 0b0001_0001, 0b0110_0000, 0b1000_0000];
     let busy = variants.map(|variant| (variant, busy(variant)));
@@ -68,7 +68,7 @@ static SCENARIOS: LazyLock<Vec<(u8, Vec<u8>)>> = LazyLock::new(|| {
     busy.into_iter().chain(kicked).collect()
 });
 
-/// Connections to each service, with data both ways, holes, losses, and some that close.
+/// Returns actions that open a connection to each service, exchange data with gaps and losses, and close some of them.
 pub fn setup_actions() -> Vec<Action> {
     let mut steps = Vec::new();
     for peer in 0..6 {

@@ -1,7 +1,6 @@
-//! Runs every target over its corpus, and over inputs that chance makes of it: the same ones each time.
-//! `scripts/fuzz` searches for more.
+//! Runs every target on its corpus and on deterministic random mutations of it. Use `scripts/fuzz` for a longer search.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +9,7 @@ use fastrand::Rng;
 
 const SEED: u64 = 1;
 
-/// Writes the input down if the target panics.
+/// Saves the input to a file if the target panics.
 struct SaveOnPanic<'a> {
     target: &'a str,
     input: &'a [u8],
@@ -22,7 +21,7 @@ impl Drop for SaveOnPanic<'_> {
             let path = std::env::temp_dir().join(format!("holdfast-fuzz-{}", self.target));
             let result = fs::write(&path, self.input);
             eprintln!(
-                "target {} fails; its input is in {}: {result:?}",
+                "target {} failed; input saved to {}: {result:?}",
                 self.target,
                 path.display()
             );
@@ -38,7 +37,7 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
     paths.iter().map(|path| fs::read(path).unwrap()).collect()
 }
 
-/// One of the corpus with a few changes: bits, bytes, runs that are left out or taken from another.
+/// Returns a corpus entry with a few mutations: flipped bits, changed or inserted bytes, and deleted or spliced ranges.
 fn mutate(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
     let mut input = rng.choice(corpus).cloned().unwrap_or_default();
     for _ in 0..rng.usize(1..=4) {
@@ -91,7 +90,7 @@ macro_rules! targets {
     };
 }
 
-// Each with as many inputs as a second holds.
+// The number of mutated inputs is chosen so that each target runs for about one second.
 targets! {
     admin 15_000
     batch 500_000

@@ -1,8 +1,8 @@
-//! `holdfast-perf`: loads, checks and measures a TCP server.
+//! `holdfast-perf` generates load for a TCP server, verifies its responses and measures its performance.
 //!
-//! Start reading at `cli`. `load` generates and measures load over a `backend`, `result` stores
-//! the figures, and `report` renders them. `probe` has the clients that check a service through a
-//! failover. The tools in `bin` serve the benchmarks.
+//! Start reading at `cli`. `load` generates and measures load over a `backend`, `result` stores the results, and
+//! `report` renders them. `probe` contains the clients that verify a service across a failover. The tools in `bin`
+//! support the benchmarks.
 
 mod backend;
 mod cli;

@@ -1,4 +1,4 @@
-//! `holdfast-perf`.
+//! The entry point of `holdfast-perf`.
 
 fn main() -> std::process::ExitCode {
     perf::main()

@@ -1,4 +1,4 @@
-//! Opens a card for one poll loop, from the command line and a hardware profile.
+//! Opens a NIC for a single poll loop, based on command-line options and a hardware profile.
 
 use std::path::Path;
 use std::thread;
@@ -8,31 +8,31 @@ use anyhow::Context;
 use dpdk::{Eal, EalConfig, LongFrames, Mempool, Port, PortConfig, PortError, QueuePair};
 use hw_profiles::{Attach, Profile};
 
-/// A memif server that takes a client does so within this time.
+/// Time within which a memif server is expected to accept a client.
 const MEMIF_ACCEPT_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long to retry a memif server.
+/// Total time to keep retrying the connection to a memif server.
 const MEMIF_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Which card, and how it is used.
+/// Parameters for opening a NIC.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// An interface, a PCI address or a socket.
+    /// An interface name, a PCI address or a socket.
     pub device: &'a str,
-    /// The profile's name.
+    /// Name of the hardware profile.
     pub profile: &'a str,
-    /// A file that replaces single keys of the profile.
+    /// A file that overrides individual keys of the profile.
     pub profile_file: Option<&'a Path>,
-    /// Largest IP packet in bytes.
+    /// Maximum IP packet size in bytes.
     pub mtu: u16,
-    /// Processor to run on.
+    /// CPU core to run on.
     pub core: Option<u16>,
-    /// Keeps this process' DPDK apart from others' on this host.
+    /// DPDK file prefix, which separates this process from other DPDK processes on the host.
     pub file_prefix: &'a str,
-    /// Memory for DPDK, if not the profile's.
+    /// Memory for DPDK in MiB. Overrides the value in the profile.
     pub memory_mib: Option<u32>,
 }
 
-/// An open card with one queue pair.
+/// An open NIC with one queue pair.
 #[derive(Debug)]
 pub struct Nic {
     pub port: Port,
@@ -42,31 +42,31 @@ pub struct Nic {
 }
 
 impl Nic {
-    /// Starts EAL in this thread, pins the thread and opens the card.
+    /// Initializes the EAL on the calling thread, pins the thread, and opens the NIC.
     ///
     /// # Errors
-    /// The request is wrong, or the machine lacks a resource. The message names the fix.
+    /// Fails if the request is invalid or the host lacks a required resource. The message suggests a fix.
     pub fn open(request: &Request<'_>) -> anyhow::Result<Nic> {
         let Request { device, profile: name, mtu, .. } = *request;
         let mut warnings = Vec::new();
         let profile = hw_profiles::load_with_warnings(name, request.profile_file, &mut warnings);
-        // Print them first, since they may explain why the profile is invalid.
+        // Print the warnings first, since they may explain why the profile is invalid.
         for warning in warnings {
             eprintln!("warning: {warning}");
         }
         let profile = profile?;
-        let unsupported_mtu = || format!("profile {name} does not carry an MTU of {mtu}");
+        let unsupported_mtu = || format!("profile {name} does not support an MTU of {mtu}");
         let config =
             PortConfig::from_profile(&profile, 0, device, 1, mtu).with_context(unsupported_mtu)?;
         let mempool = config.mempool(&profile).with_context(unsupported_mtu)?;
         let eal = start_eal(request, &profile)?;
-        // After EAL, whose own threads must not end up on this core.
+        // Pin only after initializing the EAL, so that its helper threads do not inherit this core.
         if let Some(core) = request.core {
             crate::system::pin(core)?;
         }
         let open = || -> anyhow::Result<_> {
             let pool = Mempool::new(&eal, "load", &mempool)?;
-            // Else the kernel's long segments would be lost.
+            // Without large buffers, GSO segments from the kernel would be dropped.
             let gso_frames = match profile.device.is_interface() {
                 true => LongFrames::new(&eal, &profile, device, 1)?,
                 false => LongFrames::default(),
@@ -75,13 +75,13 @@ impl Nic {
             Ok((port, pool))
         };
         let (mut port, pool) = open().with_context(|| request.describe())?;
-        let queues = port.take_queues().into_iter().next().context("it has no queues")?;
+        let queues = port.take_queues().into_iter().next().context("the device has no queues")?;
         Ok(Nic { port, queues, pool, profile })
     }
 }
 
-/// Opens the port, with retries for memif. A memif server refuses a new client until it notices
-/// that the last one is gone, and DPDK's driver tries only once.
+/// Opens the port, retrying for memif clients. A memif server rejects a new client until it detects that the previous
+/// one has disconnected, and the DPDK driver tries only once.
 fn open_port(
     eal: &Eal,
     config: &PortConfig,
@@ -104,7 +104,7 @@ fn open_port(
 }
 
 impl Request<'_> {
-    /// For messages.
+    /// Describes the device for use in messages.
     pub fn describe(&self) -> String {
         format!("--device {} (profile {})", self.device, self.profile)
     }
@@ -116,5 +116,5 @@ fn start_eal(request: &Request<'_>, profile: &Profile) -> anyhow::Result<Eal> {
     let pci = pci.into_iter().collect();
     let mut config = EalConfig::from_profile(&profile.eal, request.file_prefix, pci);
     config.memory_mib = request.memory_mib.unwrap_or(config.memory_mib);
-    Eal::init(&config).context("DPDK did not start")
+    Eal::init(&config).context("cannot initialize DPDK")
 }

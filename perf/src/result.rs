@@ -1,8 +1,7 @@
-//! The result of a run: the schema of `--json`, which `report` reads.
+//! The result of a run. This is the schema that `--json` writes and `report` reads.
 //!
-//! Every number carries its unit in its name. A value that was not measured is absent (`null`),
-//! never zero. Fields may be added within one [`SCHEMA`]; one that changes its meaning or goes
-//! away raises it.
+//! Field names include their units. A value that was not measured is `null`, never zero. Fields may be added without
+//! changing [`SCHEMA`], but removing a field or changing its meaning requires a new version.
 
 pub mod machine;
 
@@ -22,64 +21,64 @@ pub use crate::result::machine::Machine;
 /// Version of the result format that this program writes and reads.
 pub const SCHEMA: u32 = 1;
 
-/// One run of one load against one target.
+/// The result of running one workload against one target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunResult {
-    /// [`SCHEMA`] of the program that wrote it.
+    /// [`SCHEMA`] version of the program that wrote the result.
     pub schema: u32,
-    /// Version of the program that wrote it.
+    /// Version of the program that wrote the result.
     pub version: String,
-    /// Where the generator ran.
+    /// The machine on which the generator ran.
     pub machine: Machine,
     /// The user's name for the run, shown in legends and tables.
     pub label: String,
-    /// Sub-command: `rpc`, `bulk`, `crr`, `idle`.
+    /// Name of the subcommand: `rpc`, `bulk`, `crr` or `idle`.
     pub command: String,
-    /// `kernel` or the device profile: `memif`, `af_packet`, …
+    /// Either `kernel` or the name of the hardware profile, such as `memif` or `af_packet`.
     pub backend: String,
-    /// The options of the run, one member per option.
+    /// The options of the run, with one JSON field per option.
     pub parameters: Value,
-    /// Start, in microseconds since the Unix epoch.
+    /// Start time, in microseconds since the Unix epoch.
     pub started_unix_us: u64,
-    /// Measured time, without ramp-up.
+    /// Duration of the measurement, excluding ramp-up.
     pub duration_us: u64,
     pub connections: Connections,
-    /// Requests answered in full; whole cycles in `crr`; zero in `bulk`.
+    /// Number of completed requests. Counts complete cycles for `crr`, and is zero for `bulk`.
     pub requests: u64,
-    /// Payload sent.
+    /// Payload bytes sent.
     pub bytes_up: u64,
-    /// Payload received.
+    /// Payload bytes received.
     pub bytes_down: u64,
     pub requests_per_second: f64,
-    /// Payload of both directions, in bits per second.
+    /// Combined payload throughput of both directions, in bits per second.
     pub throughput_bps: f64,
     pub latency_ns: Option<LatencySummary>,
-    /// Steps of equal length, in order of time; the last may be shorter.
+    /// Steps of equal length in chronological order. The last step may be shorter.
     pub timeline: Vec<Interval>,
-    /// Time without progress per connection; only `failover` measures it.
+    /// Longest time without progress per connection. Only `failover` measures this.
     pub stalls: Option<StallSummary>,
-    /// What happened to the target during the run, in order of time.
+    /// Events that affected the target during the run, in chronological order.
     pub marks: Vec<Mark>,
-    /// What went wrong, each kind once. Empty in a clean run.
+    /// Failures, with one entry per kind. Empty if the run had no errors.
     pub failures: Vec<Failures>,
 }
 
-/// How the connections of a run fared.
+/// Connection outcomes of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connections {
-    /// How many the run wanted; in `crr` how many it started.
+    /// Number of connections requested. For `crr`, the number attempted.
     pub asked: u64,
-    /// How many were established.
+    /// Number of connections established.
     pub opened: u64,
-    /// How many were established when the run ended.
+    /// Number of connections still established at the end of the run.
     pub alive: u64,
-    /// Ended by the peer's RST.
+    /// Number of connections reset by the peer.
     pub resets: u64,
-    /// Ended by anything else: refused, timed out, wrong bytes.
+    /// Number of connections that failed for any other reason, such as a refusal, a timeout or corrupted data.
     pub errors: u64,
 }
 
-/// Latency of requests, in nanoseconds; from the intended send time in an open loop.
+/// Request latencies in nanoseconds. In an open loop, they are measured from the intended send time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LatencySummary {
     pub count: u64,
@@ -91,15 +90,15 @@ pub struct LatencySummary {
     pub p99_9: u64,
     pub p99_99: u64,
     pub max: u64,
-    /// The whole histogram: `HdrHistogram` V2, deflated, base64.
+    /// The full histogram in compressed `HdrHistogram` V2 format, encoded as base64.
     pub hdr: String,
 }
 
 impl LatencySummary {
-    /// Sums up a histogram of nanoseconds; `None` if nothing was recorded.
+    /// Summarizes a histogram of nanosecond values. Returns `None` if it is empty.
     ///
     /// # Errors
-    /// The histogram can't be encoded: out of memory or a count beyond 2^63.
+    /// Fails if the histogram cannot be encoded, because memory runs out or a count exceeds 2^63.
     pub fn of(histogram: &Histogram<u64>) -> anyhow::Result<Option<Self>> {
         if histogram.is_empty() {
             return Ok(None);
@@ -122,51 +121,51 @@ impl LatencySummary {
         }))
     }
 
-    /// The histogram this summary was made from.
+    /// Decodes the histogram from which this summary was computed.
     ///
     /// # Errors
-    /// `hdr` is not a V2 histogram in base64.
+    /// Fails if `hdr` is not a base64-encoded V2 histogram.
     pub fn histogram(&self) -> anyhow::Result<Histogram<u64>> {
-        let packed = BASE64.decode(&self.hdr).context("latency_ns.hdr is not base64")?;
+        let packed = BASE64.decode(&self.hdr).context("invalid latency_ns.hdr: expected base64")?;
         Deserializer::new()
             .deserialize(&mut packed.as_slice())
-            .context("latency_ns.hdr is not an HdrHistogram in V2 format")
+            .context("invalid latency_ns.hdr: expected an HdrHistogram in V2 format")
     }
 }
 
 /// One step of the timeline.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interval {
-    /// Start of the step, from the start of the run.
+    /// Start of the step, relative to the start of the run.
     pub at_us: u64,
     /// Length of the step.
     pub span_us: u64,
-    /// Requests answered within it.
+    /// Number of requests completed during the step.
     pub requests: u64,
-    /// Payload of both directions.
+    /// Payload bytes in both directions.
     pub bytes: u64,
-    /// Median latency of the requests answered within it; absent if there were none.
+    /// Median latency of the requests completed during the step, or `None` if there were none.
     pub p50_ns: Option<u64>,
     pub p99_ns: Option<u64>,
     pub max_ns: Option<u64>,
-    /// The longest time any connection with work to do had made no progress, as seen in this step.
+    /// Longest time without progress observed during the step on any connection with pending work.
     pub longest_stall_us: Option<u64>,
 }
 
-/// Longest time without progress, over the connections of a run.
+/// Distribution of each connection's longest time without progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StallSummary {
-    /// Connections counted.
+    /// Number of connections included.
     pub count: u64,
     pub p50_us: u64,
     pub p90_us: u64,
     pub p99_us: u64,
     pub max_us: u64,
-    /// Ascending; only those that hold a connection.
+    /// The non-empty buckets, in ascending order.
     pub buckets: Vec<Bucket>,
 }
 
-/// Connections whose longest stall was above the bucket before and at most `up_to_us`.
+/// The number of connections whose longest stall exceeds the previous bucket's bound and is at most `up_to_us`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
     pub up_to_us: u64,
@@ -174,8 +173,8 @@ pub struct Bucket {
 }
 
 impl StallSummary {
-    /// Sums up a histogram of microseconds, one value per connection, in buckets that double
-    /// from 1 ms; `None` if it is empty.
+    /// Summarizes a histogram with one value per connection, in microseconds. Bucket bounds start at 1 ms and double.
+    /// Returns `None` if the histogram is empty.
     pub fn of(histogram: &Histogram<u64>) -> Option<Self> {
         if histogram.is_empty() {
             return None;
@@ -202,15 +201,15 @@ impl StallSummary {
     }
 }
 
-/// Something that happened to the target, such as the command of `failover`.
+/// An event that affected the target, such as the `failover` command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
-    /// From the start of the run.
+    /// Time of the event, relative to the start of the run.
     pub at_us: u64,
     pub label: String,
 }
 
-/// One kind of failure.
+/// The description and count of one kind of failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failures {
     pub text: String,
@@ -218,24 +217,24 @@ pub struct Failures {
 }
 
 impl RunResult {
-    /// Reads a file that holds one result or an array of them.
+    /// Reads a file that contains one result or an array of results.
     ///
     /// # Errors
-    /// The file can't be read, is not JSON, holds no result, or has another [`SCHEMA`].
+    /// Fails if the file cannot be read, is not JSON, contains no result, or has a different [`SCHEMA`] version.
     pub fn read_file(path: &Path) -> anyhow::Result<Vec<Self>> {
         let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Self::read(&bytes).with_context(|| format!("{} holds no usable result", path.display()))
+        Self::read(&bytes).with_context(|| format!("invalid result file {}", path.display()))
     }
 
     fn read(bytes: &[u8]) -> anyhow::Result<Vec<Self>> {
-        let text = str::from_utf8(bytes).context("it is not UTF-8 text")?;
-        let json: Value = serde_json::from_str(text).context("it is not JSON")?;
+        let text = str::from_utf8(bytes).context("invalid UTF-8")?;
+        let json: Value = serde_json::from_str(text).context("invalid JSON")?;
         let items = match json {
             Value::Array(items) => items,
             one => vec![one],
         };
         if items.is_empty() {
-            bail!("it is an empty list");
+            bail!("empty list: expected at least one result");
         }
         items.into_iter().map(Self::from_json).collect()
     }
@@ -244,12 +243,14 @@ impl RunResult {
         match json.get("schema").and_then(Value::as_u64) {
             Some(schema) if schema == u64::from(SCHEMA) => {}
             Some(schema) => bail!(
-                "it has schema {schema} and this version reads schema {SCHEMA}: \
-                 use the holdfast-perf that wrote it, or run the load again"
+                "unsupported schema {schema}: expected {SCHEMA}; use the version of holdfast-perf that wrote the \
+                 file, or repeat the run"
             ),
-            None => bail!("it has no member `schema`: is it written by `holdfast-perf --json`?"),
+            None => {
+                bail!("missing field `schema`: expected a file written by `holdfast-perf --json`")
+            }
         }
-        serde_json::from_value(json).context("a member is missing or of the wrong type")
+        serde_json::from_value(json).context("a field is missing or has the wrong type")
     }
 }
 

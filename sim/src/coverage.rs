@@ -1,15 +1,15 @@
-//! What the worlds have seen, and how often: a fault, state or transition that is never hit is not
-//! tested, however green the rest is.
+//! Counts how often each fault, state and transition occurred. Anything that never occurs is untested, even if all
+//! worlds pass.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Counts by kind and name.
+/// Occurrence counts by kind and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage(BTreeMap<&'static str, BTreeMap<String, u64>>);
 
 impl Coverage {
-    /// Notes that `name` happened.
+    /// Records one occurrence of `name`.
     pub fn count(&mut self, kind: &'static str, name: &str) {
         self.add(kind, name, 1);
     }
@@ -20,7 +20,7 @@ impl Coverage {
             return;
         }
         let names = self.0.entry(kind).or_default();
-        // A look first: the name need not be copied when it is there.
+        // Look up the name first, to avoid copying it if it is already present.
         match names.get_mut(name) {
             Some(count) => *count += times,
             None => drop(names.insert(name.to_owned(), times)),
@@ -34,19 +34,19 @@ impl Coverage {
         }
     }
 
-    /// Notes that `name` could happen, whether it ever does or not.
+    /// Registers `name` as expected, so that it is listed even if it never occurs.
     pub fn expect(&mut self, kind: &'static str, name: &str) {
         self.0.entry(kind).or_default().entry(name.to_owned()).or_default();
     }
 
-    /// What was expected and never happened.
+    /// Returns the expected entries that never occurred.
     pub fn missed(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().flat_map(|(kind, names)| {
             names.iter().filter(|(_, times)| **times == 0).map(|(name, _)| (*kind, name.as_str()))
         })
     }
 
-    /// How often `name` happened.
+    /// Returns how often `name` occurred.
     #[must_use]
     pub fn get(&self, kind: &str, name: &str) -> u64 {
         self.0.get(kind).and_then(|names| names.get(name)).copied().unwrap_or(0)

@@ -1,16 +1,15 @@
-//! Whole clusters in one thread, deterministic.
+//! A deterministic simulator that runs entire clusters in a single thread.
 //!
-//! A seed makes a [`plan`](plan::Plan): nodes, clients, wires, and what goes wrong when. A
-//! [`World`](world::World) runs it: the workers, the engine, the replication and the control plane
-//! that ship, behind [cards and clocks](node) of the world; [clients](host) with smoltcp's TCP and
-//! with our own; [lines](net) with their weather. [Checkers](check) watch every frame. The same
-//! seed gives the same story, bit for bit.
+//! A seed generates a [`plan`](plan::Plan): nodes, clients, network lines and a schedule of faults. A
+//! [`World`](world::World) executes the plan. It runs the production workers, engine, replication and control plane on
+//! [simulated NICs and clocks](node). [Clients](host) use either smoltcp or our own TCP stack, and connect over
+//! impaired [lines](net). [Checkers](check) validate every frame. The same seed always produces the same trace, bit for
+//! bit.
 //!
-//! What this crate must never do: read a real clock or draw a real random number in a world; ask
-//! the product for a hook that only a simulation needs; forgive something without saying so in the
-//! coverage table.
+//! This crate must never read a real clock or use real randomness inside a world, require a simulation-only hook in the
+//! product, or tolerate a failure without reporting it in the coverage table.
 //!
-//! Start reading at `world/mod.rs`; then `plan/faults.rs` and `check/connection.rs`.
+//! Start with `world/mod.rs`, then read `plan/faults.rs` and `check/connection.rs`.
 
 pub mod check;
 pub mod coverage;

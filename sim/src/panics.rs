@@ -1,4 +1,4 @@
-//! A panic in the code under test is a finding: its message goes into the world's report, not to the terminal.
+//! Captures panics in the code under test, so that they appear in the world's report instead of on the terminal.
 
 use std::cell::RefCell;
 use std::panic;
@@ -7,12 +7,12 @@ thread_local! {
     static LAST: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// From now on, stores the message of any thread's panic for [`last`].
+/// Installs a hook that stores each thread's panic message for [`last`].
 pub fn capture() {
     panic::set_hook(Box::new(|info| LAST.set(info.to_string())));
 }
 
-/// What this thread last panicked with.
+/// Returns the message of this thread's most recent panic.
 #[must_use]
 pub fn last() -> String {
     LAST.with_borrow(Clone::clone)

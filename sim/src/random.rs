@@ -1,20 +1,20 @@
-//! Numbers from a seed: the same on every machine.
+//! A seeded random number generator that produces the same sequence on every machine.
 
-/// SplitMix64: small, fast, and good enough for weather.
+/// The SplitMix64 generator, which is small, fast and good enough for fault injection.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// A source of its own for each purpose, so that what one part draws changes nothing for the
+    /// Creates an independent stream for `purpose`, so that draws in one part of the simulator do not affect the
     /// others.
     #[must_use]
     pub fn new(seed: u64, purpose: u64) -> Random {
         let mut random = Random(seed ^ purpose.wrapping_mul(0xd6e8_feb8_6659_fd93));
-        // Neighbouring seeds must not have neighbouring streams.
+        // Mix once more, so that adjacent seeds do not produce correlated streams.
         Random(random.bits().wrapping_add(purpose))
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -23,29 +23,29 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Less than `bound`, which is 1 or more.
+    /// Returns a number less than `bound`, which must be at least 1.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.bits() % bound
     }
 
-    /// From `low` to `high`, both included.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// From `low` to `high`, each order of magnitude as likely as any other. `low` is 1 or more.
+    /// Returns a number in `low..=high`, with all orders of magnitude equally likely. `low` must be at least 1.
     pub fn magnitude(&mut self, low: u64, high: u64) -> u64 {
         let (low_bits, high_bits) = (low.ilog2(), high.ilog2());
         let bits = self.between(low_bits.into(), high_bits.into());
         (1 << bits | self.below(1 << bits)).clamp(low, high)
     }
 
-    /// True in `chance` of 1000 cases.
+    /// Returns `true` with a probability of `chance` in 1000.
     pub fn permille(&mut self, chance: u32) -> bool {
         chance > 0 && self.below(1000) < u64::from(chance)
     }
 
-    /// One of `choices`, of which there is at least one.
+    /// Returns a random element of `choices`, which must not be empty.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize]
     }

@@ -1,16 +1,14 @@
-//! Makes a failing plan smaller: which faults, and which connections, does it need?
+//! Shrinks a failing plan to the faults and connections that are needed to reproduce the failure.
 
 use crate::plan::Plan;
 use crate::world::{Failure, World};
 
-/// A plan that fails, with nothing in it that it fails without.
+/// A minimized failing plan.
 #[derive(Debug)]
 pub struct Shrunk {
-    /// The plan.
     pub plan: Plan,
-    /// How it fails.
     pub failure: Failure,
-    /// Worlds that were tried.
+    /// Number of worlds that were run while shrinking.
     pub tried: usize,
 }
 
@@ -18,7 +16,7 @@ pub struct Shrunk {
 #[must_use]
 pub fn shrink(plan: Plan, failure: Failure, budget: usize) -> Shrunk {
     let mut shrunk = Shrunk { plan, failure, tried: 0 };
-    // Later faults first: what comes after the failure never mattered.
+    // Remove later faults first, since faults after the failure cannot have caused it.
     shrunk.drop_parts(
         budget,
         |plan| plan.faults.len(),
@@ -39,13 +37,13 @@ pub fn shrink(plan: Plan, failure: Failure, budget: usize) -> Shrunk {
     shrunk
 }
 
-/// The start of a failure's message, without its numbers. A smaller plan must fail for the same reason.
+/// Returns the start of a failure message without its numbers. A smaller plan must fail for the same reason.
 fn kind(failure: &Failure) -> String {
     failure.message.chars().filter(|it| it.is_alphabetic()).take(25).collect()
 }
 
 impl Shrunk {
-    /// Leaves out parts of a list, large ones first, as long as the plan still fails.
+    /// Removes ranges from a list, largest first, as long as the plan still fails.
     fn drop_parts(
         &mut self,
         budget: usize,

@@ -1,10 +1,10 @@
-//! Time of the world, and what a node with a bad oscillator makes of it. Nanoseconds.
+//! Simulated time in nanoseconds, and the drifting clocks of the nodes.
 
-/// Nanoseconds of a microsecond.
+/// Nanoseconds per microsecond.
 pub const US: u64 = 1_000;
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 pub const MS: u64 = 1_000_000;
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 pub const S: u64 = 1_000_000_000;
 
 const MILLION: u64 = 1_000_000;
@@ -18,41 +18,41 @@ pub struct DriftingClock {
 }
 
 impl DriftingClock {
-    /// Shows `local_ns` at `world_ns` of the world's time.
+    /// Creates a clock that reads `local_ns` at world time `world_ns`.
     #[must_use]
     pub fn new(world_ns: u64, local_ns: u64, ppm: i64) -> DriftingClock {
         DriftingClock { world_ns, local_ns, ppm }
     }
 
-    /// What it shows at `world_ns`, which is not before its start.
+    /// Returns the local time at `world_ns`, which must not precede the clock's start.
     #[must_use]
     pub fn local_ns(&self, world_ns: u64) -> u64 {
         self.local_ns + (world_ns - self.world_ns) * self.rate() / MILLION
     }
 
-    /// When it will show `local_ns` or more.
+    /// Returns the earliest world time at which the clock reads at least `local_ns`.
     #[must_use]
     pub fn world_ns(&self, local_ns: u64) -> u64 {
         let ahead = local_ns.saturating_sub(self.local_ns);
         let passed = match ahead.checked_mul(MILLION) {
             Some(scaled) => scaled.div_ceil(self.rate()),
-            // Five hours ahead is never.
+            // The multiplication overflows about five hours ahead, which is treated as never.
             None => u64::MAX,
         };
         self.world_ns.saturating_add(passed)
     }
 
-    /// What it shows of a million nanoseconds.
+    /// Returns the number of local nanoseconds per million nanoseconds of world time.
     fn rate(&self) -> u64 {
         MILLION.saturating_add_signed(self.ppm)
     }
 
-    /// From `world_ns` on it runs with another error.
+    /// Changes the drift, starting at `world_ns`.
     pub fn drift(&mut self, world_ns: u64, ppm: i64) {
         *self = DriftingClock::new(world_ns, self.local_ns(world_ns), ppm);
     }
 
-    /// At `world_ns` it leaps forward.
+    /// Makes the clock jump forward at `world_ns`.
     pub fn jump(&mut self, world_ns: u64, by_ns: u64) {
         *self = DriftingClock::new(world_ns, self.local_ns(world_ns) + by_ns, self.ppm);
     }

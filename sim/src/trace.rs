@@ -1,4 +1,4 @@
-//! What happened in a world: a digest always, the whole story on request.
+//! Records the events of a world. A digest is always computed, and the full trace is kept on request.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -13,22 +13,22 @@ use crate::net::{Direction, Station};
 use crate::time::{MS, S};
 use crate::wire::{ICMP, ICMPV6, Packet, UDP};
 
-/// What the trace calls the control plane's datagrams.
+/// The label for control plane datagrams in the trace.
 const HEARTBEAT: &str = "heartbeat";
-/// Types of ICMPv6 (RFC 4861).
+/// ICMPv6 message types (RFC 4861).
 const NEIGHBOR_SOLICITATION: u8 = 135;
 const NEIGHBOR_ADVERTISEMENT: u8 = 136;
-/// The longest frame of a capture.
+/// Maximum frame length in a packet capture.
 const SNAPLEN: u32 = 65_535;
 
-/// The story of a world.
+/// The trace of a world.
 #[derive(Debug, Default)]
 pub struct Trace {
     digest: Digest,
     recording: Option<Recording>,
 }
 
-/// Lines for people, and frames for Wireshark.
+/// The full trace: lines of text, and frames for Wireshark.
 #[derive(Debug, Default)]
 pub struct Recording {
     lines: Vec<String>,
@@ -36,19 +36,19 @@ pub struct Recording {
 }
 
 impl Trace {
-    /// A trace that keeps the story, or only its digest.
+    /// Creates a trace that keeps a full recording if `keep` is set, and only the digest otherwise.
     #[must_use]
     pub fn new(keep: bool) -> Trace {
         Trace { digest: Digest::default(), recording: keep.then(Recording::default) }
     }
 
-    /// Equal for equal stories: every frame, its place and its time are in it.
+    /// Returns a digest of every frame with its station and time. Equal traces have equal digests.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest.value()
     }
 
-    /// A frame passes a port.
+    /// Records a frame that a station sends or receives. `suffix` is appended to its line in the trace.
     pub fn frame(
         &mut self,
         now_ns: u64,
@@ -61,7 +61,7 @@ impl Trace {
         self.digest.fold(u64::from(direction == Direction::In) << 32 | number(station));
         self.digest.fold_bytes(bytes);
         let Some(recording) = &mut self.recording else { return };
-        // LAN frames are traced where they leave and where they get lost.
+        // LAN frames are traced both where they are sent and where they arrive or are lost.
         let arrow = if direction == Direction::Out { "->" } else { "<-" };
         let summary = match Segment::parse(bytes) {
             Ok(Some(segment)) => segment.describe(),
@@ -73,21 +73,20 @@ impl Trace {
             stamp(now_ns),
             name(station)
         ));
-        // Each frame once: where its sender's card lets it go, and damaged ones where they come
-        // out.
+        // Capture each frame only once, when it leaves the sender's NIC.
         if direction == Direction::Out {
             recording.frames.push((now_ns, bytes.to_vec()));
         }
     }
 
-    /// Something else happens.
+    /// Records an event other than a frame.
     pub fn note(&mut self, now_ns: u64, message: impl Display) {
         if let Some(recording) = &mut self.recording {
             recording.lines.push(format!("{} == {message}", stamp(now_ns)));
         }
     }
 
-    /// The whole story, if it was kept.
+    /// Returns the full recording, if it was kept.
     #[must_use]
     pub fn recording(self) -> Option<Recording> {
         self.recording
@@ -115,7 +114,7 @@ fn name(station: Station) -> String {
         Station::Link(index) => format!("{} link ", node(index)),
         Station::SecondLink(index) => format!("{} link2", node(index)),
         Station::Host(host) => format!("client {host}"),
-        Station::Backend(backend) => format!("server {backend}"),
+        Station::Backend(backend) => format!("backend {backend}"),
     }
 }
 
@@ -127,22 +126,22 @@ fn kind(bytes: &[u8]) -> &'static str {
     match (packet.protocol, packet.payload) {
         (UDP, [high, low, ..]) if is_control_port(u16::from_be_bytes([*high, *low])) => HEARTBEAT,
         (UDP, _) => "log",
-        (ICMPV6, [kind, ..]) if neighbors(*kind) => "neighbour discovery",
+        (ICMPV6, [kind, ..]) if neighbors(*kind) => "neighbor discovery",
         (ICMP | ICMPV6, _) => "ICMP",
         _ => "other",
     }
 }
 
-/// Each group has 1025 ports, and its heartbeats use the first.
+/// Returns whether `port` carries heartbeats. Each group has 1025 ports, and its heartbeats use the first.
 fn is_control_port(port: u16) -> bool {
     port.checked_sub(7400).is_some_and(|offset| offset.is_multiple_of(1025))
 }
 
 impl Recording {
-    /// Writes the lines.
+    /// Writes the trace as text.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write_lines(&self, path: &Path) -> anyhow::Result<()> {
         let file =
             File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -151,15 +150,15 @@ impl Recording {
         Ok(file.flush()?)
     }
 
-    /// Writes the frames for Wireshark or tcpdump.
+    /// Writes the frames in pcap format, for Wireshark or tcpdump.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write_pcap(&self, path: &Path) -> anyhow::Result<()> {
         let file =
             File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
         let mut file = BufWriter::new(file);
-        // Magic number for nanoseconds, version 2.4, no time zone, longest frame, Ethernet.
+        // The file header: magic number for nanoseconds, version 2.4, no time zone, snapshot length, Ethernet.
         for word in [0xa1b2_3c4d_u32, 4 << 16 | 2, 0, 0, SNAPLEN, 1] {
             file.write_all(&word.to_le_bytes())?;
         }
@@ -174,7 +173,7 @@ impl Recording {
         Ok(())
     }
 
-    /// The last lines, without heartbeats.
+    /// Returns the last lines of the trace, excluding heartbeats.
     #[must_use]
     pub fn tail(&self, lines: usize) -> Vec<&str> {
         let shown = self.lines.iter().filter(|line| !line.contains(HEARTBEAT));

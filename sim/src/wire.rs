@@ -1,11 +1,11 @@
-//! Packets as the world reads and changes them: with code of its own, so that it shares no mistake
-//! with the stack.
+//! The simulator's packet parsing and rewriting. It is written independently so that it cannot share a bug with the
+//! stack.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use arrayvec::ArrayVec;
 
-/// Bytes of an Ethernet header.
+/// Length of an Ethernet header in bytes.
 pub const LINK_HEADER: usize = 14;
 /// Protocol number of ICMP.
 pub const ICMP: u8 = 1;
@@ -15,14 +15,14 @@ pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 /// Protocol number of ICMPv6.
 pub const ICMPV6: u8 = 58;
-/// Codepoint of a packet that a router has marked: congestion experienced (RFC 3168 section 5).
+/// The ECN codepoint "congestion experienced", which a router sets (RFC 3168 section 5).
 pub const CE: u8 = 0b11;
-/// Codepoint of a packet that may be marked.
+/// The ECN codepoint of an ECN-capable packet.
 pub const ECT_0: u8 = 0b10;
 
 const IPV4: [u8; 2] = [0x08, 0x00];
 const IPV6: [u8; 2] = [0x86, 0xdd];
-/// Where in a frame the type of service is, and the lower half of the traffic class.
+/// Frame offset of the IPv4 type of service, or of the lower half of the IPv6 traffic class.
 const CLASS_AT: usize = LINK_HEADER + 1;
 
 /// An IP packet in an Ethernet frame.
@@ -30,23 +30,23 @@ const CLASS_AT: usize = LINK_HEADER + 1;
 pub struct Packet<'a> {
     pub source: IpAddr,
     pub destination: IpAddr,
-    /// What follows the header; extension headers are something that follows.
+    /// The protocol or next header field. Extension headers are not skipped.
     pub protocol: u8,
-    /// Codepoint of ECN.
+    /// The ECN codepoint.
     pub ecn: u8,
-    /// Flow label of IPv6 (RFC 6437).
+    /// The IPv6 flow label (RFC 6437).
     pub flow_label: u32,
-    /// The packet without Ethernet's padding.
+    /// The whole packet, without Ethernet padding.
     pub bytes: &'a [u8],
-    /// What follows the header.
+    /// The bytes after the IP header.
     pub payload: &'a [u8],
 }
 
 impl<'a> Packet<'a> {
-    /// The packet in a frame; nothing if it holds something else.
+    /// Parses the IP packet in a frame. Returns `None` if the frame carries another protocol.
     ///
     /// # Errors
-    /// It is an IP packet, and not as it must be.
+    /// Fails if the IP packet is malformed.
     pub fn parse(frame: &'a [u8]) -> Result<Option<Packet<'a>>, &'static str> {
         match frame.get(12..14).and_then(|kind| kind.try_into().ok()) {
             Some(IPV4) => Packet::parse_ipv4(&frame[LINK_HEADER..]).map(Some),
@@ -57,14 +57,14 @@ impl<'a> Packet<'a> {
 
     fn parse_ipv4(ip: &[u8]) -> Result<Packet<'_>, &'static str> {
         if ip.len() < 20 || ip[0] != 0x45 {
-            return Err("its IP header is not one of five words");
+            return Err("invalid IPv4 header: expected version 4 and a length of 20 bytes");
         }
         let len = usize::from(be16(ip, 2));
         if len < 20 || len > ip.len() {
-            return Err("its IP length is wrong");
+            return Err("invalid IP packet length");
         }
         if sum(&ip[..20]) != 0xffff {
-            return Err("its IP checksum is wrong");
+            return Err("invalid IP checksum");
         }
         let address = |at| IpAddr::V4(Ipv4Addr::from(be32(ip, at)));
         Ok(Packet {
@@ -80,11 +80,11 @@ impl<'a> Packet<'a> {
 
     fn parse_ipv6(ip: &[u8]) -> Result<Packet<'_>, &'static str> {
         if ip.len() < 40 || ip[0] >> 4 != 6 {
-            return Err("its IP header is none of version 6");
+            return Err("invalid IPv6 header: expected version 6 and a length of 40 bytes");
         }
         let len = 40 + usize::from(be16(ip, 4));
         if len > ip.len() {
-            return Err("its IP length is wrong");
+            return Err("invalid IP packet length");
         }
         let address = |at: usize| {
             let words: [u16; 8] = std::array::from_fn(|word| be16(ip, at + 2 * word));
@@ -101,10 +101,10 @@ impl<'a> Packet<'a> {
         })
     }
 
-    /// Looks at the checksum of what it carries.
+    /// Verifies the TCP, UDP or ICMP checksum.
     ///
     /// # Errors
-    /// It is wrong, or missing where there must be one (RFC 8200 section 8.1).
+    /// Fails if the checksum is invalid, or is missing where it is mandatory (RFC 8200 section 8.1).
     pub fn verify_checksum(&self) -> Result<(), &'static str> {
         let absent = self.protocol == UDP && self.payload.get(6..8) == Some(&[0, 0]);
         let is_valid = match self.protocol {
@@ -114,9 +114,9 @@ impl<'a> Packet<'a> {
             _ => true,
         };
         let error = match self.protocol {
-            TCP => "its TCP checksum is wrong",
-            UDP => "its UDP checksum is wrong",
-            _ => "its ICMP checksum is wrong",
+            TCP => "invalid TCP checksum",
+            UDP => "invalid UDP checksum",
+            _ => "invalid ICMP checksum",
         };
         if is_valid { Ok(()) } else { Err(error) }
     }
@@ -150,7 +150,7 @@ impl<'a> Packet<'a> {
     }
 }
 
-/// The fixed fields of a TCP header. Reading them costs less than parsing a whole segment.
+/// The fixed fields of a TCP header, which are cheaper to read than a whole segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub source: (IpAddr, u16),
@@ -160,12 +160,12 @@ pub struct Header {
     pub flags: u8,
     pub window: u16,
     pub payload_len: usize,
-    /// Its offset in the frame.
+    /// The offset of the TCP header in the frame.
     pub at: usize,
 }
 
 impl Header {
-    /// The header in a frame that has no damage.
+    /// Reads the header from a frame that is known to be undamaged.
     #[must_use]
     pub fn read(frame: &[u8]) -> Option<Header> {
         let packet = Packet::parse(frame).ok()??;
@@ -182,27 +182,27 @@ impl Header {
         })
     }
 
-    /// The header in any frame, if its checksums are right.
+    /// Reads the header from a frame if its checksums are valid.
     #[must_use]
     pub fn verified(frame: &[u8]) -> Option<Header> {
         let header = Header::read(frame)?;
         Packet::parse(frame).ok()??.verify_checksum().ok().map(|()| header)
     }
 
-    /// Whether any of these flags is set.
+    /// Returns whether any of these flags is set.
     #[must_use]
     pub fn has(&self, flags: u8) -> bool {
         self.flags & flags != 0
     }
 
-    /// The sequence number after the segment. SYN and FIN are the two lowest flags.
+    /// Returns the sequence number after the segment. SYN and FIN are the two lowest flag bits.
     #[must_use]
     pub fn end(&self) -> u32 {
         self.seq.wrapping_add(self.payload_len as u32 + (self.flags & 0b11).count_ones())
     }
 }
 
-/// Puts the right checksum into the TCP segment of a frame that was changed.
+/// Recomputes the TCP checksum of a modified frame.
 pub fn fix_tcp(frame: &mut [u8]) {
     let Ok(Some(packet)) = Packet::parse(frame) else { return };
     let at = LINK_HEADER + packet.bytes.len() - packet.payload.len() + 16;
@@ -215,7 +215,7 @@ pub fn fix_tcp(frame: &mut [u8]) {
     frame[at..at + 2].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// Gives the TCP segment in a frame other ends, of the same IP version.
+/// Rewrites the endpoints of the TCP segment in a frame. The IP version must stay the same.
 pub fn readdress(frame: &mut [u8], header: &Header, endpoints: [(IpAddr, u16); 2]) {
     for (nth, (address, port)) in endpoints.into_iter().enumerate() {
         match address {
@@ -241,7 +241,7 @@ fn fix_ipv4(frame: &mut [u8]) {
     header[10..12].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// The codepoint of ECN of an IP packet in a frame.
+/// Returns the ECN codepoint of the IP packet in a frame.
 #[must_use]
 pub fn ecn(frame: &[u8]) -> Option<u8> {
     let class = *frame.get(CLASS_AT)?;
@@ -252,7 +252,7 @@ pub fn ecn(frame: &[u8]) -> Option<u8> {
     }
 }
 
-/// Gives an IP packet in a frame another codepoint.
+/// Sets the ECN codepoint of the IP packet in a frame.
 pub fn set_ecn(frame: &mut [u8], codepoint: u8) {
     match frame.get(12..14).and_then(|kind| kind.try_into().ok()) {
         Some(IPV4) if frame.len() >= LINK_HEADER + 20 => {
@@ -266,19 +266,19 @@ pub fn set_ecn(frame: &mut [u8], codepoint: u8) {
     }
 }
 
-/// Two bytes in network order.
+/// Reads a big-endian `u16` at offset `at`.
 #[must_use]
 pub fn be16(bytes: &[u8], at: usize) -> u16 {
     u16::from_be_bytes([bytes[at], bytes[at + 1]])
 }
 
-/// Four bytes in network order.
+/// Reads a big-endian `u32` at offset `at`.
 #[must_use]
 pub fn be32(bytes: &[u8], at: usize) -> u32 {
     u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// The ones' complement sum (RFC 1071), which is all ones over data with its own checksum.
+/// Computes the ones' complement sum (RFC 1071), which is all ones for data that includes a valid checksum.
 #[must_use]
 pub fn sum(bytes: &[u8]) -> u16 {
     let (words, rest) = bytes.as_chunks::<2>();
@@ -286,7 +286,7 @@ pub fn sum(bytes: &[u8]) -> u16 {
     fold(last + words.iter().map(|word| u64::from(u16::from_be_bytes(*word))).sum::<u64>())
 }
 
-/// A sum of 16-bit words, with its carries added.
+/// Folds the carries of a sum of 16-bit words into the low 16 bits.
 fn fold(mut sum: u64) -> u16 {
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);

@@ -1,4 +1,4 @@
-//! Health checks disturb no client, and both nodes think alike of the servers, whatever fails.
+//! Under any fault, health checks must not disturb clients, and both nodes must agree on the state of the backends.
 
 use sim::plan::{Level, Plan};
 use sim::world::World;
@@ -12,5 +12,5 @@ fn health_checks_do_not_disturb_clients_under_faults() {
         assert!(report.failure.is_none(), "seed {seed}: {:?}", report.failure);
         found_down += report.coverage.get("servers", "found down");
     }
-    assert!(found_down > 0, "no world has a server that is down");
+    assert!(found_down > 0, "no world detected a failed backend");
 }

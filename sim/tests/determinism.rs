@@ -1,4 +1,4 @@
-//! The same seed gives the same story, bit for bit.
+//! The same seed must produce a bit-identical trace.
 
 use sim::plan::Plan;
 use sim::world::World;
@@ -17,7 +17,7 @@ fn same_seed_produces_the_same_trace_on_any_thread() {
         digests.push(first);
     }
     digests.dedup();
-    assert_eq!(digests.len(), 6, "each seed has a story of its own");
+    assert_eq!(digests.len(), 6, "each seed should produce a different trace");
 }
 
 #[test]

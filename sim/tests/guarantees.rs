@@ -1,4 +1,4 @@
-//! The rows of `docs/guarantees.md`: which failures a connection survives with each register, and which it does not.
+//! One test per row of `docs/guarantees.md`, showing which failures a connection survives with each register.
 
 use sim::host::work::{Behavior, Ending, Work};
 use sim::net::{Direction, Station};
@@ -15,7 +15,7 @@ const ETCD: Register = Register::Binding { delay_ns: MS };
 const RAFT: Register = Register::Raft { delay_ns: MS };
 const SURVIVES: Option<Excuse> = None;
 
-/// Faults, each with its time in milliseconds. Node 0 is the primary at first.
+/// A list of faults, each with its time in milliseconds. Node 0 is the initial primary.
 type Faults = Vec<(u64, Fault)>;
 
 fn node_fault(node: usize, node_fault: Halt) -> Fault {
@@ -44,7 +44,8 @@ fn cut_lan(at_ms: u64, node: usize) -> Faults {
         .to_vec()
 }
 
-/// Runs a world in which each client sends and receives during all faults. Returns what each group has lost.
+/// Runs a world in which every client sends and receives throughout the faults. Returns for each group why it was lost,
+/// or `None` if it survived.
 fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
     let habits = Behavior {
         chunk: 100,
@@ -77,15 +78,17 @@ fn pair(register: Register, workers: [u16; 2]) -> Plan {
     plan
 }
 
-/// The outcome for two nodes with each register: pair, fence, etcd and Raft.
+/// Returns the outcome for two nodes with each register: pair, fence, etcd and Raft.
 fn outcomes(faults: &Faults) -> [Option<Excuse>; 4] {
     [PAIR, FENCE, ETCD, RAFT].map(|register| run(pair(register, [1, 1]), faults)[0])
 }
 
-/// The first world of a level that has these properties.
+/// Returns the first plan of `level` that has no backends and satisfies `predicate`.
 fn find(level: Level, predicate: impl Fn(&Plan) -> bool) -> Plan {
     let mut plans = (0..10_000).map(|seed| Plan::at(level, seed));
-    plans.find(|plan| plan.backends.is_empty() && predicate(plan)).expect("some seed has them")
+    plans
+        .find(|plan| plan.backends.is_empty() && predicate(plan))
+        .expect("no seed produces a matching plan")
 }
 
 #[test]
@@ -142,7 +145,7 @@ fn long_freeze_and_crash_of_the_other_node() {
     assert_eq!(outcomes(&faults), [quarantined, quarantined, SURVIVES, SURVIVES]);
 }
 
-/// The new primary's heartbeats are lost, so the frozen node never learns of the takeover.
+/// The new primary's heartbeats are lost, so the paused node never learns of the takeover.
 #[test]
 fn short_freeze_then_crash_of_the_new_primary() {
     let mut faults = vec![(500, freeze(0, 150)), (630, crash(1))];
@@ -169,7 +172,7 @@ fn crash_of_the_primary_before_it_removes_a_drained_backup() {
     assert_eq!(outcomes(&faults), [SURVIVES; 4]);
 }
 
-/// The restarted node receives the state, and the primary dies at each moment of the following milliseconds.
+/// The restarted node receives a state transfer, and the primary crashes at a range of times shortly afterward.
 #[test]
 fn crash_of_the_primary_before_its_backup_knows() {
     let outcome = |register, after_ms: u64| {

@@ -1,10 +1,10 @@
-//! A node that loses its service LAN alone costs no connection, and a backup that does moves nothing.
+//! No connection is lost when only a node's service LAN fails. If that node is a backup, no roles change.
 
 use sim::coverage::Coverage;
 use sim::plan::Plan;
 use sim::world::World;
 
-/// Worlds in which nothing fails but the LAN at that node, for seconds.
+/// Runs worlds whose only fault is a LAN outage of several seconds at `node`. Yields each seed and its coverage.
 fn worlds(node: usize) -> impl Iterator<Item = (u64, Coverage)> {
     (0..12).map(move |seed| {
         let report = World::new(Plan::unplugged(seed, node), false).run();

@@ -1,4 +1,4 @@
-//! The loss of one of two links is nobody's loss.
+//! Losing one of two links must not remove a node from the in-sync set.
 
 use sim::plan::Plan;
 use sim::world::World;
@@ -15,8 +15,8 @@ fn pair_stays_in_sync_when_one_link_fails_at_a_time() {
             assert_eq!(coverage.get("decisions", &name), 0, "seed {seed}: {name}");
         }
         assert_eq!(coverage.get("decisions", "took over: all paths silent"), 0, "seed {seed}");
-        changes += coverage.get("workers count", "logs_moved");
+        changes += coverage.get("worker counters", "logs_moved");
         cuts += coverage.get("faults", "link cut one way");
     }
-    assert!(changes > 0 && cuts > 5, "{cuts} cuts, {changes} changes of the link");
+    assert!(changes > 0 && cuts > 5, "{cuts} link cuts, {changes} link changes");
 }

@@ -1,8 +1,8 @@
-//! What happens next, as eight bytes: small changes of an input change little of what happens.
+//! Fuzzer actions. Each is encoded in eight bytes, so that a small mutation has only a local effect.
 
 use arbitrary::Arbitrary;
 
-/// One action. The fields mean what [`Kind`] makes of them.
+/// One action. The meaning of the fields depends on its [`Kind`].
 #[derive(Arbitrary, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Action {
     pub kind: u8,
@@ -13,35 +13,35 @@ pub struct Action {
     pub d: u16,
 }
 
-/// What an action is, by `kind` modulo their number.
+/// The type of an action, selected by `kind` modulo the number of variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A segment of peer `peer` with flags `a`, numbers as `b` chooses, window `c`, `d` bytes.
+    /// `peer` sends a segment with flags `a`, window `c` and `d` bytes. `b` selects the sequence and ACK numbers.
     Segment,
-    /// The next data of peer `peer`: `d` bytes, window `c`, everything acknowledged.
+    /// `peer` sends its next `d` bytes with window `c`, and acknowledges everything.
     Data,
-    /// An acknowledgment of all that came to peer `peer`, window `c`; `a`, `b`, `d` make its SACKs.
+    /// `peer` sends an ACK with window `c`. It covers all received data, unless `a`, `b` and `d` specify SACK blocks.
     Acknowledge,
-    /// A SYN of peer `peer`: options and flags in `a`, shift in `b`, MSS `d`, window `c`.
+    /// `peer` sends a SYN with the options and flags in `a`, window scale `b`, window `c` and MSS `d`.
     Syn,
-    /// Time passes: `d` times a unit that `a` chooses.
+    /// Advances the time by `d` units. `a` selects the unit.
     Wait,
-    /// Time passes up to the next deadline, `a` times.
+    /// Advances the time to the next deadline, `a` times.
     Deadline,
-    /// A portion of a takeover's kick, or all of it.
+    /// Performs part or all of the kick that follows a takeover.
     Kick,
-    /// The twin goes on from a snapshot.
+    /// Replaces the twin with a shard restored from a snapshot.
     Snapshot,
-    /// Connects to peer `peer`, with service `a` on our side.
+    /// The shard connects to `peer`, using service `a`.
     Connect,
-    /// Segments wait for company from now on, or leave together.
+    /// Starts collecting segments into a burst, or delivers the collected burst.
     Burst,
-    /// `a` chooses what the program does at its next event.
+    /// Sets the application's behavior for subsequent events to `a`.
     Program,
-    /// A segment of peer `peer` as Linux would answer: FIN if `a` is odd.
+    /// `peer` closes the connection, with a FIN if `a` is odd and with a RST otherwise.
     Close,
-    /// An ICMP error about a segment sent to peer `peer`: `a` chooses what it says, with MTU `c`,
-    /// `b` and `d` the segment's number.
+    /// Delivers an ICMP error about a segment sent to `peer`. `a` selects the error type, `c` the MTU, and `b` and `d`
+    /// the quoted sequence number.
     Icmp,
 }
 
@@ -64,19 +64,18 @@ impl Kind {
 }
 
 impl Action {
-    /// What it is.
     #[must_use]
     pub fn kind(&self) -> Kind {
         Kind::ALL[usize::from(self.kind) % Kind::ALL.len()]
     }
 
-    /// An action of this kind, to be filled in.
+    /// Returns an action of the given kind with default parameters.
     #[must_use]
     pub fn of(kind: Kind, peer: u8) -> Action {
         Action { kind: kind as u8, peer, a: 0, b: 0, c: 0xffff, d: 0 }
     }
 
-    /// The bytes that [`Arbitrary`] makes this action of.
+    /// Returns the bytes from which [`Arbitrary`] decodes this action.
     #[must_use]
     pub fn to_bytes(self) -> [u8; 8] {
         let ([c0, c1], [d0, d1]) = (self.c.to_le_bytes(), self.d.to_le_bytes());

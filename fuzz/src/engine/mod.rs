@@ -1,7 +1,7 @@
-//! The shard under a stream of packets, timers and actions of its program, beside a twin that gets
-//! the same and throws its packets away, as a backup does. After each step the shard passes its own
-//! check and the twin has the same digest; ACK and window never go back, and each byte is the
-//! service's.
+//! Fuzzes a shard with packets, timers and application calls. A twin shard receives the same input and discards its
+//! packets, like a backup. After each step, the shard must pass its consistency check and have the same digest as the
+//! twin. The ACK number and the window must never move backward, and every payload byte must match the service's
+//! output.
 
 pub mod action;
 mod peer;
@@ -13,7 +13,7 @@ use arbitrary::{Arbitrary, Unstructured};
 use action::Action;
 pub(crate) use world::World;
 
-/// Longer inputs only repeat themselves.
+/// The maximum number of actions per input. Longer inputs add no coverage.
 const MAX_ACTIONS: usize = 400;
 
 pub fn run(input: &[u8]) {
@@ -23,7 +23,7 @@ pub fn run(input: &[u8]) {
     world.settle();
 }
 
-/// The actions that `bytes` stand for.
+/// Decodes `bytes` into actions.
 pub fn actions(bytes: &[u8]) -> impl Iterator<Item = Action> {
     let mut input = Unstructured::new(bytes);
     std::iter::from_fn(move || {

@@ -1,5 +1,5 @@
-//! A peer of the shard: what it has sent and seen, so that an action can say "the next in order",
-//! and so that what comes back can be judged.
+//! A simulated peer of the shard. It tracks what it has sent and received, so that actions can produce in-order
+//! segments and the shard's output can be validated.
 
 use std::net::Ipv6Addr;
 
@@ -14,7 +14,7 @@ use super::action::Action;
 use super::setup::{self, ECHO, HTTP, PORTS, STREAM};
 use crate::packets::Segment;
 
-/// Largest payload of a peer.
+/// The maximum payload size that a peer sends, in bytes.
 const MAX_PAYLOAD: u16 = 3000;
 
 #[derive(Clone, Debug)]
@@ -22,33 +22,33 @@ pub struct Peer {
     service: usize,
     local: Endpoint,
     remote: Endpoint,
-    /// Number of the first byte of all that it says.
+    /// The sequence number of the first byte in the peer's stream.
     first: SeqNumber,
     isn: SeqNumber,
-    /// Behind the last number that was sent.
+    /// One past the last sequence number that the peer has sent.
     next: SeqNumber,
-    /// What the shard has acknowledged.
+    /// The shard's latest acknowledgment number.
     acknowledged: SeqNumber,
-    /// Behind the last number of the shard's that was seen, and the last one acknowledged by us.
+    /// One past the highest sequence number received from the shard. `ack_sent` is the peer's latest ACK number.
     rcv_nxt: SeqNumber,
     ack_sent: SeqNumber,
     timestamps: Option<Timestamps>,
-    /// The shard was told to open a connection to it. Its SYN may not have left before ours came, and
-    /// leave as an answer.
+    /// Whether the shard has actively opened a connection to this peer. If the peer's SYN arrives before the shard has
+    /// sent its own, the shard sends a SYN-ACK instead.
     active_open: bool,
     checks: Checks,
 }
 
-/// What is known of the shard's connection since its last SYN.
+/// The observed state of the shard's connection since its last SYN.
 #[derive(Clone, Copy, Debug, Default)]
 struct Checks {
-    /// Its initial number.
+    /// The shard's initial sequence number.
     iss: Option<SeqNumber>,
-    /// It was the shard that opened it, with any service on its side.
+    /// Whether the shard opened the connection, in which case it may use any service.
     active: bool,
-    /// The first number that it expected, where that is known.
+    /// The first sequence number that the shard expected, if known.
     first: Option<SeqNumber>,
-    /// How far its windows are shifted, where that is known.
+    /// The shard's window scale, if known.
     shift: Option<u8>,
     acknowledged: Option<SeqNumber>,
     edge: Option<SeqNumber>,
@@ -60,7 +60,7 @@ impl Peer {
         let isn = SeqNumber(0xffff_ff00_u32.wrapping_add(index as u32 * 0x1234_5678));
         let ipv4 = [9, 100].map(|last| Addr::from_ipv4_octets([10, 0, 0, last]));
         let ipv6 = [9, 0x100].map(|last| Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last).into());
-        // One peer of each service speaks IPv4, another one IPv6.
+        // Each service has one IPv4 peer and one IPv6 peer.
         let [theirs, ours]: [Addr; 2] = if index < PORTS.len() { ipv4 } else { ipv6 };
         Peer {
             service,
@@ -78,7 +78,7 @@ impl Peer {
         }
     }
 
-    /// Where it is, and where the service is.
+    /// Returns the peer's endpoint and the service's endpoint.
     pub fn endpoints(&self) -> (Endpoint, Endpoint) {
         (self.local, self.remote)
     }
@@ -97,13 +97,13 @@ impl Peer {
         segment
     }
 
-    /// The byte that this peer sends under a number, in whatever connection: what it sends again is
-    /// the same.
+    /// Returns the byte that this peer sends at `seq`. It is the same in every connection, so retransmissions are
+    /// consistent.
     fn byte_at(&self, seq: SeqNumber) -> u8 {
         setup::peer_byte(self.service, u64::from((seq - self.first) as u32))
     }
 
-    /// What [`Kind::Segment`](super::action::Kind::Segment) means.
+    /// Builds the segment for [`Kind::Segment`](super::action::Kind::Segment).
     pub fn segment(&mut self, action: &Action) -> Segment {
         let d = u32::from(action.d);
         let raw = SeqNumber(u32::from(action.c) << 16 | d);
@@ -144,14 +144,14 @@ impl Peer {
         segment
     }
 
-    /// A FIN, or an acceptable RST.
+    /// Builds a FIN or an acceptable RST.
     pub fn close(&mut self, action: &Action) -> Segment {
         self.ack_sent = self.rcv_nxt;
         let flags = if action.a & 1 == 1 { Flags::FIN | Flags::ACK } else { Flags::RST };
         self.build(flags, self.next, self.rcv_nxt, 0)
     }
 
-    /// An error about something that the shard has sent, or may have.
+    /// Builds an ICMP error about a segment that the shard has sent or could have sent.
     pub fn icmp(&self, action: &Action) -> IcmpError {
         let d = u32::from(action.d);
         let seq = match action.b & 3 {
@@ -163,14 +163,14 @@ impl Peer {
         let kind = match action.a % 4 {
             0 => IcmpErrorKind::Hard,
             1 => IcmpErrorKind::Soft,
-            // A path that grows narrow, and the lies.
+            // A plausible reduction of the path MTU, followed by arbitrary values.
             2 => IcmpErrorKind::TooBig { mtu: 1200 + action.c % 400 },
             _ => IcmpErrorKind::TooBig { mtu: action.c },
         };
         IcmpError { flow: Flow { local: self.remote, remote: self.local }, seq, kind }
     }
 
-    /// Acknowledges, and with `a` claims to hold up to three ranges beyond that.
+    /// Builds an ACK. `a` selects up to three SACK blocks beyond the acknowledged data.
     pub fn acknowledge(&mut self, action: &Action) -> Segment {
         let all = action.a == 0;
         let ack = if all { self.rcv_nxt } else { self.ack_sent };
@@ -183,7 +183,7 @@ impl Peer {
             }
             at = end + u32::from(action.d);
         }
-        // A duplicate is reported in the first block (RFC 2883).
+        // A D-SACK is reported in the first block (RFC 2883).
         if action.a & 4 != 0 {
             segment.options.sack.insert(0, (ack - u32::from(action.d), ack));
         }
@@ -192,7 +192,7 @@ impl Peer {
         segment
     }
 
-    /// A SYN; with bit 7 of `a` a SYN-ACK, with bit 6 under another number.
+    /// Builds a SYN. Bit 7 of `a` makes it a SYN-ACK, and bit 6 selects a new initial sequence number.
     pub fn syn(&mut self, action: &Action) -> Segment {
         if action.a & 64 != 0 {
             self.isn = self.next + u32::from(action.d);
@@ -217,12 +217,12 @@ impl Peer {
         segment
     }
 
-    /// The shard opens a connection to it.
+    /// Records that the shard has actively opened a connection to this peer.
     pub fn record_active_open(&mut self) {
         self.active_open = true;
     }
 
-    /// Takes what the shard sent, and judges it if `validate` says so.
+    /// Processes a packet from the shard, and validates it if `validate` is set.
     pub fn receive(&mut self, packet: &Parsed<'_>, validate: bool) {
         let flags = packet.flags;
         if flags.rst() {
@@ -250,7 +250,7 @@ impl Peer {
     }
 
     fn open(&mut self, packet: &Parsed<'_>) {
-        // What was agreed upon is known for sure only from its answer to a SYN.
+        // The negotiated parameters are certain only if the shard's SYN is a SYN-ACK.
         let response = packet.flags.ack().then_some(packet.ack);
         let shift = response.map(|_| packet.options.window_scale.unwrap_or(0));
         let Checks { iss, acknowledged, .. } = self.checks;
@@ -265,24 +265,27 @@ impl Peer {
         }
     }
 
-    /// Neither the acknowledgment nor the window's right edge goes back (RFC 9293 3.8.6).
+    /// Asserts that neither the ACK number nor the window's right edge moves backward (RFC 9293 3.8.6).
     fn validate_edge(&mut self, packet: &Parsed<'_>) {
         let checks = &mut self.checks;
         if checks.iss.is_none() {
             return;
         }
-        assert!(checks.acknowledged.is_none_or(|before| packet.ack.ge(before)), "ACK went back");
+        assert!(
+            checks.acknowledged.is_none_or(|before| packet.ack.ge(before)),
+            "the ACK number moved backward"
+        );
         checks.acknowledged = Some(packet.ack);
         let Some(shift) = checks.shift else { return };
-        // A SYN's window is not scaled (RFC 7323 2.2), and may be less than one rounded up since.
+        // A SYN's window is not scaled (RFC 7323 2.2), and may be smaller than a later window that was rounded up.
         let shift = if packet.flags.syn() { 0 } else { shift };
         let edge = packet.ack + (u32::from(packet.window) << shift);
         let before = checks.edge.unwrap_or(edge);
-        assert!(packet.flags.syn() || edge.ge(before), "window was taken back");
+        assert!(packet.flags.syn() || edge.ge(before), "the window shrank");
         checks.edge = Some(edge.max(before));
     }
 
-    /// Each byte is what the service says at its place in the stream, first time and again.
+    /// Asserts that each byte, whether new or retransmitted, matches the service's output at that stream offset.
     fn validate_payload(&self, packet: &Parsed<'_>) {
         let Checks { iss: Some(iss), active: false, first, .. } = self.checks else { return };
         let offset = u64::from((packet.seq - iss) as u32 - 1);
@@ -300,6 +303,6 @@ impl Peer {
             }
             _ => return,
         }
-        assert_eq!(packet.payload, expected, "payload at offset {offset}");
+        assert_eq!(packet.payload, expected, "payload mismatch at offset {offset}");
     }
 }

@@ -1,4 +1,4 @@
-//! Configurations of the shard: small, so that every limit is near.
+//! Shard configurations for fuzzing. They are small, so that every limit is easy to reach.
 
 use std::sync::{Arc, LazyLock};
 
@@ -8,7 +8,7 @@ use engine::config::{
 };
 use engine::content::{Content, SourceFile};
 
-/// Where the services listen: echo, discard, stream, stream by request, http, the program.
+/// The ports of the services: echo, discard, endless stream, requested stream, HTTP, and the external application.
 pub const PORTS: [u16; 6] = [7, 9, 19, 20, 80, 4444];
 pub const ECHO: usize = 0;
 pub const STREAM: usize = 2;
@@ -18,7 +18,7 @@ pub const PROGRAM: u16 = 5;
 /// Offset of the stream's first byte in the pattern.
 pub const SEED: u64 = 77;
 
-/// The configuration that the bits of `variant` choose.
+/// Returns the configuration selected by the bits of `variant`.
 #[must_use]
 pub fn config(variant: u8) -> Config {
     let bit = |n: u32| variant >> n & 1 == 1;
@@ -69,7 +69,7 @@ pub fn config(variant: u8) -> Config {
 
 const KEEPALIVE: Keepalive = Keepalive { idle_us: 5_000_000, interval_us: 1_000_000, probes: 3 };
 
-/// Files of the web service, and one that it must never show.
+/// Returns the files of the HTTP service, plus one file that it must never serve.
 #[must_use]
 pub fn content() -> Arc<Content> {
     static CONTENT: LazyLock<Arc<Content>> = LazyLock::new(|| {
@@ -83,15 +83,15 @@ pub fn content() -> Arc<Content> {
             file("www", "/x y/z.txt", b"0123456789"),
             file("private", "/secret", SECRET),
         ];
-        Arc::new(Content::new(files).expect("paths that differ"))
+        Arc::new(Content::new(files).expect("the paths are distinct"))
     });
     Arc::clone(&CONTENT)
 }
 
-/// What is in a file that no service serves.
+/// The contents of the file that must never be served.
 pub const SECRET: &[u8] = b"NOBODY-MAY-SEE-THIS";
 
-/// What a peer sends to the service at `PORTS[service]`: byte `at` of its stream.
+/// Returns byte `at` of the stream that a peer sends to the service at `PORTS[service]`.
 #[must_use]
 pub fn peer_byte(service: usize, at: u64) -> u8 {
     const REQUESTS: &[u8] =

@@ -17,9 +17,9 @@ use super::action::{Action, Kind};
 use super::peer::Peer;
 use super::setup;
 
-/// Two for each service.
+/// The number of peers, two per service.
 const PEERS: usize = 12;
-/// Turns at one moment after which a shard that sends nothing must be done.
+/// The maximum number of steps at the same instant before a shard that sends nothing must be idle.
 const MAX_IDLE_STEPS: usize = 200;
 
 pub struct World {
@@ -30,11 +30,11 @@ pub struct World {
     peers: Vec<Peer>,
     burst: Option<Vec<Vec<u8>>>,
     program: Program,
-    /// Whether packets are judged as those of an undamaged shard.
+    /// Whether the shard's packets are validated. False if the shard may come from a corrupted snapshot.
     validates: bool,
 }
 
-/// Packets with their checksums.
+/// Collects emitted packets and fills in their checksums.
 #[derive(Default)]
 struct Recorder(Vec<Vec<u8>>);
 
@@ -50,7 +50,7 @@ impl Egress for Recorder {
     }
 }
 
-/// What the program around a shard does with its connections.
+/// The application that drives the shard's external connections. The bits of `behavior` select its operations.
 #[derive(Clone, Copy, Debug, Default)]
 struct Program {
     behavior: u8,
@@ -66,7 +66,8 @@ impl World {
         world
     }
 
-    /// A world in which only the state itself is judged: the shard's past is not known.
+    /// Restores a world from a snapshot. The shard's history is unknown, so only its state is validated, not its
+    /// packets.
     #[must_use]
     pub fn restored(variant: u8, snapshot: &[u8]) -> Option<World> {
         let config = Arc::new(setup::config(variant));
@@ -87,7 +88,7 @@ impl World {
         }
     }
 
-    /// The shard as bytes.
+    /// Returns a snapshot of the shard.
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -95,7 +96,6 @@ impl World {
         bytes
     }
 
-    /// Does one thing.
     pub fn act(&mut self, action: &Action) {
         let peer = &mut self.peers[usize::from(action.peer) % PEERS];
         match action.kind() {
@@ -153,7 +153,7 @@ impl World {
         }
     }
 
-    /// Lets the rest of a burst in, and time pass until little is left to do.
+    /// Delivers any pending burst, then advances the time until the shard is mostly idle.
     pub fn settle(&mut self) {
         if let Some(packets) = self.burst.take() {
             self.step(&packets);
@@ -163,7 +163,7 @@ impl World {
         self.replace_twin();
     }
 
-    /// Goes on to the next deadline and does what is due there.
+    /// Advances to the next deadline and runs everything that is due.
     fn advance_to_deadline(&mut self) {
         let Some(at) = self.shard.next_deadline() else { return };
         self.now = self.now.max(at);
@@ -174,17 +174,17 @@ impl World {
             }
             sent += self.step_and_count(&[]);
         }
-        assert!(sent > 0, "the shard is busy with nothing");
+        assert!(sent > 0, "the shard is spinning without sending packets");
     }
 
     fn step(&mut self, packets: &[Vec<u8>]) {
         self.step_and_count(packets);
     }
 
-    /// A step; tells how many packets it sent.
+    /// Steps both shards and returns the number of packets sent.
     fn step_and_count(&mut self, packets: &[Vec<u8>]) -> usize {
         let parse = |packet| Segment::parse(packet, Checksums::Verify);
-        // A peer's port or address may be one that no segment can have.
+        // Skip segments that do not parse, since a peer's port or address may be invalid.
         let segments: Vec<_> = packets.iter().filter_map(|p| parse(p).ok()).collect();
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         self.program.step(&mut self.shard, self.now, &segments, &mut sent);
@@ -225,16 +225,16 @@ impl World {
         self.check_step(sent, counted);
     }
 
-    /// Judges a step by its packets and by the state that it left. Returns the number of packets.
+    /// Validates the packets and the resulting state of a step. Returns the number of packets.
     fn check_step(&mut self, sent: Recorder, counted: CountingEgress) -> usize {
         assert_eq!(sent.0.len() as u64, counted.packets);
         assert!(sent.0.len() <= 2 * self.config.max_packets_per_step as usize);
         for packet in &sent.0 {
             assert!(packet.len() <= usize::from(self.config.mtu), "{} bytes", packet.len());
             let segment = Segment::parse(packet, Checksums::Verify);
-            // A corrupted snapshot may have connections with anybody.
+            // A corrupted snapshot may contain connections with invalid endpoints.
             let Ok(segment) = segment else {
-                assert!(!self.validates, "a malformed packet: {segment:?}");
+                assert!(!self.validates, "the shard sent a malformed packet: {segment:?}");
                 continue;
             };
             let flow = (segment.flow.local, segment.flow.remote);
@@ -244,7 +244,7 @@ impl World {
             }
         }
         assert_eq!(self.shard.check(), Ok(()));
-        assert_eq!(self.shard.digest(), self.twin.digest(), "the twin has another state");
+        assert_eq!(self.shard.digest(), self.twin.digest(), "the twin's state diverged");
         assert_eq!(self.shard.next_deadline(), self.twin.next_deadline());
         assert_eq!(self.shard.kicks_next(), self.twin.kicks_next());
         let memory = self.shard.memory();
@@ -253,14 +253,14 @@ impl World {
         sent.0.len()
     }
 
-    /// The twin goes on as what the shard's snapshot becomes, which must be no other state.
+    /// Replaces the twin with a shard restored from the current snapshot, and asserts that the state is identical.
     fn replace_twin(&mut self) {
         let bytes = self.save();
         let restored = Shard::restore(Arc::clone(&self.config), setup::content(), &bytes);
         if !self.validates && restored.as_ref().is_err_and(crate::snapshot::is_counter_overflow) {
             return;
         }
-        self.twin = restored.expect("it was saved just now");
+        self.twin = restored.expect("a fresh snapshot should be restorable");
         assert_eq!(self.shard.full_digest(), self.twin.full_digest());
     }
 }

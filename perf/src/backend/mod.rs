@@ -1,4 +1,4 @@
-//! The two transports of a load: this project's TCP over DPDK, and the kernel's sockets.
+//! The two transports for load generation: Holdfast's TCP over DPDK, and kernel sockets.
 
 pub mod engine;
 pub mod kernel;

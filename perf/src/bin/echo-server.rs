@@ -1,6 +1,6 @@
-//! `echo-server`: the baseline. A plain server on the kernel's sockets, with one thread, one epoll
-//! and no allocation per request. It offers a node's services (echo, discard, an endless stream),
-//! so both can take the same load.
+//! `echo-server`: the kernel baseline for benchmarks. A simple socket server with one thread, one epoll instance and no
+//! per-request allocation. It offers the same services as a node (echo, discard and an endless stream), so both can run
+//! the same workloads.
 
 use std::{
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
@@ -17,30 +17,30 @@ use rustix::{
     net::{RecvFlags, SendFlags, SocketFlags, accept_with, sockopt::set_tcp_congestion},
 };
 
-/// Bytes moved by one system call.
+/// Buffer size in bytes for one system call.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Events taken by one `epoll_wait`.
+/// Maximum number of events per `epoll_wait` call.
 const MAX_EVENTS: usize = 256;
-/// The stream's pattern repeats after this many bytes: its byte i depends on i modulo 2^24.
+/// Period of the stream pattern in bytes: byte i depends only on i modulo 2^24.
 const PATTERN_BYTES: usize = 1 << 24;
 
-/// The baseline for a node: one thread, epoll and the kernel's TCP.
+/// Single-threaded epoll server on the kernel's TCP stack, used as a baseline in benchmarks.
 #[derive(Debug, Parser)]
 #[command(name = "echo-server", version)]
 struct Args {
     /// Address to listen on
     #[arg(long, default_value = "0.0.0.0")]
     listen: IpAddr,
-    /// Port that sends back what it gets
+    /// Port of the echo service
     #[arg(long, default_value_t = 7)]
     echo: u16,
-    /// Port that takes everything and answers nothing
+    /// Port of the discard service
     #[arg(long, default_value_t = 9)]
     discard: u16,
-    /// Port that sends the pattern of a node's `stream` service without end
+    /// Port that endlessly sends the same pattern as a node's `stream` service
     #[arg(long, default_value_t = 19)]
     stream: u16,
-    /// Congestion control of its connections, such as cubic [default: the system's]
+    /// Congestion control algorithm, such as cubic [default: the system default]
     #[arg(long, value_name = "NAME")]
     congestion: Option<String>,
 }
@@ -61,12 +61,12 @@ fn main() -> anyhow::Result<()> {
 
 #[derive(Debug, Clone)]
 enum Service {
-    /// Bytes that the socket has not accepted yet.
+    /// The echo service. `unsent` holds data that the socket has not accepted yet.
     Echo {
         unsent: Vec<u8>,
     },
     Discard,
-    /// Position in the pattern, modulo its length.
+    /// The stream service. `offset` is the position in the pattern, modulo its length.
     Stream {
         offset: usize,
     },
@@ -85,7 +85,7 @@ enum Entry {
     Connection(Connection),
 }
 
-/// Whether a connection goes on.
+/// Whether a connection remains open after an event.
 #[derive(Debug, PartialEq, Eq)]
 enum Status {
     Open,
@@ -95,7 +95,7 @@ enum Status {
 #[derive(Debug)]
 struct Server {
     epoll: OwnedFd,
-    /// By file descriptor.
+    /// Listeners and connections, indexed by file descriptor.
     entries: Vec<Option<Entry>>,
     chunk: Vec<u8>,
     pattern: Vec<u8>,
@@ -105,7 +105,8 @@ impl Server {
     fn new() -> anyhow::Result<Self> {
         let byte = |i: usize| ((i as u64).wrapping_mul(2_654_435_761) >> 16) as u8;
         Ok(Self {
-            epoll: epoll::create(CreateFlags::CLOEXEC).context("cannot make an epoll instance")?,
+            epoll: epoll::create(CreateFlags::CLOEXEC)
+                .context("cannot create an epoll instance")?,
             entries: Vec::new(),
             chunk: vec![0; CHUNK_BYTES],
             pattern: (0..PATTERN_BYTES).map(byte).collect(),
@@ -118,15 +119,17 @@ impl Server {
         service: Service,
         congestion: Option<&str>,
     ) -> anyhow::Result<()> {
-        let listener = TcpListener::bind(address)
-            .with_context(|| format!("cannot listen on {address}: is another server there?"))?;
-        // The standard library's backlog of 128 is too short for thousands of simultaneous clients.
+        let listener = TcpListener::bind(address).with_context(|| {
+            format!("cannot listen on {address}; check whether another server is using the port")
+        })?;
+        // The standard library's backlog of 128 is too small for thousands of concurrent clients.
         rustix::net::listen(&listener, 4096)?;
         listener.set_nonblocking(true)?;
         if let Some(name) = congestion {
-            // Accepted sockets inherit it.
-            set_tcp_congestion(&listener, name)
-                .with_context(|| format!("the kernel has no congestion control {name:?}"))?;
+            // Accepted sockets inherit the algorithm from the listener.
+            set_tcp_congestion(&listener, name).with_context(|| {
+                format!("congestion control algorithm {name:?} is not available in this kernel")
+            })?;
         }
         let index = listener.as_raw_fd();
         epoll::add(&self.epoll, &listener, data(index), EventFlags::IN)?;
@@ -176,7 +179,7 @@ impl Server {
         }
     }
 
-    /// A connection that cannot be set up is closed; the listener stays.
+    /// Registers an accepted connection. If setup fails, the connection is closed and the listener is unaffected.
     fn register(&mut self, socket: TcpStream, service: Service) {
         let index = socket.as_raw_fd();
         let interest = match service {
@@ -229,7 +232,7 @@ impl Connection {
         }
     }
 
-    /// Waits for room while something is unsent, else for bytes.
+    /// Polls for writability while there is unsent data, and for readability otherwise.
     fn watch(&mut self, epoll: &impl AsFd) -> Result<(), Errno> {
         let Service::Echo { unsent } = &self.service else { return Ok(()) };
         let interest = if unsent.is_empty() { EventFlags::IN } else { EventFlags::OUT };
@@ -244,7 +247,7 @@ impl Connection {
 enum Received {
     Bytes(usize),
     Nothing,
-    /// The peer closed, or the connection broke.
+    /// The peer closed the connection, or the connection failed.
     End,
 }
 
@@ -257,7 +260,7 @@ fn receive(socket: &TcpStream, into: &mut [u8]) -> Received {
     }
 }
 
-/// How many bytes the socket took; `None` when the connection broke.
+/// Returns the number of bytes that the socket accepted, or `None` if the connection failed.
 fn send(socket: &TcpStream, bytes: &[u8]) -> Option<usize> {
     match rustix::net::send(socket, bytes, SendFlags::NOSIGNAL) {
         Ok(count) => Some(count),

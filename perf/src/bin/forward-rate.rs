@@ -1,5 +1,5 @@
-//! `forward-rate`: how many packets or connections pass a node in a second. It is both the clients and their
-//! servers. It answers each segment from that segment alone, since two whole TCPs would be slower than the node.
+//! `forward-rate`: measures how many packets or connections a node forwards per second. It emulates both the clients
+//! and the backends. Replies are stateless, because two full TCP stacks would be slower than the node.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;
@@ -20,60 +20,60 @@ use engine::wire::{Checksums, arp};
 use perf::nic::{Nic, Request};
 
 const BURST: usize = 32;
-/// Ports of each client address, and the total number of clients.
+/// Number of ports per client address. `CLIENTS` is the total number of clients.
 const PORTS: u32 = 50_000;
 const CLIENTS: u32 = 4 * PORTS;
-/// Handshakes that are under way at once.
+/// Maximum number of concurrent handshakes.
 const MAX_HANDSHAKES: u32 = 64;
-/// Bytes of data that make a frame of 64 bytes.
+/// Payload that results in a 64-byte frame.
 const DATA: [u8; 10] = [0x5a; 10];
 const WARM_UP: Duration = Duration::from_millis(300);
 
-/// Measures a node's forwarding rate. This program is both the clients and the servers.
+/// Measures a node's forwarding rate by emulating both the clients and the backends.
 #[derive(Debug, Parser)]
 #[command(name = "forward-rate", version)]
 struct Args {
-    /// The device, such as role=client,socket=PATH
+    /// Device to use, such as role=client,socket=PATH
     #[arg(long)]
     device: String,
-    /// Keys that replace those of the profile memif
+    /// File that overrides individual keys of the memif profile
     #[arg(long)]
     profile_file: Option<PathBuf>,
-    /// The core to run on
+    /// CPU core to run on
     #[arg(long)]
     core: Option<u16>,
-    /// The service's address
+    /// Address of the service
     #[arg(long)]
     vip: Ipv4Addr,
-    /// Its port
+    /// Port of the service
     #[arg(long)]
     port: u16,
-    /// Address of the servers, which this program emulates
+    /// Address of the backends that this program emulates
     #[arg(long)]
     server: Ipv4Addr,
-    /// The first of four addresses of the clients
+    /// First of four consecutive client addresses
     #[arg(long)]
     client: Ipv4Addr,
-    /// Connections that are open at once
+    /// Number of concurrent connections
     #[arg(long, default_value_t = 64, value_parser = 1..=i64::from(CLIENTS))]
     connections: i64,
-    /// Count connections with one request and its answer each, instead of packets
+    /// Count connections instead of packets, with one request and one response per connection
     #[arg(long)]
     crr: bool,
-    /// How long to count
+    /// Duration of the measurement, in seconds
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
 }
 
-/// Clients and servers.
+/// The emulated clients and backends.
 struct Hosts {
     args: Args,
     nic: Nic,
-    /// The header of frames to the service; broadcast until the node has answered ARP.
+    /// Ethernet header for frames to the service. The destination is broadcast until the node replies to ARP.
     link: Header,
     waiting: VecDeque<Mbuf>,
     sending: ArrayVec<Mbuf, BURST>,
-    /// Clients that have sent a SYN, that were answered, and that have closed.
+    /// Numbers of clients that have sent a SYN, received a SYN-ACK, and closed, respectively.
     started: u32,
     opened: u32,
     closed: u32,
@@ -90,12 +90,12 @@ fn main() -> anyhow::Result<()> {
         file_prefix: "hf-bench-forward",
         memory_mib: None,
     })?;
-    let source = Mac(nic.port.mac().context("the device has no address")?);
+    let source = Mac(nic.port.mac().context("cannot read the MAC address of the device")?);
     let link = Header { destination: Mac::BROADCAST, source, ethertype: ETHERTYPE_IPV4 };
     let (waiting, sending) = Default::default();
     let mut hosts = Hosts { args, nic, link, waiting, sending, started: 0, opened: 0, closed: 0 };
     hosts.send_arp(&arp::Packet::request(source, hosts.args.client, hosts.args.vip));
-    hosts.poll_until("the node does not answer ARP", |hosts| hosts.link != link)?;
+    hosts.poll_until("no ARP reply from the node", |hosts| hosts.link != link)?;
     if hosts.args.crr { hosts.count_connections() } else { hosts.count_packets() }
 }
 
@@ -107,12 +107,12 @@ impl Hosts {
             hosts.exchange_burst();
             (hosts.closed - before).into()
         });
-        self.poll_until("connections were lost", |hosts| hosts.closed == hosts.started)
+        self.poll_until("some connections did not complete", |hosts| hosts.closed == hosts.started)
     }
 
     fn count_packets(&mut self) -> anyhow::Result<()> {
         let count = self.args.connections as u32;
-        self.poll_until("the node does not open all connections", |hosts| {
+        self.poll_until("timed out opening connections through the node", |hosts| {
             hosts.connect_up_to(count.min(hosts.opened + MAX_HANDSHAKES));
             hosts.opened == count && hosts.waiting.is_empty()
         })?;
@@ -120,9 +120,9 @@ impl Hosts {
         for number in 0..count {
             let numbers = (SeqNumber(1), SeqNumber(1));
             let frame = self.frame(&self.client(number), numbers, Flags::ACK, &DATA);
-            frames.push(frame.context("no frame is free")?.data().try_into()?);
+            frames.push(frame.context("cannot allocate an mbuf")?.data().try_into()?);
         }
-        // In the order of opening, the node's CPU could prefetch the connections.
+        // Shuffle the frames. If they arrived in connection order, the node's CPU could prefetch the table entries.
         fastrand::Rng::with_seed(1).shuffle(&mut frames);
         let mut next = frames.iter().cycle();
         let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
@@ -140,7 +140,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Prints how much `poll` counts in a second, and how much it has counted in all.
+    /// Runs `poll` repeatedly, and prints the rate and the total of the counts that it returns.
     fn measure(&mut self, unit: &str, mut poll: impl FnMut(&mut Hosts) -> u64) {
         let seconds = self.args.seconds;
         let [warm_up, counted] = [WARM_UP.as_secs_f64(), seconds].map(|seconds| {
@@ -183,7 +183,7 @@ impl Hosts {
         }
     }
 
-    /// Answers a burst, and sends one.
+    /// Receives and replies to one burst, then transmits one burst.
     fn exchange_burst(&mut self) {
         let mut burst: ArrayVec<Mbuf, BURST> = ArrayVec::new();
         self.nic.queues.rx.receive(&mut burst);
@@ -205,7 +205,7 @@ impl Hosts {
         self.nic.queues.tx.transmit(&mut self.sending);
     }
 
-    /// A client sends one request, its server echoes it, and the client closes first.
+    /// Replies to a segment. Each client sends one request, the backend echoes it, and the client closes first.
     fn reply_to_segment(&mut self, segment: &Segment<'_>) {
         let (flags, data) = if segment.len_seq() == 0 {
             return;

@@ -1,4 +1,4 @@
-//! `holdfast-probe`: an alias of `holdfast-perf probe`.
+//! `holdfast-probe`: an alias for `holdfast-perf probe`.
 
 fn main() -> std::process::ExitCode {
     perf::probe_main()

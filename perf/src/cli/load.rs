@@ -1,4 +1,4 @@
-//! The options of the loads.
+//! Command-line options of the workloads.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -14,15 +14,15 @@ use crate::cli::ranges::{AddressRange, PortRange};
 pub struct RpcArgs {
     #[command(flatten)]
     pub exchange: ExchangeArgs,
-    /// Connections
+    /// Number of connections
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=16_000_000))]
     pub connections: u32,
-    /// Requests of one connection that may be in flight at a time
+    /// Maximum number of outstanding requests per connection
     #[arg(long, value_name = "DEPTH", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub pipeline: u32,
-    /// Requests a second, all connections together (open loop); without it, as fast as answers come
+    /// Total request rate across all connections (open loop); by default, each response triggers the next request
     #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
     pub rate: Option<f64>,
     #[command(flatten)]
@@ -33,27 +33,27 @@ pub struct RpcArgs {
     pub common: CommonArgs,
 }
 
-/// What a request and its response are.
+/// Options that define the request and its expected response.
 #[derive(Debug, Clone, Args)]
 pub struct ExchangeArgs {
-    /// Bytes of a request of the echo protocol
+    /// Request size for the echo protocol
     #[arg(long, value_name = "BYTES", default_value_t = 64,
           value_parser = clap::value_parser!(u32).range(1..=16_777_216))]
     pub request: u32,
-    /// What the server speaks
+    /// Protocol of the server
     #[arg(long, value_enum, default_value_t = Protocol::Echo)]
     pub protocol: Protocol,
-    /// What to get from an HTTP server; each response must be the same as the first
+    /// Path to request from an HTTP server; every response body must match the first
     #[arg(long, value_name = "PATH", default_value = "/index.html")]
     pub path: String,
 }
 
-/// Protocols of requests.
+/// Supported request protocols.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
-    /// The server sends back what it receives.
+    /// The server echoes each request.
     Echo,
-    /// HTTP/1.1, GET.
+    /// HTTP/1.1 GET requests.
     Http,
 }
 
@@ -61,23 +61,23 @@ pub enum Protocol {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("direction").required(true).args(["up", "down", "both"]))]
 pub struct BulkArgs {
-    /// Send
+    /// Send data to the target
     #[arg(long)]
     pub up: bool,
-    /// Receive
+    /// Receive data from the target
     #[arg(long)]
     pub down: bool,
-    /// Send, and receive what comes back
+    /// Send data and receive its echo
     #[arg(long)]
     pub both: bool,
-    /// Connections
+    /// Number of connections
     #[arg(long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub streams: u32,
-    /// Stop a stream after this many bytes; without it, when the time is over
+    /// Stop each stream after this many bytes; by default, streams run for the whole duration
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub bytes: Option<u64>,
-    /// Measure for this long [default: 10, without end if there is another one]
+    /// Duration of the measurement [default: 10, or unlimited with --bytes]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
     #[command(flatten)]
@@ -91,14 +91,14 @@ pub struct BulkArgs {
 pub struct CrrArgs {
     #[command(flatten)]
     pub exchange: ExchangeArgs,
-    /// Cycles that may be under way at a time
+    /// Maximum number of concurrent cycles
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub concurrent: u32,
-    /// Cycles a second (open loop); without it, as fast as they come to their ends
+    /// Cycles per second (open loop); by default, a new cycle starts as soon as one completes
     #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
     pub rate: Option<f64>,
-    /// End each cycle with RST as soon as the response is there, which leaves no TIME-WAIT
+    /// End each cycle with a RST as soon as the response arrives, which avoids TIME-WAIT
     #[arg(long)]
     pub reset: bool,
     #[command(flatten)]
@@ -112,14 +112,14 @@ pub struct CrrArgs {
 pub struct IdleArgs {
     #[command(flatten)]
     pub exchange: ExchangeArgs,
-    /// Connections
+    /// Number of connections
     #[arg(short = 'n', long, value_name = "COUNT",
           value_parser = clap::value_parser!(u32).range(1..=16_000_000))]
     pub connections: u32,
-    /// Requests a second, spread over the connections in turn; without it, none
+    /// Requests per second, sent round-robin across the connections; by default, none are sent
     #[arg(long, value_name = "PER_SECOND", value_parser = rate)]
     pub touch_rate: Option<f64>,
-    /// Hold the connections for this long
+    /// Time to hold the connections open
     #[arg(long, visible_alias = "duration", value_name = "SECONDS", value_parser = seconds,
           default_value = "10")]
     pub hold: Duration,
@@ -132,33 +132,33 @@ pub struct IdleArgs {
 /// Arguments of `failover`.
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
-    /// Shell command that harms the server
+    /// Shell command that injects a fault into the server
     #[arg(long, value_name = "COMMAND")]
     pub command: String,
-    /// When, after the measurement's start
+    /// Time at which to run the command, relative to the start of the measurement
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "3")]
     pub at: Duration,
-    /// The load: one of the other commands with its options
+    /// Workload to run: rpc, bulk, crr or idle, with its options
     #[arg(last = true, required = true, value_name = "LOAD")]
     pub load: Vec<String>,
 }
 
-/// How long-lived connections are opened.
+/// Options for opening long-lived connections.
 #[derive(Debug, Clone, Args)]
 pub struct OpeningArgs {
-    /// Spread the opening of the connections over this long; the measurement begins after it
+    /// Ramp-up period over which connections are opened; the measurement starts afterward
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "0")]
     pub ramp: Duration,
-    /// Handshakes that may be under way at a time
+    /// Maximum number of concurrent handshakes
     #[arg(long, value_name = "COUNT", default_value_t = 64,
           value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub handshakes: u32,
 }
 
-/// When a run ends.
+/// Options that limit the length of a run.
 #[derive(Debug, Clone, Args)]
 pub struct LengthArgs {
-    /// Measure for this long [default: 10, without end if there is a count]
+    /// Duration of the measurement [default: 10, or unlimited with --count]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
     /// Stop after this many requests
@@ -166,13 +166,13 @@ pub struct LengthArgs {
     pub count: Option<u64>,
 }
 
-/// What all loads have in common.
+/// Options shared by all workloads.
 #[derive(Debug, Clone, Args)]
 pub struct CommonArgs {
     /// Address and port of the service
     #[arg(long, value_name = "IP:PORT")]
     pub target: SocketAddr,
-    /// Give up when nothing at all was answered for this long
+    /// Abort the run if the target does not respond for this long
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "15")]
     pub timeout: Duration,
     #[command(flatten)]
@@ -181,92 +181,91 @@ pub struct CommonArgs {
     pub backend: BackendArgs,
 }
 
-/// Where results go.
+/// Output options.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Output")]
 pub struct OutputArgs {
-    /// Write the result as JSON; `-` is standard output, in place of the summary
+    /// Write the result as JSON; `-` writes it to standard output instead of the summary
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Write the latencies as an HdrHistogram log, one line for each second
+    /// Write the latencies as an HdrHistogram log, one line per second
     #[arg(long, value_name = "FILE")]
     pub hlog: Option<PathBuf>,
-    /// Draw latencies and throughput: .svg or .png
+    /// Plot latency and throughput to an .svg or .png file
     #[arg(long, value_name = "FILE", value_parser = crate::report::plot_path)]
     pub plot: Option<PathBuf>,
     /// Write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Name of the run in pictures and reports
+    /// Name of the run in plots and reports
     #[arg(long, value_name = "TEXT")]
     pub label: Option<String>,
-    /// Show no progress and print no summary
+    /// Suppress the progress bar and the summary
     #[arg(long)]
     pub quiet: bool,
 }
 
-/// What carries the connections.
+/// Options that select and configure the transport.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Backend")]
 #[command(group = ArgGroup::new("backend").required(true).args(["kernel", "device"]))]
 pub struct BackendArgs {
-    /// The kernel's sockets
+    /// Use kernel sockets
     #[arg(long)]
     pub kernel: bool,
-    /// With --kernel: addresses of this host to connect from
+    /// Local source addresses for connections; requires --kernel
     #[arg(long, value_name = "FIRST-LAST", requires = "kernel")]
     pub bind: Option<AddressRange>,
-    /// A device for DPDK and this project's own TCP: interface, PCI address or socket
+    /// Use Holdfast's TCP stack over DPDK on this device: an interface, a PCI address or a socket
     #[arg(long, value_name = "DEVICE", requires_all = ["profile", "address"])]
     pub device: Option<String>,
-    /// What kind of device: memif, af_packet, ring, tap, ...
+    /// Hardware profile of the device: memif, af_packet, ring, tap, ...
     #[arg(long, value_name = "NAME", conflicts_with = "kernel")]
     pub profile: Option<String>,
-    /// A file that replaces single keys of the profile
+    /// File that overrides individual keys of the profile
     #[arg(long, value_name = "FILE", conflicts_with = "kernel")]
     pub profile_file: Option<PathBuf>,
-    /// The generator's address and the length of the network's prefix
+    /// Address and prefix length of the generator
     #[arg(long, value_name = "ADDRESS/LEN", conflicts_with = "kernel")]
     pub address: Option<Network>,
-    /// Addresses to connect from [default: the generator's]
+    /// Source addresses for connections [default: the generator's address]
     #[arg(long, value_name = "FIRST-LAST", conflicts_with = "kernel")]
     pub sources: Option<AddressRange>,
-    /// Ports to connect from; with --kernel, only if there is --bind
+    /// Source ports for connections; with --kernel, applies only if --bind is set
     #[arg(long, value_name = "FIRST-LAST", default_value = "1024-65535")]
     pub ports: PortRange,
-    /// Where packets to other networks go
+    /// Gateway for targets outside the local subnet
     #[arg(long, value_name = "ADDRESS", conflicts_with = "kernel")]
     pub gateway: Option<IpAddr>,
-    /// Also sends back what comes to this port, as the server behind a relay
+    /// Also run an echo service on this port, to act as the backend behind a relay
     #[arg(long, value_name = "PORT", conflicts_with = "kernel",
           value_parser = clap::value_parser!(u16).range(1..))]
     pub echo_port: Option<u16>,
-    /// Processor to run on
+    /// CPU core to run on
     #[arg(long, value_name = "N")]
     pub core: Option<u16>,
-    /// Largest IP packet
+    /// Maximum IP packet size
     #[arg(long, value_name = "BYTES", default_value_t = 1500, conflicts_with = "kernel",
           value_parser = clap::value_parser!(u16).range(576..=9000))]
     pub mtu: u16,
-    /// Keeps this process' DPDK apart from others' on this host
+    /// DPDK file prefix, which separates this process from other DPDK processes on the host
     #[arg(long, value_name = "TEXT", conflicts_with = "kernel")]
     pub file_prefix: Option<String>,
-    /// Memory for DPDK
+    /// Memory to allocate for DPDK
     #[arg(long, value_name = "MIB", conflicts_with = "kernel")]
     pub eal_memory_mib: Option<u32>,
 }
 
-/// An address and the length of its network's prefix.
+/// An IP address and the prefix length of its subnet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
-    /// The address.
     pub address: IpAddr,
-    /// Bits of the prefix, 0 to 32 or to 128.
+    /// Prefix length in bits: up to 32 for IPv4, or 128 for IPv6.
     pub prefix_len: u8,
 }
 
 impl Network {
-    /// Whether another address is in the same network. Link-local ones are in every one of IPv6.
+    /// Returns whether `other` is in the same subnet. IPv6 link-local addresses belong to every IPv6 subnet.
     pub fn contains(&self, other: IpAddr) -> bool {
         let prefix_len = u32::from(self.prefix_len);
         match (self.address, other) {
@@ -294,7 +293,9 @@ impl FromStr for Network {
             Some(Network { address, prefix_len })
         };
         parse().ok_or_else(|| {
-            format!("expected an address like 10.0.0.2/24 or fd77::2/64, not {text:?}")
+            format!(
+                "invalid address {text:?}: expected ADDRESS/LEN, such as 10.0.0.2/24 or fd77::2/64"
+            )
         })
     }
 }
@@ -307,7 +308,7 @@ fn rate(text: &str) -> Result<f64, String> {
     const RANGE: std::ops::RangeInclusive<f64> = 0.001..=1e9;
     match text.parse() {
         Ok(rate) if RANGE.contains(&rate) => Ok(rate),
-        _ => Err(format!("expected a number per second, {} to {}", RANGE.start(), RANGE.end())),
+        _ => Err(format!("expected a rate from {} to {} per second", RANGE.start(), RANGE.end())),
     }
 }
 

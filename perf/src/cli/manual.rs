@@ -1,4 +1,4 @@
-//! Shell completions and manual pages, made from the command line itself.
+//! Shell completions and manual pages, generated from the command-line definition.
 
 use std::{fs, path::PathBuf, process::ExitCode};
 
@@ -13,7 +13,7 @@ use crate::system;
 #[command(after_help = "Example: holdfast-perf completions bash \
     > /usr/share/bash-completion/completions/holdfast-perf")]
 pub struct CompletionsArgs {
-    /// The shell to print them for
+    /// Shell to generate completions for
     pub shell: clap_complete::Shell,
 }
 
@@ -22,30 +22,30 @@ pub struct CompletionsArgs {
 #[command(after_help = "Examples:\n  holdfast-perf man | man -l -\n  \
     holdfast-perf man /usr/local/share/man/man1")]
 pub struct ManArgs {
-    /// Folder for holdfast-perf.1, holdfast-perf-rpc.1 and so on
+    /// Output directory for holdfast-perf.1, holdfast-perf-rpc.1 and so on
     pub dir: Option<PathBuf>,
 }
 
-/// `holdfast-perf completions`
+/// Runs `holdfast-perf completions`.
 ///
 /// # Errors
-/// Standard output can't be written.
+/// Fails if writing to standard output fails.
 pub fn completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
-    // Rendered first: the generator panics when its output is closed (`… | head`).
+    // Render into a buffer first, because the generator panics if its output is closed (`… | head`).
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "holdfast-perf", &mut text);
     system::print(&text).map(|()| ExitCode::SUCCESS)
 }
 
-/// `holdfast-perf man`
+/// Runs `holdfast-perf man`.
 ///
 /// # Errors
-/// The folder or standard output can't be written.
+/// Fails if writing to the directory or to standard output fails.
 pub fn man(args: &ManArgs) -> anyhow::Result<ExitCode> {
     if let Some(dir) = &args.dir {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         clap_mangen::generate_to(Cli::command(), dir)
-            .with_context(|| format!("cannot write manual pages into {}", dir.display()))?;
+            .with_context(|| format!("cannot write manual pages to {}", dir.display()))?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut text = Vec::new();

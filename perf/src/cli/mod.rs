@@ -1,4 +1,4 @@
-//! The command line: parses it, runs the command and chooses the exit code.
+//! Parses the command line, runs the command, and selects the exit code.
 
 pub mod load;
 mod manual;
@@ -16,75 +16,72 @@ use crate::backend::engine::Unreachable;
 use crate::load::run;
 use crate::report;
 
-/// A connection failed, bytes were wrong, or the target did not answer.
+/// Exit code for a failed connection, corrupted data or an unresponsive target.
 pub const EXIT_FAILURE: u8 = 1;
-/// The command line is wrong, or this machine cannot run it. clap uses the same code.
+/// Exit code for a usage error or insufficient host resources. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
 
-/// Puts load on a TCP server and measures it: over DPDK with this project's own TCP, or over the
-/// kernel's sockets.
+/// Load generator and benchmark for TCP servers. Uses either Holdfast's TCP stack over DPDK or kernel sockets.
 ///
-/// Every byte that comes back is verified. With a rate, latency counts from when a request was due,
-/// not from when it could at last be sent, so a server that pauses does not hide it.
+/// Every received byte is verified. At a fixed rate, latency is measured from each request's scheduled time rather than
+/// its actual send time, so server pauses show up in the results.
 ///
-/// Exit code: 0 = all went well, 1 = a connection failed, bytes were wrong or the target did not
-/// answer (what was measured until then is printed), 2 = wrong usage, or this machine is not up to
-/// it.
+/// Exit codes: 0 = success, 1 = a connection failed, data was corrupted or the target did not respond (partial results
+/// are printed), 2 = usage error or insufficient host resources.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-perf", version)]
 pub struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What to do.
+/// Subcommands of `holdfast-perf`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Requests and responses on open connections
+    /// Measure requests and responses on persistent connections
     ///
-    /// Without a rate each connection keeps its pipeline full (closed loop). With a rate, requests
-    /// are due at even intervals regardless of the answers, round-robin over the connections (open
-    /// loop).
+    /// Without a rate, each connection keeps its pipeline full (closed loop). With a rate, requests are scheduled at
+    /// fixed intervals regardless of the responses, round-robin across the connections (open loop).
     #[command(after_help = "Example: holdfast-perf rpc --kernel --target 10.77.0.100:7 -n 64 \
         --duration 5 --json result.json")]
     Rpc(RpcArgs),
-    /// Streams of bytes: up, down or both ways
+    /// Measure bulk throughput: upload, download or both
     ///
-    /// Up expects a service that discards, down one that sends the documented pattern without end,
-    /// both one that echoes. Up counts what the peer's TCP has acknowledged.
+    /// --up expects a discard service, --down a service that endlessly sends the documented pattern, and --both an echo
+    /// service. Uploads count only the bytes that the peer has acknowledged.
     #[command(after_help = "Example: holdfast-perf bulk --kernel --target 10.77.0.100:19 --down")]
     Bulk(BulkArgs),
-    /// Connect, request, response, close, over and over
+    /// Measure repeated cycles of connect, request, response and close
     ///
-    /// The time of a cycle is from when it was due until both sides have closed.
+    /// A cycle is timed from its scheduled start until both sides have closed.
     #[command(after_help = "Example: holdfast-perf crr --kernel --target 10.77.0.100:7 -n 16")]
     Crr(CrrArgs),
-    /// Opens many connections and holds them, touching them now and then
+    /// Hold many mostly idle connections open, with optional occasional requests
     ///
-    /// In the end each connection has to answer one more request; the ones that do are alive.
+    /// At the end, one more request is sent on each connection. Connections that get a response count as alive.
     #[command(after_help = "Example: holdfast-perf idle --kernel --bind 10.77.0.10-10.77.0.29 \
         --target 10.77.0.100:7 -n 1000000 --ramp 20 --hold 30")]
     Idle(IdleArgs),
-    /// Runs a load, and during it a command that harms the server; reports the pauses
+    /// Run a workload, inject a fault with a shell command, and report the stalls
     ///
-    /// Each connection's longest time without progress goes into a histogram. The command runs in a
-    /// shell, and the timeline shows when it began.
+    /// Each connection's longest time without progress is recorded in a histogram. The timeline shows when the command
+    /// started.
     #[command(
         after_help = "Example: holdfast-perf failover --command 'ip netns exec a kill -9 7' \
         --at 3 -- rpc --kernel --target 10.77.0.100:7 -n 100 --duration 6"
     )]
     Failover(FailoverArgs),
     Probe(Probe),
-    /// Reports on results of earlier runs, several in one picture
+    /// Summarize, compare and plot the results of earlier runs
     Report(report::ReportArgs),
-    /// Draws a table of numbers as curves
+    /// Plot a table of numbers as line charts
     ///
-    /// The first column is the horizontal axis; another one is named `panel: curve`.
+    /// The first column is the x axis. Each remaining column is named `panel: curve`.
     Draw(report::DrawArgs),
-    /// Print the completions of a shell
+    /// Print a shell completion script
     Completions(manual::CompletionsArgs),
-    /// Print the manual page, or write one for each command into a folder
+    /// Print the manual page, or write one page per command to a directory
     Man(manual::ManArgs),
 }
 
@@ -102,7 +99,7 @@ pub fn main() -> ExitCode {
     exit_code("holdfast-perf", outcome)
 }
 
-/// Runs `holdfast-probe`, an alias of `holdfast-perf probe`.
+/// Runs `holdfast-probe`, an alias for `holdfast-perf probe`.
 pub fn probe_main() -> ExitCode {
     exit_code("holdfast-probe", crate::probe::run(&Probe::parse().command))
 }
@@ -117,6 +114,6 @@ fn exit_code(program: &str, outcome: anyhow::Result<ExitCode>) -> ExitCode {
 fn seconds_up_to(max_s: f64, text: &str) -> Result<Duration, String> {
     match text.parse() {
         Ok(seconds) if (0.0..=max_s).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err(format!("expected a number of seconds, 0 to {max_s}")),
+        _ => Err(format!("expected a number of seconds from 0 to {max_s}")),
     }
 }

@@ -1,4 +1,4 @@
-//! The commands and options of the probe.
+//! Subcommands and options of the probe.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,98 +6,97 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
-/// TCP clients that check every byte and measure every pause.
+/// Run TCP clients that verify every byte and measure every stall.
 ///
-/// Plain sockets of this machine's kernel; nothing special happens on the wire. Each connection
-/// records its longest stall: the longest time without progress while it was expecting some, and
-/// when that was.
+/// The clients use ordinary kernel sockets and send ordinary TCP traffic. Each connection records the length and start
+/// time of its longest stall, which is the longest time without progress while progress was expected.
 ///
-/// Exit code: 0 = every byte right and no reset, 1 = wrong bytes, resets, or no answer in time,
-/// 2 = wrong usage, or this machine is not up to it.
+/// Exit codes: 0 = all data correct and no resets, 1 = corrupted data, a reset or a timeout, 2 = usage error or
+/// insufficient host resources.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-probe", version)]
 pub struct Probe {
-    /// What kind of client.
+    /// The client type to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Kinds of clients.
+/// Client types.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Interactive: a message each interval, the echo verified, its round trip measured
+    /// Send a message at a fixed interval, verify its echo, and measure the round-trip time
     ///
-    /// Messages leave when they are due, whether or not the last echo has come, and the round trip
-    /// counts from when a message was due: a pause shows in every message that it delayed.
+    /// Messages are sent on schedule, even if the previous echo has not arrived. The round-trip time is measured from
+    /// the scheduled send time, so a stall shows up in every message that it delays.
     #[command(after_help = "Example: holdfast-probe echo --target 10.77.0.100:7 -n 50 --size 64 \
         --interval 10 --duration 20 --live")]
     Echo(EchoArgs),
-    /// Receives the documented pattern from a stream port and verifies it
+    /// Download the documented pattern from a stream port and verify it
     ///
     /// Byte i is the low byte of (i * 2654435761) >> 16 in wrapping 64-bit arithmetic.
     #[command(after_help = "Example: holdfast-probe download --target 10.77.0.100:20 \
         --bytes 1000000000")]
     Download(DownloadArgs),
-    /// Sends to a discard port; progress is what the peer's TCP has acknowledged
+    /// Upload to a discard port, counting only acknowledged bytes as progress
     ///
-    /// The kernel is asked once each millisecond how many bytes are unacknowledged, so that a pause
-    /// is seen although the socket takes bytes ahead. Ends with FIN and waits for the peer's.
+    /// The probe queries the kernel for unacknowledged bytes every millisecond, so it detects stalls even while the
+    /// socket buffer still accepts data. At the end, it sends a FIN and waits for the peer's FIN.
     Upload(UploadArgs),
-    /// Sends to an echo port and reads back at once, so that both directions are busy
+    /// Upload to an echo port while reading the echo, to load both directions
     UploadEcho(UploadEchoArgs),
-    /// Sends, shuts its sending side down, waits, and must then get everything back and a FIN
+    /// Send data, half-close the connection, wait, then expect the full echo and a FIN
     ///
-    /// The receive buffer is kept small, so that the server still holds bytes and an open
-    /// connection of which one half is closed while this client waits.
+    /// The receive buffer is kept small, so the server must retain unsent data and the half-closed connection while the
+    /// client waits.
     Halfclose(HalfcloseArgs),
-    /// Opens many connections, echoes a message on each, waits, and does it again on each
+    /// Open many connections and exchange one message on each, before and after an idle period
     ///
-    /// The report lists the connections that did not survive. `--duration` (`--hold`) and
-    /// `--until-file` say when the second message is due.
+    /// The report lists the connections that did not survive. `--duration` (`--hold`) and `--until-file` determine when
+    /// the second message is sent.
     #[command(after_help = "Example: holdfast-probe idle --target 10.77.0.100:7 -n 10000 \
         --ready-file /tmp/ready --until-file /tmp/go")]
     Idle(IdleArgs),
-    /// Opens a new connection each interval, echoes one message, closes; measures from when it was
-    /// due until the echo has come
+    /// Open connections at a fixed interval, exchange one message on each, and measure the time from the scheduled
+    /// start to the echo
     Connect(ConnectArgs),
-    /// Times what comes through standard input: how many bytes, and the longest pause between them
+    /// Count the bytes on standard input and measure the longest stall
     ///
-    /// For clients that are not this program.
+    /// Use this to measure the output of other clients.
     #[command(after_help = "Example: curl -sf http://10.77.0.100/file | tee file | \
         holdfast-probe meter")]
     Meter(MeterArgs),
 }
 
-/// What all clients have in common.
+/// Options shared by all clients.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
     /// Address and port of the service
     #[arg(long, value_name = "IP:PORT")]
     pub target: SocketAddr,
-    /// Connections
+    /// Number of connections
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=60_000))]
     pub connections: u32,
-    /// Print one JSON object instead of a summary
+    /// Print a JSON object instead of a summary
     #[arg(long)]
     pub json: bool,
-    /// Run for so long, or for so long at most if there is another end
+    /// Duration of the run, or its time limit if there is another stop condition
     #[arg(long, visible_alias = "hold", value_name = "SECONDS", value_parser = seconds)]
     pub duration: Option<Duration>,
-    /// Run until this file appears
+    /// Run until this file exists
     #[arg(long, value_name = "PATH")]
     pub until_file: Option<PathBuf>,
-    /// After that, wait so long for answers that are still due
+    /// Time to wait for outstanding responses after the run stops
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "15")]
     pub grace: Duration,
-    /// Print rate and longest stall five times a second, to standard error
+    /// Print the rate and the longest stall to standard error five times per second
     #[arg(long)]
     pub live: bool,
-    /// List each connection's stalls of at least this length in the JSON
+    /// List each connection's stalls of at least this length in the JSON output
     #[arg(long, value_name = "MS", requires = "json",
           value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub list_gaps: Option<u64>,
-    /// Seed of the bytes that are sent
+    /// Seed for the generated payload
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
@@ -107,11 +106,11 @@ pub struct Common {
 pub struct EchoArgs {
     #[command(flatten)]
     pub common: Common,
-    /// Bytes of a message
+    /// Message size
     #[arg(long, value_name = "BYTES", default_value_t = 64,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub size: u64,
-    /// Time between two messages of a connection
+    /// Interval between messages on each connection
     #[arg(long, value_name = "MS", default_value_t = 10,
           value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub interval: u64,
@@ -123,16 +122,16 @@ pub struct EchoArgs {
 pub struct DownloadArgs {
     #[command(flatten)]
     pub common: Common,
-    /// Ask for so many bytes, with a line "N\n", and expect a FIN behind them
+    /// Request this many bytes by sending N and a newline, and expect a FIN after the last byte
     #[arg(long, value_name = "N")]
     pub bytes: Option<u64>,
-    /// The port sends without being asked, and without end
+    /// Expect an endless stream without sending a request
     #[arg(long)]
     pub endless: bool,
-    /// Where in the pattern byte 0 lies, for a service with a seed
+    /// Offset of the first byte in the pattern, for a service with a seed
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub offset: u64,
-    /// No faster than this for each connection, in Mbit/s of payload
+    /// Maximum payload rate per connection, in Mbit/s
     #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
 }
@@ -142,10 +141,10 @@ pub struct DownloadArgs {
 pub struct UploadArgs {
     #[command(flatten)]
     pub common: Common,
-    /// Send so many bytes; without it, send until the time is over
+    /// Number of bytes to send; by default, send until the run stops
     #[arg(long, value_name = "N")]
     pub bytes: Option<u64>,
-    /// No faster than this for each connection, in Mbit/s of payload
+    /// Maximum payload rate per connection, in Mbit/s
     #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
 }
@@ -155,10 +154,10 @@ pub struct UploadArgs {
 pub struct UploadEchoArgs {
     #[command(flatten)]
     pub common: Common,
-    /// Bytes to send and to get back
+    /// Number of bytes to send and receive back
     #[arg(long, value_name = "N", default_value_t = 64 << 20)]
     pub bytes: u64,
-    /// No faster than this for each connection, in Mbit/s of payload
+    /// Maximum payload rate per connection, in Mbit/s
     #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
 }
@@ -168,10 +167,10 @@ pub struct UploadEchoArgs {
 pub struct HalfcloseArgs {
     #[command(flatten)]
     pub common: Common,
-    /// Bytes to send and to get back
+    /// Number of bytes to send and receive back
     #[arg(long, value_name = "N", default_value_t = 256 << 10)]
     pub bytes: u64,
-    /// Read nothing until this file appears; else for `--hold` seconds
+    /// Delay reading until this file exists, instead of for `--hold` seconds
     #[arg(long, value_name = "PATH", conflicts_with = "until_file")]
     pub hold_until_file: Option<PathBuf>,
 }
@@ -181,11 +180,11 @@ pub struct HalfcloseArgs {
 pub struct IdleArgs {
     #[command(flatten)]
     pub common: Common,
-    /// Connections opened in a second, and later asked in a second
+    /// Connections per second, both for opening them and for sending the second message
     #[arg(long, value_name = "COUNT", default_value_t = 2000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub ramp: u64,
-    /// Create this file when all connections are open and were answered
+    /// Create this file once every connection is open and has received its first echo
     #[arg(long, value_name = "PATH")]
     pub ready_file: Option<PathBuf>,
 }
@@ -196,7 +195,7 @@ pub struct ConnectArgs {
     /// `-n` is the number of connections to open.
     #[command(flatten)]
     pub common: Common,
-    /// Time between two connections
+    /// Interval between new connections
     #[arg(long, value_name = "MS", default_value_t = 10,
           value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub interval: u64,
@@ -205,10 +204,10 @@ pub struct ConnectArgs {
 /// Arguments of `meter`.
 #[derive(Debug, Args)]
 pub struct MeterArgs {
-    /// Print one JSON object instead of a summary
+    /// Print a JSON object instead of a summary
     #[arg(long)]
     pub json: bool,
-    /// Give up after so long
+    /// Time limit for reading the input
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
     pub duration: Duration,
 }

@@ -1,31 +1,30 @@
-//! Ranges of addresses and ports as they are typed.
+//! Address and port ranges in command-line syntax.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// Addresses from the first to the last, both included: `10.0.0.2-10.0.0.9`, or a single one.
+/// An inclusive address range such as `10.0.0.2-10.0.0.9`, or a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressRange {
-    /// First of them.
     pub first: IpAddr,
-    /// Last of them, of the same IP version; not below the first.
+    /// The last address. It has the same IP version as `first` and is not less than `first`.
     pub last: IpAddr,
 }
 
 impl AddressRange {
-    /// A range of one.
+    /// Creates a range that contains only `address`.
     pub fn single(address: IpAddr) -> AddressRange {
         AddressRange { first: address, last: address }
     }
 
-    /// The number of addresses, at least 1. Saturates at `u64::MAX`.
+    /// Returns the number of addresses, which is at least 1. Saturates at `u64::MAX`.
     pub fn count(&self) -> u64 {
         let steps = bits(self.last) - bits(self.first);
         u64::try_from(steps).unwrap_or(u64::MAX).saturating_add(1)
     }
 
-    /// The address at a place of it, `index` < [`count`](Self::count).
+    /// Returns the address at `index`, which must be less than [`count`](Self::count).
     pub fn at(&self, index: u32) -> IpAddr {
         let bits = bits(self.first).wrapping_add(index.into());
         match self.first {
@@ -46,16 +45,19 @@ impl FromStr for AddressRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let expected =
-            || format!("expected FIRST-LAST or one address, e.g. 10.0.0.2-10.0.0.9, not {text:?}");
+        let expected = || {
+            format!(
+                "invalid address range {text:?}: expected one address or FIRST-LAST, such as 10.0.0.2-10.0.0.9"
+            )
+        };
         let address = |part: &str| part.trim().parse::<IpAddr>().map_err(|_| expected());
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let (first, last) = (address(first)?, address(last)?);
         if first.is_ipv4() != last.is_ipv4() {
-            return Err(format!("{first} and {last} are of two IP versions"));
+            return Err(format!("{first} and {last} have different IP versions"));
         }
         if last < first {
-            return Err(format!("{last} comes before {first}"));
+            return Err(format!("invalid address range: {last} is less than {first}"));
         }
         Ok(AddressRange { first, last })
     }
@@ -70,17 +72,17 @@ impl fmt::Display for AddressRange {
     }
 }
 
-/// Ports from the first to the last, both included: `1024-65535`, or a single one.
+/// An inclusive port range such as `1024-65535`, or a single port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortRange {
-    /// First of them; not 0.
+    /// The first port, which is never 0.
     pub first: u16,
-    /// Last of them; not below the first.
+    /// The last port, which is not less than `first`.
     pub last: u16,
 }
 
 impl PortRange {
-    /// How many ports it has, at least 1.
+    /// Returns the number of ports, which is at least 1.
     pub fn count(&self) -> u64 {
         u64::from(self.last - self.first) + 1
     }
@@ -90,7 +92,8 @@ impl FromStr for PortRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let expected = || format!("expected FIRST-LAST, e.g. 1024-65535, not {text:?}");
+        let expected =
+            || format!("invalid port range {text:?}: expected FIRST-LAST, such as 1024-65535");
         let port = |part: &str| match part.trim().parse::<u16>() {
             Ok(port) if port > 0 => Ok(port),
             _ => Err(expected()),
@@ -98,7 +101,7 @@ impl FromStr for PortRange {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let (first, last) = (port(first)?, port(last)?);
         if last < first {
-            return Err(format!("{last} comes before {first}"));
+            return Err(format!("invalid port range: {last} is less than {first}"));
         }
         Ok(PortRange { first, last })
     }

@@ -1,4 +1,4 @@
-//! The context of a load: transport, time and counters.
+//! The context in which a workload runs: transport, current time and counters.
 
 use super::errors::{Location, RunError, Tally};
 use super::meter::Meter;
@@ -7,11 +7,11 @@ use super::transport::{Events, Failure, Index, Notice, Stream, Transport};
 /// Connection counters of a run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Connections attempted.
+    /// Number of connections attempted.
     pub attempted: u64,
-    /// Connections established.
+    /// Number of connections established.
     pub opened: u64,
-    /// How many of these are open now.
+    /// Number of connections currently open.
     pub open: u64,
 }
 
@@ -22,28 +22,25 @@ enum State {
     Open,
 }
 
-/// The state that driver and workload share.
+/// State shared between the driver and the workload.
 #[derive(Debug)]
 pub struct Context<T> {
-    /// Carries the connections.
     pub transport: T,
-    /// The transport's time.
+    /// Current time on the transport's clock.
     pub now_ns: u64,
-    /// When something last came from the target.
+    /// Time at which the target last responded.
     pub last_received_ns: u64,
-    /// Where measurements go.
+    /// Collects the measurements.
     pub meter: Meter,
-    /// Counts the errors.
+    /// Error counts by kind.
     pub tally: Tally,
-    /// Connections.
     pub counts: Counts,
-    /// Why the run cannot continue, e.g. no ports are left.
+    /// The resource exhaustion that ends the run, if any, such as running out of ports.
     pub exhausted: Option<Failure>,
     states: Vec<State>,
 }
 
 impl<T: Transport> Context<T> {
-    /// Nothing has happened yet.
     pub fn new(transport: T, meter: Meter) -> Context<T> {
         let now_ns = transport.now_ns();
         Context {
@@ -58,7 +55,7 @@ impl<T: Transport> Context<T> {
         }
     }
 
-    /// Starts a connection. On failure it counts the error and returns false.
+    /// Starts a connection. On failure, counts the error and returns false.
     pub fn open(&mut self, index: Index) -> bool {
         let slot = index as usize;
         if slot >= self.states.len() {
@@ -80,7 +77,7 @@ impl<T: Transport> Context<T> {
         }
     }
 
-    /// Counts the opening or end that a notice reports. Returns whether a handshake finished.
+    /// Updates the counters for a connection that opened or closed. Returns whether a handshake ended.
     pub fn update_counts(&mut self, notice: Notice) -> bool {
         let state = &mut self.states[notice.index as usize];
         let before = *state;
@@ -100,30 +97,30 @@ impl<T: Transport> Context<T> {
         before == State::Pending
     }
 
-    /// Whether a connection is open.
+    /// Returns whether a connection is established.
     #[inline]
     pub fn is_open(&self, index: Index) -> bool {
         self.states.get(index as usize) == Some(&State::Open)
     }
 
-    /// Whether a connection's handshake is under way.
+    /// Returns whether a connection's handshake is in progress.
     pub fn is_pending(&self, index: Index) -> bool {
         self.states.get(index as usize) == Some(&State::Pending)
     }
 
-    /// Resets a connection because of an error at the given byte.
+    /// Records an error at byte `position` and resets the connection.
     pub fn reset_with(&mut self, index: Index, error: RunError, position: u64) {
         self.tally.add(error, Some(Location { connection: index, position }));
         self.abort(index);
     }
 
-    /// Ends a connection whose handshake takes too long.
+    /// Aborts a connection whose handshake timed out.
     pub fn abandon(&mut self, index: Index) {
         self.tally.add(RunError::HandshakeTimeout, None);
         self.abort(index);
     }
 
-    /// Ends a connection with RST; nothing is wrong with it.
+    /// Resets a connection without recording an error.
     pub fn abort(&mut self, index: Index) {
         if let Some(mut stream) = self.transport.stream(index) {
             stream.abort();
@@ -133,12 +130,12 @@ impl<T: Transport> Context<T> {
         *state = State::Free;
     }
 
-    /// The upper bound of the connections' indices.
+    /// Returns the exclusive upper bound of the connection indices.
     pub fn index_limit(&self) -> Index {
         Index::try_from(self.states.len()).unwrap_or(Index::MAX)
     }
 
-    /// Bytes came from the target.
+    /// Records bytes received from the target.
     #[inline]
     pub fn received(&mut self, bytes: u64) {
         self.last_received_ns = self.now_ns;

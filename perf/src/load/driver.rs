@@ -1,5 +1,5 @@
-//! The loop of a run: opens the connections, measures, waits for last answers, and ends, all within
-//! the bounds of its plan whatever the target does.
+//! The main loop of a run. Opens the connections, measures, waits for outstanding responses, and shuts down. The run
+//! stays within the time limits of its plan regardless of how the target behaves.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -13,81 +13,81 @@ use super::opening::Opening;
 use super::transport::{Events, Failure, Notice, Transport};
 use super::workload::Workload;
 
-/// Length of a step of the timeline.
+/// Length of one timeline step.
 pub const STEP_NS: u64 = 100_000_000;
-/// The longest wait for the last answers.
+/// Maximum time to wait for outstanding responses.
 const DRAIN_NS: u64 = 2_000_000_000;
-/// Connections reset between two polls at the end.
+/// Number of connections to reset between polls during shutdown.
 const RESET_BATCH: u32 = 64;
-/// The longest wait for the last packets to leave.
+/// Maximum time to wait for the final packets to be sent.
 const FLUSH_NS: u64 = 1_000_000;
-/// Upper bound of the stall histogram: an hour.
+/// Upper bound of the stall histogram (one hour).
 const MAX_STALL_US: u64 = 3_600_000_000;
-/// Initial capacity for the notices of a poll.
+/// Initial capacity of the notice buffer.
 const NOTICE_CAPACITY: usize = 4096;
 
-/// The timing of a run.
+/// Timing parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// The time over which the connections are opened.
+    /// Ramp-up period over which the connections are opened.
     pub ramp_ns: u64,
-    /// Handshakes that may be under way at a time.
+    /// Maximum number of concurrent handshakes.
     pub handshakes: u32,
-    /// The measurement ends after this long; None: when the workload is complete.
+    /// Duration of the measurement, or `None` to run until the workload is complete.
     pub duration_ns: Option<u64>,
-    /// The run aborts when the target is silent for this long.
+    /// The run is aborted if the target does not respond for this long.
     pub timeout_ns: u64,
 }
 
 /// Hooks for acting on the target during a run.
 pub trait Control {
-    /// The measurement begins now.
+    /// Called when the measurement starts.
     fn on_measurement_start(&mut self);
-    /// The time and name of an event since the last call, if any.
+    /// Returns the time and label of an event that occurred since the last call, if any.
     fn next_mark(&mut self) -> Option<(Instant, String)>;
 }
 
-/// The outcome of a run, apart from the samples.
+/// The outcome of a run, excluding the samples.
 #[derive(Debug)]
 pub struct Outcome {
-    /// When the measurement began, in microseconds since the Unix epoch.
+    /// Start of the measurement, in microseconds since the Unix epoch.
     pub started_unix_us: u64,
-    /// How long it lasted.
+    /// Duration of the measurement.
     pub measured_ns: u64,
-    /// How many connections were wanted.
+    /// Number of connections requested.
     pub requested: u64,
-    /// Connection counters after the last answers.
+    /// Connection counters after draining the outstanding responses.
     pub counts: Counts,
-    /// Connections that passed the final liveness check, if there was one.
+    /// Number of connections that passed the final liveness check, if there was one.
     pub verified: Option<u64>,
-    /// Longest time without progress of each connection, in microseconds.
+    /// Histogram of each connection's longest time without progress, in microseconds.
     pub stalls: Histogram<u64>,
-    /// Events from [`Control`], timed from the measurement's start.
+    /// Events from [`Control`], with times relative to the start of the measurement.
     pub marks: Vec<(u64, String)>,
-    /// What went wrong.
+    /// Error counts by kind.
     pub tally: Tally,
-    /// Why the run ended early, if it did.
+    /// The reason that the run ended early, if it did.
     pub stop_reason: Option<StopReason>,
-    /// What the user should know beside the numbers.
+    /// Warnings to show alongside the results.
     pub warnings: Vec<String>,
 }
 
-/// Why a run ended early.
+/// The reason that a run ended early.
 #[derive(Debug)]
 pub enum StopReason {
-    /// The user interrupted it.
+    /// The user interrupted the run.
     Interrupted,
-    /// Not a single connection could be opened, or none is left.
+    /// No connection could be opened, or all connections were lost.
     NoConnection,
-    /// The target was silent for too long.
+    /// The target did not respond within the timeout.
     Timeout,
     /// No more connections can be opened.
     Exhausted(Failure),
-    /// The transport failed as a whole.
+    /// The transport itself failed.
     TransportFailed(anyhow::Error),
 }
 
-/// Runs `workload` over `transport`. Returns the outcome, even of an incomplete run.
+/// Runs `workload` over `transport`. Returns an outcome even if the run ends early.
 pub fn run<T: Transport, W: Workload>(
     transport: T,
     workload: W,
@@ -140,7 +140,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             let due_ns = self.opening.start_due(&mut self.context);
             self.check_exhausted()?;
             match self.poll_once(due_ns).and_then(|stepped| self.check(stepped)) {
-                // Continue with the connections that opened.
+                // Continue with the connections that were established.
                 Err(StopReason::Timeout) => self.opening.abandon(&mut self.context),
                 other => other?,
             }
@@ -176,7 +176,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         }
     }
 
-    /// Waits for last answers.
+    /// Waits for outstanding responses.
     fn drain(&mut self) -> Result<(), StopReason> {
         let deadline_ns = self.now() + DRAIN_NS.min(self.plan.timeout_ns);
         while self.workload.is_waiting() && self.context.now_ns < deadline_ns {
@@ -186,7 +186,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         Ok(())
     }
 
-    /// Asks every connection whether it is alive, if the workload does that.
+    /// Runs the workload's final liveness check, if it has one, and returns the number of live connections.
     fn verify(&mut self) -> Result<Option<u64>, StopReason> {
         if !self.workload.verify() {
             return Ok(None);
@@ -260,7 +260,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         }
     }
 
-    /// Frees the connections' ports on both sides for the next run.
+    /// Resets all connections so that their ports are free on both sides for the next run.
     fn reset_all(&mut self) {
         for index in 0..self.context.index_limit() {
             if self.context.is_open(index) || self.context.is_pending(index) {
@@ -282,7 +282,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
 
     fn stalls(&mut self) -> Histogram<u64> {
         let mut histogram =
-            Histogram::new_with_bounds(1, MAX_STALL_US, 3).expect("the bounds are in order");
+            Histogram::new_with_bounds(1, MAX_STALL_US, 3).expect("histogram bounds are valid");
         let now_ns = self.now();
         let context = &self.context;
         let mut report = |ns| histogram.saturating_record(u64::max(ns / 1000, 1));
@@ -290,7 +290,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         histogram
     }
 
-    /// Polls once and handles the events. Returns whether a step ended.
+    /// Polls once and handles the events. Returns whether a timeline step ended.
     fn poll_once(&mut self, until_ns: u64) -> Result<bool, StopReason> {
         let until_ns = until_ns.min(self.next_step_ns);
         self.context

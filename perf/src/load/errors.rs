@@ -1,4 +1,4 @@
-//! What went wrong in a run, counted by kind.
+//! The errors of a run, counted by kind.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,44 +6,43 @@ use std::fmt;
 use super::transport::{Failure, Index};
 use crate::result::Failures;
 
-/// A kind of trouble.
+/// A kind of error that can occur during a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RunError {
-    /// The connection was lost, or could not be opened.
+    /// The connection was lost or could not be opened.
     Connection(Failure),
-    /// The handshake timed out.
     HandshakeTimeout,
-    /// A byte is wrong.
+    /// A received byte differs from the expected value.
     DataMismatch,
-    /// More bytes came than were due.
+    /// More data was received than expected.
     ExcessData,
-    /// The peer closed while bytes were due.
+    /// The peer closed the connection while more data was expected.
     ClosedEarly,
-    /// An HTTP response with a status other than 200.
+    /// An HTTP response had a status other than 200.
     Status(u16),
-    /// Not the HTTP that this program understands.
+    /// An HTTP response was malformed or unsupported.
     Http(HttpError),
-    /// The body of an HTTP response is not the same as the first one's.
+    /// An HTTP response body differs from the first one received.
     BodyDiffers,
-    /// A request was sent and not answered.
+    /// A request was sent but received no response.
     NoResponse,
-    /// The target was silent until the run timed out.
+    /// The target stopped responding and the run timed out.
     Timeout,
 }
 
-/// What is wrong with an HTTP response.
+/// The reason that an HTTP response could not be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HttpError {
-    /// The head does not begin with a status line.
+    /// The response does not start with a status line.
     NoStatus,
-    /// The head does not end.
+    /// The header section exceeds the size limit.
     HeadTooLong,
-    /// The head does not say how long the body is.
+    /// The response has no valid Content-Length header.
     NoLength,
 }
 
 impl RunError {
-    /// Whether it ends a connection.
+    /// Returns whether this error terminates a connection.
     fn ends_connection(self) -> bool {
         !matches!(self, RunError::NoResponse | RunError::Timeout)
     }
@@ -53,22 +52,24 @@ impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             RunError::Connection(failure) => return failure.fmt(f),
-            RunError::HandshakeTimeout => "no answer to the SYN in time",
+            RunError::HandshakeTimeout => "handshake timed out",
             RunError::DataMismatch => "wrong byte",
-            RunError::ExcessData => "more bytes than were due",
-            RunError::ClosedEarly => "closed by the peer while bytes were due",
-            RunError::Status(status) => return write!(f, "HTTP status {status} in place of 200"),
+            RunError::ExcessData => "received more data than expected",
+            RunError::ClosedEarly => "closed by the peer before all data arrived",
+            RunError::Status(status) => {
+                return write!(f, "unexpected HTTP status {status}: expected 200");
+            }
             RunError::Http(HttpError::NoStatus) => "not an HTTP/1 response",
-            RunError::Http(HttpError::HeadTooLong) => "the head of an HTTP response is too long",
-            RunError::Http(HttpError::NoLength) => "an HTTP response has no Content-Length",
-            RunError::BodyDiffers => "the body of an HTTP response differs from the first one",
-            RunError::NoResponse => "a request was not answered",
-            RunError::Timeout => "the target stopped answering altogether, so the run was given up",
+            RunError::Http(HttpError::HeadTooLong) => "HTTP response headers are too long",
+            RunError::Http(HttpError::NoLength) => "HTTP response has no Content-Length",
+            RunError::BodyDiffers => "HTTP response body differs from the first one received",
+            RunError::NoResponse => "request received no response",
+            RunError::Timeout => "run aborted: the target stopped responding",
         })
     }
 }
 
-/// The troubles of a run.
+/// Error counts of a run, by kind.
 #[derive(Debug, Default)]
 pub struct Tally {
     kinds: BTreeMap<RunError, Entry>,
@@ -77,50 +78,49 @@ pub struct Tally {
 #[derive(Debug)]
 struct Entry {
     count: u64,
-    /// Where it was seen first.
+    /// Location of the first occurrence.
     first: Option<Location>,
 }
 
-/// A place in a connection.
+/// A byte position within a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Location {
-    /// The connection.
     pub connection: Index,
-    /// The byte's offset, in the direction of the error.
+    /// Byte offset in the direction in which the error occurred.
     pub position: u64,
 }
 
 impl Tally {
-    /// Counts one trouble.
+    /// Counts one error.
     pub fn add(&mut self, error: RunError, first: Option<Location>) {
         self.add_many(error, 1, first);
     }
 
-    /// Counts `count` errors of one kind. `first` is the place of the first.
+    /// Counts `count` errors of one kind. `first` is the location of the first occurrence.
     pub fn add_many(&mut self, error: RunError, count: u64, first: Option<Location>) {
         if count > 0 {
             self.kinds.entry(error).or_insert(Entry { count: 0, first }).count += count;
         }
     }
 
-    /// Whether all went well.
+    /// Returns whether no errors were recorded.
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty()
     }
 
-    /// Connections that ended by a reset.
+    /// Returns the number of connections that the peer reset.
     pub fn resets(&self) -> u64 {
         let reset = RunError::Connection(Failure::Reset);
         self.kinds.get(&reset).map_or(0, |entry| entry.count)
     }
 
-    /// Connections that ended, or did not begin, for any other reason.
+    /// Returns the number of connections that failed, or did not open, for a reason other than a reset.
     pub fn errors(&self) -> u64 {
         let all = self.kinds.iter().filter(|(error, _)| error.ends_connection());
         all.map(|(_, entry)| entry.count).sum::<u64>() - self.resets()
     }
 
-    /// For the result.
+    /// Returns the errors in the format of the run's result.
     pub fn failures(&self) -> Vec<Failures> {
         let text = |error: &RunError, first: Option<Location>| match first {
             Some(Location { connection, position }) => {

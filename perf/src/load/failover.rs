@@ -1,4 +1,4 @@
-//! A command that is run during a load, to harm the server.
+//! Fault injection: runs a shell command while a workload is in progress.
 
 use std::process::{Command, ExitStatus};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -9,10 +9,10 @@ use anyhow::{Context, bail};
 
 use crate::load::driver::Control;
 
-/// How long the command may continue after the load has ended.
+/// Time to wait for the command to exit after the workload has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A run that nobody disturbs.
+/// Control hooks for a run without fault injection.
 #[derive(Debug)]
 pub struct NoFault;
 
@@ -24,7 +24,7 @@ impl Control for NoFault {
     }
 }
 
-/// The command, before, while and after it runs.
+/// A scheduled shell command that injects a fault.
 #[derive(Debug)]
 pub struct FaultCommand {
     command: String,
@@ -35,41 +35,43 @@ pub struct FaultCommand {
 #[derive(Debug)]
 struct Running {
     thread: JoinHandle<()>,
-    /// Dropping it cancels a command that has not started.
+    /// Dropping this sender cancels the command if it has not started yet.
     cancel: Sender<()>,
     started: Receiver<Instant>,
     ended: Receiver<std::io::Result<ExitStatus>>,
 }
 
 impl FaultCommand {
-    /// Runs `command` in a shell at the given time after the measurement's start.
+    /// Schedules `command` to run in a shell at the given time after the measurement starts.
     pub fn new(command: &str, after: Duration) -> FaultCommand {
         FaultCommand { command: command.to_owned(), after, running: None }
     }
 
-    /// Waits a limited time for the command, after the load has ended.
+    /// Waits a limited time for the command to exit after the workload has ended.
     ///
     /// # Errors
-    /// It was not run, failed or does not end.
+    /// Returns an error if the command never started, failed, or did not exit in time.
     pub fn wait(self) -> anyhow::Result<()> {
         let command = &self.command;
-        let not_run = || format!("the load was over before the command was run: {command}");
+        let not_run = || format!("the workload ended before the command was run: {command}");
         let running = self.running.with_context(not_run)?;
         drop(running.cancel);
         match running.ended.recv_timeout(EXIT_TIMEOUT) {
             Ok(status) => {
-                let status = status.with_context(|| format!("cannot run a shell for {command}"))?;
+                let status = status
+                    .with_context(|| format!("cannot start a shell for the command: {command}"))?;
                 if !status.success() {
                     bail!(
-                        "the command failed ({status}), so what it should do may not have \
-                           happened: {command}"
+                        "the command failed ({status}), so the fault may not have been injected: {command}"
                     );
                 }
             }
-            Err(RecvTimeoutError::Timeout) => bail!("the command does not end: {command}"),
+            Err(RecvTimeoutError::Timeout) => {
+                bail!("timed out waiting for the command to exit: {command}")
+            }
             Err(RecvTimeoutError::Disconnected) => bail!(not_run()),
         }
-        // The thread has sent its last message.
+        // The thread has sent its last message, so the join returns promptly.
         let _ = running.thread.join();
         Ok(())
     }
@@ -85,7 +87,7 @@ impl Control for FaultCommand {
             if canceled.recv_timeout(after) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
-            // The receiver may be gone.
+            // The receivers may already have been dropped.
             let _ = started_tx.send(Instant::now());
             let _ = ended_tx.send(Command::new("/bin/sh").arg("-c").arg(&command).status());
         });
@@ -134,6 +136,6 @@ mod tests {
         assert!(error.contains("exit 3") && error.contains("failed"), "{error}");
         let mut fault = FaultCommand::new("true", Duration::from_secs(3600));
         fault.on_measurement_start();
-        assert!(fault.wait().unwrap_err().to_string().contains("over before"));
+        assert!(fault.wait().unwrap_err().to_string().contains("ended before"));
     }
 }

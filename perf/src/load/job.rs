@@ -1,4 +1,4 @@
-//! What the command line asks for, as a load and its plan.
+//! Converts command-line arguments into a workload and its plan.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,27 +17,27 @@ use crate::load::workload::bulk::{Bulk, Direction};
 use crate::load::workload::crr::{self, Crr};
 use crate::load::workload::rpc::{self, Pace, Rpc};
 
-/// Length of a run without another limit.
+/// Duration of a run that has no other limit.
 const DEFAULT_DURATION: Duration = Duration::from_secs(10);
-/// The most requests in flight over all connections. Their timestamps take 2 GiB.
+/// Maximum number of outstanding requests across all connections. Their timestamps occupy 2 GiB.
 const MAX_IN_FLIGHT: u64 = 1 << 28;
 
-/// A load to run.
+/// A workload with everything needed to run it.
 #[derive(Debug)]
 pub struct Job {
-    /// Name of the sub-command.
+    /// Name of the subcommand.
     pub command: &'static str,
     pub load: Load,
     pub plan: Plan,
     pub goal: Goal,
-    /// Connections at a time, at most.
+    /// Maximum number of concurrent connections.
     pub connections: u32,
-    /// The options of the run, for the result.
+    /// Options of the run, as recorded in the result.
     pub parameters: Value,
     pub common: CommonArgs,
 }
 
-/// A load of any kind.
+/// A workload of any type.
 #[derive(Debug)]
 pub enum Load {
     Rpc(Rpc),
@@ -46,10 +46,10 @@ pub enum Load {
 }
 
 impl Job {
-    /// The job of a subcommand; `None` if that is not a load.
+    /// Creates the job for a subcommand, or returns `None` if the subcommand is not a workload.
     ///
     /// # Errors
-    /// Options that do not go together.
+    /// Fails if the options are incompatible.
     pub fn new(command: Command) -> anyhow::Result<Option<Job>> {
         Ok(Some(match command {
             Command::Rpc(args) => rpc_job(args)?,
@@ -65,8 +65,7 @@ fn rpc_job(args: RpcArgs) -> anyhow::Result<Job> {
     let in_flight = u64::from(args.connections) * u64::from(args.pipeline);
     ensure!(
         in_flight <= MAX_IN_FLIGHT,
-        "{} connections with {} requests each on their way are more than {MAX_IN_FLIGHT} \
-         requests",
+        "too many outstanding requests: {} connections with a pipeline depth of {} exceed the limit of {MAX_IN_FLIGHT}",
         args.connections,
         args.pipeline
     );

@@ -1,53 +1,52 @@
-//! The counters of a running load. The load's thread only adds to the current sample. Another
-//! thread sums up the finished ones.
+//! Counters for a running workload. The workload thread only updates the current sample. The recorder thread aggregates
+//! the completed samples.
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use hdrhistogram::Histogram;
 
-/// Upper bound of the latency histogram: 10 minutes.
+/// Upper bound of the latency histogram (10 minutes).
 const MAX_LATENCY_NS: u64 = 600_000_000_000;
 /// Number of sample buffers. The meter fills one while the others are in transit.
 const SAMPLES: usize = 4;
 
-/// Latencies in nanoseconds, with three significant digits.
+/// Creates a histogram for latencies in nanoseconds, with three significant digits.
 pub fn latency_histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("the bounds are in order")
+    Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid")
 }
 
 /// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Opening the connections it holds. Nothing counts yet.
+    /// Opening the long-lived connections. Nothing is measured yet.
     Opening,
-    /// Everything counts.
+    /// All traffic is measured.
     Measuring,
-    /// Waiting for last answers: their latencies count, but no rate does.
+    /// Waiting for outstanding responses. They count toward the latencies but not the rates.
     Draining,
-    /// Asking every connection whether it is alive. Nothing counts.
+    /// Checking that every connection is still alive. Nothing is measured.
     Verifying,
 }
 
-/// What was measured in one step of time.
+/// The measurements of one timeline step.
 #[derive(Debug)]
 pub struct Sample {
-    /// The phase of the run.
     pub phase: Phase,
-    /// Start of the step, from the measurement's start.
+    /// Start of the step, relative to the start of the measurement.
     pub at_ns: u64,
-    /// Length of it.
+    /// Length of the step.
     pub span_ns: u64,
-    /// Requests answered.
+    /// Number of completed requests.
     pub requests: u64,
-    /// Payload sent.
+    /// Payload bytes sent.
     pub bytes_up: u64,
-    /// Payload received.
+    /// Payload bytes received.
     pub bytes_down: u64,
-    /// Longest time without progress seen, of connections with something to do.
+    /// Longest time without progress on any connection with pending work.
     pub longest_stall_ns: u64,
-    /// Connections open at the step's end. While verifying: those that have answered.
+    /// Number of connections open at the end of the step. During the liveness check, the number that have responded.
     pub open: u64,
-    /// Latencies.
+    /// Request latencies in nanoseconds.
     pub latency: Histogram<u64>,
 }
 
@@ -73,7 +72,7 @@ impl Sample {
     }
 }
 
-/// The counting side.
+/// The producer side, which records measurements into the current sample.
 #[derive(Debug)]
 pub struct Meter {
     sample: Box<Sample>,
@@ -81,29 +80,31 @@ pub struct Meter {
     empty: Receiver<Box<Sample>>,
 }
 
-/// The side that sums up.
+/// The consumer side, which receives completed samples.
 #[derive(Debug)]
 pub struct Samples {
-    /// Finished ones; ends when the meter is gone.
+    /// Completed samples. The channel closes when the meter is dropped.
     pub full: Receiver<Box<Sample>>,
     /// Returns cleared samples to the meter.
     pub empty: SyncSender<Box<Sample>>,
 }
 
 impl Meter {
-    /// A meter, and where its samples come out.
+    /// Creates a meter and the receiver for its samples.
     pub fn new() -> (Meter, Samples) {
         let (full_in, full_out) = sync_channel(SAMPLES);
         let (empty_in, empty_out) = sync_channel(SAMPLES);
         for _ in 1..SAMPLES {
-            empty_in.try_send(Box::new(Sample::new())).expect("there is room for all of them");
+            empty_in
+                .try_send(Box::new(Sample::new()))
+                .expect("channel has capacity for all samples");
         }
         let sample = Box::new(Sample::new());
         let meter = Meter { sample, full: full_in, empty: empty_out };
         (meter, Samples { full: full_out, empty: empty_in })
     }
 
-    /// Records the latency of an answered request.
+    /// Records the latency of a completed request.
     #[inline]
     pub fn completed(&mut self, latency_ns: u64) {
         match self.sample.phase {
@@ -116,37 +117,36 @@ impl Meter {
         }
     }
 
-    /// Records an abandoned request. Its wait is a lower bound of its latency.
+    /// Records an abandoned request. The time waited is a lower bound on its latency.
     pub fn abandoned(&mut self, waited_ns: u64) {
         self.sample.latency.saturating_record(waited_ns.max(1));
     }
 
-    /// Payload was sent.
+    /// Counts payload bytes sent.
     #[inline]
     pub fn sent(&mut self, bytes: u64) {
         self.sample.bytes_up += bytes;
     }
 
-    /// Payload came.
+    /// Counts payload bytes received.
     #[inline]
     pub fn received(&mut self, bytes: u64) {
         self.sample.bytes_down += bytes;
     }
 
-    /// A connection with something to do made no progress for this long.
+    /// Records that a connection with pending work made no progress for `gap_ns`.
     #[inline]
     pub fn stalled(&mut self, gap_ns: u64) {
         self.sample.longest_stall_ns = self.sample.longest_stall_ns.max(gap_ns);
     }
 
-    /// The current phase.
     #[inline]
     pub fn phase(&self) -> Phase {
         self.sample.phase
     }
 
-    /// Ends the current step at `at_ns` from the measurement's start, with `open` connections. If
-    /// the other side is late, the step goes on.
+    /// Ends the current step at `at_ns` after the start of the measurement, with `open` connections. If the recorder
+    /// has fallen behind, the step is extended instead.
     pub fn step(&mut self, at_ns: u64, open: u64) {
         if let Ok(next) = self.empty.try_recv() {
             self.submit(at_ns, open, next);
@@ -169,7 +169,7 @@ impl Meter {
         next.phase = self.sample.phase;
         next.at_ns = at_ns;
         let full = std::mem::replace(&mut self.sample, next);
-        // The recorder may be gone.
+        // The recorder may already have exited.
         let _ = self.full.try_send(full);
     }
 }
@@ -194,7 +194,7 @@ mod tests {
             .try_iter()
             .map(|s| (s.phase, s.at_ns, s.span_ns, s.requests, s.bytes_up, s.latency.len()))
             .collect();
-        // Nobody gave samples back, so the last step goes on.
+        // No samples were returned to the meter, so the last step is extended.
         let measured = [(Phase::Measuring, 0, 100, 1, 64, 1), (Phase::Measuring, 100, 50, 0, 0, 0)];
         assert_eq!(steps[1..], measured);
         assert_eq!((steps[0].0, steps[0].5), (Phase::Opening, 0));

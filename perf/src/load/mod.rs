@@ -1,8 +1,8 @@
-//! Loads: what is done on connections, when, and what is measured. Nothing here knows a socket or
-//! a packet; see [`transport`].
+//! Load generation: workloads, their scheduling, and measurement. This module is independent of sockets and packets;
+//! see [`transport`].
 //!
-//! Start reading at [`driver`], the loop of a run, and at [`workload`], which it drives. [`run`]
-//! connects both to a backend and writes the result.
+//! Start reading at [`driver`], the main loop of a run, and at [`workload`], which it drives. [`run`] connects both to
+//! a backend and writes the result.
 
 pub mod context;
 pub mod driver;

@@ -1,5 +1,5 @@
-//! Opens the connections of a run over a ramp. It limits concurrent handshakes to protect the
-//! target's backlog.
+//! Opens the connections of a run during the ramp-up period. Concurrent handshakes are limited to avoid overflowing the
+//! target's listen backlog.
 
 use super::context::Context;
 use super::driver::Plan;
@@ -7,29 +7,29 @@ use super::errors::RunError;
 use super::schedule::Schedule;
 use super::transport::{Index, Transport};
 
-/// Connections begun in one go before the transport is polled again.
+/// Maximum number of connections to start before polling the transport again.
 const BATCH_SIZE: u32 = 64;
 
-/// The progress of the ramp.
+/// State of the ramp-up.
 #[derive(Debug)]
 pub struct Opening {
     total: u32,
     started: u32,
-    /// Handshakes that may be under way.
+    /// Maximum number of concurrent handshakes.
     handshakes: u32,
     pending_handshakes: u32,
     schedule: Option<Schedule>,
 }
 
 impl Opening {
-    /// Opens connections 0 up to `total`, starting at `now_ns`.
+    /// Schedules connections `0..total` to be opened, starting at `now_ns`.
     pub fn new(now_ns: u64, total: u32, plan: Plan) -> Opening {
         let schedule = (plan.ramp_ns > 0)
             .then(|| Schedule::new(now_ns, f64::from(total) * 1e9 / plan.ramp_ns as f64));
         Opening { total, started: 0, handshakes: plan.handshakes, pending_handshakes: 0, schedule }
     }
 
-    /// Starts the connections that are due. Returns when the next one is.
+    /// Starts the connections that are due. Returns the time at which the next one is due.
     pub fn start_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64 {
         for _ in 0..BATCH_SIZE {
             if self.started == self.total
@@ -48,22 +48,22 @@ impl Opening {
         context.now_ns
     }
 
-    /// A handshake succeeded or failed.
+    /// Records that a handshake succeeded or failed.
     pub fn handshake_ended(&mut self) {
         self.pending_handshakes = self.pending_handshakes.saturating_sub(1);
     }
 
-    /// Whether every connection has been opened, or cannot be.
+    /// Returns whether every connection has either opened or failed.
     pub fn is_done(&self) -> bool {
         self.started == self.total && self.pending_handshakes == 0
     }
 
-    /// Whether handshakes are under way.
+    /// Returns whether any handshake is in progress.
     pub fn is_waiting(&self) -> bool {
         self.pending_handshakes > 0
     }
 
-    /// Begins no more, and forgets the handshakes that are under way.
+    /// Stops opening connections and aborts the handshakes in progress.
     pub fn abandon<T: Transport>(&mut self, context: &mut Context<T>) {
         let pending: Vec<Index> = (0..self.started).filter(|i| context.is_pending(*i)).collect();
         for index in pending {

@@ -1,4 +1,4 @@
-//! The line at the bottom of the terminal while a load runs.
+//! The terminal progress bar shown while a workload runs.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -8,37 +8,37 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::load::meter::{Phase, Sample};
 use crate::report::unit::Unit;
 
-/// Steps per second of a bar that shows time.
+/// Resolution of a time-based progress bar.
 const TICKS_PER_SECOND: u64 = 1000;
 
-/// What the end of the bar stands for.
+/// The value at which the progress bar is full.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
-    /// A length of time.
+    /// A fixed duration.
     Time(Duration),
     /// A number of requests.
     Requests(u64),
-    /// The end is unknown.
+    /// The length of the run is not known in advance.
     Unknown,
 }
 
-/// The line.
+/// The progress bar of a run.
 #[derive(Debug)]
 pub struct Progress {
     bar: ProgressBar,
     goal: Goal,
-    /// Connections that are to be opened.
+    /// Number of connections to open.
     connections: u64,
     phase: Cell<Option<Phase>>,
 }
 
 impl Progress {
-    /// A line on standard error, if that is a terminal.
+    /// Creates a progress bar on standard error. It is shown only if standard error is a terminal.
     pub fn new(goal: Goal, connections: u32) -> Progress {
         Progress::with_bar(ProgressBar::no_length(), goal, connections)
     }
 
-    /// Shows nothing.
+    /// Creates a progress bar that is never shown.
     pub fn hidden() -> Progress {
         Progress::with_bar(ProgressBar::hidden(), Goal::Unknown, 0)
     }
@@ -50,7 +50,7 @@ impl Progress {
         progress
     }
 
-    /// Shows a sample; `requests` have been answered in all.
+    /// Updates the bar from a sample. `requests` is the total number of completed requests.
     pub fn show(&self, sample: &Sample, requests: u64) {
         if self.bar.is_hidden() {
             return;
@@ -68,7 +68,7 @@ impl Progress {
         self.bar.set_message(message(sample, end_ns));
     }
 
-    /// Takes the line away.
+    /// Removes the bar from the terminal.
     pub fn finish(&self) {
         self.bar.finish_and_clear();
     }
@@ -87,7 +87,7 @@ impl Progress {
             }
             None => "{spinner} {wide_msg}",
         };
-        let style = ProgressStyle::with_template(template).expect("the template is right");
+        let style = ProgressStyle::with_template(template).expect("progress bar template is valid");
         self.bar.set_style(style.progress_chars("=> "));
     }
 }
@@ -96,8 +96,8 @@ fn message(sample: &Sample, end_ns: u64) -> String {
     let open = Unit::Count.format(sample.open as f64);
     match sample.phase {
         Phase::Opening => return format!("{open} connections open"),
-        Phase::Verifying => return format!("{open} connections have proven to be alive"),
-        Phase::Draining => return "waiting for the last answers".to_owned(),
+        Phase::Verifying => return format!("{open} connections verified"),
+        Phase::Draining => return "waiting for outstanding responses".to_owned(),
         Phase::Measuring => {}
     }
     let seconds = sample.span_ns.max(1) as f64 / 1e9;

@@ -1,5 +1,5 @@
-//! Sums up the samples of a run and shows the progress. A separate thread keeps this work off the
-//! load's thread.
+//! Aggregates the samples of a run and displays progress. This runs on a separate thread to keep the work off the
+//! workload thread.
 
 use std::thread::JoinHandle;
 
@@ -9,38 +9,38 @@ use crate::load::meter::{Phase, Sample, Samples, latency_histogram};
 use crate::load::progress::Progress;
 use crate::result::Interval;
 
-/// Length of a line of the log.
+/// Time span covered by one line of the histogram log.
 const LINE_NS: u64 = 1_000_000_000;
 
-/// All samples of a run together.
+/// The aggregated samples of a run.
 #[derive(Debug)]
 pub struct Recorded {
-    /// The measured time in steps.
+    /// The measurement, divided into steps.
     pub timeline: Vec<Interval>,
-    /// Latencies in nanoseconds, last answers included.
+    /// Latencies in nanoseconds, including responses received while draining.
     pub latency: Histogram<u64>,
-    /// Requests answered in the measured time.
+    /// Number of requests completed during the measurement.
     pub requests: u64,
-    /// Payload sent in it.
+    /// Payload bytes sent during the measurement.
     pub bytes_up: u64,
-    /// Payload received in it.
+    /// Payload bytes received during the measurement.
     pub bytes_down: u64,
-    /// Latencies second by second, if they are wanted.
+    /// Per-second latencies, if a histogram log was requested.
     pub lines: Vec<Line>,
 }
 
-/// Latencies of about a second.
+/// One line of the histogram log, covering about one second.
 #[derive(Debug)]
 pub struct Line {
-    /// Its start, from the measurement's start.
+    /// Start of the interval, relative to the start of the measurement.
     pub at_ns: u64,
-    /// Its length.
+    /// Length of the interval.
     pub span_ns: u64,
     /// The latencies in nanoseconds.
     pub latency: Histogram<u64>,
 }
 
-/// Starts the thread. It returns the totals when the meter is dropped.
+/// Starts the recorder thread, which returns the totals once the meter is dropped.
 pub fn start(samples: Samples, progress: Progress, with_lines: bool) -> JoinHandle<Recorded> {
     std::thread::spawn(move || record(&samples, &progress, with_lines))
 }
@@ -61,7 +61,7 @@ fn record(samples: &Samples, progress: &Progress, with_lines: bool) -> Recorded 
         }
         progress.show(&sample, recorded.requests);
         sample.clear();
-        // The meter may be gone already.
+        // The meter may already have been dropped.
         let _ = samples.empty.send(sample);
     }
     progress.finish();
@@ -73,18 +73,18 @@ impl Recorded {
         let end_ns = sample.at_ns + sample.span_ns;
         if self.lines.last().is_none_or(|line| sample.at_ns >= line.at_ns + LINE_NS) {
             // There may be many lines, so each histogram grows only as needed.
-            let latency = Histogram::new(3).expect("3 digits are possible");
+            let latency = Histogram::new(3).expect("3 significant digits is a valid precision");
             self.lines.push(Line { at_ns: sample.at_ns, span_ns: 0, latency });
         }
         if let Some(line) = self.lines.last_mut() {
             line.span_ns = end_ns - line.at_ns;
-            line.latency.add(&sample.latency).expect("it grows as needed");
+            line.latency.add(&sample.latency).expect("histogram resizes automatically");
         }
     }
 
     fn add(&mut self, sample: &Sample) {
         if matches!(sample.phase, Phase::Measuring | Phase::Draining) {
-            self.latency.add(&sample.latency).expect("both have the same bounds");
+            self.latency.add(&sample.latency).expect("histograms have the same bounds");
         }
         if sample.phase != Phase::Measuring {
             return;
@@ -126,7 +126,7 @@ mod tests {
             meter.completed(1000 * step);
             meter.sent(64);
             meter.received(64);
-            // Unlike `step`, this waits for the other side.
+            // Unlike `step`, `enter` waits for the recorder.
             meter.enter(Phase::Measuring, step * 100_000_000, step * 100_000_000, 2);
         }
         meter.stalled(5_000_000);

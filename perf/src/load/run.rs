@@ -1,4 +1,4 @@
-//! Runs a load from its command line to its result.
+//! Runs a workload: sets it up from the command line, executes it, and writes the result.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -27,29 +27,29 @@ use crate::report::{self, Outputs, summary};
 use crate::result::machine::Machine;
 use crate::result::{Connections, LatencySummary, Mark, RunResult, SCHEMA, StallSummary};
 
-/// Runs the load of a sub-command.
+/// Runs the workload of a subcommand.
 ///
 /// # Errors
-/// The usage is wrong, or this machine lacks a resource.
+/// Fails if the options are invalid or the host lacks a required resource.
 pub fn without_fault(command: Command) -> anyhow::Result<ExitCode> {
-    let job = Job::new(command)?.context("this is no load")?;
+    let job = Job::new(command)?.context("the subcommand is not a workload")?;
     execute(job, &mut NoFault, false)
 }
 
-/// Runs the load that follows `failover`, and harms its server.
+/// Runs the workload given to `failover` and injects the fault while it runs.
 ///
 /// # Errors
-/// The usage is wrong, this machine lacks a resource, or the command fails.
+/// Fails if the options are invalid, the host lacks a required resource, or the fault command fails.
 pub fn with_fault(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let name = "holdfast-perf failover --".to_owned();
     let cli = Cli::try_parse_from([name].iter().chain(&args.load)).unwrap_or_else(|e| e.exit());
     let Some(job) = Job::new(cli.command)? else {
-        bail!("failover runs one of the loads rpc, bulk, crr and idle");
+        bail!("invalid workload for failover: expected rpc, bulk, crr or idle");
     };
     if let Some(duration_ns) = job.plan.duration_ns {
         ensure!(
             args.at.as_nanos() < u128::from(duration_ns),
-            "the command would be run at {} s, when the load is over: it lasts {} s",
+            "cannot run the command at {} s: the workload ends after {} s",
             args.at.as_secs_f64(),
             duration_ns as f64 / 1e9
         );
@@ -69,7 +69,7 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
         true => Progress::hidden(),
         false => Progress::new(job.goal, job.connections),
     };
-    // Before a backend binds this thread to a core, which its children would inherit.
+    // Start the recorder before the backend pins this thread, since new threads inherit the CPU affinity.
     let recorder = recorder::start(samples, progress, job.common.output.hlog.is_some());
     let session = Session { plan: job.plan, meter, interrupted: &interrupted, control };
     let (target, backend, count) = (job.common.target, &job.common.backend, job.connections);
@@ -78,7 +78,7 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
     } else {
         session.run_any(engine::start(backend, target, count)?, job.load)
     };
-    let Ok(recorded) = recorder.join() else { bail!("the recorder's thread panicked") };
+    let Ok(recorded) = recorder.join() else { bail!("the recorder thread panicked") };
     let Measured { outcome, backend, local_endpoints } = measured;
     let warnings = warnings(&outcome, &local_endpoints);
     let transport_failed = matches!(outcome.stop_reason, Some(StopReason::TransportFailed(_)));
@@ -104,14 +104,14 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
     })
 }
 
-/// A flag that SIGINT and SIGTERM set. A second signal ends the process at once.
+/// Returns a flag that is set on SIGINT or SIGTERM. A second signal terminates the process immediately.
 fn interrupt_flag() -> anyhow::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         let code = 128 + signal;
         signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&flag))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&flag)))
-            .context("cannot handle signals")?;
+            .context("cannot install signal handlers")?;
     }
     Ok(flag)
 }
@@ -197,27 +197,27 @@ fn result(
     })
 }
 
-/// What the user should know beside the result.
+/// Returns the warnings to show alongside the result.
 fn warnings(outcome: &Outcome, local_endpoints: &str) -> Vec<String> {
     let mut warnings = outcome.warnings.clone();
     warnings.extend(match &outcome.stop_reason {
         None => None,
-        Some(StopReason::Interrupted) => Some("interrupted: these are the results so far".to_owned()),
+        Some(StopReason::Interrupted) => Some("run interrupted; results are partial".to_owned()),
         Some(StopReason::NoConnection) if outcome.counts.opened == 0 => {
             Some("no connection could be opened".to_owned())
         }
         Some(StopReason::NoConnection) => {
-            Some("no connection was left: these are the results until then".to_owned())
+            Some("all connections were lost; results are partial".to_owned())
         }
         Some(StopReason::Timeout) => {
-            Some("the target went silent: these are the results until it was given up".to_owned())
+            Some("the target stopped responding; results are partial".to_owned())
         }
         Some(StopReason::Exhausted(Failure::NoPorts)) => Some(format!(
-            "local addresses and ports are used up ({local_endpoints}): these are the results so far"
+            "ran out of local addresses and ports ({local_endpoints}); results are partial"
         )),
-        Some(StopReason::Exhausted(failure)) => Some(format!("{failure}: these are the results so far")),
+        Some(StopReason::Exhausted(failure)) => Some(format!("{failure}; results are partial")),
         Some(StopReason::TransportFailed(error)) => {
-            Some(format!("the backend failed: {error:#}; these are the results so far"))
+            Some(format!("the transport failed: {error:#}; results are partial"))
         }
     });
     warnings
@@ -227,7 +227,7 @@ fn is_standard_output(path: &Path) -> bool {
     path.as_os_str() == OsStr::new("-")
 }
 
-/// Checks the output folders before the run, so that no result is lost.
+/// Checks before the run that the output directories exist, so that no result is lost.
 fn check_outputs(output: &OutputArgs) -> anyhow::Result<()> {
     for path in [&output.json, &output.hlog, &output.plot, &output.html].into_iter().flatten() {
         let directory = match path.parent() {
@@ -236,7 +236,7 @@ fn check_outputs(output: &OutputArgs) -> anyhow::Result<()> {
         };
         ensure!(
             is_standard_output(path) || directory.is_dir(),
-            "cannot write {}: there is no directory {}",
+            "cannot write {}: directory {} does not exist",
             path.display(),
             directory.display()
         );
@@ -271,7 +271,7 @@ fn output(
     if let Some(path) = &output.hlog {
         match recorded.lines.is_empty() {
             true => eprintln!(
-                "holdfast-perf: no latency was measured, so {} is not written",
+                "holdfast-perf: skipped writing {}: no latency was measured",
                 path.display()
             ),
             false => report::write_hlog(path, log_entries(result, recorded))?,

@@ -1,6 +1,6 @@
-//! When requests are due.
+//! Send schedule for open-loop workloads.
 
-/// Even intervals: the `k`-th request is due at `start + k / rate`, regardless of earlier ones.
+/// A fixed-rate schedule: request `k` is due at `start + k / rate`, regardless of earlier requests.
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
     start_ns: u64,
@@ -8,15 +8,15 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// From `start_ns` on, `rate` a second.
+    /// Creates a schedule of `rate` requests per second, starting at `start_ns`.
     pub fn new(start_ns: u64, rate: f64) -> Schedule {
         Schedule { start_ns, interval_ns: 1e9 / rate }
     }
 
-    /// When the `k`-th is due, from 0.
+    /// Returns the time at which request `k` is due, counting from 0.
     #[inline]
     pub fn due_ns(&self, k: u64) -> u64 {
-        // Exact to the nanosecond for 100 days, since a f64 has 53 bits of precision.
+        // An f64 has 53 bits of precision, so the result is accurate to the nanosecond for 100 days.
         self.start_ns.saturating_add((k as f64 * self.interval_ns) as u64)
     }
 }

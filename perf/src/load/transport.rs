@@ -1,31 +1,31 @@
-//! The interface between a load and its backend.
+//! The interface between a workload and its backend.
 //!
-//! A transport has many connections to one target, and one thread polls it. It also supplies the
-//! time, so tests can simulate both connections and clock.
+//! A transport manages many connections to one target and is polled by a single thread. It also provides the clock, so
+//! tests can simulate both connections and time.
 
 use std::fmt;
 
 use engine::buffer::pattern;
 
-/// A connection's number, chosen by the caller: small, dense, and reused after its end.
+/// A connection index, chosen by the caller. Indices are small and dense, and are reused after a connection closes.
 pub type Index = u32;
 
-/// Why a connection broke or could not be opened.
+/// The reason that a connection failed or could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Failure {
-    /// The peer sent RST to an open connection.
+    /// The peer reset an established connection.
     Reset,
-    /// The peer sent RST to a SYN: nothing listens there.
+    /// The peer responded to the SYN with a RST because nothing is listening.
     Refused,
-    /// The peer's TCP stopped answering and ours gave up.
+    /// The peer stopped responding and the local TCP timed out.
     TimedOut,
-    /// No way to the target: no route, or nobody answers ARP.
+    /// There is no route to the target, or ARP resolution failed.
     Unreachable,
-    /// Every local address and port that may be used is in use for this target.
+    /// All permitted local addresses and ports are in use for this target.
     NoPorts,
-    /// The transport has no room for another connection, or no memory.
+    /// The transport has reached its connection limit or is out of memory.
     NoCapacity,
-    /// Any other error of the kernel, as an errno.
+    /// Any other kernel error, as an errno value.
     System(i32),
 }
 
@@ -33,11 +33,11 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Failure::Reset => "reset by the peer",
-            Failure::Refused => "refused: nothing listens at the target",
-            Failure::TimedOut => "the peer's TCP stopped answering",
+            Failure::Refused => "connection refused by the target",
+            Failure::TimedOut => "connection timed out",
             Failure::Unreachable => "the target is unreachable",
-            Failure::NoPorts => "every local address and port is in use",
-            Failure::NoCapacity => "no room for another connection",
+            Failure::NoPorts => "all local addresses and ports are in use",
+            Failure::NoCapacity => "connection limit reached or out of memory",
             Failure::System(errno) => {
                 return write!(f, "{}", std::io::Error::from_raw_os_error(*errno));
             }
@@ -45,31 +45,31 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The set of a connection's events since the last poll.
+/// The set of events on a connection since the last poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Events(u8);
 
 impl Events {
-    /// Nothing.
+    /// The empty set.
     pub const NONE: Events = Events(0);
-    /// The handshake is complete: the connection can be read and written.
+    /// The handshake is complete, so the connection can be read and written.
     pub const OPENED: Events = Events(1);
-    /// Bytes are ready to read. Repeats as long as some are left.
+    /// Data is ready to read. The event repeats as long as unread data remains.
     pub const READABLE: Events = Events(2);
-    /// There is room again after a write that was cut short.
+    /// The send buffer has space again after a partial write.
     pub const WRITABLE: Events = Events(4);
-    /// The peer sent FIN, and every byte before it has come (perhaps not yet been read).
+    /// The peer's FIN and all preceding data have arrived. Some of the data may still be unread.
     pub const PEER_CLOSED: Events = Events(8);
-    /// The connection is over; see [`Notice::failure`]. Its index is free.
+    /// The connection has closed and its index is free. See [`Notice::failure`].
     pub const CLOSED: Events = Events(16);
 
-    /// Whether any of `other` is in the set.
+    /// Returns whether the set contains any of the events in `other`.
     #[inline]
     pub fn has(self, other: Events) -> bool {
         self.0 & other.0 != 0
     }
 
-    /// The set with `other` in it.
+    /// Returns the union of this set and `other`.
     #[inline]
     #[must_use]
     pub fn and(self, other: Events) -> Events {
@@ -77,35 +77,32 @@ impl Events {
     }
 }
 
-/// Events of one connection.
+/// A notification of events on one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Notice {
-    /// The connection.
     pub index: Index,
-    /// What happened.
     pub events: Events,
-    /// With [`Events::CLOSED`]: the reason, unless both sides closed cleanly.
+    /// The cause of an [`Events::CLOSED`] event, or `None` if both sides closed cleanly.
     pub failure: Option<Failure>,
 }
 
-/// One open connection.
+/// A handle to an open connection.
 pub trait Stream {
-    /// Consumes received bytes in order, without a copy where possible, and returns their number.
-    /// For fairness it may leave some; the next poll then reports [`Events::READABLE`] again.
+    /// Passes received data to `sink` in order, without copying where possible, and returns the number of bytes. For
+    /// fairness, some data may be left unread; the next poll then reports [`Events::READABLE`] again.
     fn read(&mut self, sink: impl FnMut(&[u8])) -> usize;
 
-    /// Puts bytes into the send buffer, and returns how many fit. After a short write a poll
-    /// reports [`Events::WRITABLE`] when there is room. The bytes leave with the next poll at the
-    /// latest.
+    /// Appends `bytes` to the send buffer and returns how many were accepted. After a partial write, a poll reports
+    /// [`Events::WRITABLE`] once there is space. The data is sent no later than the next poll.
     fn write(&mut self, bytes: &[u8]) -> usize;
 
-    /// Like `write`, of `len` bytes of the [`pattern`] from position `offset` on, for transports
-    /// that can do so by reference. Returns how many it took.
+    /// Like `write`, but writes `len` bytes of the [`pattern`] starting at `offset`. Some transports can do this
+    /// without copying. Returns the number of bytes accepted.
     fn write_pattern(&mut self, offset: u64, len: u64) -> u64 {
         self.write_pattern_through(&mut [0; 4096], offset, len)
     }
 
-    /// Like `write_pattern`, but copies through the buffer `scratch`.
+    /// Like `write_pattern`, but copies the data through `scratch`.
     fn write_pattern_through(&mut self, scratch: &mut [u8], offset: u64, len: u64) -> u64 {
         let mut written = 0;
         while written < len {
@@ -120,58 +117,57 @@ pub trait Stream {
         written
     }
 
-    /// Bytes written that the peer's TCP has not acknowledged yet.
+    /// Returns the number of written bytes that the peer has not acknowledged yet.
     fn unacknowledged(&self) -> u64;
 
-    /// Sends FIN after the written bytes. Reading continues until the peer's FIN ends the
-    /// connection. The transport handles TIME-WAIT.
+    /// Sends a FIN after the written data. Reading can continue until the peer's FIN closes the connection. The
+    /// transport handles TIME-WAIT.
     fn shut_down(&mut self);
 
-    /// Sends RST and forgets the connection at once: no event follows, its index is free.
+    /// Sends a RST and removes the connection immediately. No further events are reported, and the index is free.
     fn abort(&mut self);
 }
 
-/// Carries the connections of a run.
+/// Provides the connections of a run.
 pub trait Transport {
-    /// An open connection of it.
+    /// A handle to an open connection.
     type Stream<'a>: Stream
     where
         Self: 'a;
 
-    /// Nanoseconds since some moment before the run. Cheap: may be read once in each `poll`, if
-    /// that is done often.
+    /// Returns the time in nanoseconds since an arbitrary point before the run. This must be cheap, so a transport that
+    /// is polled frequently may read its clock only once per `poll`.
     fn now_ns(&self) -> u64;
 
-    /// Whether written bytes leave with the next poll. If not, more would only queue up.
+    /// Returns whether newly written data would be sent by the next poll. If not, further writes would only queue up.
     fn can_send(&self) -> bool {
         true
     }
 
-    /// Starts a connection to the target from an address and port of the transport's choice. A
-    /// later poll reports [`Events::OPENED`] or [`Events::CLOSED`].
+    /// Starts a connection to the target from an address and port that the transport selects. A later poll reports
+    /// [`Events::OPENED`] or [`Events::CLOSED`].
     ///
     /// # Errors
-    /// It could not even begin; the index stays free.
+    /// Fails if the connection attempt could not be started. The index remains free.
     fn open(&mut self, index: Index) -> Result<(), Failure>;
 
-    /// A connection that was opened and is not over yet; before OPENED it can only be aborted.
+    /// Returns a handle to a connection that has not closed yet. Before [`Events::OPENED`], it can only be aborted.
     fn stream(&mut self, index: Index) -> Option<Self::Stream<'_>>;
 
-    /// Moves packets, and adds to `notices` what happened: at most one notice of each connection.
-    /// Returns as soon as something happened; else at `until_ns` at the latest, by spinning or
-    /// sleeping, or when a signal came.
+    /// Sends and receives packets, and appends at most one notice per connection to `notices`. Spins or sleeps until an
+    /// event occurs, a signal arrives, or `until_ns` is reached.
     ///
     /// # Errors
-    /// The whole transport has failed.
+    /// Returns an error if the transport itself has failed.
     fn poll(&mut self, until_ns: u64, notices: &mut Vec<Notice>) -> anyhow::Result<()>;
 
-    /// Its name: `kernel`, `memif`, ...
+    /// Returns the name of the transport, such as `kernel` or `memif`.
     fn name(&self) -> &str;
 
-    /// Describes the local ends for messages: "10.0.0.2, ports 1024-65535: 64512 connections".
+    /// Describes the local endpoints for use in messages, such as "10.0.0.2, ports 1024-65535: 64512 connections".
     fn local_endpoints(&self) -> String;
 
-    /// Events that may have distorted the measurement, such as dropped packets.
+    /// Returns warnings about events that may have distorted the measurement, such as dropped packets.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }

@@ -1,13 +1,13 @@
-//! The bytes that travel: the documented pattern of the stream service, and noise from a seed. Any
-//! piece of either can be made or verified by its position alone.
+//! Payload generation and verification: the stream service's documented pattern, and seeded pseudorandom data. Any
+//! range of either can be generated or verified from its position alone.
 
 use engine::buffer::pattern;
 
-/// The position of the first wrong byte.
+/// The position of the first byte that differs from the expected data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mismatch(pub u64);
 
-/// Verifies that `bytes` are the pattern from position `at` on.
+/// Verifies that `bytes` match the pattern starting at position `at`.
 pub fn verify_pattern(at: u64, bytes: &[u8]) -> Result<(), Mismatch> {
     match pattern::matching(at, bytes) {
         all if all == bytes.len() => Ok(()),
@@ -23,21 +23,21 @@ fn compare(at: u64, bytes: &[u8], expected: &[u8]) -> Result<(), Mismatch> {
     Err(Mismatch(at.wrapping_add(same as u64)))
 }
 
-/// Random bytes from a seed.
+/// A seeded pseudorandom byte stream.
 #[derive(Debug, Clone, Copy)]
 pub struct Noise {
     seed: u64,
 }
 
 impl Noise {
-    /// Noise of one connection.
+    /// Creates the stream for one connection.
     pub fn new(seed: u64, connection: u32) -> Noise {
         Noise { seed: mix(seed ^ (u64::from(connection) << 32)) }
     }
 
-    /// Fills `out` with the bytes from position `at` on.
+    /// Fills `out` with the bytes starting at position `at`.
     pub fn fill(&self, at: u64, out: &mut [u8]) {
-        let skip = usize::try_from(at % 8).expect("less than 8");
+        let skip = usize::try_from(at % 8).expect("remainder is less than 8");
         let (first, rest) = out.split_at_mut(out.len().min((8 - skip) % 8));
         if !first.is_empty() {
             first.copy_from_slice(&self.word(at / 8)[skip..skip + first.len()]);
@@ -48,7 +48,7 @@ impl Noise {
         }
     }
 
-    /// Verifies that `bytes` are the noise from position `at` on.
+    /// Verifies that `bytes` match the stream starting at position `at`.
     pub fn verify(&self, at: u64, bytes: &[u8]) -> Result<(), Mismatch> {
         let mut expected = [0; 4096];
         let mut at = at;
@@ -66,7 +66,7 @@ impl Noise {
     }
 }
 
-/// The finalizer of SplitMix64: every bit of the input stirs every bit of the output.
+/// The SplitMix64 finalizer. Every input bit affects every output bit.
 fn mix(mut word: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -95,7 +95,7 @@ mod tests {
             for len in 0..30 {
                 let mut chunk = vec![0; len];
                 noise.fill(at as u64, &mut chunk);
-                assert_eq!(chunk, whole[at..at + len], "{len} bytes at {at}");
+                assert_eq!(chunk, whole[at..at + len], "{len} bytes at offset {at}");
             }
         }
         assert_eq!(noise.verify(3, &whole[3..]), Ok(()));

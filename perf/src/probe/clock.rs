@@ -1,8 +1,8 @@
-//! Time in microseconds since the run's start.
+//! Time in microseconds since the start of the run.
 
 use std::time::{Duration, Instant, SystemTime};
 
-/// Measures time since its start, and converts that to Unix time.
+/// Measures elapsed time and converts it to Unix time.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: Instant,
@@ -10,24 +10,24 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that starts now.
+    /// Starts a clock at the current time.
     pub fn start() -> Clock {
         let unix = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         Clock { start: Instant::now(), unix_start_us: micros(unix.unwrap_or(Duration::ZERO)) }
     }
 
-    /// Microseconds since the start.
+    /// Returns the microseconds elapsed since the start.
     pub fn now_us(&self) -> u64 {
         micros(self.start.elapsed())
     }
 
-    /// Unix time, in microseconds, of a moment of this clock.
+    /// Converts a time on this clock to Unix time in microseconds.
     pub fn unix_us(&self, at_us: u64) -> u64 {
         self.unix_start_us + at_us
     }
 }
 
-/// A duration in whole microseconds.
+/// Converts a duration to whole microseconds.
 pub fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

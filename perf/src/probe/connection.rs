@@ -1,4 +1,4 @@
-//! One non-blocking connection of the kernel's TCP, and what became of it.
+//! A non-blocking kernel TCP connection and its outcome.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -11,26 +11,26 @@ use crate::probe::bytes::Mismatch;
 use crate::probe::stall::Stall;
 use crate::system;
 
-/// Why a connection failed.
+/// The reason that a connection failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// The peer sent RST.
+    /// The peer sent a RST.
     Reset,
-    /// A byte is wrong.
+    /// A received byte differs from the expected value.
     Data(Mismatch),
-    /// The peer sent FIN while bytes were still due.
+    /// The peer sent a FIN while more data was expected.
     EarlyFin {
-        /// Bytes that came.
+        /// Number of bytes received.
         at: u64,
     },
-    /// More bytes came than were due.
+    /// More data was received than expected.
     ExcessData {
-        /// Bytes that were due.
+        /// Number of bytes expected.
         at: u64,
     },
-    /// It had not done its work when the run was over.
+    /// The connection had not finished when the run ended.
     Unfinished,
-    /// Any other error of the system.
+    /// Any other system error.
     System(String),
 }
 
@@ -39,8 +39,8 @@ impl fmt::Display for Failure {
         match self {
             Failure::Reset => f.write_str("reset by the peer"),
             Failure::Data(Mismatch(at)) => write!(f, "wrong byte at position {at}"),
-            Failure::EarlyFin { at } => write!(f, "FIN after {at} bytes, more were due"),
-            Failure::ExcessData { at } => write!(f, "more than the {at} bytes that were due"),
+            Failure::EarlyFin { at } => write!(f, "unexpected FIN after {at} bytes"),
+            Failure::ExcessData { at } => write!(f, "received more than the expected {at} bytes"),
             Failure::Unfinished => f.write_str("not finished in time"),
             Failure::System(text) => f.write_str(text),
         }
@@ -55,41 +55,41 @@ enum Phase {
     Closed,
 }
 
-/// A connection from before its SYN until after its end.
+/// A connection over its whole lifetime, from before the SYN until after it closes.
 #[derive(Debug)]
 pub struct Connection {
     target: SocketAddr,
     phase: Phase,
-    /// What there is to report.
+    /// The measurements to report.
     pub record: Record,
 }
 
 /// The measurements of a connection or a pipe.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// Bytes that arrived where they should.
+    /// Number of bytes verified, or acknowledged by the peer.
     pub bytes: u64,
-    /// Its pauses.
+    /// Tracks periods without progress.
     pub stall: Stall,
-    /// Our end, once there is one.
+    /// The local address, once the connection is established.
     pub local: Option<SocketAddr>,
-    /// When it was opened, microseconds of the run's clock.
+    /// Time at which the connection was opened, in microseconds since the start of the run.
     pub opened_us: Option<u64>,
-    /// When it was over.
+    /// Time at which the connection ended.
     pub ended_us: Option<u64>,
-    /// What went wrong, if anything.
+    /// The reason for the failure, if any.
     pub failure: Option<Failure>,
 }
 
 impl Connection {
-    /// A connection that is not open yet.
+    /// Creates a connection without opening it.
     pub fn new(target: SocketAddr) -> Connection {
         Connection { target, phase: Phase::New, record: Record::default() }
     }
 
-    /// Sends the SYN. `receive_buffer` fixes the receive buffer's size in bytes.
+    /// Sends the SYN. If `receive_buffer` is set, fixes the receive buffer at that many bytes.
     pub fn open(&mut self, now_us: u64, receive_buffer: Option<usize>) {
-        assert!(matches!(self.phase, Phase::New), "a connection is opened once");
+        assert!(matches!(self.phase, Phase::New), "connection must be opened only once");
         let prepare = |fd: &OwnedFd| {
             receive_buffer.map_or(Ok(()), |bytes| sockopt::set_socket_recv_buffer_size(fd, bytes))
         };
@@ -102,7 +102,7 @@ impl Connection {
         }
     }
 
-    /// Whether the connection is established. Checks a pending handshake.
+    /// Returns whether the connection is established, first checking whether a pending handshake has completed.
     pub fn is_open(&mut self, now_us: u64) -> bool {
         if let Phase::Connecting(stream) = &self.phase {
             match check_connected(stream) {
@@ -112,7 +112,7 @@ impl Connection {
                     let Phase::Connecting(stream) =
                         std::mem::replace(&mut self.phase, Phase::Closed)
                     else {
-                        unreachable!("it was connecting a moment ago");
+                        unreachable!("phase was checked to be Connecting");
                     };
                     self.phase = Phase::Open(stream);
                 }
@@ -122,27 +122,27 @@ impl Connection {
         matches!(self.phase, Phase::Open(_))
     }
 
-    /// Whether it has not been opened yet.
+    /// Returns whether the connection has not been started yet.
     pub fn is_new(&self) -> bool {
         matches!(self.phase, Phase::New)
     }
 
-    /// Whether the SYN is not answered yet.
+    /// Returns whether the handshake is in progress.
     pub fn is_connecting(&self) -> bool {
         matches!(self.phase, Phase::Connecting(_))
     }
 
-    /// Whether nothing will happen any more.
+    /// Returns whether the connection has finished or failed.
     pub fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed)
     }
 
-    /// Whether the run ended before the connection was due.
+    /// Returns whether the run ended before the connection was due to open.
     pub fn was_never_used(&self) -> bool {
         self.is_closed() && self.record.opened_us.is_none() && self.record.failure.is_none()
     }
 
-    /// Both addresses of an open connection.
+    /// Returns the local and remote addresses of an open connection.
     pub fn endpoints(&self) -> Option<(SocketAddr, SocketAddr)> {
         match self.phase {
             Phase::Open(_) => self.record.local.map(|local| (local, self.target)),
@@ -150,8 +150,8 @@ impl Connection {
         }
     }
 
-    /// Reads once, and has `verify` check the bytes at their position. Returns how many arrived, if
-    /// any did and all are right. A FIN ends the connection: as a failure, unless `expects_fin`.
+    /// Reads once and passes the data and its position to `verify`. Returns the number of bytes if any arrived and all
+    /// are correct. A FIN closes the connection, and counts as a failure unless `expects_fin` is true.
     pub fn receive(
         &mut self,
         now_us: u64,
@@ -178,32 +178,32 @@ impl Connection {
         }
     }
 
-    /// Reads once. `Some(0)` is the peer's FIN; `None`: nothing waits, or the connection is over.
+    /// Reads once. Returns `Some(0)` on a FIN, and `None` if no data is available or the connection is closed.
     pub fn read(&mut self, now_us: u64, into: &mut [u8]) -> Option<usize> {
         self.transfer(now_us, |mut stream| stream.read(into))
     }
 
-    /// Writes what the socket takes; 0 if it takes nothing now, or is over.
+    /// Returns the number of bytes that the socket accepted, which is 0 if it would block or the connection is closed.
     pub fn write(&mut self, now_us: u64, bytes: &[u8]) -> usize {
         self.transfer(now_us, |mut stream| stream.write(bytes)).unwrap_or(0)
     }
 
-    /// Sends FIN; reading goes on.
+    /// Sends a FIN. The connection remains readable.
     pub fn shut_down(&mut self, now_us: u64) {
         self.transfer(now_us, |stream| stream.shutdown(Shutdown::Write));
     }
 
-    /// The work is done.
+    /// Closes the connection and marks it as successful.
     pub fn finish(&mut self, now_us: u64) {
         self.end(now_us, None);
     }
 
-    /// The work cannot be done.
+    /// Closes the connection and marks it as failed.
     pub fn fail(&mut self, now_us: u64, failure: Failure) {
         self.end(now_us, Some(failure));
     }
 
-    /// Fails with the error that the socket holds, if it holds one.
+    /// Fails the connection if the socket has a pending error.
     pub fn check_error(&mut self, now_us: u64) {
         let error = self.fd().map(sockopt::socket_error);
         if let Some(Ok(Err(error))) = error {
@@ -211,7 +211,7 @@ impl Connection {
         }
     }
 
-    /// For the event loop.
+    /// Returns the socket's file descriptor, for registration with the event loop.
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
         match &self.phase {
             Phase::Connecting(stream) | Phase::Open(stream) => Some(stream.as_fd()),
@@ -260,7 +260,7 @@ impl Connection {
     }
 }
 
-/// Our address, once the handshake is complete.
+/// Returns the local address once the handshake is complete.
 fn check_connected(stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
     if let Some(error) = stream.take_error()? {
         return Err(error);

@@ -1,5 +1,5 @@
-//! The loop over all connections of a run: waits for sockets and for due times, and lets clients
-//! advance. Bounded by deadlines whatever the peers do.
+//! The event loop for all connections of a run. Waits for socket events and timers, and advances the clients. Deadlines
+//! bound the run regardless of how the peers behave.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -16,22 +16,22 @@ use crate::probe::clock::Clock;
 use crate::probe::connection::{Connection, Failure};
 use crate::system::timespec;
 
-/// Interval between two checks for the file that ends a run.
+/// Interval between checks for the file that ends a run.
 const FILE_CHECK_US: u64 = 5_000;
-/// Time between two lines of live output.
+/// Interval between lines of live output.
 const LIVE_US: u64 = 200_000;
-/// Events taken from the kernel at once.
+/// Maximum number of events per `epoll_wait` call.
 const MAX_EVENTS: usize = 1024;
 
 /// The options and deadlines of a run.
 #[derive(Debug)]
 pub struct Plan {
     pub common: Common,
-    /// Clients stop after this long, or when `--until-file` appears.
+    /// Clients stop after this long, or when the file given by `--until-file` appears.
     pub duration_us: u64,
-    /// A connection fails if it is still open this long after the stop.
+    /// A connection fails if it is still open this long after the run stops.
     pub grace_us: u64,
-    /// File to create when every connection was answered.
+    /// File to create once every connection has received its first echo.
     pub ready_file: Option<PathBuf>,
 }
 
@@ -40,26 +40,26 @@ struct Loop<'a, C> {
     clients: &'a mut [(C, Connection)],
     shared: &'a mut SharedState,
     clock: Clock,
-    /// The loop's own notes on each client.
+    /// The loop's bookkeeping for each client.
     slots: Vec<Slot>,
     timers: BinaryHeap<Reverse<(u64, usize)>>,
-    /// Clients that are not over.
+    /// Number of clients whose connections have not closed yet.
     active: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Slot {
-    /// What the kernel was asked to watch.
+    /// Events registered with epoll.
     watched: EventFlags,
-    /// The timer that counts; others of this client in the heap are out of date.
+    /// Deadline of the current timer. Any other heap entries for this client are stale.
     scheduled_us: Option<u64>,
     is_closed: bool,
 }
 
-/// Runs the clients to their end.
+/// Runs the clients to completion.
 ///
 /// # Errors
-/// A system call of the loop itself fails. A connection's errors go into its record.
+/// Fails if one of the loop's own system calls fails. Connection errors are stored in each connection's record.
 pub fn run<C: Client>(
     clients: &mut [(C, Connection)],
     shared: &mut SharedState,
@@ -127,12 +127,12 @@ impl<C: Client> Loop<'_, C> {
         self.shared.ready as usize == self.clients.len()
     }
 
-    /// Waits for sockets until `wake_us` or the next timer, and lets those advance that are ready.
+    /// Waits for socket events until `wake_us` or the next timer, and advances the clients that are ready.
     fn wait(&mut self, wake_us: u64, events: &mut Vec<epoll::Event>) -> io::Result<()> {
         let next_timer_us = self.timers.peek().map_or(u64::MAX, |Reverse((due_us, _))| *due_us);
         let timeout_us = wake_us.min(next_timer_us).saturating_sub(self.clock.now_us());
         let timeout = timespec(Duration::from_micros(timeout_us));
-        // epoll counts in milliseconds; poll keeps the due time of a message to the microsecond.
+        // epoll timeouts have millisecond resolution, so use poll to wake up with microsecond precision.
         let mut ready = [PollFd::new(&self.epoll, PollFlags::IN)];
         match poll(&mut ready, Some(&timeout)) {
             Ok(0) | Err(rustix::io::Errno::INTR) => return Ok(()),
@@ -147,7 +147,7 @@ impl<C: Client> Loop<'_, C> {
         )?;
         for event in events.iter() {
             let (data, flags) = (event.data, event.flags);
-            let index = usize::try_from(data.u64()).expect("an index of ours");
+            let index = usize::try_from(data.u64()).expect("epoll data is a client index");
             self.advance(index)?;
             if flags.contains(EventFlags::ERR) {
                 let now_us = self.clock.now_us();
@@ -209,12 +209,12 @@ impl<C: Client> Loop<'_, C> {
         }
     }
 
-    /// Brings what is watched and scheduled for a client in line with what it wants now.
+    /// Updates a client's epoll registration and timer to match its current state.
     fn update_registration(&mut self, index: usize) -> io::Result<()> {
         let (client, connection) = &self.clients[index];
         let slot = &mut self.slots[index];
         if connection.is_closed() {
-            // Its socket is closed, which took it out of the epoll set.
+            // Closing the socket has already removed it from the epoll set.
             self.active -= usize::from(!slot.is_closed);
             slot.is_closed = true;
             return Ok(());
@@ -227,7 +227,7 @@ impl<C: Client> Loop<'_, C> {
             match (before.is_empty(), wanted.is_empty()) {
                 (true, _) => epoll::add(&self.epoll, fd, data, wanted)?,
                 (false, false) => epoll::modify(&self.epoll, fd, data, wanted)?,
-                // A half-closed connection reports its hang-up for ever, asked or not.
+                // Deregister the socket, since epoll keeps reporting a hang-up even if no events are requested.
                 (false, true) => epoll::delete(&self.epoll, fd)?,
             }
             slot.watched = wanted;
@@ -251,7 +251,7 @@ fn wanted_events<C: Client>(client: &C) -> EventFlags {
     flags
 }
 
-/// The progress lines of `--live`.
+/// State for the progress lines printed by `--live`.
 #[derive(Debug, Default)]
 struct Live {
     next_us: u64,
@@ -260,7 +260,7 @@ struct Live {
 }
 
 impl Live {
-    /// Prints a line if one is due. Returns the time of the next.
+    /// Prints a line if one is due. Returns the time at which the next line is due.
     fn print_when_due<C: Client>(&mut self, now_us: u64, clients: &[(C, Connection)]) -> u64 {
         if now_us >= self.next_us {
             let connections = || clients.iter().map(|(_, connection)| connection);

@@ -3,16 +3,16 @@
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-/// Upper bound of the latency histogram: 10 minutes.
+/// Upper bound of the latency histogram (10 minutes).
 const MAX_US: u64 = 600_000_000;
 
-/// Latencies in microseconds with three significant digits.
+/// Latencies in microseconds, with three significant digits.
 #[derive(Debug)]
 pub struct Latency {
     histogram: Histogram<u64>,
 }
 
-/// Latency figures of a verdict, in microseconds.
+/// Latency statistics for a verdict, in microseconds.
 #[derive(Debug, Serialize)]
 pub struct Summary {
     /// Number of measurements.
@@ -24,32 +24,33 @@ pub struct Summary {
     pub p99: u64,
     pub p99_9: u64,
     pub max: u64,
-    /// Counts in buckets that double, without the empty ones.
+    /// Counts in power-of-two buckets. Empty buckets are omitted.
     pub histogram: Vec<Bucket>,
 }
 
 /// A bucket of the histogram.
 #[derive(Debug, Serialize)]
 pub struct Bucket {
-    /// Upper bound in microseconds, itself not included.
+    /// Exclusive upper bound in microseconds.
     pub below_us: u64,
-    /// Measurements in it.
+    /// Number of measurements in the bucket.
     pub count: u64,
 }
 
 impl Latency {
-    /// No measurement yet.
+    /// Creates an empty histogram.
     pub fn new() -> Latency {
-        let histogram = Histogram::new_with_bounds(1, MAX_US, 3).expect("the bounds are in order");
+        let histogram =
+            Histogram::new_with_bounds(1, MAX_US, 3).expect("histogram bounds are valid");
         Latency { histogram }
     }
 
-    /// Adds one.
+    /// Records one latency measurement.
     pub fn record(&mut self, latency_us: u64) {
         self.histogram.saturating_record(latency_us.max(1));
     }
 
-    /// Numbers for the report; None if nothing was measured.
+    /// Returns the statistics for the report, or `None` if nothing was measured.
     pub fn summary(&self) -> Option<Summary> {
         let histogram = &self.histogram;
         if histogram.is_empty() {

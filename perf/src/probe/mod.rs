@@ -1,7 +1,7 @@
-//! `holdfast-perf probe`: clients that check every byte and measure every pause. Tests, the demo
-//! and the drill use them to see a cluster as any client does, so they use only the kernel's TCP.
+//! `holdfast-perf probe`: clients that verify every byte and measure every stall. The tests, the demo and the drills
+//! use them to observe a cluster as an ordinary client would, so they use only the kernel's TCP stack.
 //!
-//! Start reading at [`event_loop`]; [`clients`] has one file for each kind of client.
+//! Start reading at [`event_loop`]. [`clients`] has one file per client type.
 
 mod bytes;
 mod clients;
@@ -27,19 +27,19 @@ use crate::probe::event_loop::Plan;
 use crate::probe::verdict::Verdict;
 use crate::system;
 
-/// Descriptors beside those of the connections.
+/// Number of file descriptors reserved in addition to those for connections.
 const SPARE_DESCRIPTORS: u64 = 64;
-/// Time limit of a run with `--until-file`.
+/// Default time limit for a run with `--until-file`.
 const UNTIL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Time limit of a run with a byte count.
+/// Default time limit for a run with a byte count.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
-/// Default length of a run without another end.
+/// Default duration of a run that has no other stop condition.
 const DEFAULT_DURATION: Duration = Duration::from_secs(10);
 
 /// Runs the command and prints its verdict.
 ///
 /// # Errors
-/// This machine lacks a resource that the run needs.
+/// Fails if the host lacks a resource that the run requires.
 pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Echo(args) => {
@@ -65,7 +65,7 @@ pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
         }
         Command::Idle(args) => {
             let mut plan = plan(&args.common, DEFAULT_DURATION);
-            // The second messages follow the same ramp as the first.
+            // The second messages are sent at the same rate as the first, so extend the grace period.
             plan.grace_us += u64::from(args.common.connections) * 1_000_000 / args.ramp;
             plan.ready_file.clone_from(&args.ready_file);
             drive("idle", plan, |i| ping::Ping::twice(args, i))
@@ -75,7 +75,7 @@ pub fn run(command: &Command) -> anyhow::Result<ExitCode> {
             drive("connect", plan(&args.common, opening), |i| ping::Ping::once(args, i))
         }
         Command::Meter(args) => {
-            Ok(stdin::run(args).context("can't read standard input")?.report(args.json))
+            Ok(stdin::run(args).context("cannot read standard input")?.report(args.json))
         }
     }
 }
@@ -90,7 +90,7 @@ fn plan(common: &Common, default: Duration) -> Plan {
     }
 }
 
-/// Runs one `client` for each connection, and prints the verdict.
+/// Runs one `client` per connection and prints the verdict.
 fn drive<C: Client>(
     name: &'static str,
     plan: Plan,
@@ -100,8 +100,8 @@ fn drive<C: Client>(
     let needed = u64::from(connections) + SPARE_DESCRIPTORS;
     if let Err((limit, error)) = system::raise_file_limit(needed) {
         anyhow::bail!(
-            "{connections} connections need {needed} descriptors, this shell allows {limit}: \
-             {error}; raise the limit with `ulimit -Hn {needed}` as root, or use fewer connections"
+            "{connections} connections need {needed} file descriptors, but the limit is {limit}: {error}; raise it \
+             with `ulimit -Hn {needed}` as root, or use fewer connections"
         );
     }
     let mut clients: Vec<_> =
@@ -111,7 +111,7 @@ fn drive<C: Client>(
     }
     let mut shared = C::shared_state()?;
     let clock = Clock::start();
-    event_loop::run(&mut clients, &mut shared, clock, &plan).context("the run was broken off")?;
+    event_loop::run(&mut clients, &mut shared, clock, &plan).context("the run was aborted")?;
     let used = clients.iter().filter(|(_, connection)| !connection.was_never_used());
     let records: Vec<_> = used.map(|(_, connection)| &connection.record).collect();
     Ok(Verdict::of(name, target.to_string(), clock, &records, shared.latency.summary())

@@ -1,14 +1,14 @@
-//! A rate limit.
+//! A token bucket rate limiter.
 
-/// The largest burst after a pause, as time at the rate.
+/// Maximum burst after an idle period, expressed as time at the configured rate.
 const BURST_US: u64 = 20_000;
-/// Time between two portions.
+/// Minimum interval between refills.
 const STEP_US: u64 = 1_000;
 
-/// A token bucket of bytes.
+/// A token bucket that limits the byte rate.
 #[derive(Debug, Clone)]
 pub struct RateLimiter {
-    /// Bytes in a second; `None`: as fast as it goes.
+    /// Rate in bytes per second, or `None` for no limit.
     bytes_per_second: Option<u64>,
     tokens: u64,
     /// Time of the last refill.
@@ -16,13 +16,13 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// A limit in Mbit/s, or none.
+    /// Creates a limiter for a rate in Mbit/s. `None` disables the limit.
     pub fn new(mbit: Option<u32>) -> RateLimiter {
         let bytes_per_second = mbit.map(|mbit| u64::from(mbit) * 125_000);
         RateLimiter { bytes_per_second, tokens: 0, at_us: 0 }
     }
 
-    /// Bytes that may be moved now.
+    /// Refills the bucket and returns the number of bytes that may be transferred now.
     pub fn available(&mut self, now_us: u64) -> u64 {
         let Some(rate) = self.bytes_per_second else { return u64::MAX };
         let elapsed_us = now_us.saturating_sub(self.at_us);
@@ -34,14 +34,14 @@ impl RateLimiter {
         self.tokens
     }
 
-    /// Deducts transferred bytes.
+    /// Deducts transferred bytes from the bucket.
     pub fn consume(&mut self, bytes: usize) {
         if self.bytes_per_second.is_some() {
             self.tokens = self.tokens.saturating_sub(bytes as u64);
         }
     }
 
-    /// The time of the next refill, if the bucket is empty.
+    /// Returns the time of the next refill if the bucket is empty.
     pub fn blocked_until_us(&self) -> Option<u64> {
         let blocked = self.bytes_per_second.is_some() && self.tokens == 0;
         blocked.then_some(self.at_us + STEP_US)

@@ -1,50 +1,50 @@
-//! The longest time without progress while some was expected.
+//! Tracks stalls: periods without progress while progress was expected.
 
-/// A time without progress.
+/// A period without progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Gap {
-    /// How long, in microseconds.
+    /// Length in microseconds.
     pub length_us: u64,
-    /// When it began, in microseconds of the run's clock.
+    /// Start time, in microseconds since the start of the run.
     pub start_us: u64,
 }
 
-/// Watches one connection.
+/// Tracks the stalls of one connection.
 #[derive(Debug, Clone, Default)]
 pub struct Stall {
     waiting_since_us: Option<u64>,
     longest: Gap,
-    /// Gaps of at least this length are listed.
+    /// Minimum length of the gaps to record in `listed`.
     pub list_from_us: Option<u64>,
-    /// Those that have ended, oldest first.
+    /// Completed gaps of at least `list_from_us`, oldest first.
     pub listed: Vec<Gap>,
 }
 
 impl Stall {
-    /// Progress is expected from `now_us` on, if it was not already.
+    /// Starts expecting progress at `now_us`, unless progress is already expected.
     pub fn expect(&mut self, now_us: u64) {
         self.waiting_since_us.get_or_insert(now_us);
     }
 
-    /// There was progress, and more is expected.
+    /// Records progress and continues to expect more.
     pub fn progress(&mut self, now_us: u64) {
         self.end_gap(now_us);
         self.waiting_since_us = Some(now_us);
     }
 
-    /// All that was expected has come.
+    /// Records that all expected data has arrived.
     pub fn satisfied(&mut self, now_us: u64) {
         self.end_gap(now_us);
         self.waiting_since_us = None;
     }
 
-    /// The longest gap, including one that still lasts at `now_us`.
+    /// Returns the longest gap, including one that is still ongoing at `now_us`.
     pub fn longest(&self, now_us: u64) -> Gap {
         let current = self.current(now_us);
         if current.length_us > self.longest.length_us { current } else { self.longest }
     }
 
-    /// The gap that lasts until `now_us`.
+    /// Returns the gap that is ongoing at `now_us`.
     pub fn current(&self, now_us: u64) -> Gap {
         self.waiting_since_us.map_or(Gap::default(), |since| Gap {
             length_us: now_us.saturating_sub(since),

@@ -1,5 +1,4 @@
-//! `meter`: times the bytes that another program, such as curl, writes to a pipe. It does not check
-//! them.
+//! `meter`: times the data that another program, such as curl, writes to a pipe. The data is not verified.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -14,10 +13,10 @@ use crate::probe::connection::{Failure, Record};
 use crate::probe::verdict::Verdict;
 use crate::system::timespec;
 
-/// Reads standard input to its end, or until the time is over.
+/// Reads standard input until end of file or until the time limit.
 ///
 /// # Errors
-/// Standard input cannot be read.
+/// Fails if standard input cannot be read.
 pub fn run(args: &MeterArgs) -> io::Result<Verdict> {
     let clock = Clock::start();
     let mut record = Record { opened_us: Some(0), ..Record::default() };
@@ -45,7 +44,7 @@ pub fn run(args: &MeterArgs) -> io::Result<Verdict> {
     Ok(Verdict::of("meter", "standard input".into(), clock, &[&record], None))
 }
 
-/// Waits for bytes or the end. False: the time is over.
+/// Waits for data or end of file. Returns false on timeout.
 fn is_readable(stdin: &impl AsFd, left_us: u64) -> io::Result<bool> {
     let timeout = timespec(Duration::from_micros(left_us));
     loop {

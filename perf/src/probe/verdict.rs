@@ -11,72 +11,72 @@ use crate::probe::connection::{Failure, Record};
 use crate::probe::latency::{Bucket, Summary};
 use crate::probe::stall::Gap;
 
-/// With more connections than this, only the failed ones are listed.
+/// If a run has more connections than this, only the failed ones are listed.
 const MAX_LISTED: usize = 1000;
 
-/// What a run found. Times in microseconds, moments in Unix time.
+/// The result of a probe run. Durations are in microseconds, and timestamps are in Unix time.
 #[derive(Debug, Serialize)]
 pub struct Verdict {
-    /// Sub-command.
+    /// Name of the subcommand.
     pub command: &'static str,
-    /// Whether every byte was right and no connection was reset or left unfinished.
+    /// Whether all data was correct and no connection was reset or left unfinished.
     pub ok: bool,
-    /// Address and port of the service, or where else the bytes came from.
+    /// Address and port of the service, or a description of the data source.
     pub target: String,
-    /// When the run started.
+    /// Start time of the run.
     pub started_unix_us: u64,
-    /// How long it took.
+    /// Duration of the run.
     pub duration_us: u64,
-    /// Connections of the run.
+    /// Total number of connections.
     pub connections: usize,
-    /// Connections that did their work.
+    /// Number of connections that completed successfully.
     pub alive: usize,
-    /// Connections that the peer reset.
+    /// Number of connections that the peer reset.
     pub resets: usize,
-    /// Connections that failed for another reason.
+    /// Number of connections that failed for any other reason.
     pub errors: usize,
-    /// Bytes that arrived where they should: verified, or acknowledged by the peer's TCP.
+    /// Number of bytes verified, or acknowledged by the peer.
     pub bytes: u64,
-    /// Those bytes over the run's time, in bit/s.
+    /// Average rate of `bytes` over the whole run, in bit/s.
     pub throughput_bps: f64,
     /// The longest stall of any connection.
     pub longest_gap_us: u64,
-    /// When it began.
+    /// Start time of the longest stall.
     pub longest_gap_at_unix_us: u64,
     /// Latencies, if the command measures any.
     pub latency_us: Option<Summary>,
-    /// Each connection; only the failed ones if there are more than 1000.
+    /// Per-connection results. With more than 1000 connections, only the failed ones are included.
     pub per_connection: Vec<ConnectionVerdict>,
 }
 
-/// What became of one connection.
+/// The outcome of one connection.
 #[derive(Debug, Serialize)]
 pub struct ConnectionVerdict {
-    /// Our end.
+    /// Local address and port.
     pub local: Option<String>,
-    /// Bytes as above.
+    /// Number of bytes verified, or acknowledged by the peer.
     pub bytes: u64,
-    /// 1 if the peer reset it.
+    /// 1 if the peer reset the connection, otherwise 0.
     pub resets: u32,
-    /// 1 if it failed for another reason.
+    /// 1 if the connection failed for any other reason, otherwise 0.
     pub errors: u32,
-    /// Its longest stall.
+    /// Length of the connection's longest stall.
     pub longest_gap_us: u64,
-    /// When that began.
+    /// Start time of the longest stall.
     pub longest_gap_at_unix_us: u64,
-    /// With `--list-gaps`: when each long stall began, and its length.
+    /// Start time and length of each stall selected by `--list-gaps`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub gaps_us: Vec<(u64, u64)>,
-    /// When it was opened.
+    /// Time at which the connection was opened.
     pub opened_unix_us: Option<u64>,
-    /// When it was over.
+    /// Time at which the connection ended.
     pub ended_unix_us: Option<u64>,
-    /// What went wrong.
+    /// The reason for the failure, if any.
     pub failure: Option<String>,
 }
 
 impl Verdict {
-    /// Sums up the records of a run that is over.
+    /// Summarizes the records of a completed run.
     pub fn of(
         command: &'static str,
         target: String,
@@ -112,10 +112,10 @@ impl Verdict {
         }
     }
 
-    /// Prints the verdict to standard output, and returns its exit code.
+    /// Prints the verdict to standard output and returns the corresponding exit code.
     pub fn report(&self, json: bool) -> ExitCode {
         if json {
-            let text = serde_json::to_string(self).expect("numbers and strings make JSON");
+            let text = serde_json::to_string(self).expect("verdict is serializable as JSON");
             println!("{text}");
         } else {
             print!("{}", self.text());
@@ -125,10 +125,10 @@ impl Verdict {
 
     fn text(&self) -> String {
         let mut text = String::new();
-        let verdict = if self.ok { "right" } else { "WRONG" };
+        let verdict = if self.ok { "OK" } else { "FAILED" };
         let _ = writeln!(
             text,
-            "{} {}: {verdict}; {} connections, {} failed, {} of them reset",
+            "{} {}: {verdict}; {} connections, {} failed ({} reset)",
             self.command,
             self.target,
             self.connections,
@@ -176,7 +176,7 @@ impl ConnectionVerdict {
     }
 }
 
-/// A failed connection waited until it failed and no longer.
+/// Returns a connection's longest stall. A failed connection's stall ends at the time of the failure.
 fn longest(record: &Record, now_us: u64) -> Gap {
     record.stall.longest(record.ended_us.unwrap_or(now_us))
 }
@@ -185,12 +185,12 @@ fn write_latency(text: &mut String, latency: &Summary) {
     let Summary { count, min, p50, p90, p99, p99_9, max, .. } = latency;
     let _ = writeln!(
         text,
-        "latency of {count}: min {min} us, p50 {p50} us, p90 {p90} us, p99 {p99} us, \
-         p99.9 {p99_9} us, max {max} us",
+        "latency ({count} samples): min {min} us, p50 {p50} us, p90 {p90} us, p99 {p99} us, p99.9 {p99_9} us, max \
+         {max} us",
     );
     let max_count = latency.histogram.iter().map(|bucket| bucket.count).max().unwrap_or(1);
     for Bucket { below_us, count } in &latency.histogram {
-        // At least one character, since the rare long latencies matter most.
+        // Draw at least one character, since the rare high latencies matter most.
         let width = usize::try_from(count * 50 / max_count).unwrap_or(0).max(1);
         let _ = writeln!(text, "  < {below_us:>10} us {count:>9}  {}", "#".repeat(width));
     }

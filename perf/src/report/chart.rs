@@ -1,4 +1,4 @@
-//! One chart with two axes. We choose the ticks instead of plotters.
+//! A chart with two axes. This module selects the ticks rather than leaving that to plotters.
 
 use std::ops::Range;
 
@@ -20,23 +20,23 @@ use super::{
     unit::Unit,
 };
 
-/// A chart that series are drawn on.
+/// A chart on which series are drawn.
 pub type Chart<'a, B> = ChartContext<'a, B, Cartesian2d<Axis, Axis>>;
 
 const FOREGROUND: RGBColor = RGBColor(40, 40, 40);
 const GRID: RGBColor = RGBColor(222, 222, 222);
 
-/// A range of numbers with its ticks.
+/// An axis range and its ticks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Axis {
     pub from: f64,
     pub to: f64,
-    /// Ascending.
+    /// Tick positions and labels, in ascending order.
     pub ticks: Vec<(f64, String)>,
 }
 
 impl Axis {
-    /// From zero to a little above `max`, marked at round numbers.
+    /// Creates a linear axis from zero to slightly above `max`, with ticks at round numbers.
     pub fn linear(max: f64, text: impl Fn(f64) -> String) -> Self {
         let max = if max.is_finite() && max > 0.0 { max } else { 1.0 };
         let step = round_up(max / 6.0);
@@ -46,7 +46,7 @@ impl Axis {
         Self { from: 0.0, to, ticks }
     }
 
-    /// A logarithmic axis of nanoseconds, between the nearest round values around `min` and `max`.
+    /// Creates a logarithmic axis in nanoseconds, bounded by the nearest round values that enclose `min` and `max`.
     pub fn log_time(min: f64, max: f64) -> Self {
         let (min, max) = (min.max(1.0), max.max(min).max(1.0));
         let values: Vec<f64> = (0..=12)
@@ -90,7 +90,7 @@ impl ValueFormatter<f64> for Axis {
     }
 }
 
-/// The least of 1, 2, 5 times a power of ten that is not below `value`.
+/// Rounds `value` up to 1, 2 or 5 times a power of ten.
 fn round_up(value: f64) -> f64 {
     let power = 10_f64.powf(value.log10().floor());
     [1.0, 2.0, 5.0]
@@ -100,10 +100,10 @@ fn round_up(value: f64) -> f64 {
         .unwrap_or(10.0 * power)
 }
 
-/// Draws title, axes and grid.
+/// Draws the title, axes and grid.
 ///
 /// # Errors
-/// The backend fails.
+/// Returns an error if the drawing backend fails.
 pub fn chart<'a, B: DrawingBackend + 'a>(
     area: &'a Area<B>,
     title: &str,

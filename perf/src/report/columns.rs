@@ -1,8 +1,8 @@
-//! `holdfast-perf draw`: a table of numbers as curves.
+//! `holdfast-perf draw`: plots a table of numbers as line charts.
 //!
-//! Fields are separated by tabs, and the first line names the columns. The first column is the
-//! horizontal axis of all panels. The others are named `panel: curve`. Curves of the same name have
-//! the same colour. An empty or missing field is a gap.
+//! Fields are separated by tabs, and the first line contains the column names. The first column is the x axis of all
+//! panels. The remaining columns are named `panel: curve`. Curves with the same name have the same color. An empty or
+//! missing field leaves a gap in the curve.
 
 use std::{fs, path::PathBuf, process::ExitCode};
 
@@ -22,25 +22,25 @@ use super::{
 /// Arguments of `draw`.
 #[derive(Debug, Args)]
 pub struct DrawArgs {
-    /// A table, with tabs between its fields and the names of its columns in the first line
+    /// Tab-separated table with the column names in the first line
     #[arg(value_name = "TABLE.tsv")]
     pub table: PathBuf,
-    /// The picture: .svg or .png
+    /// Output file (.svg or .png)
     #[arg(long, value_name = "FILE", value_parser = plot_path)]
     pub plot: PathBuf,
-    /// Title of the picture
+    /// Title of the plot
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub title: String,
 }
 
-/// Draws a table.
+/// Plots a table.
 ///
 /// # Errors
-/// The table is unreadable or malformed, or the picture can't be written.
+/// Fails if the table is unreadable or malformed, or if the plot cannot be written.
 pub fn run(args: &DrawArgs) -> anyhow::Result<ExitCode> {
     let path = args.table.display();
     let text = fs::read_to_string(&args.table).with_context(|| format!("cannot read {path}"))?;
-    let table = Table::parse(&text).with_context(|| format!("{path} is no table to draw"))?;
+    let table = Table::parse(&text).with_context(|| format!("invalid table in {path}"))?;
     Table { title: args.title.clone(), ..table }.save(&args.plot)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -50,17 +50,17 @@ type Point = (f64, f64);
 #[derive(Debug, PartialEq)]
 struct Curve {
     panel: usize,
-    /// Index of its name and colour.
+    /// Index of the curve's name, which also selects its color.
     name: usize,
-    /// Without the gaps: a piece for each run of points.
+    /// Contiguous runs of points, split at the gaps.
     segments: Vec<Vec<Point>>,
 }
 
-/// What is drawn.
+/// A parsed table, ready to be plotted.
 #[derive(Debug, PartialEq)]
 struct Table {
     title: String,
-    /// Name of the horizontal axis.
+    /// Label of the x axis.
     x: String,
     panels: Vec<String>,
     names: Vec<String>,
@@ -70,13 +70,14 @@ struct Table {
 impl Table {
     fn parse(text: &str) -> anyhow::Result<Table> {
         let mut lines = text.lines().enumerate();
-        let (_, header) = lines.next().context("it is empty")?;
-        let (x, columns) =
-            header.split_once('\t').context("its first line names one column only")?;
+        let (_, header) = lines.next().context("the file is empty")?;
+        let (x, columns) = header
+            .split_once('\t')
+            .context("the header has only one column: expected at least two")?;
         let (mut panels, mut names, mut curves) = (Vec::new(), Vec::new(), Vec::new());
         for column in columns.split('\t') {
             let (panel, name) = column.split_once(": ").with_context(|| {
-                format!("column '{column}' has to be named 'panel: curve', with one space")
+                format!("invalid column name '{column}': expected 'panel: curve' with one space after the colon")
             })?;
             let segments = vec![Vec::new()];
             let (panel, name) =
@@ -85,7 +86,7 @@ impl Table {
         }
         for (at, line) in lines.filter(|(_, line)| !line.is_empty()) {
             let mut fields = line.split('\t').map(number);
-            let invalid_x = || anyhow!("line {} begins with no number", at + 1);
+            let invalid_x = || anyhow!("line {}: expected a number in the first column", at + 1);
             let x = fields
                 .next()
                 .ok_or_else(invalid_x)?
@@ -93,7 +94,7 @@ impl Table {
                 .ok_or_else(invalid_x)?;
             for curve in &mut curves {
                 let y = fields.next().transpose();
-                let y = y.with_context(|| format!("line {} has no number", at + 1))?.flatten();
+                let y = y.with_context(|| format!("line {}: invalid field", at + 1))?.flatten();
                 match (y, curve.segments.last_mut()) {
                     (Some(y), Some(segment)) => segment.push((x, y)),
                     (None, Some(segment)) if !segment.is_empty() => curve.segments.push(Vec::new()),
@@ -101,7 +102,7 @@ impl Table {
                 }
             }
             if fields.next().is_some() {
-                bail!("line {} has more fields than the first line has names", at + 1);
+                bail!("line {}: more fields than the header has columns", at + 1);
             }
         }
         Ok(Table { title: String::new(), x: x.to_owned(), panels, names, curves })
@@ -134,7 +135,7 @@ impl Figure for Table {
     }
 }
 
-/// The index of the name. Adds it if it is new.
+/// Returns the index of `name` in `names`, appending it if it is not present.
 fn find_or_insert(name: &str, names: &mut Vec<String>) -> usize {
     names.iter().position(|known| known == name).unwrap_or_else(|| {
         names.push(name.to_owned());
@@ -142,14 +143,14 @@ fn find_or_insert(name: &str, names: &mut Vec<String>) -> usize {
     })
 }
 
-/// A field's number; none if it is empty.
+/// Parses a field as a number. Returns `None` if the field is empty.
 fn number(field: &str) -> anyhow::Result<Option<f64>> {
     if field.is_empty() {
         return Ok(None);
     }
-    let number: f64 = field.parse().with_context(|| format!("'{field}' is no number"))?;
+    let number: f64 = field.parse().with_context(|| format!("invalid number '{field}'"))?;
     if !number.is_finite() {
-        bail!("'{field}' cannot be drawn");
+        bail!("cannot plot '{field}': expected a finite number");
     }
     Ok(Some(number))
 }

@@ -1,4 +1,4 @@
-//! `holdfast-perf report`, and the files that other sub-commands write besides.
+//! `holdfast-perf report`, and the report files that other subcommands also write.
 
 use std::{
     fs,
@@ -21,50 +21,50 @@ use crate::{result::RunResult, system};
 /// Arguments of `report`.
 #[derive(Debug, Args)]
 pub struct ReportArgs {
-    /// Results written with --json; runs of one label are repetitions of one measurement
+    /// Result files written with --json; runs with the same label are treated as repetitions of one measurement
     #[arg(required = true, value_name = "RESULT.json")]
     pub results: Vec<PathBuf>,
     /// Write a self-contained HTML report
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Draw all runs in one picture: .svg or .png
+    /// Plot all runs to one .svg or .png file
     #[arg(long, value_name = "FILE", value_parser = plot_path)]
     pub plot: Option<PathBuf>,
-    /// Write the latencies as an HdrHistogram log, one line for each run
+    /// Write the latencies as an HdrHistogram log, one line per run
     #[arg(long, value_name = "FILE")]
     pub hlog: Option<PathBuf>,
-    /// Show how the other results relate to the first file
+    /// Compare the other results against those in the first file
     #[arg(long)]
     pub compare: bool,
-    /// Accept results of different machines
+    /// Accept results from different machines
     #[arg(long)]
     pub force: bool,
 }
 
-/// Files to write about results.
+/// Paths of the report files to write.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Outputs<'a> {
     pub html: Option<&'a Path>,
     pub plot: Option<&'a Path>,
 }
 
-/// Accepts the path of a picture if its extension names a format.
+/// Parses the path of a plot and checks that its extension is a supported format.
 ///
 /// # Errors
-/// It ends neither in `.svg` nor in `.png`.
+/// Fails if the extension is not `.svg` or `.png`.
 pub fn plot_path(path: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(path);
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("svg" | "png") => Ok(path),
-        _ => Err("the file's name has to end in .svg or .png".to_owned()),
+        _ => Err("expected a file name ending in .svg or .png".to_owned()),
     }
 }
 
-/// Reads results, prints a table of them, and writes the files asked for.
+/// Reads the results, prints them as a table, and writes the requested files.
 ///
 /// # Errors
-/// A file can't be read or written, is no result, or the results are of different machines and
-/// `--force` is not given.
+/// Fails if a file cannot be read or written, if an input is not a valid result, or if the results come from different
+/// machines and `--force` is not set.
 pub fn run(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     let files: Vec<Vec<RunResult>> =
         args.results.iter().map(|path| RunResult::read_file(path)).collect::<Result<_, _>>()?;
@@ -72,21 +72,20 @@ pub fn run(args: &ReportArgs) -> anyhow::Result<ExitCode> {
     let warnings = different_machines(&results);
     if !warnings.is_empty() && !args.force {
         bail!(
-            "the results are of different machines, so their numbers can't be compared:\n  {}\n\
-             give --force to take them together all the same",
+            "cannot compare results from different machines:\n  {}\nuse --force to combine them anyway",
             warnings.join("\n  ")
         );
     }
     let mut text: String = warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
     if args.compare {
         let Some((base, rest)) = files.split_first().filter(|(_, rest)| !rest.is_empty()) else {
-            bail!("--compare needs a second file of results to compare with the first");
+            bail!("--compare requires a second file to compare against the first");
         };
         text.push_str(&comparison(base, &rest.concat())?);
     } else {
         text.push_str(&group::table(&group::groups(&results)).transposed().to_text());
     }
-    // Before the files: a failure to write one leaves the numbers on the terminal.
+    // Print the table first, so that the numbers are shown even if writing a file fails.
     system::print(text.as_bytes())?;
     write(
         &results,
@@ -126,7 +125,8 @@ fn comparison(base: &[RunResult], new: &[RunResult]) -> anyhow::Result<String> {
             names.collect::<Vec<_>>().join(", ")
         };
         bail!(
-            "nothing to compare: no label and command is in the first file ({}) and in another ({})",
+            "nothing to compare: the first file ({}) and the other files ({}) have no runs with the same label and \
+             command",
             labels(&base),
             labels(&new)
         );
@@ -136,10 +136,10 @@ fn comparison(base: &[RunResult], new: &[RunResult]) -> anyhow::Result<String> {
     Ok(tables.join("\n"))
 }
 
-/// Writes the report and the picture of results.
+/// Writes the HTML report and the plot, if requested.
 ///
 /// # Errors
-/// A file can't be written, or a histogram in the results is damaged.
+/// Fails if a file cannot be written or a histogram in the results is corrupt.
 pub fn write(
     results: &[RunResult],
     warnings: &[String],
@@ -163,7 +163,7 @@ pub fn write(
 /// Writes an `HdrHistogram` log.
 ///
 /// # Errors
-/// There is no entry, or the file can't be written.
+/// Fails if there are no entries or the file cannot be written.
 pub fn write_hlog(path: &Path, entries: Vec<hlog::Entry>) -> anyhow::Result<()> {
     let mut log = Vec::new();
     hlog::write(&mut log, entries)?;
@@ -171,7 +171,7 @@ pub fn write_hlog(path: &Path, entries: Vec<hlog::Entry>) -> anyhow::Result<()> 
 }
 
 /// # Errors
-/// The file can't be written.
+/// Fails if the file cannot be written.
 pub fn save(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))
 }

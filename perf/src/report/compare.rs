@@ -1,15 +1,15 @@
-//! How results relate to others of the same measurement.
+//! Compares results of the same measurement.
 
 use super::{
     group::{Group, METRICS},
     table::Table,
 };
 
-/// Ratios of every figure that both groups have; above 1 means `new` has more. A verdict is given
-/// where both were measured more than once.
+/// Returns a table with the ratio of each metric that both groups have. A ratio above 1 means that `new` is higher. A
+/// verdict is included only if both groups measured the metric more than once.
 pub fn ratios(base: &Group<'_>, new: &Group<'_>) -> Table {
     let mut table = Table::new([
-        "figure".to_owned(),
+        "metric".to_owned(),
         base.label.clone(),
         new.label.clone(),
         "ratio".to_owned(),
@@ -23,7 +23,7 @@ pub fn ratios(base: &Group<'_>, new: &Group<'_>) -> Table {
         let disjoint = after.min > before.max || after.max < before.min;
         let better = (after.median > before.median) == metric.higher_is_better;
         let verdict = match (disjoint, better) {
-            // A single run has no spread to judge by.
+            // A single run has no spread, so no verdict is possible.
             _ if before.runs < 2 || after.runs < 2 => "",
             (false, _) => "within the spread",
             (true, true) => "better",

@@ -1,4 +1,4 @@
-//! Results as a run would leave them, for tests.
+//! Sample results for tests.
 
 use hdrhistogram::Histogram;
 use serde_json::json;
@@ -9,7 +9,7 @@ use crate::result::{
 
 const STEP_US: u64 = 100_000;
 
-/// One second of `rpc` with a median of `p50_us`, a long tail, and a takeover 400 ms in.
+/// Returns a one-second `rpc` result with a median latency of `p50_us`, a long tail, and a takeover after 400 ms.
 pub fn run(label: &str, p50_us: u64) -> RunResult {
     let latency = latencies(p50_us * 1_000);
     RunResult {
@@ -39,7 +39,7 @@ pub fn run(label: &str, p50_us: u64) -> RunResult {
 fn latencies(p50_ns: u64) -> Histogram<u64> {
     let mut histogram = Histogram::new(3).unwrap();
     for n in 0..100_000_u64 {
-        // An exponential tail: ln(1/(1-q)) times the median.
+        // Generate a long tail: at quantile q, the latency is `p50_ns * (0.5 + ln(1/(1-q))^2)`.
         let tail = -((100_000 - n) as f64 / 100_000.0).ln();
         histogram.record((p50_ns as f64 * (0.5 + tail * tail)) as u64).unwrap();
     }

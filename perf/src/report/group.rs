@@ -1,18 +1,18 @@
-//! Groups repeated runs, and defines the figures that compare them.
+//! Groups repeated runs and defines the metrics by which they are compared.
 
 use crate::{
     report::{table::Table, unit::Unit},
     result::RunResult,
 };
 
-/// Runs of one command under one label: repetitions of the same measurement.
+/// Runs with the same command and label, which are repetitions of one measurement.
 #[derive(Debug, Clone)]
 pub struct Group<'a> {
     pub label: String,
     pub runs: Vec<&'a RunResult>,
 }
 
-/// Groups in the order in which their first run comes.
+/// Groups the results, in order of each group's first run.
 pub fn groups(results: &[RunResult]) -> Vec<Group<'_>> {
     let mut groups: Vec<Group<'_>> = Vec::new();
     for run in results {
@@ -25,7 +25,7 @@ pub fn groups(results: &[RunResult]) -> Vec<Group<'_>> {
     groups
 }
 
-/// The name of a run: its label, or else its command and backend.
+/// Returns a run's label, or its command and backend if it has no label.
 pub fn label_of(run: &RunResult) -> String {
     match run.label.trim() {
         "" => format!("{} over {}", run.command, run.backend),
@@ -33,13 +33,13 @@ pub fn label_of(run: &RunResult) -> String {
     }
 }
 
-/// A figure of a run.
+/// A metric that can be extracted from a run.
 #[derive(Debug)]
 pub struct Metric {
     pub name: &'static str,
     pub unit: Unit,
     pub higher_is_better: bool,
-    /// `None` if the run did not measure it.
+    /// Returns the value for a run, or `None` if the run did not measure it.
     pub extract: fn(&RunResult) -> Option<f64>,
 }
 
@@ -52,7 +52,7 @@ const fn metric(
     Metric { name, unit, higher_is_better, extract }
 }
 
-/// Every figure that is compared, in the order of columns.
+/// All metrics that are compared, in column order.
 pub const METRICS: [Metric; 11] = [
     metric("requests", Unit::PerSecond, true, |run| {
         (run.command != "bulk").then_some(run.requests_per_second)
@@ -73,7 +73,7 @@ pub const METRICS: [Metric; 11] = [
     }),
 ];
 
-/// A figure over the runs of a group.
+/// The distribution of a metric across the runs of a group.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Spread {
     pub median: f64,
@@ -95,14 +95,14 @@ impl Spread {
         Some(Self { median, min, max, runs: values.len() })
     }
 
-    /// The median; with more than one run, minimum and maximum too.
+    /// Formats the median, followed by the minimum and maximum if there are multiple runs.
     pub fn format(&self, unit: Unit) -> String {
         let median = unit.format(self.median);
         if self.runs == 1 {
             return median;
         }
         let bounds = [self.min, self.max].map(|end| unit.format(end));
-        // A unit that all three share appears once.
+        // If all three values have the same unit, print it only once.
         let shared = median.find(' ').map_or("", |at| &median[at..]);
         let [min, max] = match bounds.each_ref().map(|end| end.strip_suffix(shared)) {
             [Some(min), Some(max)] => [min, max],
@@ -113,13 +113,13 @@ impl Spread {
 }
 
 impl Group<'_> {
-    /// `None` if no run of the group measured it.
+    /// Returns the spread of `metric`, or `None` if no run in the group measured it.
     pub fn spread(&self, metric: &Metric) -> Option<Spread> {
         Spread::of(self.runs.iter().filter_map(|run| (metric.extract)(run)).collect())
     }
 }
 
-/// One row per group, one column per figure that any group has.
+/// Builds a table with one row per group and one column per metric that any group measured.
 pub fn table(groups: &[Group<'_>]) -> Table {
     let names = METRICS.iter().map(|metric| metric.name);
     let mut table = Table::new(["run", "runs"].into_iter().chain(names));

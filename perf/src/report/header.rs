@@ -1,4 +1,4 @@
-//! The title and legend above the panels of a picture.
+//! The title and legend above the panels of a plot.
 
 use plotters::{
     prelude::{DrawingBackend, Rectangle, Text},
@@ -15,21 +15,21 @@ const TITLE_HEIGHT: i32 = 34;
 const LEGEND_LINE: i32 = 22;
 const SWATCH: i32 = 12;
 const TEXT_SIZE: i32 = 17;
-/// The most characters that fit a line of the legend.
+/// Maximum number of characters that fit on one line of the legend.
 const MAX_LABEL_CHARS: usize = 90;
 const BLACK: RGBColor = RGBColor(0, 0, 0);
 
-/// Title and legend.
+/// The title and legend of a plot.
 #[derive(Debug)]
 pub struct Header<'a> {
-    /// Empty for none.
+    /// The title, or an empty string for none.
     pub title: &'a str,
-    /// A label's index selects its colour.
+    /// Legend labels. A label's index selects its color.
     pub labels: Vec<&'a str>,
 }
 
 impl Header<'_> {
-    /// In pixels.
+    /// Returns the height in pixels.
     pub fn height(&self) -> i32 {
         let lines = self.legend().last().map_or(0, |(_, _, line)| line + 1);
         self.title_height() + lines * LEGEND_LINE
@@ -40,7 +40,7 @@ impl Header<'_> {
     }
 
     /// # Errors
-    /// The backend fails.
+    /// Returns an error if the drawing backend fails.
     pub fn draw<B: DrawingBackend>(&self, area: &Area<B>) -> anyhow::Result<()> {
         let zoom = zoom(area);
         let at = |x, y| (x * zoom, y * zoom);
@@ -58,7 +58,7 @@ impl Header<'_> {
         Ok(())
     }
 
-    /// Place of each label: its index, x in pixels, and line.
+    /// Lays out the legend. Returns the index, x position in pixels, and line number of each label.
     fn legend(&self) -> Vec<(usize, i32, i32)> {
         let style = label_style(1);
         let (mut x, mut line) = (MARGIN, 0);

@@ -1,4 +1,4 @@
-//! Latencies as an `HdrHistogram` interval log, which the usual tools read.
+//! Writes latencies as an `HdrHistogram` interval log, which standard tools can read.
 
 use std::{
     collections::HashSet,
@@ -18,34 +18,33 @@ use hdrhistogram::{
 use super::group;
 use crate::result::RunResult;
 
-/// Latencies of one stretch of time.
+/// The latencies of one time interval.
 #[derive(Debug, Clone)]
 pub struct Entry {
     /// The run's label, written as the tag.
     pub label: String,
-    /// Start, in microseconds since the Unix epoch.
+    /// Start time, in microseconds since the Unix epoch.
     pub started_unix_us: u64,
     pub span_us: u64,
-    /// In nanoseconds.
     pub latency_ns: Histogram<u64>,
 }
 
 /// Writes a log of `entries`, sorted by time.
 ///
-/// The third column, the greatest value, is in milliseconds, as tools expect; the histograms are in
+/// The third column, the maximum value, is in milliseconds, as standard tools expect. The histograms are in
 /// nanoseconds.
 ///
 /// # Errors
-/// `out` can't be written, or there is nothing to write.
+/// Fails if writing to `out` fails or there are no entries.
 pub fn write(out: &mut impl Write, mut entries: Vec<Entry>) -> anyhow::Result<()> {
     entries.sort_by_key(|entry| entry.started_unix_us);
     let Some(first) = entries.first() else {
-        return Err(anyhow!("no latency was measured, so there is nothing to log"));
+        return Err(anyhow!("cannot write the histogram log: no latency was measured"));
     };
     let base_us = first.started_unix_us;
-    let start = UNIX_EPOCH
-        .checked_add(Duration::from_micros(base_us))
-        .ok_or_else(|| anyhow!("the run's start, {base_us} us since 1970, is no time"))?;
+    let start = UNIX_EPOCH.checked_add(Duration::from_micros(base_us)).ok_or_else(|| {
+        anyhow!("start time of the run is out of range: {base_us} us since the Unix epoch")
+    })?;
     let labels: HashSet<&str> = entries.iter().map(|entry| entry.label.as_str()).collect();
     let tagged = labels.len() > 1;
     let mut serializer = V2DeflateSerializer::new();
@@ -67,10 +66,10 @@ pub fn write(out: &mut impl Write, mut entries: Vec<Entry>) -> anyhow::Result<()
     Ok(())
 }
 
-/// One entry for each result that has latencies: the whole run.
+/// Returns one entry, covering the whole run, for each result that has latencies.
 ///
 /// # Errors
-/// A histogram in the results is damaged.
+/// Fails if a histogram in the results is corrupt.
 pub fn entries(results: &[RunResult]) -> anyhow::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for run in results {
@@ -85,7 +84,7 @@ pub fn entries(results: &[RunResult]) -> anyhow::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// The label without what the format forbids in a tag.
+/// Converts a label to a tag by replacing the characters that the format forbids.
 fn tag_of(label: &str) -> String {
     let allowed = |ch: char| ch != ',' && !ch.is_whitespace() && !ch.is_control();
     label.chars().map(|ch| if allowed(ch) { ch } else { '_' }).collect()

@@ -1,4 +1,4 @@
-//! The report: one HTML file with tables and pictures in it, and no reference to anything outside.
+//! The HTML report: a single file with embedded tables and plots, and no external references.
 
 use std::{
     collections::BTreeSet,
@@ -20,12 +20,12 @@ use crate::result::RunResult;
 
 const STYLE: &str = include_str!("report.css");
 
-/// The report of `results` as text of an HTML file.
+/// Renders `results` as an HTML document.
 ///
-/// `warnings` appear at the top, for example about different machines.
+/// `warnings`, such as those about different machines, appear at the top.
 ///
 /// # Errors
-/// A histogram in the results is damaged.
+/// Fails if a histogram in the results is corrupt.
 pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String> {
     let groups = group::groups(results);
     let title = title(&groups);
@@ -42,7 +42,9 @@ pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String
     page.push_str(&legend(&groups));
     section(&mut page, "Summary", &group::table(&groups));
     if groups.iter().any(|group| group.runs.len() > 1) {
-        page.push_str("<p>Median of the runs, with the least and the greatest.</p>\n");
+        page.push_str(
+            "<p>Values are medians across runs, with the minimum and maximum in parentheses.</p>\n",
+        );
     }
     for panel in Panel::of(&groups) {
         let plot = Plot { title: "", groups: &groups, panels: vec![panel] };
@@ -50,7 +52,7 @@ pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String
     }
     for other in groups.iter().skip(1) {
         if groups[0].runs[0].command == other.runs[0].command {
-            let name = format!("{} against {}", other.label, groups[0].label);
+            let name = format!("{} vs. {}", other.label, groups[0].label);
             section(&mut page, &name, &compare::ratios(&groups[0], other));
         }
     }
@@ -100,7 +102,7 @@ fn runs(groups: &[Group<'_>]) -> Table {
         "run",
         "started",
         "seconds",
-        "over",
+        "backend",
         "connections",
         "opened",
         "alive at the end",
@@ -137,7 +139,7 @@ fn runs(groups: &[Group<'_>]) -> Table {
 
 fn started(run: &RunResult) -> String {
     let time = UNIX_EPOCH.checked_add(Duration::from_micros(run.started_unix_us));
-    // Beyond the year 9999 there is no HTTP date.
+    // HTTP dates cannot represent years after 9999.
     let sane = time.filter(|_| run.started_unix_us < 253_402_300_800_000_000);
     sane.map_or_else(String::new, httpdate::fmt_http_date)
 }
@@ -150,13 +152,13 @@ fn failures(page: &mut String, groups: &[Group<'_>]) {
         }));
     }
     if table.rows.is_empty() {
-        page.push_str("<p>No run failed in anything.</p>\n");
+        page.push_str("<p>No failures were recorded.</p>\n");
     } else {
         section(page, "Failures", &table);
     }
 }
 
-/// One row per option, one column per group: what its first run was started with.
+/// Builds a table with one row per option and one column per group, using the options of the group's first run.
 fn parameters(groups: &[Group<'_>]) -> Table {
     let labels = groups.iter().map(|group| group.label.clone());
     let mut table = Table::new(["option".to_owned()].into_iter().chain(labels));
@@ -191,10 +193,10 @@ mod tests {
         let mut results = [fixtures::run("<script>alert(1)</script>", 5), fixtures::run("b", 50)];
         results[0].failures.push(Failures { text: "reset & gone".into(), count: 3 });
         let page = html(&results, &["careful".into()]).unwrap();
-        assert!(!page.contains("<script"), "label became markup");
+        assert!(!page.contains("<script"), "label was not escaped");
         for external in ["http://", "https://", "src=", "href=", "url(", "@import"] {
             let page = page.replace("http://www.w3.org/2000/svg", "");
-            assert!(!page.contains(external), "refers to something outside: {external}");
+            assert!(!page.contains(external), "report contains an external reference: {external}");
         }
         for text in ["careful", "reset &amp; gone", "takeover at 450 ms", "10.0.0.1:7", "GMT"] {
             assert!(page.contains(text), "{text}");

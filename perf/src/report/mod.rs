@@ -1,7 +1,7 @@
-//! Renders results: a table on the terminal, `.hlog` files, plots, the HTML report.
+//! Renders results as terminal tables, `.hlog` files, plots and HTML reports.
 //!
-//! Start at `command`. `group` combines the runs of one label, `plot` and `panel` draw them, and
-//! `html` writes the report. `columns` draws any table; `summary` is the text after a run.
+//! Start reading at `command`. `group` combines runs with the same label, `plot` and `panel` draw them, and `html`
+//! writes the report. `columns` plots an arbitrary table, and `summary` formats the text printed after a run.
 
 mod chart;
 mod columns;

@@ -1,4 +1,4 @@
-//! The panels of a picture.
+//! The panels of a plot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,18 @@ use super::{
 };
 use crate::result::{Interval, RunResult};
 
-/// What a panel shows.
+/// The kinds of panel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Panel {
     /// Latency by percentile.
     Percentiles,
     /// Requests per second over time.
     Requests,
-    /// Payload per second over time, of runs that have no requests.
+    /// Payload throughput over time, for runs without requests.
     Throughput,
-    /// 99th percentile of the latency over time.
+    /// 99th-percentile latency over time.
     Latency,
-    /// Connections by their longest stall.
+    /// Histogram of connections by longest stall.
     Stalls,
 }
 
@@ -39,7 +39,7 @@ const ALL: [Panel; 5] =
 type Point = (f64, f64);
 
 impl Panel {
-    /// Those that have something to show, in order.
+    /// Returns the panels that have data to show, in display order.
     pub fn of(groups: &[Group<'_>]) -> Vec<Self> {
         let shown = |panel: &Self| all_runs(groups).any(|(_, run)| panel.shows(run));
         ALL.into_iter().filter(shown).collect()
@@ -66,7 +66,7 @@ fn all_runs<'a>(groups: &'a [Group<'a>]) -> impl Iterator<Item = (usize, &'a Run
 /// Draws one panel.
 ///
 /// # Errors
-/// A histogram is damaged, or the backend fails.
+/// Fails if a histogram is corrupt or the drawing backend fails.
 pub fn draw<B: DrawingBackend>(
     panel: Panel,
     groups: &[Group<'_>],
@@ -80,7 +80,7 @@ pub fn draw<B: DrawingBackend>(
             interval.requests as f64
         }),
         Panel::Throughput => {
-            rate(&runs, area, "Payload per second", Unit::BitsPerSecond, |interval| {
+            rate(&runs, area, "Payload throughput", Unit::BitsPerSecond, |interval| {
                 interval.bytes as f64 * 8.0
             })
         }
@@ -88,7 +88,7 @@ pub fn draw<B: DrawingBackend>(
     }
 }
 
-/// Position of a quantile on the axis. Each further nine has the same width.
+/// Returns the axis position of a quantile. Each additional nine (90%, 99%, 99.9%) takes up the same width.
 fn nines(quantile: f64, highest: f64) -> f64 {
     let position = -(1.0 - quantile).log10();
     position.min(highest)
@@ -113,7 +113,7 @@ fn percentiles<B: DrawingBackend>(
     for (index, run) in runs {
         let Some(summary) = &run.latency_ns else { continue };
         let histogram = summary.histogram()?;
-        // Beyond this quantile only the maximum is left.
+        // Beyond this quantile, only the maximum remains.
         let last = (histogram.len().max(1) as f64).log10().clamp(1.0, 6.0);
         highest = highest.max(last);
         let mut points = vec![(0.0, histogram.min().max(1) as f64)];
@@ -139,7 +139,7 @@ fn percentiles<B: DrawingBackend>(
     Ok(())
 }
 
-/// Draws a curve in the colour of `index`.
+/// Draws a curve in the color selected by `index`.
 pub fn line<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
     zoom: i32,
@@ -151,13 +151,13 @@ pub fn line<B: DrawingBackend>(
     Ok(())
 }
 
-/// The steps of a run, except a remainder that is too short for a meaningful rate.
+/// Returns the timeline steps of a run, skipping any that are too short for a meaningful rate.
 fn steps(run: &RunResult) -> impl Iterator<Item = &Interval> {
     let usual_us = run.timeline.iter().map(|step| step.span_us).max().unwrap_or(0);
     run.timeline.iter().filter(move |step| step.span_us > usual_us / 10)
 }
 
-/// Both ends of a step at the same height, since its value covers the whole step.
+/// Returns a horizontal line across a step, since the value applies to the whole step.
 fn level(step: &Interval, height: f64) -> [Point; 2] {
     let second = |us: u64| us as f64 / 1e6;
     [(second(step.at_us), height), (second(step.at_us.saturating_add(step.span_us)), height)]
@@ -203,10 +203,10 @@ fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> a
     let values = values.map(|value| value as f64);
     let y =
         Axis::log_time(values.clone().fold(f64::INFINITY, f64::min), values.fold(1.0, f64::max));
-    let title = "99th percentile of the latency over time";
+    let title = "99th-percentile latency over time";
     let mut chart = chart(area, title, (&time_axis(runs), "seconds"), &y)?;
     for (index, run) in runs {
-        // The line is broken where nothing was answered.
+        // Break the line at steps in which no request completed.
         for segment in run.timeline.split(|step| step.p99_ns.is_none()) {
             let height = |step: &Interval| Some((step.p99_ns?.max(1) as f64).log10());
             let points = segment.iter().filter_map(|step| Some(level(step, height(step)?)));
@@ -216,7 +216,7 @@ fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> a
     marks(&mut chart, zoom(area), runs, &y)
 }
 
-/// Draws a dashed line at each event. A repeated label appears only once.
+/// Draws a dashed line at each event. A repeated label is shown only once.
 fn marks<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
     zoom: i32,
@@ -243,7 +243,7 @@ fn marks<B: DrawingBackend>(
     Ok(())
 }
 
-/// Writes what happened beside its line, on whichever side there is more room.
+/// Draws an event's label next to its line, on the side with more space.
 fn label_mark<B: DrawingBackend>(
     chart: &mut Chart<'_, B>,
     zoom: i32,
@@ -259,7 +259,7 @@ fn label_mark<B: DrawingBackend>(
         chart.plotting_area().estimate_text_size(&label, &style).map_err(draw_error)?;
     let (width, height) = (width as i32, height as i32);
     let x = zoom * if left { -GAP } else { GAP };
-    // Lines behind the text would make it hard to read.
+    // Draw a background, since lines behind the text would make it hard to read.
     let background = if left { (x - width, x) } else { (x, x + width) };
     let element = EmptyElement::at(position)
         + Rectangle::new(
@@ -271,7 +271,7 @@ fn label_mark<B: DrawingBackend>(
     Ok(())
 }
 
-/// Connections of all runs of each group, by the upper edge of their bucket.
+/// Returns the connection counts of each group, summed over its runs and keyed by the bucket's upper bound.
 fn buckets(groups: &[Group<'_>]) -> Vec<(usize, BTreeMap<u64, u64>)> {
     let mut counts: Vec<(usize, BTreeMap<u64, u64>)> = Vec::new();
     for (index, group) in groups.iter().enumerate() {
@@ -287,7 +287,7 @@ fn buckets(groups: &[Group<'_>]) -> Vec<(usize, BTreeMap<u64, u64>)> {
     counts
 }
 
-/// Upper edges of all buckets, with the empty ones between them.
+/// Returns the upper bounds of all buckets, including empty buckets between occupied ones.
 fn edges(counts: &[(usize, BTreeMap<u64, u64>)]) -> Vec<u64> {
     let used: BTreeSet<u64> = counts.iter().flat_map(|(_, sum)| sum.keys().copied()).collect();
     let mut edges: Vec<u64> = Vec::new();
@@ -304,7 +304,7 @@ fn edges(counts: &[(usize, BTreeMap<u64, u64>)]) -> Vec<u64> {
 }
 
 fn stalls<B: DrawingBackend>(groups: &[Group<'_>], area: &Area<B>) -> anyhow::Result<()> {
-    // So that few bars are not as wide as the picture.
+    // Reserve a minimum number of slots so that a few bars do not fill the whole plot.
     const MIN_SLOTS: usize = 6;
     let counts = buckets(groups);
     let edges = edges(&counts);
@@ -314,7 +314,7 @@ fn stalls<B: DrawingBackend>(groups: &[Group<'_>], area: &Area<B>) -> anyhow::Re
     let highest = counts.iter().flat_map(|(_, sum)| sum.values()).max().copied().unwrap_or(0);
     let mut y = Axis::linear(highest as f64, |at| Unit::Count.format_short(at));
     y.ticks.retain(|tick| tick.0.fract() == 0.0);
-    let title = "Connections by their longest stall";
+    let title = "Connections by longest stall";
     let mut chart = chart(area, title, (&x, "up to"), &y)?;
     let width = 0.8 / counts.len().max(1) as f64;
     let style = text_style(14 * zoom(area), RGBColor(40, 40, 40), HPos::Center, VPos::Bottom);

@@ -1,4 +1,4 @@
-//! Pictures of results: panels below each other, with one legend, as SVG or PNG.
+//! Plots of results as SVG or PNG: vertically stacked panels with a shared legend.
 
 use std::path::Path;
 
@@ -18,21 +18,21 @@ use super::{
     panel::{self, Panel},
 };
 
-/// Part of a picture, in pixels.
+/// A region of a plot, in pixel coordinates.
 pub type Area<B> = DrawingArea<B, Shift>;
 
-/// Width of every picture, in pixels.
+/// Width of every plot, in pixels.
 pub const WIDTH: u32 = 960;
 /// Height of every panel, in pixels.
 const PANEL_HEIGHT: u32 = 340;
-/// A PNG has this many pixels for each one of an SVG, in both directions, so that text is sharp.
+/// Scale factor of a PNG relative to an SVG, in both dimensions. The higher resolution keeps text sharp.
 const PNG_ZOOM: u32 = 2;
 
 const FONT_FAMILY: &str = "DejaVu Sans, Verdana, sans-serif";
-/// Built in, so that a host needs no fonts. See `assets/DejaVuSans-subset.LICENSE`.
+/// The font is embedded so that the host needs no fonts installed. See `assets/DejaVuSans-subset.LICENSE`.
 static FONT: &[u8] = include_bytes!("../../assets/DejaVuSans-subset.ttf");
 
-/// Colours that people of all kinds of colour vision can tell apart (Okabe and Ito), darkest first.
+/// A colorblind-safe palette (Okabe and Ito), darkest first.
 const COLORS: [RGBColor; 8] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -44,27 +44,27 @@ const COLORS: [RGBColor; 8] = [
     RGBColor(180, 170, 30),
 ];
 
-/// Colour of the group at `index`. Colours repeat after the eighth.
+/// Returns the color of the group at `index`. The palette repeats after eight colors.
 pub fn color(index: usize) -> RGBColor {
     COLORS[index % COLORS.len()]
 }
 
-/// A failure of plotters as text: its error types name the backend.
+/// Converts a plotters error to text, because its error types are generic over the backend.
 pub fn draw_error(error: impl std::fmt::Display) -> anyhow::Error {
-    anyhow!("cannot draw the picture: {error}")
+    anyhow!("cannot draw the plot: {error}")
 }
 
-/// Text of the given size and colour.
+/// Returns a text style with the given size, color and alignment.
 pub fn text_style(size: i32, color: RGBColor, h_pos: HPos, v_pos: VPos) -> TextStyle<'static> {
     let mut style = TextStyle::from((FONT_FAMILY, size)).pos(Pos::new(h_pos, v_pos));
     style.color = color.to_backend_color();
     style
 }
 
-/// A picture of panels, one below the other.
+/// A plot that consists of vertically stacked panels.
 #[derive(Debug)]
 pub struct Plot<'a> {
-    /// Empty for no title.
+    /// The title, or an empty string for none.
     pub title: &'a str,
     pub groups: &'a [Group<'a>],
     pub panels: Vec<Panel>,
@@ -81,9 +81,9 @@ impl Figure for Plot<'_> {
     }
 }
 
-/// A head with panels below it. Rendering fails if a panel's data is damaged.
+/// A header with panels below it. Rendering fails if a panel's data is corrupt.
 pub trait Figure {
-    /// The head, and the number of panels.
+    /// Returns the header and the number of panels.
     fn layout(&self) -> (Header<'_>, usize);
 
     fn draw_panel<B: DrawingBackend>(&self, index: usize, area: &Area<B>) -> anyhow::Result<()>;
@@ -131,18 +131,18 @@ pub trait Figure {
     }
 }
 
-/// Gives plotters the font with which it measures and draws text.
+/// Registers the font that plotters uses to measure and draw text.
 pub fn load_font() -> anyhow::Result<()> {
     register_font(FONT_FAMILY, FontStyle::Normal, FONT)
-        .map_err(|_| draw_error("the font is damaged"))
+        .map_err(|_| draw_error("invalid embedded font"))
 }
 
-/// The factor for all sizes in an area that is as wide as its picture.
+/// Returns the scale factor for all sizes in `area`, which must span the full width of the plot.
 pub fn zoom<B: DrawingBackend>(area: &Area<B>) -> i32 {
     (area.dim_in_pixel().0 / WIDTH).cast_signed()
 }
 
-/// The text, or what fits of it into `max_chars` letters.
+/// Truncates `text` to at most `max_chars` characters, ending with an ellipsis if it was shortened.
 pub fn shorten(text: &str, max_chars: usize) -> String {
     if text.chars().count() <= max_chars {
         return text.to_owned();

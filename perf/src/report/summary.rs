@@ -1,24 +1,24 @@
-//! A result in a few lines of text.
+//! Formats a result as a short text summary.
 
 use std::fmt::Write;
 
 use crate::report::unit::Unit;
 use crate::result::{LatencySummary, RunResult, StallSummary};
 
-/// Characters of the longest bar.
+/// Width of the longest histogram bar, in characters.
 const BAR_WIDTH: usize = 40;
 
-/// The lines.
+/// Returns the summary of `result`.
 pub fn text(result: &RunResult) -> String {
     let connections = &result.connections;
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
-        // Writing to a string does not fail.
+        // Writing to a string cannot fail.
         let _ = writeln!(text, "{name:<12}{value}");
     };
     line(&result.command, format!("over {} for {}", result.backend, time(result.duration_us)));
-    let mut outcomes = format!("{} asked for, {} opened", connections.asked, connections.opened);
-    // The other loads close their own connections.
+    let mut outcomes = format!("{} requested, {} opened", connections.asked, connections.opened);
+    // The other workloads close their own connections, so the count is not meaningful for them.
     if matches!(result.command.as_str(), "rpc" | "idle") {
         outcomes += &format!(", {} alive at the end", connections.alive);
     }
@@ -31,7 +31,7 @@ pub fn text(result: &RunResult) -> String {
     let bytes = |count: u64| Unit::Bytes.format(count as f64);
     let throughput = Unit::BitsPerSecond.format(result.throughput_bps);
     let (up, down) = (bytes(result.bytes_up), bytes(result.bytes_down));
-    line("payload", format!("{up} up, {down} down ({throughput} together)"));
+    line("payload", format!("{up} up, {down} down ({throughput} total)"));
     if let Some(latency) = &result.latency_ns {
         line("latency", latency_text(latency));
     }
@@ -66,10 +66,10 @@ fn latency_text(latency: &LatencySummary) -> String {
     parts.join(", ")
 }
 
-/// Percentiles, and a bar for each doubling.
+/// Formats the stall percentiles and a histogram with one bar per bucket.
 fn stalls_text(stalls: &StallSummary) -> String {
     let mut text = format!(
-        "longest of each of {} connections: p50 {}, p90 {}, p99 {}, max {}",
+        "longest per connection ({} connections): p50 {}, p90 {}, p99 {}, max {}",
         stalls.count,
         time(stalls.p50_us),
         time(stalls.p90_us),
@@ -106,7 +106,7 @@ mod tests {
         run.failures = vec![Failures { text: "reset by the peer".into(), count: 2 }];
         let text = text(&run);
         for part in ["p99.99", "up to  4.00 ms", "FAILED      2 x reset by the peer"] {
-            assert!(text.contains(part), "{part:?} is not in\n{text}");
+            assert!(text.contains(part), "{part:?} not found in:\n{text}");
         }
     }
 

@@ -1,8 +1,8 @@
-//! A table that can be shown on a terminal and in HTML.
+//! A table that can be rendered as terminal text or HTML.
 
 use std::fmt::Write as _;
 
-/// First column: what the row is about. The others are numbers as text, aligned to the right.
+/// A table whose first column labels the rows. The other columns hold formatted numbers and are right-aligned.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
     pub header: Vec<String>,
@@ -14,7 +14,7 @@ impl Table {
         Self { header: header.into_iter().map(Into::into).collect(), rows: Vec::new() }
     }
 
-    /// Drops the empty columns, except the first.
+    /// Removes all empty columns except the first.
     #[must_use]
     pub fn without_empty_columns(mut self) -> Self {
         let keep: Vec<bool> = (0..self.header.len())
@@ -27,7 +27,7 @@ impl Table {
         self
     }
 
-    /// Rows as columns.
+    /// Returns the table with rows and columns swapped.
     #[must_use]
     pub fn transposed(&self) -> Self {
         let column = |at: usize| {
@@ -37,7 +37,7 @@ impl Table {
         Self { header: columns.next().unwrap_or_default(), rows: columns.collect() }
     }
 
-    /// Lines of text with aligned columns.
+    /// Renders the table as text with aligned columns.
     pub fn to_text(&self) -> String {
         let lines = || std::iter::once(&self.header).chain(&self.rows);
         let widths: Vec<usize> = (0..self.header.len())
@@ -59,7 +59,7 @@ impl Table {
         text
     }
 
-    /// A `<table>`.
+    /// Renders the table as an HTML `<table>`.
     pub fn to_html(&self) -> String {
         let mut html = String::from("<div class=\"wide\"><table>\n<thead><tr>");
         for cell in &self.header {

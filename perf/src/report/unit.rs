@@ -1,9 +1,9 @@
-//! Numbers as people read them: three digits and a unit.
+//! Human-readable number formatting, with three significant digits and a unit.
 
-/// What a number counts.
+/// The unit of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// Requests or connections.
+    /// A number of requests or connections.
     Count,
     PerSecond,
     BitsPerSecond,
@@ -15,7 +15,7 @@ const DECIMAL: [(f64, &str); 5] = [(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k
 const TIME: [(f64, &str); 4] = [(1e9, "s"), (1e6, "ms"), (1e3, "µs"), (1.0, "ns")];
 
 impl Unit {
-    /// Three significant digits, the prefix that suits them, and the unit.
+    /// Formats `value` with three significant digits, a suitable prefix, and the unit.
     pub fn format(self, value: f64) -> String {
         let (steps, unit): (&[(f64, &str)], &str) = match self {
             Self::Count => (&DECIMAL, ""),
@@ -24,7 +24,7 @@ impl Unit {
             Self::Bytes => (&DECIMAL, "B"),
             Self::Nanoseconds => (&TIME, ""),
         };
-        // Half a digit early, so that 999.9 becomes 1.00 k and not 1000.
+        // Allow for rounding when selecting the prefix, so that 999.9 becomes 1.00 k rather than 1000.
         let fits = |step: f64| value.abs() >= step * 0.9995;
         let (step, prefix) =
             steps.iter().copied().find(|(step, _)| fits(*step)).unwrap_or(steps[steps.len() - 1]);
@@ -38,7 +38,7 @@ impl Unit {
         format!("{scaled:.digits$} {prefix}{unit}").trim_end().to_owned()
     }
 
-    /// As [`Unit::format`], without digits that are zero: for axes.
+    /// Like [`Unit::format`], but without trailing zeros. Used for axis labels.
     pub fn format_short(self, value: f64) -> String {
         if value == 0.0 {
             return "0".to_owned();

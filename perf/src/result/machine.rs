@@ -1,35 +1,35 @@
-//! What machine a result comes from, and whether two results may be compared.
+//! Identifies the machine that produced a result, to determine whether two results are comparable.
 
 use std::{collections::HashMap, fs};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-/// A machine, as its kernel describes it.
+/// A description of a machine, as reported by its kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
-    /// Name of the processor, with family, model and stepping: hypervisors give many the same name.
+    /// CPU name with family, model and stepping, because hypervisors report the same name for different CPUs.
     pub cpu: String,
-    /// Processors online.
+    /// Number of online CPUs.
     pub cores: u32,
     /// Kernel release.
     pub kernel: String,
-    /// Memory the kernel can use.
+    /// Memory available to the kernel.
     pub memory_mib: u64,
-    /// All of the above in one line. Only results with equal fingerprints are comparable. Memory is
-    /// in whole GiB, since it varies by some MiB between boots.
+    /// A one-line summary of the other fields. Results are comparable only if their fingerprints are equal. Memory is
+    /// rounded to whole GiB, since it varies by a few MiB between boots.
     pub fingerprint: String,
 }
 
 impl Machine {
-    /// Describes this machine.
+    /// Reads the description of the local machine.
     ///
     /// # Errors
-    /// `/proc` is not mounted.
+    /// Fails if `/proc` is not mounted.
     pub fn read() -> anyhow::Result<Self> {
         let file = |path: &str| {
             fs::read_to_string(path)
-                .with_context(|| format!("cannot read {path} to tell what machine this is"))
+                .with_context(|| format!("cannot read {path} to identify this machine"))
         };
         Ok(Self::parse(
             &file("/proc/cpuinfo")?,
@@ -54,8 +54,8 @@ impl Machine {
         Self { cpu, cores, kernel: kernel.to_owned(), memory_mib, fingerprint }
     }
 
-    /// What makes results of `self` and `other` incomparable, one line each; none if they may be
-    /// compared.
+    /// Returns one line for each difference between `self` and `other`. The list is empty if their results are
+    /// comparable.
     pub fn differences(&self, other: &Self) -> Vec<String> {
         if self.fingerprint == other.fingerprint {
             return Vec::new();
@@ -74,7 +74,7 @@ impl Machine {
     }
 }
 
-/// `model name (vendor family-model-stepping)` on x86; the implementer's numbers on Arm.
+/// Returns `model name (family-model-stepping)` on x86, and the implementer's ID numbers on Arm.
 fn cpu_name(cpuinfo: &str) -> String {
     let first: HashMap<&str, &str> = cpuinfo
         .lines()

@@ -52,9 +52,9 @@ fn reads_one_result_and_a_list() {
 fn invalid_result_files_report_the_cause() {
     let cases = [
         (json(SCHEMA + 1).to_string(), "schema 2"),
-        ("{}".to_owned(), "no member `schema`"),
+        ("{}".to_owned(), "missing field `schema`"),
         ("[]".to_owned(), "empty list"),
-        ("3 apples".to_owned(), "not JSON"),
+        ("3 apples".to_owned(), "invalid JSON"),
         (r#"{"schema": 1}"#.to_owned(), "missing"),
     ];
     for (text, expected) in cases {

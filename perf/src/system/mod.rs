@@ -1,4 +1,4 @@
-//! Calls to the operating system that several commands share.
+//! System call helpers shared by several commands.
 
 pub mod queue_depth;
 
@@ -14,7 +14,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// Starts a non-blocking TCP connection. `prepare` sets the socket up before the SYN leaves.
+/// Starts a non-blocking TCP connection. `prepare` configures the socket before the SYN is sent.
 pub fn connect(
     target: SocketAddr,
     prepare: impl FnOnce(&OwnedFd) -> Result<(), Errno>,
@@ -22,7 +22,7 @@ pub fn connect(
     let family = if target.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let fd = rustix::net::socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
-    // Small messages must not wait for each other's ACK.
+    // Disable Nagle's algorithm so that small messages do not wait for earlier ones to be acknowledged.
     sockopt::set_tcp_nodelay(&fd, true)?;
     prepare(&fd)?;
     match rustix::net::connect(&fd, &target) {
@@ -31,7 +31,7 @@ pub fn connect(
     }
 }
 
-/// A timeout for `poll` or `epoll`.
+/// Converts a duration to a timeout for `poll` or `epoll`.
 pub fn timespec(duration: Duration) -> Timespec {
     Timespec::try_from(duration).unwrap_or(Timespec { tv_sec: i64::MAX, tv_nsec: 0 })
 }
@@ -39,13 +39,14 @@ pub fn timespec(duration: Duration) -> Timespec {
 /// Pins the calling thread to a core.
 pub fn pin(core: u16) -> anyhow::Result<()> {
     let mut cores = CpuSet::new();
-    ensure!(usize::from(core) < CpuSet::MAX_CPU, "there is no core {core}");
+    ensure!(usize::from(core) < CpuSet::MAX_CPU, "invalid core {core}: no such CPU");
     cores.set(core.into());
-    sched_setaffinity(None, &cores)
-        .with_context(|| format!("cannot run on core {core}; `nproc` counts the cores"))
+    sched_setaffinity(None, &cores).with_context(|| {
+        format!("cannot pin the thread to core {core}; check the number of cores with `nproc`")
+    })
 }
 
-/// Raises the limit of open files as far as needed. The error includes the hard limit.
+/// Raises the open file limit to at least `needed`. On failure, returns the hard limit and the error.
 pub fn raise_file_limit(needed: u64) -> Result<(), (u64, Errno)> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= needed) {

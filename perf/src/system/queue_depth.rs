@@ -1,5 +1,5 @@
-//! Asks the kernel how many bytes of a connection its peer has not acknowledged (sock_diag(7), as
-//! `ss` does). This is how a sender sees that nothing moves while its socket still takes bytes.
+//! Queries the number of unacknowledged bytes on a connection through sock_diag(7), as `ss` does. This lets a sender
+//! detect a stall while its socket buffer still accepts data.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -7,17 +7,17 @@ use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
 
-/// `SOCK_DIAG_BY_FAMILY` of linux/sock_diag.h.
+/// `SOCK_DIAG_BY_FAMILY` from linux/sock_diag.h.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-/// `NLM_F_REQUEST` of linux/netlink.h.
+/// `NLM_F_REQUEST` from linux/netlink.h.
 const NLM_F_REQUEST: u16 = 1;
-/// `struct nlmsghdr`.
+/// Size of `struct nlmsghdr`.
 const HEADER_BYTES: usize = 16;
-/// `struct inet_diag_req_v2`.
+/// Size of `struct inet_diag_req_v2`.
 const REQUEST_BYTES: usize = 56;
 /// Offset of `idiag_wqueue` in `struct inet_diag_msg`.
 const WQUEUE_OFFSET: usize = 60;
-/// `INET_DIAG_NOCOOKIE`, both halves.
+/// `INET_DIAG_NOCOOKIE` in both halves of the cookie.
 const NO_COOKIE: [u8; 8] = [0xff; 8];
 
 /// A netlink socket for sock_diag.
@@ -27,7 +27,7 @@ pub struct QueueDepth {
 }
 
 impl QueueDepth {
-    /// Opens it.
+    /// Opens the netlink socket.
     pub fn open() -> io::Result<QueueDepth> {
         let netlink = rustix::net::socket_with(
             AddressFamily::NETLINK,
@@ -38,7 +38,7 @@ impl QueueDepth {
         Ok(QueueDepth { netlink })
     }
 
-    /// Bytes between the first unacknowledged and the last written one; a FIN counts as one.
+    /// Returns the number of bytes written but not yet acknowledged. A FIN counts as one byte.
     pub fn unacknowledged(&self, local: SocketAddr, remote: SocketAddr) -> io::Result<u64> {
         rustix::net::send(&self.netlink, &request(local, remote), SendFlags::empty())?;
         let mut response = [0; 1024];
@@ -52,7 +52,7 @@ fn request(local: SocketAddr, remote: SocketAddr) -> [u8; HEADER_BYTES + REQUEST
     const AF_INET: u8 = 2;
     const AF_INET6: u8 = 10;
     let mut bytes = [0; HEADER_BYTES + REQUEST_BYTES];
-    let len = u32::try_from(bytes.len()).expect("72 bytes");
+    let len = u32::try_from(bytes.len()).expect("request is 72 bytes long");
     bytes[0..4].copy_from_slice(&len.to_ne_bytes());
     bytes[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     bytes[6..8].copy_from_slice(&NLM_F_REQUEST.to_ne_bytes());
@@ -86,7 +86,7 @@ fn parse(response: &[u8]) -> io::Result<u64> {
     if kind == Some(SOCK_DIAG_BY_FAMILY) {
         return word(HEADER_BYTES + WQUEUE_OFFSET).map(u64::from);
     }
-    // NLMSG_ERROR: a negative errno follows the header.
+    // The response is an NLMSG_ERROR, in which a negative errno follows the header.
     let errno = word(HEADER_BYTES)?.cast_signed();
     Err(io::Error::from_raw_os_error(errno.wrapping_neg()))
 }
@@ -112,7 +112,7 @@ mod tests {
             written += len as u64;
         }
         let unacked = depth.unacknowledged(local, remote).unwrap();
-        assert!(unacked > 0 && unacked <= written, "{unacked} of {written}");
+        assert!(unacked > 0 && unacked <= written, "{unacked} of {written} bytes unacknowledged");
         server.set_nonblocking(true).unwrap();
         let mut sink = vec![0; 1 << 20];
         let mut left = written;
@@ -122,10 +122,13 @@ mod tests {
                 Err(error) => assert_eq!(error.kind(), io::ErrorKind::WouldBlock),
             }
         }
-        // The last ACK may be a delayed one.
+        // The last ACK may be delayed.
         let deadline = Instant::now() + Duration::from_secs(5);
         while depth.unacknowledged(local, remote).unwrap() > 0 {
-            assert!(Instant::now() < deadline, "all was read");
+            assert!(
+                Instant::now() < deadline,
+                "bytes remain unacknowledged after all data was read"
+            );
         }
     }
 

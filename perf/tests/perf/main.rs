@@ -1,9 +1,9 @@
-//! The load generator over the kernel's sockets, against small servers on loopback.
+//! Tests the load generator with kernel sockets against small loopback servers.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
 #[path = "../probe/servers.rs"]
-#[allow(dead_code, reason = "the tests of holdfast-probe use the rest of it")]
+#[allow(dead_code, reason = "the remaining items are used by the holdfast-probe tests")]
 mod servers;
 
 use std::cell::Cell;
@@ -26,7 +26,7 @@ fn run(arguments: &str) -> Output {
     perf(arguments).output().unwrap()
 }
 
-/// The exit code and the JSON result of a run.
+/// Runs the generator and returns its exit code and JSON result.
 fn result(arguments: &str) -> (Option<i32>, Value) {
     let output = run(arguments);
     let result = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
@@ -187,7 +187,7 @@ fn interrupted_run_reports_partial_results() {
         let sender = sender.clone();
         servers::echo_changed(stream, move |at, _| {
             if at > 1000 {
-                // Only the first one counts.
+                // Only the first notification matters.
                 let _ = sender.send(());
             }
         });

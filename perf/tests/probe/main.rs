@@ -1,7 +1,7 @@
-//! The probe against servers of known behaviour. It must give the right verdict and find their
-//! pauses.
+//! Tests the probe against servers with known behavior. The probe must reach the correct verdict and detect the
+//! servers' pauses.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
 mod servers;
 
@@ -16,10 +16,10 @@ use serde_json::Value;
 
 use servers::*;
 
-/// A pause that no scheduler makes by accident.
+/// A pause too long to be caused by ordinary scheduling delays.
 const PAUSE: Duration = Duration::from_millis(600);
-/// The least that the probe must measure of a pause, in microseconds. Socket buffers and scheduling
-/// hide its beginning.
+/// Minimum stall that the probe must measure for `PAUSE`, in microseconds. Socket buffers and scheduling hide the start
+/// of the pause.
 const MIN_STALL_US: u64 = 300_000;
 
 fn start(arguments: &[&str]) -> Child {
@@ -32,7 +32,7 @@ fn start(arguments: &[&str]) -> Child {
         .unwrap()
 }
 
-/// Runs to the end. Returns the exit code and the report.
+/// Waits for the probe to exit. Returns the exit code and the report.
 fn finish(child: Child) -> (i32, Value) {
     let Output { status, stdout, stderr } = child.wait_with_output().unwrap();
     let text = String::from_utf8(stdout).unwrap();
@@ -63,7 +63,7 @@ fn assert_failure(result: &(i32, Value), text: &str) {
 fn wait_for(description: &str, condition: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !condition() {
-        assert!(Instant::now() < deadline, "gave up waiting for {description}");
+        assert!(Instant::now() < deadline, "timed out waiting for {description}");
         thread::sleep(Duration::from_millis(2));
     }
 }
@@ -99,7 +99,10 @@ fn echo_pause_affects_every_delayed_message() {
     let report = &result.1;
     assert!(report["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
     assert!(report["latency_us"]["max"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
-    assert!(report["latency_us"]["p90"].as_u64().unwrap() >= 100_000, "open loop: {report}");
+    assert!(
+        report["latency_us"]["p90"].as_u64().unwrap() >= 100_000,
+        "open-loop p90 should reflect the pause: {report}"
+    );
     let gap_start_us = u128::from(report["longest_gap_at_unix_us"].as_u64().unwrap());
     let start_us = before.duration_since(std::time::UNIX_EPOCH).unwrap().as_micros();
     assert!((start_us..start_us + 5_000_000).contains(&gap_start_us), "{report}");
@@ -120,7 +123,7 @@ fn corrupted_echo_is_reported_with_its_position() {
 
 #[test]
 fn reset_is_reported_as_a_reset() {
-    // A socket that is closed with unread bytes answers with RST.
+    // Closing a socket that has unread data sends a RST.
     let resetting = |stream: std::net::TcpStream| {
         while stream.peek(&mut [0; 64]).unwrap() < 64 {}
     };
@@ -181,7 +184,10 @@ fn endless_download_stops_at_the_time_limit() {
     let result = run("download", serve(stream_endless), &["--endless", "--duration", "1"]);
     assert_success(&result);
     assert!(result.1["bytes"].as_u64().unwrap() > 100_000);
-    assert!(result.1["duration_us"].as_u64().unwrap() < 10_000_000, "no grace was needed");
+    assert!(
+        result.1["duration_us"].as_u64().unwrap() < 10_000_000,
+        "run should end without using the grace period"
+    );
 }
 
 #[test]
@@ -218,7 +224,7 @@ fn bulk_transfers_respect_the_rate_limit() {
     {
         let result = run(command, target, &["--bytes", "1000000", "--rate", "40"]);
         assert_success(&result);
-        // 200 ms, of which the first 20 are free.
+        // The transfer takes 200 ms at this rate, minus an initial burst of up to 20 ms.
         assert!(result.1["duration_us"].as_u64().unwrap() >= 170_000, "{command}: {}", result.1);
     }
 }
@@ -229,7 +235,7 @@ fn halfclose_reads_only_after_the_hold() {
     let go = directory.path().join("go");
     let received = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&received);
-    // Takes everything until FIN before it sends anything, as only a half-closed connection can.
+    // The server reads until the FIN before it sends anything, which works only with a half-closed connection.
     let target = serve(move |mut stream| {
         let mut all = Vec::new();
         std::io::Read::read_to_end(&mut stream, &mut all).unwrap();
@@ -238,7 +244,7 @@ fn halfclose_reads_only_after_the_hold() {
     });
     let target = target.to_string();
     let child = start(&["halfclose", "--target", &target, "--hold-until-file", text(&go)]);
-    wait_for("FIN at the server", || received.load(Ordering::SeqCst) == 256 << 10);
+    wait_for("the server to receive the FIN", || received.load(Ordering::SeqCst) == 256 << 10);
     std::fs::write(&go, "").unwrap();
     let result = finish(child);
     assert_success(&result);
@@ -263,7 +269,7 @@ fn idle_connections_exchange_a_second_message() {
 fn lost_idle_connection_is_counted() {
     let accepted = AtomicU64::new(0);
     let accepted = Arc::new(accepted);
-    // The third connection is closed as soon as it was answered.
+    // The server closes the third connection right after the first echo.
     let target = serve(move |mut stream| {
         if accepted.fetch_add(1, Ordering::SeqCst) == 2 {
             let mut message = [0; 64];

@@ -1,16 +1,16 @@
-//! Small servers on loopback, well-behaved and otherwise.
+//! Small loopback servers, both well-behaved and faulty.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-/// Serves each connection in a thread of its own. Lives as long as the test process.
+/// Starts a server that handles each connection on its own thread and runs until the test process exits.
 pub fn serve(handler: impl Fn(TcpStream) + Send + Sync + Clone + 'static) -> SocketAddr {
     serve_on(TcpListener::bind("127.0.0.1:0").unwrap(), handler)
 }
 
-/// The same with receive buffers of `bytes`, so that the sender notices when nobody reads.
+/// Like `serve`, but limits receive buffers to `bytes`, so that the sender stalls when the server stops reading.
 pub fn serve_with_receive_buffer(
     bytes: usize,
     handler: impl Fn(TcpStream) + Send + Sync + Clone + 'static,
@@ -34,7 +34,7 @@ fn serve_on(
     address
 }
 
-/// Sends everything back, changed by `change` (position, bytes), and closes after the peer.
+/// Echoes all data after passing its position and contents to `change`. Closes when the peer does.
 pub fn echo_changed(mut stream: TcpStream, change: impl Fn(u64, &mut [u8])) {
     let mut buffer = [0; 16384];
     let mut at = 0;
@@ -50,12 +50,12 @@ pub fn echo_changed(mut stream: TcpStream, change: impl Fn(u64, &mut [u8])) {
     }
 }
 
-/// Sends everything back.
+/// Echoes all data unchanged.
 pub fn echo(stream: TcpStream) {
     echo_changed(stream, |_, _| {});
 }
 
-/// Throws everything away, with a pause once `at` bytes have come.
+/// Discards all data, pausing once after `at` bytes have been received.
 pub fn discard_with_pause(mut stream: TcpStream, at: u64, pause: Duration) {
     let mut buffer = [0; 65536];
     let (mut total, mut paused) = (0, false);
@@ -71,12 +71,12 @@ pub fn discard_with_pause(mut stream: TcpStream, at: u64, pause: Duration) {
     }
 }
 
-/// The documented pattern, straight from its definition.
+/// Returns a range of the documented pattern, computed directly from its definition.
 pub fn pattern(at: u64, len: usize) -> Vec<u8> {
     (at..at + len as u64).map(|i| (i.wrapping_mul(2_654_435_761) >> 16) as u8).collect()
 }
 
-/// Reads a decimal line and sends this many bytes of the pattern, changed by `change`, and FIN.
+/// Reads a line with a decimal byte count, sends that much of the pattern as modified by `change`, and sends a FIN.
 pub fn stream_n(mut stream: TcpStream, change: impl Fn(u64, &mut Vec<u8>)) {
     let mut line = Vec::new();
     let mut byte = [0];
@@ -97,7 +97,7 @@ pub fn stream_n(mut stream: TcpStream, change: impl Fn(u64, &mut Vec<u8>)) {
     let _ = stream.read(&mut byte);
 }
 
-/// Sends the pattern until the peer is gone.
+/// Sends the pattern until the peer disconnects.
 pub fn stream_endless(mut stream: TcpStream) {
     let mut at = 0;
     loop {

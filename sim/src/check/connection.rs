@@ -1,7 +1,7 @@
-//! One connection, as the wires saw it: what each segment of the service must keep to.
+//! Tracks one connection from its traffic, and checks each segment that the service sends on it.
 //!
-//! Numbers are offsets from the initial sequence number of their direction, without wrapping: the
-//! SYN has 0, the first byte 1.
+//! Sequence numbers are stored as non-wrapping offsets from the initial sequence number of their direction. The SYN is
+//! at offset 0 and the first data byte at offset 1.
 
 use std::collections::VecDeque;
 
@@ -12,16 +12,15 @@ use super::segment::{Segment, flags};
 use crate::coverage::Coverage;
 use crate::time::MS;
 
-/// The run that sent a segment, and its epoch at that time.
+/// The incarnation that sent a segment, and its epoch at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
-    /// Its epoch.
     pub epoch: u64,
-    /// Which run of which node.
+    /// Unique across all nodes and restarts.
     pub incarnation: u64,
 }
 
-/// What a SYN-ACK of the service says.
+/// The parameters of a SYN-ACK from the service.
 #[derive(Clone, Copy, Debug, Default)]
 struct Offer {
     iss: u32,
@@ -31,32 +30,32 @@ struct Offer {
     timestamps: bool,
 }
 
-/// What a segment of the service tells its client for the first time.
+/// The ways in which a segment from the service advances the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Advance {
-    /// It acknowledges more.
+    /// The segment acknowledges new data.
     pub acknowledged: bool,
-    /// It has other numbers.
+    /// The segment contains new sequence numbers.
     pub sent: bool,
 }
 
-/// Transmissions of one segment in a row while the client is silent.
+/// Number of consecutive transmissions of one segment to remember while the client is unresponsive.
 const MAX_UNACKED_SENDS: usize = 8;
-/// Timeouts of a segment must grow at least by this, in percent.
+/// Minimum ratio between two consecutive retransmission timeouts, in percent.
 const BACKOFF_PERCENT: u64 = 150;
-/// Gaps beyond this are at the timer's ceiling.
+/// Intervals of at least this length count as having reached the maximum RTO.
 const MAX_RTO_NS: u64 = 29_000 * MS;
 
-/// A transmission that nothing of the client has answered yet.
+/// A transmission that the client has not responded to yet.
 #[derive(Clone, Copy, Debug)]
 struct Transmission {
     at_ns: u64,
-    /// Its first number, and its payload's length.
+    /// The first sequence number of the segment.
     first: u64,
     len: usize,
 }
 
-/// The service's state, as its segments tell it.
+/// The TCP state of the service, as inferred from the observed segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     SynReceived,
@@ -70,7 +69,7 @@ pub enum State {
     Closed,
 }
 
-/// What is known of a connection.
+/// The observed state of one connection.
 #[derive(Clone, Debug)]
 pub struct Connection {
     /// The client's initial sequence number.
@@ -78,67 +77,65 @@ pub struct Connection {
     client_scale: Option<u8>,
     client_mss: usize,
     client_sack: bool,
-    /// What the nodes' cards have received of the client's numbers.
+    /// The client's sequence ranges that any node's NIC has received.
     delivered: Ranges,
-    /// The same over all copies of the client's segments: what could have been logged.
+    /// The end of the highest range in `delivered`, which bounds what a node can have logged.
     max_delivered: u64,
     client_fin: Option<u64>,
-    /// TSvals of the client that a node has received: the newest.
+    /// The newest TSval that a node has received from the client.
     client_tsval: Option<u32>,
 
-    /// The service's SYN-ACK, once there was one.
+    /// The service's SYN-ACK, once it has been sent.
     offer: Option<Offer>,
-    /// Others, from nodes without a memory of them: the client may have taken any.
+    /// Earlier SYN-ACKs for which the nodes kept no state. The client may have accepted any of them.
     offers: Vec<Offer>,
-    /// The service's bytes: what left first is what must leave ever after.
+    /// The bytes that the service has sent. Retransmissions must match the first transmission.
     stream: Vec<u8>,
     transmitted: Ranges,
-    /// Of these, the ones that routers were allowed to mark.
+    /// The transmitted ranges that were ECN-capable.
     markable: Ranges,
-    /// Its payload does not wait for the log.
+    /// Whether payload is sent without waiting for log confirmation.
     pub early: bool,
     fin_at: Option<u64>,
-    /// Highest ACK of the client that a node has received, and right edge of its window.
+    /// The highest ACK that a node has received from the client. `edge` is the right edge of the client's window.
     acked: u64,
     edge: u64,
     max_ack: u64,
     max_edge: u64,
-    /// Behind the last number that left.
+    /// One past the highest sequence number sent.
     max_sent: u64,
     max_tsval: Option<u32>,
     sender: Sender,
     marks: Marks,
     path: Path,
-    /// Sends of the same first number since the client was last heard.
+    /// Transmissions of the same sequence number since the last segment from the client.
     unacked: VecDeque<Transmission>,
-    /// The connection that a late copy of the client's SYN begins when this one is over.
+    /// The connection that a late duplicate of the client's SYN opens after this one has closed.
     successor: Option<Box<Connection>>,
-    /// When all was over, a late copy of the answer to a cookie has begun it another time. The
-    /// client knows nothing of that.
+    /// Whether a late duplicate of a cookie ACK has reopened the closed connection without the client's knowledge.
     reopened: bool,
-    /// The service's state.
     pub state: State,
-    /// Either side has sent a RST.
+    /// Whether either side has sent a RST.
     pub reset: bool,
 }
 
-/// Unwraps `number`, which lies near `near`.
+/// Converts the sequence number `number` to the offset from `base` that is closest to `near`.
 fn offset(number: u32, base: u32, near: u64) -> u64 {
     let low = number.wrapping_sub(base);
     let ahead = low.wrapping_sub(near as u32) as i32;
     near.wrapping_add_signed(i64::from(ahead))
 }
 
-/// Whether clock `a` is before `b`.
+/// Returns whether timestamp `a` is older than `b`, allowing for wraparound.
 fn is_before(a: u32, b: u32) -> bool {
     (a.wrapping_sub(b) as i32) < 0
 }
 
-/// An offset from here on is a number before the connection's first one: it is nothing of this connection.
+/// Offsets above this limit have underflowed: they precede the ISN and do not belong to the connection.
 const MAX_OFFSET: u64 = u32::MAX as u64 * 1024;
 
 impl Connection {
-    /// A connection that the client's SYN begins.
+    /// Starts tracking the connection that the client's SYN opens.
     #[must_use]
     pub fn new(syn: &Segment, sender: Sender) -> Connection {
         let mut connection = Connection {
@@ -176,13 +173,13 @@ impl Connection {
         connection
     }
 
-    /// Whether `syn` begins this connection, and not another one on its flow.
+    /// Returns whether `syn` opens this connection rather than another one on the same flow.
     #[must_use]
     pub fn is_opened_by(&self, syn: &Segment) -> bool {
         self.irs == syn.seq
     }
 
-    /// A node's card has received a segment of the client.
+    /// Records a client segment that a node's NIC received.
     pub fn on_received(&mut self, segment: &Segment) {
         self.reset |= segment.has(flags::RST);
         if (self.state == State::Closed || self.reset) && segment.has(flags::SYN) {
@@ -211,7 +208,7 @@ impl Connection {
         }
         if let (true, Some(offer)) = (segment.has(flags::ACK), self.offer) {
             let ack = offset(segment.ack, offer.iss, self.acked);
-            // After a takeover, a node probes forwarded connections with made-up numbers.
+            // After a takeover, a node probes forwarded connections with arbitrary sequence numbers.
             if ack > MAX_OFFSET {
                 return;
             }
@@ -222,22 +219,22 @@ impl Connection {
         }
     }
 
-    /// A node's card has received a segment that may answer a cookie.
+    /// Records a received segment that may acknowledge a SYN cookie.
     pub fn on_cookie_ack(&mut self, segment: &Segment) {
         let first = segment.seq == self.irs.wrapping_add(1) && segment.has(flags::ACK);
         self.reopened |= self.state == State::Closed && first;
     }
 
-    /// A node's card received "packet too big" with this `mtu` (0 if absent). The run `handled_by` must act on it.
+    /// Records an ICMP "packet too big" error with this `mtu` (0 if absent). Incarnation `handled_by` must act on it.
     pub fn on_too_big(&mut self, now_ns: u64, mtu: usize, handled_by: Option<u64>) {
-        // What was too long is sent again at once.
+        // The oversized segment is retransmitted immediately, without backoff.
         self.unacked.clear();
         if let Some(incarnation) = handled_by.filter(|_| mtu > 0) {
             self.path.reported(now_ns, mtu, incarnation);
         }
     }
 
-    /// The state that the service will be in once it has read what it has received.
+    /// Advances to the state that the service will reach once it has processed the received ACKs.
     fn update_state_on_ack(&mut self) {
         let fin_acked = self.fin_at.is_some_and(|fin_at| self.acked > fin_at);
         self.state = match self.state {
@@ -249,11 +246,10 @@ impl Connection {
         };
     }
 
-    /// A segment of the service leaves a node. Says whether the client learns something from it: an
-    /// ACK of more than its SYN, or bytes.
+    /// Checks a segment that the service sends. Returns whether it acknowledges or carries anything new.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the segment violates an invariant.
     pub fn check_sent(
         &mut self,
         now_ns: u64,
@@ -262,7 +258,7 @@ impl Connection {
         coverage: &mut Coverage,
     ) -> Result<Advance, String> {
         if self.reopened {
-            coverage.count("service", "a late answer to a cookie began a connection again");
+            coverage.count("service", "late cookie ACK reopened a connection");
             return Ok(Advance::default());
         }
         if segment.has(flags::RST) {
@@ -270,25 +266,25 @@ impl Connection {
             coverage.count("service", "RST");
             return Ok(Advance::default());
         }
-        // What an old primary still says is old; it must be true, but it is not news.
+        // Segments from an old primary may be outdated, but their content must still be correct.
         let current = sender.epoch >= self.sender.epoch;
         if current && sender != self.sender {
-            coverage.count("takeover of a connection in", &format!("{:?}", self.state));
+            coverage.count("takeover in connection state", &format!("{:?}", self.state));
             self.unacked.clear();
             self.sender = sender;
         }
         if segment.has(flags::SYN) {
-            // A cookie has the same number each time.
+            // A SYN cookie produces the same ISN each time, so the ISN alone does not reveal a new connection.
             let is_closed = current && self.state == State::Closed;
             let another = is_closed || self.offer.is_some_and(|offer| offer.iss != segment.seq);
             if let Some(successor) = self.successor.take_if(|_| another) {
-                coverage.count("service", "a late copy of a SYN began another connection");
+                coverage.count("service", "late duplicate SYN opened a new connection");
                 *self = *successor;
             }
             self.check_syn_ack(segment)?;
         }
         let Some(Offer { iss, .. }) = self.offer else {
-            return Err("the service speaks before its SYN".to_owned());
+            return Err("segment sent before the SYN-ACK".to_owned());
         };
         let before = (self.max_ack, self.max_sent);
         self.check_ack(segment, current, coverage)?;
@@ -296,7 +292,7 @@ impl Connection {
         let near = self.transmitted.first_missing(0);
         let start = offset(segment.seq, iss, near);
         let end = start + segment.len_seq();
-        // An early retransmission may overtake the first transmission in the gate. Only that one may be marked.
+        // An early retransmission may overtake the original in the gate. Only the original may be ECN-capable.
         let transmitted =
             if self.early { &self.markable } else { &self.transmitted }.contains(start, end);
         if segment.ecn != 0 {
@@ -309,18 +305,18 @@ impl Connection {
         Ok(Advance { acknowledged: self.max_ack > before.0, sent: self.max_sent > before.1 })
     }
 
-    /// Nobody has acknowledged the service's SYN, and the service may have forgotten that there was
-    /// one (RFC 4987 section 3.6): the next has another number.
+    /// Sets aside an unacknowledged SYN-ACK. The service may have kept no state for it (RFC 4987 section 3.6), so the
+    /// next SYN-ACK may have a different ISN.
     pub fn forget_unacked_offer(&mut self) {
         if self.state == State::SynReceived && self.acked == 0 {
             self.offers.extend(self.offer.take());
-            // Cookies have their own order.
+            // The timestamps of cookies are not ordered relative to other timestamps.
             self.max_tsval = None;
         }
     }
 
-    /// Whether a SYN-ACK is another cookie, sent after the client has acknowledged the first but before a node has accepted
-    /// that ACK. It has another ISN or, from a new primary, an older timestamp. The client ignores it.
+    /// Returns whether a SYN-ACK is a second cookie, sent after the client acknowledged the first but before a node
+    /// accepted that ACK. It has a different ISN or, from a new primary, an older timestamp. The client ignores it.
     pub fn is_late_cookie(&self, syn_ack: &Segment) -> bool {
         let is_other = self.offer.is_some_and(|offer| offer.iss != syn_ack.seq);
         let timestamps = syn_ack.timestamps.zip(self.max_tsval);
@@ -332,7 +328,7 @@ impl Connection {
             && self.max_sent <= 1
     }
 
-    /// The client has answered one of several SYN-ACKs: that one counts.
+    /// Selects the SYN-ACK that the client acknowledged, if several were sent.
     fn select_offer(&mut self, ack: u32) {
         let is_acked = |offer: &&Offer| offer.iss.wrapping_add(1) == ack;
         if self.state == State::SynReceived
@@ -345,7 +341,7 @@ impl Connection {
 
     fn check_syn_ack(&mut self, segment: &Segment) -> Result<(), String> {
         if !segment.has(flags::ACK) {
-            return Err("a SYN of the service has no ACK".to_owned());
+            return Err("SYN from the service lacks the ACK flag".to_owned());
         }
         match self.offer {
             None => {
@@ -357,22 +353,24 @@ impl Connection {
                     timestamps: segment.timestamps.is_some(),
                 });
                 if segment.sack_permitted && !self.client_sack {
-                    return Err("SACK was offered to a client that had not".to_owned());
+                    return Err("SACK offered to a client that did not request it".to_owned());
                 }
                 if segment.timestamps.is_some() && self.client_tsval.is_none() {
-                    return Err("timestamps were offered to a client that had not".to_owned());
+                    return Err(
+                        "timestamps offered to a client that did not request them".to_owned()
+                    );
                 }
                 Ok(())
             }
             Some(Offer { iss, .. }) if iss == segment.seq => Ok(()),
             Some(Offer { iss, .. }) => {
-                Err(format!("the service's ISN was {iss}, and is {} now", segment.seq))
+                Err(format!("service ISN changed from {iss} to {}", segment.seq))
             }
         }
     }
 
-    /// RFC 9293 3.4, 3.8.6: the ACK covers only received bytes. Neither it nor the window's right edge goes back, even
-    /// after a takeover.
+    /// Checks that the ACK covers only received bytes, and that neither the ACK nor the right window edge moves
+    /// backward, even after a takeover (RFC 9293 3.4, 3.8.6).
     fn check_ack(
         &mut self,
         segment: &Segment,
@@ -380,26 +378,28 @@ impl Connection {
         coverage: &mut Coverage,
     ) -> Result<(), String> {
         if !segment.has(flags::ACK) {
-            return Err("a segment of the service has no ACK".to_owned());
+            return Err("segment from the service lacks the ACK flag".to_owned());
         }
         let ack = offset(segment.ack, self.irs, self.max_ack.max(1));
         let received = self.delivered.first_missing(0);
         if ack > received {
-            return Err(format!("ACK of {ack}, but the nodes have received up to {received} only"));
+            return Err(format!(
+                "ACK {ack} covers unreceived data: the nodes have only received up to {received}"
+            ));
         }
         if current && ack < self.max_ack {
-            return Err(format!("the ACK goes back from {} to {ack}", self.max_ack));
+            return Err(format!("ACK moved backward from {} to {ack}", self.max_ack));
         }
         self.max_ack = self.max_ack.max(ack);
         let offer = self.offer.unwrap_or_default();
         let scale = if offer.scaled { offer.scale } else { 0 };
-        // RFC 7323 2.2, 2.4: a SYN says its window as it is. Said again in later segments it has
-        // been rounded up, which a node that inherits the SYN alone knows nothing of.
+        // The window in a SYN is unscaled (RFC 7323 2.2, 2.4). Later segments round it up to the scale factor, which a
+        // node that inherited only the SYN cannot know.
         let (shift, rounding) =
             if segment.has(flags::SYN) { (0, (1 << scale) - 1) } else { (scale, 0) };
         let edge = ack + (u64::from(segment.window) << shift);
         if current && edge + rounding < self.max_edge {
-            return Err(format!("the window's edge goes back from {} to {edge}", self.max_edge));
+            return Err(format!("window edge moved backward from {} to {edge}", self.max_edge));
         }
         self.max_edge = self.max_edge.max(edge);
         if self.client_fin.is_some_and(|end| ack >= end) {
@@ -413,40 +413,40 @@ impl Connection {
         for (start, end) in &segment.sack {
             let start = offset(*start, self.irs, ack);
             let end = offset(*end, self.irs, ack);
-            // A block at or below the ACK, or within another, is a D-SACK (RFC 2883).
+            // A block at or below the ACK, or inside another block, is a D-SACK (RFC 2883).
             coverage.count("service", if end <= ack { "D-SACK" } else { "SACK block" });
             if start >= end || !self.delivered.contains(start, end) {
-                return Err(format!("SACK of {start}..{end}, of which something never came"));
+                return Err(format!("SACK block {start}..{end} covers unreceived data"));
             }
         }
         let permitted = self.client_sack && self.offer.is_some_and(|offer| offer.sack);
         if !segment.sack.is_empty() && !permitted {
-            return Err("SACK blocks without permission".to_owned());
+            return Err("SACK blocks sent although SACK was not negotiated".to_owned());
         }
         Ok(())
     }
 
-    /// RFC 7323 3.2, 5.
+    /// Checks the timestamp option (RFC 7323 3.2, 5).
     fn check_timestamps(&mut self, segment: &Segment, current: bool) -> Result<(), String> {
         let negotiated = self.offer.is_some_and(|offer| offer.timestamps);
         let Some((value, echo)) = segment.timestamps else {
-            return if negotiated { Err("a timestamp is missing".to_owned()) } else { Ok(()) };
+            return if negotiated { Err("missing timestamp option".to_owned()) } else { Ok(()) };
         };
         if !negotiated {
-            return Err("a timestamp that was not agreed on".to_owned());
+            return Err("timestamp option sent although it was not negotiated".to_owned());
         }
         if let Some(max) = self.max_tsval
             && current
             && is_before(value, max)
         {
-            return Err(format!("TSval goes back from {max} to {value}"));
+            return Err(format!("TSval moved backward from {max} to {value}"));
         }
         if self.max_tsval.is_none_or(|max| is_before(max, value)) {
             self.max_tsval = Some(value);
         }
         match self.client_tsval {
             Some(tsval) if is_before(tsval, echo) => {
-                Err(format!("TSecr {echo} was never sent: the client's newest is {tsval}"))
+                Err(format!("TSecr {echo} was never sent: the client's newest TSval is {tsval}"))
             }
             _ => Ok(()),
         }
@@ -463,20 +463,23 @@ impl Connection {
         let data_end = first + segment.payload.len() as u64;
         if segment.payload.len() > self.client_mss {
             return Err(format!(
-                "{} bytes, the client's MSS is {}",
+                "payload of {} bytes exceeds the client's MSS of {}",
                 segment.payload.len(),
                 self.client_mss
             ));
         }
-        // RFC 9293 3.8.6: nothing beyond the window. A SYN has no window yet.
+        // Data must not exceed the window (RFC 9293 3.8.6). A SYN is sent before the window is known.
         if !segment.payload.is_empty() && data_end > self.edge {
-            return Err(format!("data up to {data_end}, the window ends at {}", self.edge));
+            return Err(format!(
+                "data up to {data_end} exceeds the window, which ends at {}",
+                self.edge
+            ));
         }
         if let Some(fin_at) = self.fin_at
             && (!segment.payload.is_empty() && data_end > fin_at
                 || segment.has(flags::FIN) && data_end != fin_at)
         {
-            return Err(format!("the stream had ended at {fin_at}, and now goes to {data_end}"));
+            return Err(format!("end of stream moved from {fin_at} to {data_end}"));
         }
         self.check_bytes(first, &segment.payload)?;
         if segment.len_seq() > 0 && self.transmitted.contains(start, end) {
@@ -495,7 +498,7 @@ impl Connection {
         Ok(())
     }
 
-    /// A byte that left once is that byte for ever, whichever node says it.
+    /// Checks that a byte keeps the value of its first transmission, regardless of which node sends it.
     fn check_bytes(&mut self, first: u64, payload: &[u8]) -> Result<(), String> {
         if payload.is_empty() {
             return Ok(());
@@ -514,11 +517,11 @@ impl Connection {
             return Ok(());
         }
         let other = self.stream[at..end].iter().zip(payload).position(|(was, is)| was != is);
-        Err(format!("byte {} left with two values", at + other.unwrap_or(0)))
+        Err(format!("byte {} was sent with two different values", at + other.unwrap_or(0)))
     }
 
-    /// RFC 6298 5.5: each timeout doubles the next one. The first gap may be that of a tail loss
-    /// probe, the second begins with it.
+    /// Checks that each timeout doubles the next one (RFC 6298 5.5). The first interval may belong to a tail loss
+    /// probe, and the second starts at that probe, so both are exempt.
     fn check_backoff(
         &mut self,
         now_ns: u64,
@@ -526,12 +529,12 @@ impl Connection {
         start: u64,
         coverage: &mut Coverage,
     ) -> Result<(), String> {
-        // Two segments at one moment are one flight.
+        // Segments sent at the same instant belong to the same flight.
         let sends = |first: u64| segment.len_seq() > 0 && first == self.acked;
         if !sends(start) || self.unacked.back().is_some_and(|last| last.at_ns == now_ns) {
             return Ok(());
         }
-        // A router that names a smaller size has the segment sent again at once, and shorter.
+        // A smaller path MTU triggers an immediate, shorter retransmission, which restarts the measurement.
         let other = |last: &Transmission| last.first != start || last.len > segment.payload.len();
         if self.unacked.back().is_some_and(other) {
             self.unacked.clear();
@@ -548,10 +551,10 @@ impl Connection {
         let gaps: Vec<u64> = times.windows(2).map(|pair| pair[1] - pair[0]).collect();
         let [.., before, last] = gaps[..] else { return Ok(()) };
         if gaps.len() >= 4 {
-            coverage.count("service", "timeouts in a row");
+            coverage.count("service", "consecutive timeouts");
             if before < MAX_RTO_NS && last < before * BACKOFF_PERCENT / 100 {
                 return Err(format!(
-                    "sent again after {} ms, then after {} ms: no backoff",
+                    "no backoff: retransmitted after {} ms, then after {} ms",
                     before / MS,
                     last / MS
                 ));
@@ -560,7 +563,7 @@ impl Connection {
         Ok(())
     }
 
-    /// How far the service has acknowledged the client's bytes.
+    /// Returns the highest ACK that the service has sent.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.max_ack

@@ -1,4 +1,4 @@
-//! Direct connections: a client's packet goes to a backend's MAC address, and is otherwise unchanged.
+//! Checks direct connections: a client's packet is sent to a backend's MAC address and is otherwise unchanged.
 //!
 //! The nodes add only probes and RSTs. A connection keeps its backend until the client closes or resets it.
 
@@ -9,17 +9,17 @@ use super::segment::flags;
 use crate::host::exchange::RELAY_PORT;
 use crate::plan::is_vip;
 
-/// All direct connections that the wires have seen.
+/// All direct connections observed on the network.
 #[derive(Clone, Debug, Default)]
 pub struct Direct {
-    /// The ends and the content of each packet that a node has received.
+    /// The endpoints and content digest of each packet that a node has received.
     received: BTreeSet<(Endpoints, u64)>,
     /// The backend of each established connection.
     backends: BTreeMap<Endpoints, [u8; 6]>,
 }
 
 impl Direct {
-    /// Whether a packet between these ends belongs to the direct service.
+    /// Returns whether a packet between these endpoints belongs to the direct service.
     #[must_use]
     pub fn matches(endpoints: Endpoints) -> bool {
         [endpoints.0, endpoints.1]
@@ -27,7 +27,7 @@ impl Direct {
             .any(|(address, port)| *port == RELAY_PORT && is_vip(*address))
     }
 
-    /// A node's NIC has received a frame.
+    /// Records a frame that a node's NIC received.
     pub fn received(&mut self, frame: &[u8]) {
         if let Some(packet) = Raw::read(frame).filter(|packet| Direct::matches(packet.endpoints)) {
             self.received.insert((packet.endpoints, content(&packet)));
@@ -37,7 +37,7 @@ impl Direct {
     /// Checks a frame that a node sends to a client or a backend. Returns whether it belongs to the direct service.
     ///
     /// # Errors
-    /// It does, and breaks a rule.
+    /// Fails if the frame belongs to the direct service and violates a rule.
     pub fn sent(&mut self, frame: &[u8]) -> Result<bool, String> {
         let Some(packet) = Raw::read(frame).filter(|packet| Direct::matches(packet.endpoints))
         else {
@@ -45,13 +45,14 @@ impl Direct {
         };
         let is_forwarded = self.received.contains(&(packet.endpoints, content(&packet)));
         if !is_forwarded && !packet.is_probe_or_reset() {
-            return Err("a packet of a direct connection is not what the client sent".to_owned());
+            return Err("packet of a direct connection differs from the one that the client sent"
+                .to_owned());
         }
         let Some(backend) = frame.first_chunk().filter(|_| is_vip(packet.endpoints.1.0)) else {
             return Ok(true);
         };
         if self.backends.get(&packet.endpoints).is_some_and(|known| known != backend) {
-            return Err("a direct connection reaches another backend".to_owned());
+            return Err("direct connection moved to a different backend".to_owned());
         }
         if packet.has(flags::FIN | flags::RST) {
             self.backends.remove(&packet.endpoints);

@@ -1,15 +1,15 @@
-//! Forwarded connections: what leaves of one is what came in, with other ends.
+//! Checks forwarded connections: each packet leaves as it arrived, apart from its endpoints.
 //!
-//! A client's SYN that leaves for a server says which client is at which port of ours. From then on each packet
-//! to either end must have come from the other one. Addresses, ports and checksums differ, the packet has one hop
-//! less to go, and a SYN may name smaller segments. Nothing else changes, and a broken packet stays broken.
+//! A client's SYN that is forwarded to a backend reveals which local port belongs to that client. From then on, every
+//! packet to either endpoint must have come from the other endpoint. Addresses, ports and checksums differ, the TTL is
+//! decremented, and the MSS of a SYN may be clamped. Nothing else changes, and a corrupt packet stays corrupt.
 //!
-//! The nodes add three things: bare ACKs that ask an end whether it is there, RSTs, and the PROXY header before the
-//! client's first byte. For that one the numbers of a SYN are lower, and some acknowledgments are raised.
+//! The nodes add only bare ACKs as liveness probes, RSTs, and the PROXY header before the client's first byte. To make
+//! space for that header, they lower the sequence number of the SYN and raise some acknowledgment numbers.
 //!
-//! Until an end closes or resets it, a connection keeps its server, and nobody else gets its port.
+//! A connection keeps its backend and has exclusive use of its port until an endpoint closes or resets it.
 //!
-//! Some clients are relayed instead. For these the rules for all connections hold.
+//! Some clients are relayed instead. Their connections are subject to the general rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,23 +17,23 @@ use super::raw::{Endpoints, Raw};
 use super::segment::{Segment, flags};
 use crate::plan::is_vip;
 
-/// The sequence number of a probe for an end whose numbers a node does not know.
+/// The sequence number that a node uses to probe an endpoint whose real sequence numbers it does not know.
 const PROBE_SEQ: u32 = 0x8000_5a5a;
 
 /// A forwarded connection.
 #[derive(Clone, Debug)]
 struct Pair {
-    /// Our port, and the server.
+    /// The local and remote endpoints of the backend side.
     backend: Endpoints,
-    /// The number of the client's first byte.
+    /// The sequence number of the client's first byte.
     first: u32,
-    /// The PROXY header that the server receives first.
+    /// The PROXY header that the backend receives first.
     header: String,
-    /// The client has heard of the server.
+    /// Whether a packet from the backend has been forwarded to the client.
     responded: bool,
-    /// The client has answered the server, too.
+    /// Whether the client has responded to the backend in turn.
     established: bool,
-    /// A FIN or a RST has come from an end, or left for one.
+    /// Whether a FIN or RST has been seen in either direction.
     closing: bool,
 }
 
@@ -43,25 +43,25 @@ impl Pair {
     }
 }
 
-/// All forwarded connections that the wires have seen.
+/// All forwarded connections observed on the network.
 #[derive(Clone, Debug)]
 pub struct Forwarded {
-    /// What the LAN carries.
+    /// The MTU of the service LAN.
     mtu: u16,
-    /// Servers get a PROXY header.
+    /// Whether backends receive a PROXY header.
     proxy_header: bool,
-    /// What has come to the nodes: between whom, and its content.
+    /// The endpoints and content digest of each packet that a node has received.
     received: BTreeSet<(Endpoints, u64)>,
-    /// SYNs of clients, by content and number.
+    /// The endpoints of client SYNs, keyed by content digest and sequence number.
     syns: BTreeMap<(u64, u32), Endpoints>,
-    /// By the client and what it has come to.
+    /// The connections, keyed by their client-side endpoints.
     pairs: BTreeMap<Endpoints, Pair>,
-    /// These, by our port and the server.
+    /// Maps the backend-side endpoints of each connection to its client-side endpoints.
     clients: BTreeMap<Endpoints, Endpoints>,
 }
 
 impl Forwarded {
-    /// Nothing so far, on a LAN with this MTU. `proxy_header`: servers get a PROXY header of version 1.
+    /// Creates a checker for a LAN with this MTU. With `proxy_header`, backends receive a version 1 PROXY header.
     #[must_use]
     pub fn new(mtu: u16, proxy_header: bool) -> Forwarded {
         Forwarded {
@@ -78,7 +78,7 @@ impl Forwarded {
         self.mtu - packet.ip.len() as u16 - 20
     }
 
-    /// The PROXY header for a client.
+    /// Returns the expected PROXY header for a client.
     fn header(&self, (client, vip): &Endpoints) -> String {
         if !self.proxy_header {
             return String::new();
@@ -87,7 +87,7 @@ impl Forwarded {
         format!("PROXY TCP{version} {} {} {} {}\r\n", client.0, vip.0, client.1, vip.1)
     }
 
-    /// Whether a segment that came to a node is of a forwarded connection.
+    /// Returns whether a segment that a node received belongs to a forwarded connection.
     #[must_use]
     pub fn matches(&self, segment: &Segment) -> bool {
         let (source, destination) = (segment.source, segment.destination);
@@ -95,7 +95,7 @@ impl Forwarded {
             || self.clients.contains_key(&(destination, source))
     }
 
-    /// A node's card has taken a frame in.
+    /// Records a frame that a node's NIC received.
     pub fn received(&mut self, frame: &[u8]) {
         let Some(packet) = Raw::read(frame) else { return };
         let (from, to) = packet.endpoints;
@@ -111,7 +111,7 @@ impl Forwarded {
                 self.forget(&packet.endpoints);
             }
         }
-        // The client does not know of the PROXY header that its server has not got.
+        // The client is unaware of the PROXY header, so an ACK that falls short of the header's end is raised.
         let pair = self.clients.get(&(to, from)).and_then(|client| self.pairs.get(client));
         if let Some(pair) = pair
             && (1..=pair.header.len() as u32).contains(&pair.first.wrapping_sub(ack))
@@ -120,7 +120,7 @@ impl Forwarded {
         }
     }
 
-    /// Notes a FIN or a RST between our port and an end.
+    /// Records a FIN or RST between a local port and a remote endpoint.
     fn record_close(&mut self, packet: &Raw<'_>, (local, remote): Endpoints) {
         let client = self.clients.get(&(local, remote)).copied().unwrap_or((remote, local));
         if let Some(pair) = self.pairs.get_mut(&client) {
@@ -134,10 +134,10 @@ impl Forwarded {
         }
     }
 
-    /// A frame leaves a node. Says whether it is of a forwarded connection.
+    /// Checks a frame that a node sends. Returns whether it belongs to a forwarded connection.
     ///
     /// # Errors
-    /// It is, and is not what came in.
+    /// Fails if the frame belongs to a forwarded connection but matches no received packet.
     pub fn sent(&mut self, frame: &[u8]) -> Result<bool, String> {
         let Some(packet) = Raw::read(frame).filter(|packet| is_vip(packet.endpoints.0.0)) else {
             return Ok(false);
@@ -161,11 +161,12 @@ impl Forwarded {
             return if was_received || is_proxy_header || packet.is_probe_or_reset() {
                 Ok(true)
             } else {
-                Err("a server gets what its client has not sent".to_owned())
+                Err("backend received a packet that its client did not send".to_owned())
             };
         }
         let Some(pair) = self.pairs.get_mut(&(to, from)) else {
-            // The SYN has died with its node. The next one probes the client without knowing the backend's numbers.
+            // The SYN was lost with its node. The new primary probes the client without knowing the backend's sequence
+            // numbers.
             return Ok(
                 packet.is_probe_or_reset() && [PROBE_SEQ, PROBE_SEQ - 1].contains(&packet.seq())
             );
@@ -174,23 +175,23 @@ impl Forwarded {
         if self.received.contains(&((backend, local), content)) {
             pair.responded = true;
         } else if !packet.is_probe_or_reset() {
-            // A handshake that was reset starts again when the client repeats its SYN.
+            // A handshake that was reset restarts when the client retransmits its SYN.
             let restarts = pair.closing && !pair.established && packet.has(flags::SYN);
             if pair.responded && !restarts {
-                return Err("a client gets what its server has not sent".to_owned());
+                return Err("client received a packet that its backend did not send".to_owned());
             }
-            // It is relayed after all.
+            // The connection is being relayed rather than forwarded.
             self.forget(&(to, from));
             return Ok(false);
         }
         Ok(true)
     }
 
-    /// Whether a SYN for a server is one of a client: if not, it is a relay's.
+    /// Checks a SYN to a backend. Returns `true` if it was forwarded from a client, and `false` if a relay sent it.
     fn check_syn(&mut self, packet: &Raw<'_>, content: u64) -> Result<bool, String> {
         let syns = self.syns.range((content, 0)..=(content, u32::MAX));
         let found = syns.map(|((_, seq), client)| (*seq, *client)).find(|(seq, client)| {
-            // A late copy comes when the server knows the header.
+            // A late duplicate arrives after the backend has received the header, so it is not shifted.
             let shift = seq.wrapping_sub(packet.seq()) as usize;
             shift == 0 || shift == self.header(client).len()
         });
@@ -201,13 +202,13 @@ impl Forwarded {
                 return Ok(true);
             }
             if self.pairs.get(&client).is_some_and(Pair::is_alive) {
-                return Err("the port of a forwarded connection is given to another one".to_owned());
+                return Err("port of an open forwarded connection was reassigned".to_owned());
             }
             self.forget(&client);
         }
         let Some((seq, client)) = found else { return Ok(false) };
         if self.pairs.get(&client).is_some_and(Pair::is_alive) {
-            return Err("a forwarded connection reaches another server, or port".to_owned());
+            return Err("forwarded connection moved to a different backend or port".to_owned());
         }
         self.forget(&client);
         let header = self.header(&client);
@@ -271,7 +272,7 @@ pub(super) mod tests {
         frame
     }
 
-    /// A client that has been forwarded from our port 50000, and its server has answered.
+    /// Sets up a connection that was forwarded from local port 50000 and has received the backend's SYN-ACK.
     fn opened(proxy_header: bool) -> (Forwarded, u32) {
         let mut checker = Forwarded::new(1500, proxy_header);
         let shift = checker.header(&(CLIENT, vip(443))).len() as u32;

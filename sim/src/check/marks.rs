@@ -1,30 +1,29 @@
-//! Congestion marks on one connection (RFC 3168): who may be marked, and whether marks are echoed.
+//! Checks ECN on one connection (RFC 3168): which segments are ECN-capable, and whether marks are echoed.
 
 use super::segment::{Segment, flags};
 use crate::coverage::Coverage;
 use crate::wire::CE;
 
-/// What is known of a connection's marks.
+/// The observed ECN state of one connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Marks {
-    /// A SYN of the client has asked for ECN, and one of the service has agreed.
+    /// Whether the client's SYN requested ECN. `negotiated` is set once the service's SYN-ACK has accepted it.
     requested: bool,
     negotiated: bool,
-    /// A node has received a mark.
+    /// Whether a node has received a CE mark.
     marked: bool,
-    /// The range of a marked segment that arrived only once. A node that acknowledges it has seen the mark.
+    /// The range of a marked segment that arrived only once. A node that acknowledges it must have seen the mark.
     unseen: Option<(u64, u64)>,
-    /// The service echoes, and a node has heard that the client reacts.
+    /// Whether the service is sending ECE. `cwr_received` is set once a node has received the client's CWR.
     echoes: bool,
     cwr_received: bool,
-    /// The sequence number of the client's last CWR, until an echo ends. It may arrive before the first echo has left
-    /// the gate.
+    /// The sequence number of the client's last CWR, kept until the echo ends. The CWR may arrive before the first ECE
+    /// has left the gate.
     cwr_seq: Option<u64>,
 }
 
 impl Marks {
-    /// A node's card has received a segment of the client with these numbers, all of them for the
-    /// first time (`fresh`) or not.
+    /// Records a client segment that covers `range`. `fresh` is set if no part of that range was received before.
     pub fn on_received(&mut self, segment: &Segment, range: (u64, u64), fresh: bool) {
         let both = segment.has(flags::ECE) && segment.has(flags::CWR);
         if segment.has(flags::SYN) {
@@ -45,11 +44,10 @@ impl Marks {
         }
     }
 
-    /// A segment of the service leaves a node, with this ACK; all its data was `retransmitted` before or
-    /// not.
+    /// Checks a segment that the service sends with this `ack`. `retransmitted` is set if all its data was sent before.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the segment violates RFC 3168.
     pub fn check_sent(
         &mut self,
         segment: &Segment,
@@ -60,40 +58,42 @@ impl Marks {
     ) -> Result<(), String> {
         let (echoes, reduced) = (segment.has(flags::ECE), segment.has(flags::CWR));
         let is_ect = segment.ecn != 0;
-        // Section 6.1.1: a SYN may not be marked, and says yes with one flag of the two.
+        // Section 6.1.1: a SYN-ACK must not be ECN-capable, and accepts ECN by setting ECE without CWR.
         if segment.has(flags::SYN) {
             self.negotiated |= echoes;
             let is_valid = !reduced && !is_ect && (self.requested || !echoes);
-            return is_valid.then_some(()).ok_or_else(|| "a wrong answer about ECN".to_owned());
+            return is_valid
+                .then_some(())
+                .ok_or_else(|| "invalid ECN negotiation in the SYN-ACK".to_owned());
         }
         if !self.negotiated {
             let is_valid = !echoes && !reduced && !is_ect;
-            return is_valid.then_some(()).ok_or_else(|| "ECN that was not agreed on".to_owned());
+            return is_valid
+                .then_some(())
+                .ok_or_else(|| "ECN used although it was not negotiated".to_owned());
         }
-        // Sections 6.1.4 and 6.1.5.
+        // Sections 6.1.4 and 6.1.5: pure ACKs and retransmissions must not be ECN-capable.
         if is_ect && (segment.payload.is_empty() || retransmitted) {
-            return Err("a segment may be marked that says nothing new".to_owned());
+            return Err("ECT set on a segment without new data".to_owned());
         }
         if echoes && !self.marked {
-            return Err("the echo of a mark that never came".to_owned());
+            return Err("ECE sent although no CE mark was received".to_owned());
         }
-        // Section 6.1.3: echo until CWR arrives, also after a takeover.
+        // Section 6.1.3: ECE must be sent until CWR arrives, even across a takeover.
         if current && !echoes && self.echoes {
             let reacts = self.cwr_seq.take().is_some_and(|from| ack > from);
             if !self.cwr_received && !reacts {
-                return Err("the echo of a mark ends before the client has reacted".to_owned());
+                return Err("ECE stopped before the client sent CWR".to_owned());
             }
         }
         if self.unseen.is_some_and(|(_, end)| ack >= end) {
             self.unseen = None;
             if current && !echoes {
-                return Err(
-                    "a marked segment is acknowledged without a word of the mark".to_owned()
-                );
+                return Err("CE-marked segment acknowledged without ECE".to_owned());
             }
         }
         if echoes && !self.echoes {
-            coverage.count("service", "echo of a mark");
+            coverage.count("service", "CE mark echoed");
         }
         if reduced {
             coverage.count("service", "window reduced");
@@ -127,7 +127,7 @@ mod tests {
             .is_ok()
     }
 
-    /// The client has asked, the service has agreed.
+    /// Returns the state of a connection that has negotiated ECN.
     fn negotiated() -> Marks {
         let mut marks = Marks::default();
         marks.on_received(&segment(flags::SYN | flags::ECE | flags::CWR, 0, 0), (1, 10), true);
@@ -163,20 +163,23 @@ mod tests {
         assert!(accepts(&mut marks, &ack(9), false));
         assert!(!accepts(&mut { marks }, &ack(10), false));
         marks.on_received(&segment(0, 0, 9), (1, 10), false);
-        assert!(accepts(&mut marks, &ack(10), false), "it may be the other copy that was taken");
+        assert!(
+            accepts(&mut marks, &ack(10), false),
+            "the node may have accepted the unmarked copy"
+        );
     }
 
     #[test]
     fn mark_is_echoed_until_cwr() {
         let mut marks = negotiated();
-        assert!(!accepts(&mut marks, &segment(flags::ECE, 0, 0), false), "of what?");
+        assert!(!accepts(&mut marks, &segment(flags::ECE, 0, 0), false), "no mark was received");
         marks.on_received(&segment(0, CE, 9), (1, 10), true);
         assert!(accepts(&mut marks, &segment(flags::ECE, 0, 0), false));
-        assert!(!accepts(&mut { marks }, &segment(0, 0, 0), false), "too soon");
+        assert!(!accepts(&mut { marks }, &segment(0, 0, 0), false), "no CWR was received yet");
         marks.on_received(&segment(flags::CWR, 0, 9), (1, 10), true);
         assert!(accepts(&mut marks, &segment(0, 0, 0), false));
         marks.on_received(&segment(0, CE, 9), (1, 10), true);
         assert!(accepts(&mut marks, &segment(flags::ECE, 0, 0), false));
-        assert!(!accepts(&mut marks, &segment(0, 0, 0), false), "an answer counts once");
+        assert!(!accepts(&mut marks, &segment(0, 0, 0), false), "each CWR ends only one echo");
     }
 }

@@ -1,7 +1,6 @@
-//! The same rules for an active open: by a client with our engine, or by a node towards a server.
+//! Applies the connection rules to active opens, by a client that runs our engine or by a node toward a backend.
 //!
-//! Seen from there the other end is the peer. So its SYN-ACK begins the connection, and the opener's
-//! SYN, which was first, counts as the answer.
+//! The roles are swapped: the peer's SYN-ACK is treated as the opening SYN, and the initiator's SYN as the response.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +8,21 @@ use super::connection::{Advance, Connection, Sender};
 use super::segment::{AddrPort, Segment, flags};
 use crate::coverage::Coverage;
 
-/// The opener's end, and the other.
+/// The initiator's endpoint and the peer's endpoint.
 type Key = (AddrPort, AddrPort);
 
-/// Connections that somebody has opened.
+/// Tracks actively opened connections.
 #[derive(Clone, Debug, Default)]
 pub struct ActiveOpens {
-    /// Each SYN as it last left.
+    /// The most recent SYN of each connection.
     syns: BTreeMap<Key, Segment>,
     connections: BTreeMap<Key, Connection>,
 }
 
 impl ActiveOpens {
-    /// A segment reaches the opener, or a node that could be it.
+    /// Records a segment that reaches the initiator, or a node that could take over from it.
     pub fn on_received(&mut self, now_ns: u64, segment: &Segment, sender: Sender) {
-        // After a takeover, a node probes forwarded connections with made-up numbers.
+        // After a takeover, a node probes forwarded connections with arbitrary sequence numbers.
         if segment.has(flags::ACK) && segment.seq == segment.ack && segment.payload.is_empty() {
             return;
         }
@@ -53,10 +52,10 @@ impl ActiveOpens {
         }
     }
 
-    /// A segment leaves the opener. Says what the other end learns from it.
+    /// Checks a segment that the initiator sends. Returns whether it acknowledges or carries anything new.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the segment violates an invariant.
     pub fn check_sent(
         &mut self,
         now_ns: u64,
@@ -66,12 +65,12 @@ impl ActiveOpens {
     ) -> Result<Advance, String> {
         let key = (segment.source, segment.destination);
         if segment.has(flags::SYN) {
-            // A repeated SYN shows that no SYN-ACK was accepted. The server may now send another one.
+            // A retransmitted SYN shows that no SYN-ACK was accepted, so the peer may now send a different one.
             self.connections.remove(&key);
             let before = self.syns.insert(key, segment.clone());
             return match before {
                 Some(before) if before.seq != segment.seq => {
-                    Err("two connections from one port".to_owned())
+                    Err("two connections opened from the same port".to_owned())
                 }
                 previous => Ok(Advance { acknowledged: false, sent: previous.is_none() }),
             };

@@ -7,13 +7,13 @@ use super::segment::Segment;
 use crate::time::{MS, S};
 use crate::wire::{ICMP, ICMPV6, Packet, be16, be32};
 
-/// This long after a report, the node's last oversized packet has left the gate.
+/// Time after an ICMP error by which the node's last oversized packet must have left the gate.
 const GRACE_NS: u64 = 3 * S;
-/// A longer packet may try again after this (RFC 1191 section 6.3 says more; where no router had
-/// spoken before, the stack tries after a minute).
+/// Time after which a larger packet may be tried again. RFC 1191 section 6.3 specifies a longer time, but the stack
+/// probes after one minute if no router had reported an MTU before.
 const REPROBE_NS: u64 = 50 * S;
 
-/// What is known of a connection's path.
+/// The observed path MTU and flow label of a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Path {
     reported: Option<MtuReport>,
@@ -28,25 +28,25 @@ struct MtuReport {
 }
 
 impl Path {
-    /// A router reported the path's `mtu` to this run.
+    /// Records that a router reported the path MTU to this incarnation.
     pub fn reported(&mut self, now_ns: u64, mtu: usize, incarnation: u64) {
         self.reported = Some(MtuReport { mtu, at_ns: now_ns, incarnation });
     }
 
-    /// A segment of the service leaves a node.
+    /// Checks the size and flow label of a segment that the service sends.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the flow label changed or the packet exceeds the reported path MTU.
     pub fn check_sent(
         &mut self,
         now_ns: u64,
         segment: &Segment,
         incarnation: u64,
     ) -> Result<(), String> {
-        // RFC 6437 section 2: one flow has one label. It does not change with a takeover.
+        // A flow keeps its label (RFC 6437 section 2), even across a takeover.
         let label = *self.flow_label.get_or_insert(segment.flow_label);
         if label != segment.flow_label {
-            return Err(format!("the flow label was {label:#x}, and is another now"));
+            return Err(format!("flow label changed from its initial value {label:#x}"));
         }
         let Some(reported) = self.reported.filter(|reported| reported.incarnation == incarnation)
         else {
@@ -55,7 +55,7 @@ impl Path {
         let elapsed_ns = now_ns.saturating_sub(reported.at_ns);
         if segment.packet_len > reported.mtu && (GRACE_NS..REPROBE_NS).contains(&elapsed_ns) {
             return Err(format!(
-                "a packet of {} bytes, {} ms after a router said that the path takes {}",
+                "packet of {} bytes sent {} ms after a router reported a path MTU of {}",
                 segment.packet_len,
                 elapsed_ns / MS,
                 reported.mtu
@@ -65,7 +65,7 @@ impl Path {
     }
 }
 
-/// The connection and the MTU in a router's message; 0 if it has no MTU.
+/// Parses an ICMP "packet too big" error. Returns the connection and the MTU, which is 0 if absent.
 pub(super) fn too_big(frame: &[u8]) -> Option<(Key, usize)> {
     let packet = Packet::parse(frame).ok()??;
     let message = packet.payload.get(..8)?;
@@ -122,10 +122,13 @@ mod tests {
         let segment = |packet_len| Segment { packet_len, ..Segment::default() };
         let mut path = Path::default();
         path.reported(S, 1300, 1);
-        assert!(path.check_sent(2 * S, &segment(1500), 1).is_ok(), "it may not know yet");
+        assert!(path.check_sent(2 * S, &segment(1500), 1).is_ok(), "still within the grace period");
         assert!(path.check_sent(5 * S, &segment(1300), 1).is_ok());
         assert!(path.check_sent(5 * S, &segment(1301), 1).is_err());
-        assert!(path.check_sent(5 * S, &segment(1301), 2).is_ok(), "nobody told this one");
+        assert!(
+            path.check_sent(5 * S, &segment(1301), 2).is_ok(),
+            "incarnation 2 did not receive the error"
+        );
         assert!(path.check_sent(99 * S, &segment(1500), 1).is_ok());
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Ranges of numbers that touch nowhere: start, and first number behind.
+/// A set of disjoint, non-adjacent ranges, stored as a map from start to exclusive end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranges(BTreeMap<u64, u64>);
 
@@ -24,13 +24,13 @@ impl Ranges {
         self.0.insert(start, end);
     }
 
-    /// Whether all of `start..end` is in it.
+    /// Returns whether the set contains all of `start..end`.
     #[must_use]
     pub fn contains(&self, start: u64, end: u64) -> bool {
         start >= end || self.first_missing(start) >= end
     }
 
-    /// The first number from `start` on that is not in it.
+    /// Returns the first offset at or after `start` that is not in the set.
     #[must_use]
     pub fn first_missing(&self, start: u64) -> u64 {
         match self.0.range(..=start).next_back() {
@@ -39,7 +39,7 @@ impl Ranges {
         }
     }
 
-    /// The parts of `start..end` that are not in it.
+    /// Returns the parts of `start..end` that are not in the set.
     #[must_use]
     pub fn missing(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
         let mut gaps = Vec::new();

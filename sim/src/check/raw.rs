@@ -1,4 +1,4 @@
-//! A TCP packet as it passes through a node, and a digest of what must not change on the way.
+//! A TCP packet that a node forwards, and a digest of the fields that forwarding must preserve.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -11,16 +11,16 @@ pub(super) type Endpoints = (AddrPort, AddrPort);
 
 const ACK_AT: usize = 8;
 const MSS: u8 = 2;
-/// The option of a repeated probe.
+/// The timestamp option that a retransmitted probe carries.
 const ZERO_TIMESTAMPS: [u8; 12] = [1, 1, 8, 10, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// A TCP packet, which may be broken.
+/// A TCP packet, which may be corrupt.
 #[derive(Clone, Debug)]
 pub(super) struct Raw<'a> {
     pub endpoints: Endpoints,
     pub ip: &'a [u8],
     tcp: &'a [u8],
-    /// Its checksums are right.
+    /// Whether the checksums are valid.
     pub is_valid: bool,
 }
 
@@ -68,12 +68,13 @@ impl<'a> Raw<'a> {
         self.tcp.get(usize::from(self.tcp[12] >> 4) * 4..).unwrap_or_default()
     }
 
-    /// Time to live, or hop limit.
+    /// Returns the TTL or hop limit.
     pub fn hops(&self) -> u8 {
         if self.ip.len() == 20 { self.ip[8] } else { self.ip[7] }
     }
 
-    /// A digest of what forwarding must preserve, given `hops` and `ack`. `max_mss` limits the MSS of a SYN.
+    /// Returns a digest of the fields that forwarding must preserve, substituting `hops` and `ack` for the packet's own
+    /// values. The MSS of a SYN is clamped to `max_mss`.
     pub fn content(&self, hops: u8, ack: u32, max_mss: u16) -> u64 {
         let (mut ip, mut tcp) = (self.ip.to_vec(), self.tcp.to_vec());
         tcp[..4].fill(0);
@@ -87,7 +88,7 @@ impl<'a> Raw<'a> {
             ip.clear();
             tcp[4..8].fill(0);
         } else if ip.len() == 20 {
-            // Cutting a long segment changes the IP identification.
+            // Splitting a GSO segment changes the IP identification.
             ip[4..6].fill(0);
             ip[8] = hops;
             ip[10..].fill(0);
@@ -100,7 +101,7 @@ impl<'a> Raw<'a> {
         hasher.finish()
     }
 
-    /// Whether a node may say this by itself: a question whether somebody is there, or a RST.
+    /// Returns whether a node may generate this packet itself, as a liveness probe or a RST.
     pub fn is_probe_or_reset(&self) -> bool {
         let options = &self.tcp[20..];
         let is_probe = self.tcp[13] == flags::ACK

@@ -1,5 +1,4 @@
-//! A TCP segment as the checkers read it: with code of their own, so that they share no mistake
-//! with the stack.
+//! The checkers' TCP segment parser. It is written independently so that it cannot share a bug with the stack.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -16,16 +15,15 @@ pub mod flags {
     pub const SYN: u8 = 2;
     pub const RST: u8 = 4;
     pub const ACK: u8 = 16;
-    /// Echo of a mark; in a SYN part of the question for ECN (RFC 3168 section 6.1).
+    /// ECN-Echo. In a SYN, it is part of the ECN negotiation (RFC 3168 section 6.1).
     pub const ECE: u8 = 64;
-    /// The window was reduced.
+    /// Congestion Window Reduced.
     pub const CWR: u8 = 128;
 }
 
-/// Address and port.
 pub type AddrPort = (IpAddr, u16);
 
-/// One segment.
+/// A parsed TCP segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     pub source: AddrPort,
@@ -41,15 +39,15 @@ pub struct Segment {
     pub timestamps: Option<(u32, u32)>,
     pub sack: Vec<(u32, u32)>,
     pub payload: Vec<u8>,
-    /// Length of the IP packet.
+    /// Length of the IP packet in bytes.
     pub packet_len: usize,
-    /// Codepoint of ECN of that packet.
+    /// The ECN codepoint of the IP packet.
     pub ecn: u8,
-    /// Its flow label, 0 over IPv4.
+    /// The IPv6 flow label, or 0 for IPv4.
     pub flow_label: u32,
 }
 
-/// A segment from nowhere to nowhere that says nothing.
+/// An empty segment between unspecified addresses.
 impl Default for Segment {
     fn default() -> Segment {
         let unspecified = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -74,22 +72,22 @@ impl Default for Segment {
 }
 
 impl Segment {
-    /// The segment in an Ethernet frame; nothing if it holds something else.
+    /// Parses the TCP segment in an Ethernet frame. Returns `None` if the frame carries another protocol.
     ///
     /// # Errors
-    /// It is an IP packet, or TCP, and not as it must be.
+    /// Fails if the IP packet or the TCP segment is malformed.
     pub fn parse(frame: &[u8]) -> Result<Option<Segment>, &'static str> {
         let Some(packet) = Packet::parse(frame)?.filter(|packet| packet.protocol == TCP) else {
             return Ok(None);
         };
         let tcp = packet.payload;
         if tcp.len() < 20 {
-            return Err("its TCP header is cut off");
+            return Err("truncated TCP header");
         }
         packet.verify_checksum()?;
         let header_len = usize::from(tcp[12] >> 4) * 4;
         if header_len < 20 || header_len > tcp.len() {
-            return Err("its TCP header length is wrong");
+            return Err("invalid TCP header length");
         }
         let mut segment = Segment {
             source: (packet.source, be16(tcp, 0)),
@@ -117,9 +115,9 @@ impl Segment {
                 options = &options[1..];
                 continue;
             }
-            let len = usize::from(*options.get(1).ok_or("an option is cut off")?);
+            let len = usize::from(*options.get(1).ok_or("truncated TCP option")?);
             if len < 2 || len > options.len() {
-                return Err("an option's length is wrong");
+                return Err("TCP option length out of bounds");
             }
             let data = &options[2..len];
             match (kind, data.len()) {
@@ -131,7 +129,7 @@ impl Segment {
                         data.chunks(8).map(|block| (be32(block, 0), be32(block, 4))).collect();
                 }
                 (8, 8) => self.timestamps = Some((be32(data, 0), be32(data, 4))),
-                (2 | 3 | 4 | 5 | 8, _) => return Err("an option has a wrong length"),
+                (2 | 3 | 4 | 5 | 8, _) => return Err("invalid length for the TCP option kind"),
                 _ => {}
             }
             options = &options[len..];
@@ -144,7 +142,7 @@ impl Segment {
         self.flags & flag != 0
     }
 
-    /// Sequence numbers that it takes.
+    /// Returns the amount of sequence space that the segment occupies.
     #[must_use]
     pub fn len_seq(&self) -> u64 {
         self.payload.len() as u64
@@ -152,8 +150,8 @@ impl Segment {
             + u64::from(self.has(flags::FIN))
     }
 
-    /// What this segment of the service makes its client rely on. Where payload leaves `early` it
-    /// will be produced again, but for its end.
+    /// Returns the promise that this segment makes to its client. With `early`, payload is regenerated after a
+    /// takeover, so only a SYN or FIN commits the service to a sequence number.
     #[must_use]
     pub fn promise(&self, early: bool) -> Promise {
         let end = |(addr, port): AddrPort| Endpoint::new(addr, port);
@@ -168,7 +166,7 @@ impl Segment {
         Promise { flow, ack: self.has(flags::ACK).then_some(SeqNumber(self.ack)), end }
     }
 
-    /// For the trace: as in `tcpdump`.
+    /// Formats the segment for the trace, in the style of `tcpdump`.
     #[must_use]
     pub fn describe(&self) -> String {
         let names = [

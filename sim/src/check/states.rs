@@ -1,5 +1,5 @@
-//! Which state of a connection follows which, as far as that can be seen between two loops: what
-//! happens within one loop is one transition.
+//! Counts TCP state transitions. States are sampled between iterations of the poll loop, so all changes within one
+//! iteration count as a single transition.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use engine::tcp::State;
 
 use crate::coverage::Coverage;
 
-/// The steps of the state diagram that a service takes (RFC 9293 section 3.3.2, figure 5).
+/// The transitions that a service can make (RFC 9293 section 3.3.2, figure 5).
 pub const SERVICE_TRANSITIONS: [&str; 12] = [
     "LISTEN -> SYN-RECEIVED",
     "SYN-RECEIVED -> ESTABLISHED",
@@ -23,11 +23,11 @@ pub const SERVICE_TRANSITIONS: [&str; 12] = [
     "TIME-WAIT -> CLOSED",
 ];
 
-/// The connections that one party had when it was last looked at.
+/// The connection states of one node or client at the last sample.
 #[derive(Clone, Debug)]
 pub struct States<K> {
     known: BTreeMap<K, State>,
-    /// The last input, for a quick comparison: it rarely changes.
+    /// The previous input, kept for a fast comparison because it rarely changes.
     listed: Vec<(K, State)>,
 }
 
@@ -38,7 +38,7 @@ impl<K> Default for States<K> {
 }
 
 impl<K: Copy + Ord> States<K> {
-    /// Counts what has become of them since. A new connection comes from `origin`.
+    /// Counts the transitions since the last sample. New connections start in the state `origin`.
     pub fn sample(
         &mut self,
         kind: &'static str,
@@ -66,7 +66,7 @@ impl<K: Copy + Ord> States<K> {
         self.known = now;
     }
 
-    /// What it held is lost, or not its own any more.
+    /// Clears the states after the node has lost or given up its connections.
     pub fn clear(&mut self) {
         self.known.clear();
         self.listed.clear();

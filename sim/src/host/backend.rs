@@ -1,4 +1,4 @@
-//! Servers behind relays, with smoltcp's TCP.
+//! The backends of relays. They use smoltcp as their TCP stack.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -16,16 +16,16 @@ use super::{Address, Settings};
 use crate::plan::{BackendCrash, BackendPlan, MAX_BACKENDS, Symptom, Version, is_node};
 use crate::time::US;
 
-/// Connections that may come at one moment.
+/// Number of connections that can be opened simultaneously.
 const BACKLOG: usize = 4;
-/// Turns of a poll: what a program writes may let it read.
+/// Maximum number of iterations per poll. Several are needed because a write can make more data readable.
 const MAX_ITERATIONS: usize = 64;
-/// Bytes that are written at once.
+/// Maximum number of bytes per write.
 const WRITE_SIZE: u64 = 4096;
-/// A longer line is no PROXY header.
+/// Maximum length of a PROXY header in bytes.
 const MAX_PROXY_HEADER: usize = 107;
 
-/// A server's machine.
+/// A backend host.
 pub struct Backend {
     plan: BackendPlan,
     settings: Settings,
@@ -35,57 +35,57 @@ pub struct Backend {
     interface: Interface,
     sockets: SocketSet<'static>,
     listening: Vec<SocketHandle>,
-    /// Connections of nodes that want to know whether there is a server.
+    /// Health check connections from the nodes.
     checks: Vec<SocketHandle>,
-    /// Each connection that ever was, and its socket if it is there.
+    /// Every connection accepted so far, with its socket if that still exists.
     served: Vec<(BackendConnection, Option<SocketHandle>)>,
-    /// Nobody listens.
+    /// Whether the backend refuses new connections.
     refuses: bool,
-    /// Programs stand still.
+    /// Whether the application is stalled.
     stalls: bool,
-    /// Differs between the backends of a pool.
+    /// The index of the backend, unique within its pool.
     index: usize,
-    /// Bytes that programs write before they hang.
+    /// Number of bytes that the application can still write before it hangs.
     budget: u64,
-    /// When the hanging programs die.
+    /// The time at which the hung application crashes.
     crash_at_ns: Option<u64>,
     crashed: Option<BackendCrash>,
 }
 
-/// A connection, as the program at the server's end sees it.
+/// A connection as seen by the backend's application.
 #[derive(Clone, Debug, Default)]
 pub struct BackendConnection {
-    /// The client's talk, once it is known.
+    /// The client's exchange, once its header has been received.
     pub exchange: Option<Exchange>,
     /// Whether the client has sent everything and closed.
     pub fully_received: bool,
-    /// How it was cut off, if it was.
+    /// How the connection was lost, if it was.
     pub lost: Option<&'static str>,
-    /// What is wrong with it.
+    /// The first error found in the client's data.
     pub error: Option<String>,
-    /// Whose connection it is, as a PROXY header has it.
+    /// The client address from the PROXY header.
     client: Option<IpAddr>,
     head: Vec<u8>,
-    /// Bytes of the client.
+    /// Number of bytes received from the client.
     pub received: u64,
     sent: u64,
-    /// Whether the whole response is written, and the FIN behind it.
+    /// Whether the whole response has been written, followed by a FIN.
     pub closed: bool,
     read_at_ns: u64,
-    /// The HTTP requests that have come.
+    /// The HTTP requests received so far.
     pub requests: Vec<Request>,
-    /// The range that each of them asks for.
+    /// The byte range of each request, if it has one.
     pub ranges: Vec<Option<super::session::Range>>,
-    /// How many of them have an answer that was begun.
+    /// Number of requests for which a response has been started.
     pub responded: usize,
-    /// The rest of the current answer.
+    /// The unsent part of the current response.
     unsent: VecDeque<u8>,
-    /// Its program is dead.
+    /// Whether the application that owned the connection has crashed.
     orphaned: bool,
 }
 
 impl Backend {
-    /// A machine on the LAN.
+    /// Creates a backend on the service LAN.
     #[must_use]
     pub fn new(index: usize, seed: u64, plan: BackendPlan) -> Backend {
         let version = plan.version;
@@ -116,12 +116,12 @@ impl Backend {
         backend
     }
 
-    /// Has as many sockets wait for clients as there should be.
+    /// Refills the backlog of listening sockets.
     fn listen(&mut self) {
         let free = self.listening.iter().filter(|handle| self.state(**handle) == State::Listen);
         for _ in free.count()..if self.refuses { 0 } else { BACKLOG } {
             let mut socket = self.plan.options.socket();
-            socket.listen(BACKEND_PORT).expect("a new socket can listen");
+            socket.listen(BACKEND_PORT).expect("a new socket should be able to listen");
             self.listening.push(self.sockets.add(socket));
         }
     }
@@ -130,7 +130,7 @@ impl Backend {
         self.sockets.get::<Socket<'static>>(handle).state()
     }
 
-    /// The machine loses all that it knows.
+    /// Reboots the host, which loses all connection state.
     pub fn restart(&mut self) {
         self.listening.clear();
         self.checks.clear();
@@ -140,13 +140,13 @@ impl Backend {
         self.interface = interface(&self.settings, &mut self.device);
         for (served, handle) in &mut self.served {
             if handle.take().is_some() && !served.fully_received {
-                served.lost = Some("forgotten");
+                served.lost = Some("lost in a reboot");
             }
         }
         self.listen();
     }
 
-    /// Kills the programs, if their time has come.
+    /// Crashes the application if its planned crash is due. Returns that crash.
     pub fn crash_if_due(&mut self, now_ns: u64) -> Option<BackendCrash> {
         self.crash_at_ns.take_if(|at_ns| *at_ns <= now_ns)?;
         (self.crashed, self.budget) = (self.plan.crash, u64::MAX);
@@ -159,17 +159,17 @@ impl Backend {
         self.crashed
     }
 
-    /// Its planned death, once that has happened.
+    /// Returns the planned crash if it has already happened.
     #[must_use]
     pub fn crashed(&self) -> Option<BackendCrash> {
         self.crashed
     }
 
-    /// From now on connections are refused, or not.
+    /// Sets whether new connections are refused.
     pub fn refuse(&mut self, refuses: bool) {
         self.refuses = refuses;
         if refuses {
-            // Handshakes under way may still complete.
+            // Handshakes that are in progress may still complete.
             let sockets = &mut self.sockets;
             self.listening.retain(|handle| {
                 let is_listening = sockets.get::<Socket<'static>>(*handle).state() == State::Listen;
@@ -182,12 +182,12 @@ impl Backend {
         self.listen();
     }
 
-    /// From now on programs stand still, or not.
+    /// Sets whether the application is stalled.
     pub fn stall(&mut self, stalls: bool) {
         self.stalls = stalls;
     }
 
-    /// Lets time and a frame work, and returns what the machine sends.
+    /// Processes an optional received frame and the timers, and returns the frames to send.
     pub fn poll(&mut self, now_ns: u64, mut frame: Option<Vec<u8>>) -> Vec<Vec<u8>> {
         let now = set_clock(now_ns);
         if let (Some(loopback), Some(frame)) = (&mut self.loopback, &mut frame) {
@@ -205,7 +205,7 @@ impl Backend {
                 let Some(at) = *handle else { continue };
                 let socket = self.sockets.get_mut::<Socket<'static>>(at);
                 if served.orphaned && socket.can_recv() && socket.is_open() {
-                    // The socket stays until it has sent the RST.
+                    // Keep the socket until it has sent the RST.
                     socket.abort();
                     continue;
                 }
@@ -259,7 +259,7 @@ impl Backend {
         self.listen();
     }
 
-    /// Closes the connections whose node has, and forgets those that are over.
+    /// Closes the health check connections that the node has closed, and removes those that have finished.
     fn end_checks(&mut self) {
         let sockets = &mut self.sockets;
         self.checks.retain(|handle| {
@@ -275,7 +275,7 @@ impl Backend {
         });
     }
 
-    /// When it wants to be polled at the latest.
+    /// Returns the deadline for the next poll.
     pub fn next_ns(&mut self, now_ns: u64) -> Option<u64> {
         let at = self.interface.poll_at(instant(now_ns), &self.sockets);
         let stack = at.and_then(|at| u64::try_from(at.total_micros()).ok()).map(|us| us * US);
@@ -284,14 +284,14 @@ impl Backend {
         stack.into_iter().chain(reads).chain(self.crash_at_ns).min()
     }
 
-    /// All connections that there were.
+    /// Returns all connections accepted so far.
     pub fn served(&self) -> impl Iterator<Item = &BackendConnection> {
         self.served.iter().map(|(served, _)| served)
     }
 }
 
 impl BackendConnection {
-    /// Goes on as far as it can; says whether anything moved.
+    /// Reads and writes as much as possible. Returns whether there was any progress.
     fn run(
         &mut self,
         now_ns: u64,
@@ -300,7 +300,7 @@ impl BackendConnection {
         pipe: &mut Socket<'static>,
     ) -> bool {
         let before = (self.head.len(), self.received, self.sent, self.closed, self.fully_received);
-        // What came before a RST can still be read.
+        // Data that arrived before a RST is still readable.
         if now_ns >= self.read_at_ns || pipe.phase() == Phase::Closed {
             self.read(now_ns, plan, pipe);
         }
@@ -317,7 +317,7 @@ impl BackendConnection {
                 pipe.close();
             }
         }
-        // After a complete exchange a RST is harmless: any late segment draws one.
+        // A RST after a complete exchange is harmless, since any late segment triggers one.
         let is_complete = self.closed
             && self.exchange.is_some_and(|exchange| self.received == exchange.upload_len());
         self.fully_received |= is_complete && pipe.phase() == Phase::Aborted;
@@ -327,7 +327,7 @@ impl BackendConnection {
         before != (self.head.len(), self.received, self.sent, self.closed, self.fully_received)
     }
 
-    /// The same for an HTTP server.
+    /// Like `run`, but acts as an HTTP server.
     fn run_http(
         &mut self,
         now_ns: u64,
@@ -382,12 +382,14 @@ impl BackendConnection {
             {
                 let received = self.received;
                 let exchange = self.exchange;
-                self.error.get_or_insert(format!("{exchange:?} ended after {received} bytes"));
+                self.error.get_or_insert(format!(
+                    "premature end of stream after {received} bytes of {exchange:?}"
+                ));
             }
         }
     }
 
-    /// Takes the PROXY header, the head, and the client's bytes.
+    /// Parses the PROXY header and the exchange header or HTTP requests, and verifies the client's data.
     fn consume(&mut self, plan: &BackendPlan, mut bytes: &[u8]) -> Result<(), String> {
         while let (None, Some((first, rest))) = (self.exchange, bytes.split_first()) {
             self.head.push(*first);
@@ -398,7 +400,7 @@ impl BackendConnection {
                     self.head.clear();
                 } else if self.head.len() > MAX_PROXY_HEADER {
                     return Err(format!(
-                        "no PROXY header: {:?}",
+                        "PROXY header too long: {:?}",
                         self.head.escape_ascii().to_string()
                     ));
                 }
@@ -420,7 +422,10 @@ impl BackendConnection {
                 let clients =
                     [Version::V4, Version::V6].map(|ip| Address::of(exchange.host(), ip).ip);
                 if self.client.is_some_and(|named| !clients.contains(&named)) {
-                    return Err(format!("{exchange:?} was introduced as of {:?}", self.client));
+                    return Err(format!(
+                        "PROXY header of {exchange:?} has the wrong client address {:?}",
+                        self.client
+                    ));
                 }
             }
         }
@@ -428,10 +433,15 @@ impl BackendConnection {
         let from = self.received;
         self.received += bytes.len() as u64;
         if self.received > exchange.upload_len() {
-            return Err(format!("{} bytes came of {exchange:?}", self.received));
+            return Err(format!(
+                "received too much data ({} bytes) for {exchange:?}",
+                self.received
+            ));
         }
         match (from..).zip(bytes).find(|(at, byte)| **byte != exchange.client_byte(*at)) {
-            Some((at, byte)) => Err(format!("byte {at} of {exchange:?} is {byte:#04x}")),
+            Some((at, byte)) => {
+                Err(format!("byte {at} of {exchange:?} has the wrong value {byte:#04x}"))
+            }
             None => Ok(()),
         }
     }
@@ -456,13 +466,13 @@ impl BackendConnection {
     }
 }
 
-/// The client's address in a PROXY header of version 1.
+/// Returns the client address from a version 1 PROXY header.
 fn parse_proxy_header(line: &[u8]) -> Result<IpAddr, String> {
     let text = std::str::from_utf8(line).unwrap_or_default();
     let mut words = text.split_whitespace();
     let has_prefix = words.next() == Some("PROXY") && matches!(words.next(), Some("TCP4" | "TCP6"));
     let client = words.next().and_then(|word| word.parse().ok()).filter(|_| has_prefix);
-    client.ok_or_else(|| format!("no PROXY header: {:?}", line.escape_ascii().to_string()))
+    client.ok_or_else(|| format!("invalid PROXY header: {:?}", line.escape_ascii().to_string()))
 }
 
 impl std::fmt::Debug for Backend {

@@ -1,8 +1,8 @@
-//! Corrections of smoltcp, made on the frames that a host receives and sends.
+//! Workarounds for bugs in smoltcp, applied to the frames that a host receives and sends.
 //!
-//! Each one removes a stall or reset that smoltcp causes by itself. The tests show that with two
-//! hosts and no node between them. Nodes and checkers see only corrected frames from a host, and
-//! a received frame is corrected after the checkers have seen it.
+//! Each correction prevents a stall or reset that smoltcp causes on its own, as the tests show with two directly
+//! connected hosts. Outgoing frames are corrected before nodes and checkers see them, and incoming frames after the
+//! checkers have seen them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,31 +16,32 @@ use crate::check::segment::{AddrPort, flags};
 use crate::plan::{VMAC, is_vip};
 use crate::wire::{Header, fix_tcp};
 
-/// So many requests in a row for one neighbor show that it is unreachable.
+/// Number of consecutive requests after which a neighbor is considered unreachable.
 const MAX_NEIGHBOR_REQUESTS: u32 = 5;
-/// Duplicate ACKs cycle through so many windows. Two are too few, since smoltcp skips the probes among them.
+/// Number of window values that duplicate ACKs cycle through. Two are not enough, because smoltcp skips any probes
+/// among the ACKs.
 const WINDOW_VARIANTS: u16 = 7;
 
-/// The state that the corrections need, for one host.
+/// Per-host state for the corrections.
 #[derive(Debug, Default)]
 pub(super) struct Corrections {
     connections: Vec<Sender>,
-    /// The MAC address to which the last segment for each peer went.
+    /// The destination MAC address of the last segment sent to each peer.
     next_hops: BTreeMap<IpAddr, [u8; 6]>,
-    /// The neighbor that was last requested, and how often in a row.
+    /// The most recently requested neighbor, and the number of consecutive requests for it.
     requested: Option<(IpAddr, u32)>,
 }
 
 /// The sending direction of one connection.
 #[derive(Debug)]
 struct Sender {
-    /// The local and the remote end.
+    /// The local and remote endpoints.
     endpoints: (AddrPort, AddrPort),
-    /// The number after the highest one that was sent.
+    /// One past the highest sequence number sent.
     sent: u32,
-    /// The highest acknowledgment that arrived.
+    /// The highest acknowledgment number received.
     acked: u32,
-    /// The number of the FIN, and how many ACKs of everything before it have arrived.
+    /// The sequence number of the FIN, and the number of received ACKs that cover everything except the FIN.
     fin: Option<(u32, u16)>,
 }
 
@@ -66,8 +67,8 @@ impl Corrections {
             // A zero window stops smoltcp's retransmissions, and in LAST-ACK it ignores the update that follows.
             window = window.max(u16::from(header.ack != sender.sent));
         }
-        // After three duplicate ACKs smoltcp never retransmits a FIN without data. So these become
-        // window updates.
+        // After three duplicate ACKs, smoltcp never retransmits a FIN without data. Turn these ACKs into window
+        // updates.
         if let Some((_, acks)) = sender.fin.as_mut().filter(|(fin, _)| *fin == header.ack) {
             window -= (*acks % WINDOW_VARIANTS).min(window / 2);
             *acks = acks.wrapping_add(1);
@@ -78,9 +79,10 @@ impl Corrections {
         }
     }
 
-    /// smoltcp drops an ACK, or a fast retransmission and its timer, if it must resolve the next hop
-    /// first. Only frames from the same MAC address refresh its entry, but with direct forwarding or
-    /// a flooding switch, frames return from another. Frames from a VIP at its VMAC stay as they are.
+    /// Rewrites the source MAC address so that smoltcp refreshes its neighbor entry. smoltcp drops an ACK, or a fast
+    /// retransmission and its timer, if it must resolve the next hop first. Only frames from the same MAC address
+    /// refresh the entry, but with direct forwarding or a flooding switch, replies come from a different address.
+    /// Frames from a VIP's VMAC are left unchanged.
     fn refresh_next_hop(&self, frame: &mut [u8], header: &Header) {
         let is_vmac = is_vip(header.source.0) && frame[6..9] == VMAC.0[..3];
         if let Some(mac) = self.next_hops.get(&header.source.0).filter(|_| !is_vmac) {
@@ -109,16 +111,16 @@ impl Corrections {
         if header.has(flags::FIN) {
             sender.fin.get_or_insert((end.wrapping_sub(1), 0));
         }
-        // After a timeout smoltcp rewinds SND.NXT, and sends its ACKs with that number. Its peer
-        // discards them as old (RFC 9293 3.10.7.4). If both ends do so, neither ever advances.
+        // After a timeout, smoltcp rewinds SND.NXT and sends its ACKs with that sequence number. The peer discards them
+        // as old (RFC 9293 3.10.7.4). If both endpoints do this, the connection deadlocks.
         if end == header.seq && is_before(header.seq, sender.acked) {
             frame[header.at + 4..][..4].copy_from_slice(&sender.acked.to_be_bytes());
             fix_tcp(frame);
         }
     }
 
-    /// Adds the neighbor requests that smoltcp withholds. It sends one per second for the whole
-    /// host, and the first socket with an unreachable peer takes them all.
+    /// Adds the neighbor requests that smoltcp suppresses. It sends only one request per second for the whole host, so
+    /// the first socket with an unreachable peer starves all other sockets.
     pub fn add_requests(
         &mut self,
         local: Address,
@@ -140,8 +142,8 @@ impl Corrections {
     }
 }
 
-/// Whether a frame is a SYN for a connection that exists. smoltcp would give it to the first
-/// listening socket, which then resets that connection. RFC 9293 3.10.7.4 leaves it unchanged.
+/// Returns whether a frame is a SYN for an existing connection. smoltcp would pass it to the first listening socket,
+/// which would reset that connection. RFC 9293 3.10.7.4 requires the connection to be unaffected.
 pub(super) fn is_duplicate_syn(frame: &[u8], sockets: &SocketSet<'static>) -> bool {
     let is_syn = |header: &Header| header.has(flags::SYN) && !header.has(flags::ACK);
     let Some(syn) = Header::read(frame).filter(is_syn) else { return false };

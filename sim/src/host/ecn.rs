@@ -1,6 +1,5 @@
-//! ECN (RFC 3168) around a stack that has none: it changes what that stack sends and receives, as
-//! the sender's and the receiver's half of an end with ECN would have it. It shares no line with
-//! ours.
+//! Adds ECN (RFC 3168) to a stack that lacks it, by rewriting the frames that the stack sends and receives. It emulates
+//! both the sender and the receiver, and shares no code with our engine.
 
 use std::collections::HashMap;
 
@@ -10,26 +9,26 @@ use crate::wire::{CE, ECT_0, LINK_HEADER, fix_tcp, set_ecn};
 /// The local port of a connection.
 type Port = u16;
 
-/// What a machine knows of marks on its connections.
+/// The ECN state of all connections of one host.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ecn(HashMap<Port, Flow>);
 
 #[derive(Clone, Debug, Default)]
 struct Flow {
-    /// The service has agreed.
+    /// Whether the service has accepted ECN.
     negotiated: bool,
-    /// A mark arrived, and the sender's CWR has not.
+    /// Whether a CE mark has arrived and the sender's CWR is still outstanding.
     echoes: bool,
-    /// An echo was heard; the next data says so.
+    /// Whether an ECE has arrived, so that the next new data must carry CWR.
     reduced: bool,
-    /// The next number that was never sent.
+    /// The first sequence number that has not been sent yet.
     next: u32,
-    /// An echo counts once for what was sent before it.
+    /// ECE is ignored until the ACK passes this sequence number, so the sender reacts once per window.
     ignore_until: Option<u32>,
 }
 
 impl Ecn {
-    /// A frame is about to leave.
+    /// Sets the ECN flags and codepoint of an outgoing frame.
     pub fn sent(&mut self, frame: &mut [u8]) {
         let Ok(Some(segment)) = Segment::parse(frame) else { return };
         let flow = self.0.entry(segment.source.1).or_default();
@@ -55,7 +54,7 @@ impl Ecn {
         add_flags(frame, &segment, extra);
     }
 
-    /// A frame has come in.
+    /// Updates the ECN state from a received frame.
     pub fn received(&mut self, frame: &mut [u8]) {
         let Ok(Some(segment)) = Segment::parse(frame) else { return };
         let Some(flow) = self.0.get_mut(&segment.destination.1) else { return };

@@ -1,4 +1,4 @@
-//! Clients whose TCP is our engine, with active opens.
+//! Clients that use our engine as their TCP stack, with active opens.
 
 use std::sync::Arc;
 
@@ -23,14 +23,14 @@ use crate::node::leftover;
 use crate::plan::JobPlan;
 use crate::time::{MS, US};
 
-/// Shard time at the start: later than what counts as long ago.
+/// The initial shard time. It must be later than the time that the engine treats as the distant past.
 const ORIGIN_US: u64 = 1_000_000;
-/// Time between two questions for the service's MAC address.
+/// Interval between requests for the service's MAC address.
 const RESOLVE_INTERVAL_NS: u64 = 100 * MS;
-/// Segments of one step.
+/// Maximum number of segments per step.
 const BURST: usize = 32;
 
-/// A client's machine.
+/// A client host that runs our engine.
 pub struct EngineHost {
     settings: Settings,
     shard: Shard,
@@ -48,7 +48,7 @@ struct EngineJob {
 }
 
 impl EngineHost {
-    /// A machine on the LAN, with receive buffers up to `buffer` bytes.
+    /// Creates a host on the service LAN, with receive buffers of up to `buffer` bytes.
     #[must_use]
     pub fn new(settings: Settings, buffer: u32, msl_us: Option<u64>) -> EngineHost {
         let mut service = ServiceConfig::new("client", 1, ServiceKind::External);
@@ -83,26 +83,25 @@ impl EngineHost {
         }
     }
 
-    /// What it was made with.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Opens a connection and begins its work.
+    /// Opens a connection and starts its job.
     pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
         let local = Endpoint::new(self.settings.address.ip, self.settings.port(self.jobs.len()));
         let remote = Endpoint::new(self.settings.vip, plan.work.port());
         let id = self.shard.open(shard_time(now_ns), local, remote, 0);
-        let id = id.expect("a new flow can be opened");
+        let id = id.expect("opening a new flow should succeed");
         self.jobs.push(EngineJob { job: Job::new(plan, now_ns), id, opened: false, end: None });
     }
 
-    /// A frame comes in.
+    /// Queues a received frame.
     pub fn deliver(&mut self, frame: Vec<u8>) {
         self.received.push(frame);
     }
 
-    /// Lets time and frames work, and returns what the machine sends.
+    /// Processes received frames and timers, and returns the frames to send.
     pub fn poll(&mut self, now_ns: u64) -> Vec<Vec<u8>> {
         let frames = std::mem::take(&mut self.received);
         let mut segments = Vec::new();
@@ -116,7 +115,7 @@ impl EngineHost {
         }
         let ip = Addr::from(self.settings.address.ip);
         segments.retain(|segment| segment.flow.local.addr == ip);
-        // One step at least, for timers and for what the jobs have to say.
+        // Run at least one step, so that timers fire and jobs can write.
         let empty: [&[Segment<'_>]; 1] = [&[]];
         let bursts = segments.chunks(BURST).chain(empty.into_iter().take(1));
         for burst in bursts {
@@ -129,7 +128,7 @@ impl EngineHost {
     fn step(&mut self, now_ns: u64, segments: &[Segment<'_>]) {
         self.shard.take_in(shard_time(now_ns), segments, &mut self.wire);
         while let Some(ready) = self.shard.next_ready() {
-            // The newest one of this number.
+            // IDs are reused, so take the most recent job with this ID.
             let job = self.jobs.iter_mut().rev().find(|job| job.id == ready.id);
             let Some(job) = job else { continue };
             job.opened |= ready.events.has(Events::OPENED);
@@ -154,7 +153,7 @@ impl EngineHost {
         }
     }
 
-    /// What neighbours say.
+    /// Handles ARP and neighbor discovery packets.
     fn handle_neighbor(&mut self, header: &ethernet::Header, packet: &[u8]) {
         let vip = self.settings.vip;
         match neighbor::receive(self.settings.address, vip, header, packet) {
@@ -164,7 +163,7 @@ impl EngineHost {
         }
     }
 
-    /// Asks for the service while something waits for it.
+    /// Requests the service's MAC address while packets are waiting for it.
     fn resolve_vip(&mut self, now_ns: u64) {
         let due = self.requested_ns.is_none_or(|at_ns| now_ns >= at_ns + RESOLVE_INTERVAL_NS);
         if self.wire.hop.is_none() && !self.wire.waiting.is_empty() && due {
@@ -174,7 +173,7 @@ impl EngineHost {
         }
     }
 
-    /// When it wants to be polled at the latest.
+    /// Returns the deadline for the next poll.
     #[must_use]
     pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
         let due = self.shard.next_deadline();
@@ -186,28 +185,27 @@ impl EngineHost {
         shard.into_iter().chain(jobs).chain(retry).min()
     }
 
-    /// The connections' work.
+    /// Returns the job of each connection.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.iter().map(|entry| &entry.job)
     }
 
-    /// The work of one connection.
     pub fn job_mut(&mut self, job: usize) -> &mut Job {
         &mut self.jobs[job].job
     }
 
-    /// The state of each connection, by the local port.
+    /// Returns the local port and state of each connection.
     pub fn states(&self) -> impl Iterator<Item = (u16, State)> {
         self.shard.states().map(|(flow, state)| (flow.local.port, state))
     }
 
-    /// What is left although all connections are over.
+    /// Describes any resources that remain allocated after all connections have closed.
     #[must_use]
     pub fn leftover(&self) -> Option<String> {
         leftover(&self.shard)
     }
 
-    /// Where a connection stands.
+    /// Describes the state of a connection.
     #[must_use]
     pub fn describe(&self, job: usize) -> String {
         let Some(entry) = self.jobs.get(job) else { return String::new() };
@@ -221,7 +219,7 @@ fn shard_time(now_ns: u64) -> Instant {
     Instant::from_micros(ORIGIN_US + now_ns / US)
 }
 
-/// An ICMP error about one of our segments.
+/// Parses an ICMP error that refers to one of this host's segments.
 fn icmp_error(ethertype: u16, packet: &[u8]) -> Option<IcmpError> {
     if ethertype == ethernet::ETHERTYPE_IPV6 {
         let ip = ipv6::Packet::parse(packet).ok()?;
@@ -231,7 +229,7 @@ fn icmp_error(ethertype: u16, packet: &[u8]) -> Option<IcmpError> {
     (ip.header.protocol == ipv4::PROTOCOL_ICMP).then(|| icmpv4::parse_error(&ip).ok())?
 }
 
-/// The machine's card, and the only neighbour it has.
+/// The host's NIC, and the MAC address of its only neighbor.
 struct Wire {
     address: Address,
     hop: Option<Mac>,
@@ -322,6 +320,6 @@ impl Pipe for EnginePipe<'_> {
 
 impl std::fmt::Debug for EngineHost {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("OwnHost").finish_non_exhaustive()
+        f.debug_struct("EngineHost").finish_non_exhaustive()
     }
 }

@@ -1,48 +1,48 @@
-//! The exchange between a client and a server through a relay. The client first sends its identity and both lengths, so
-//! each end can check every byte and detect those of another connection.
+//! The test protocol between a client and a backend behind a relay. The client first sends an ID and the lengths of
+//! both directions, so each side can verify every byte and detect data from another connection.
 
 use super::work::pattern;
 
-/// Where the relay listens.
+/// The port that the relay listens on.
 pub const RELAY_PORT: u16 = 443;
-/// The port of the relay to each pool.
+/// The relay port of each pool.
 pub const RELAY_PORTS: [u16; 2] = [RELAY_PORT, 444];
-/// Where the backends listen.
+/// The port that the backends listen on.
 pub const BACKEND_PORT: u16 = 8443;
-/// Bytes of what the client says first: three numbers.
+/// Length in bytes of the header that the client sends first, which consists of three numbers.
 pub const HEADER_LEN: u64 = 24;
 
-/// One client's talk with a server.
+/// One exchange of data between a client and a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Exchange {
-    /// No other talk of the world has this number.
+    /// An ID that is unique within the world.
     pub number: u64,
-    /// Bytes that the client says after the head.
+    /// Number of bytes that the client sends after the header.
     pub up: u64,
-    /// Bytes that the server says.
+    /// Number of bytes that the backend sends.
     pub down: u64,
 }
 
 impl Exchange {
-    /// The talk of a client's connection with this number.
+    /// Creates the exchange for connection `job` of client `host`.
     #[must_use]
     pub fn of(host: usize, job: usize, up: u64, down: u64) -> Exchange {
         Exchange { number: (host << 8 | job) as u64, up, down }
     }
 
-    /// The client's machine.
+    /// Returns the index of the client host.
     #[must_use]
     pub fn host(&self) -> usize {
         (self.number >> 8) as usize
     }
 
-    /// Bytes that the client says altogether.
+    /// Returns the total number of bytes that the client sends.
     #[must_use]
     pub fn upload_len(&self) -> u64 {
         HEADER_LEN + self.up
     }
 
-    /// The head.
+    /// Encodes the header.
     #[must_use]
     pub fn header(&self) -> [u8; HEADER_LEN as usize] {
         let mut header = [0; HEADER_LEN as usize];
@@ -52,7 +52,7 @@ impl Exchange {
         header
     }
 
-    /// The talk that begins with this head.
+    /// Decodes an exchange from its header.
     #[must_use]
     pub fn from_header(header: &[u8; HEADER_LEN as usize]) -> Exchange {
         let number = |at: usize| {
@@ -61,7 +61,7 @@ impl Exchange {
         Exchange { number: number(0), up: number(8), down: number(16) }
     }
 
-    /// Byte `at` of what the client says.
+    /// Returns the byte at offset `at` of the client's stream.
     #[must_use]
     pub fn client_byte(&self, at: u64) -> u8 {
         match self.header().get(at as usize) {
@@ -70,13 +70,14 @@ impl Exchange {
         }
     }
 
-    /// Byte `at` of what the server says. One that `differs` begins like the others.
+    /// Returns the byte at offset `at` of the backend's stream. With `differs`, only the first part matches the other
+    /// backends.
     #[must_use]
     pub fn backend_byte(&self, at: u64, differs: bool) -> u8 {
         pattern(at + self.backend_offset()) ^ u8::from(differs && at >= self.down / 16)
     }
 
-    /// Where in the pattern the server's bytes begin.
+    /// Returns the offset in the pattern at which the backend's stream starts.
     #[must_use]
     pub fn backend_offset(&self) -> u64 {
         self.number * 7_777 + 1_000_003

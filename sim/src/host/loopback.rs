@@ -1,7 +1,7 @@
 //! The VIP on the loopback interface of a direct backend.
 //!
-//! smoltcp would respond to ARP for any address that it has. So it has only the backend's own, and
-//! the segments of clients are translated to and from that.
+//! smoltcp would respond to ARP requests for every address that it owns. It is therefore configured with only the
+//! backend's own address, and client segments are translated between that address and the VIP.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use crate::wire::{Header, readdress};
 pub(super) struct Loopback(BTreeMap<AddrPort, AddrPort>);
 
 impl Loopback {
-    /// Translates a frame for the backend at `local`. A damaged one stays addressed to the VIP, and is dropped.
+    /// Translates an incoming frame to the address `local`. A corrupt frame keeps the VIP, so smoltcp drops it.
     pub fn receive(&mut self, frame: &mut [u8], local: IpAddr) {
         let Some(header) = Header::verified(frame) else { return };
         if is_vip(header.destination.0) && header.destination.1 == RELAY_PORT {
@@ -25,7 +25,7 @@ impl Loopback {
         }
     }
 
-    /// Translates a frame of the backend.
+    /// Translates an outgoing frame so that it comes from the VIP.
     pub fn send(&self, frame: &mut [u8]) {
         let Some(header) = Header::read(frame) else { return };
         if let Some(vip) = self.0.get(&header.destination) {

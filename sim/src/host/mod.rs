@@ -1,4 +1,4 @@
-//! Clients' machines.
+//! Simulated client and backend hosts.
 
 pub mod backend;
 mod corrections;
@@ -22,60 +22,57 @@ use engine_client::EngineHost;
 use smoltcp_client::SmoltcpHost;
 use work::Job;
 
-/// Where a machine is.
+/// The addresses of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// On the LAN.
     pub mac: Mac,
-    /// In the subnet of the service.
+    /// An address in the service's subnet.
     pub ip: IpAddr,
 }
 
 impl Address {
-    /// The address of the machine with this number.
+    /// Returns the addresses of the client with this index.
     #[must_use]
     pub fn of(host: usize, version: Version) -> Address {
         let last = 10 + host as u8;
         Address { mac: Mac([2, 0, 0, 0, 9, last]), ip: version.address(LAN, last) }
     }
 
-    /// The address of the server with this number.
+    /// Returns the addresses of the backend with this index.
     #[must_use]
     pub fn of_backend(backend: usize, version: Version) -> Address {
         Address::of(30 + backend, version)
     }
 }
 
-/// What a machine is made with.
+/// The network settings of a host.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// Where it is.
     pub address: Address,
-    /// Its IP version.
     pub version: Version,
-    /// The service address that it connects to.
+    /// The VIP that the host connects to.
     pub vip: IpAddr,
-    /// MTU of its card.
+    /// The MTU of the host's NIC.
     pub mtu: u16,
-    /// It asks for ECN.
+    /// Whether the host requests ECN.
     pub ecn: bool,
-    /// For its initial sequence numbers.
+    /// The seed for initial sequence numbers.
     pub seed: u64,
 }
 
 impl Settings {
-    /// The local port of a connection.
+    /// Returns the local port of a connection.
     #[must_use]
     pub fn port(&self, job: usize) -> u16 {
         40_000 + (self.seed % 1000) as u16 * 16 + job as u16
     }
 }
 
-/// A client's machine, with either stack.
+/// A client host, running one of the two TCP stacks.
 pub enum Host {
-    /// smoltcp.
+    /// A client that runs smoltcp.
     Foreign(Box<SmoltcpHost>),
-    /// Our engine.
+    /// A client that runs our engine.
     Own(Box<EngineHost>),
 }
 
@@ -89,7 +86,7 @@ macro_rules! either {
 }
 
 impl Host {
-    /// The machine of a plan.
+    /// Creates the host that `plan` describes.
     #[must_use]
     pub fn new(index: usize, seed: u64, plan: &HostPlan) -> Host {
         let HostPlan { version, mtu, ecn, .. } = *plan;
@@ -109,64 +106,64 @@ impl Host {
         }
     }
 
-    /// Whether its TCP is our engine.
+    /// Returns whether the host uses our engine as its TCP stack.
     #[must_use]
     pub fn uses_engine(&self) -> bool {
         matches!(self, Host::Own(_))
     }
 
-    /// Opens a connection and begins its work.
+    /// Opens a connection and starts its job.
     pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
         either!(self, host => host.start(now_ns, plan));
     }
 
-    /// A frame comes in.
+    /// Queues a received frame.
     pub fn deliver(&mut self, frame: Vec<u8>) {
         either!(self, host => host.deliver(frame));
     }
 
-    /// Lets time and frames work, and returns what the machine sends.
+    /// Processes received frames and timers, and returns the frames to send.
     pub fn poll(&mut self, now_ns: u64) -> Vec<Vec<u8>> {
         either!(self, host => host.poll(now_ns))
     }
 
-    /// When it wants to be polled at the latest.
+    /// Returns the deadline for the next poll.
     pub fn next_ns(&mut self, now_ns: u64) -> Option<u64> {
         either!(self, host => host.next_ns(now_ns))
     }
 
-    /// The connections' work.
+    /// Returns the job of each connection.
     #[must_use]
     pub fn jobs(&self) -> Vec<&Job> {
         either!(self, host => host.jobs().collect())
     }
 
-    /// Resets a connection that has not ended, as a program does after its own timeout.
+    /// Resets a connection that is still open, as an application would after a timeout.
     pub fn give_up(&mut self, job: usize) {
         either!(self, host => host.job_mut(job).give_up());
     }
 
-    /// The service's end of a connection.
+    /// Returns the service's endpoint of a connection.
     #[must_use]
     pub fn remote_endpoint(&self, job: &Job) -> (IpAddr, u16) {
         (either!(self, host => host.settings()).vip, job.plan().work.port())
     }
 
-    /// The machine's end of a connection.
+    /// Returns the host's endpoint of a connection.
     #[must_use]
     pub fn local_endpoint(&self, job: usize) -> (IpAddr, u16) {
         let settings = either!(self, host => host.settings());
         (settings.address.ip, settings.port(job))
     }
 
-    /// The state of each connection, by the local port.
+    /// Returns the local port and state of each connection.
     #[must_use]
     pub fn states(&self) -> Vec<(u16, State)> {
         either!(self, host => host.states().collect())
     }
 
-    /// What the machine still holds although all its connections are over; it is known of our own
-    /// stack alone.
+    /// Describes any resources that the host still holds after all its connections have closed. This is only available
+    /// for our own stack.
     #[must_use]
     pub fn leftover(&self) -> Option<String> {
         match self {
@@ -175,7 +172,7 @@ impl Host {
         }
     }
 
-    /// Where a connection stands.
+    /// Describes the state of a connection.
     #[must_use]
     pub fn describe(&self, job: usize) -> String {
         either!(self, host => host.describe(job))

@@ -1,5 +1,4 @@
-//! How our own clients find the service's MAC address, and answer who asks for theirs: ARP, and
-//! neighbour discovery.
+//! ARP and neighbor discovery for clients that run our engine: resolves the VIP and responds to requests.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -9,16 +8,16 @@ use engine::wire::{Checksums, arp, ipv6};
 
 use super::Address;
 
-/// What a frame of a neighbour means.
+/// The result of processing an ARP or neighbor discovery packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum NeighborEvent {
-    /// The service is there.
+    /// The VIP resolves to this MAC address.
     Resolved(Mac),
-    /// Somebody asks for us, and gets this frame.
+    /// A neighbor requested this host's address. Contains the reply frame.
     Reply(Vec<u8>),
 }
 
-/// What the machine at `local` learns from a packet about itself and the service at `vip`.
+/// Processes a packet for the host at `local`, which needs to resolve `vip`.
 pub(super) fn receive(
     local: Address,
     vip: IpAddr,
@@ -75,7 +74,7 @@ fn receive_ndp(
     }
 }
 
-/// The address that a frame tries to resolve, if it is an ARP request or a neighbor solicitation.
+/// Returns the address that a frame tries to resolve, if it is an ARP request or a neighbor solicitation.
 pub(super) fn requested(frame: &[u8]) -> Option<IpAddr> {
     let (header, packet) = ethernet::Header::parse(frame).ok()?;
     match header.ethertype {
@@ -93,7 +92,7 @@ pub(super) fn requested(frame: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// The frame in which the machine at `local` asks where `vip` is.
+/// Builds the ARP request or neighbor solicitation with which the host at `local` resolves `vip`.
 pub(super) fn request(local: Address, vip: IpAddr) -> Vec<u8> {
     match (local.ip, vip) {
         (IpAddr::V6(source), IpAddr::V6(target)) => {
@@ -105,11 +104,11 @@ pub(super) fn request(local: Address, vip: IpAddr) -> Vec<u8> {
             let query = arp::Packet::request(local.mac, ip, vip).to_bytes();
             ethernet_frame(Mac::BROADCAST, local, ethernet::ETHERTYPE_ARP, &query)
         }
-        (ip, vip) => unreachable!("a machine at {ip} has no work with {vip}"),
+        (ip, vip) => unreachable!("host {ip} cannot resolve {vip}: the IP versions differ"),
     }
 }
 
-/// An IP packet of either version on its way to `hop`.
+/// Wraps an IPv4 or IPv6 packet in an Ethernet frame addressed to `hop`.
 pub(super) fn frame(hop: Mac, local: Address, packet: &[u8]) -> Vec<u8> {
     let is_ipv6 = packet.first().is_some_and(|first| first >> 4 == 6);
     let ethertype = if is_ipv6 { ethernet::ETHERTYPE_IPV6 } else { ethernet::ETHERTYPE_IPV4 };

@@ -1,43 +1,42 @@
-//! Requests through a relay with replay, and their right answers. A request names its own answer,
-//! so both ends can check every byte.
+//! Requests through a relay with replay, and their expected responses. Each request fully determines its response, so
+//! both sides can verify every byte.
 
 use super::exchange::Exchange;
 use crate::plan::MAX_BACKENDS;
 
-/// The kind of a request and of its answer.
+/// The kind of a request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// A talk without HTTP.
+    /// A raw exchange without HTTP.
     Raw,
-    /// The answer has a length.
+    /// The response has a `Content-Length`.
     Get,
-    /// It has a length and a strong `ETag`, so a replay asks for a range of it.
+    /// The response has a length and a strong `ETag`, so a replay requests a byte range.
     Tagged,
-    /// It has no body.
+    /// The response has no body.
     Head,
-    /// It comes in chunks, whose sizes depend on the backend.
+    /// The response is chunked, with chunk sizes that depend on the backend.
     Chunked,
-    /// An interim response comes first.
+    /// An interim response precedes the final response.
     Hinted,
-    /// It has a length, and ends the connection.
+    /// The response has a length and closes the connection.
     Last,
-    /// Only the server's FIN ends it.
+    /// The response is delimited only by the backend's FIN.
     Unsized,
-    /// Servers must not get it twice.
+    /// The request must not reach a backend twice.
     Post,
 }
 
-/// One request.
+/// A request within a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its kind.
     pub kind: RequestKind,
-    /// Its number, and the lengths of both bodies.
+    /// The request's ID and the lengths of both bodies.
     pub exchange: Exchange,
 }
 
 impl Request {
-    /// What the client sends.
+    /// Returns the bytes that the client sends.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
         let Request { kind, exchange: Exchange { number, up, down } } = *self;
@@ -63,10 +62,10 @@ impl Request {
         Some(Request { kind, exchange: Exchange { number: next()?, up: next()?, down: next()? } })
     }
 
-    /// Removes the first HTTP request from what a backend has read, if it is complete.
+    /// Removes the first HTTP request from a backend's input buffer, if the request is complete.
     pub(super) fn pop(bytes: &mut Vec<u8>) -> Result<Option<(Request, Option<Range>)>, String> {
         let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
-        let error = || format!("a wrong request: {}", bytes[..bytes.len().min(200)].escape_ascii());
+        let error = || format!("invalid request: {}", bytes[..bytes.len().min(200)].escape_ascii());
         let request = Request::from_request_line(&bytes[..end]).ok_or_else(error)?;
         let mut expected = request.bytes();
         let mut range = None;
@@ -88,7 +87,7 @@ impl Request {
         if expected.starts_with(bytes) { Ok(None) } else { Err(error()) }
     }
 
-    /// What a backend sends. The first one ignores ranges.
+    /// Builds the response of a backend. The first backend ignores range requests.
     pub(super) fn response(&self, range: Option<Range>, backend: usize, differs: bool) -> Vec<u8> {
         let payload = self.payload(differs);
         if let Some(Range { first, .. }) =
@@ -113,7 +112,7 @@ impl Request {
         head.into_iter().chain(framed.flatten()).collect()
     }
 
-    /// The head of its answer. Each server's has another length.
+    /// Builds the response head, which has a different length for each backend.
     fn head(&self, backend: usize, differs: bool) -> Vec<u8> {
         let framing = match self.kind {
             RequestKind::Raw => return Vec::new(),
@@ -135,7 +134,7 @@ impl Request {
         format!("{hint}HTTP/1.1 200 OK\r\n{}\r\n\r\n", fields.join("\r\n")).into_bytes()
     }
 
-    /// The payload of its response, from a backend that `differs` or from the others.
+    /// Returns the response payload. `differs` selects the variant that a differing backend sends.
     fn payload(&self, differs: bool) -> Vec<u8> {
         let len = if self.kind == RequestKind::Head { 0 } else { self.exchange.down };
         (0..len).map(|at| self.exchange.backend_byte(at, differs)).collect()
@@ -146,7 +145,7 @@ impl Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     first: u64,
-    /// `If-Range` names the version of a backend that differs.
+    /// Whether `If-Range` contains the `ETag` of a differing backend.
     differs: bool,
 }
 
@@ -166,12 +165,12 @@ fn head_len(bytes: &[u8]) -> Option<usize> {
     Some(bytes.windows(4).position(|window| window == b"\r\n\r\n")? + 4)
 }
 
-/// Removes the framing from the start of a chunked response. Returns its head and payload so far, and its length if it
-/// is complete.
+/// Removes the framing from a possibly incomplete chunked response. Returns the head and payload so far, and the
+/// encoded length if the response is complete.
 fn unchunk(bytes: &[u8]) -> Result<(Vec<u8>, Option<usize>), String> {
     let Some(mut at) = head_len(bytes) else { return Ok((bytes.to_vec(), None)) };
     let mut content = bytes[..at].to_vec();
-    let malformed = |at| format!("the chunk at byte {at} is malformed");
+    let malformed = |at| format!("malformed chunk at byte {at}");
     while let Some(line) = bytes[at..].windows(2).position(|window| window == b"\r\n") {
         let size = std::str::from_utf8(&bytes[at..at + line])
             .ok()
@@ -196,14 +195,14 @@ fn unchunk(bytes: &[u8]) -> Result<(Vec<u8>, Option<usize>), String> {
 pub struct Session {
     /// The port of the service.
     pub port: u16,
-    /// In order.
+    /// The requests, in the order in which they are sent.
     pub requests: Vec<Request>,
-    /// The client does not wait for an answer before its next request.
+    /// Whether the client sends the next request without waiting for the previous response.
     pub pipelined: bool,
 }
 
 impl Session {
-    /// Bytes of the first `count` requests.
+    /// Returns the total length in bytes of the first `count` requests.
     #[must_use]
     pub fn len_of(&self, count: usize) -> u64 {
         let len = |request: &Request| match request.kind {
@@ -214,23 +213,24 @@ impl Session {
     }
 }
 
-/// Checks a client's answers: each is one server's head and one server's body, never a mixture.
+/// Verifies a client's responses. Each must consist of one backend's head and one backend's body, never a mixture.
 #[derive(Clone, Default)]
 pub(super) struct Reader {
-    /// Complete answers.
+    /// Number of complete responses.
     pub done: usize,
-    /// Bytes of the next one.
+    /// Number of bytes received of the current response.
     pub at: usize,
-    /// The right answers that begin with these bytes.
+    /// The valid responses that match the bytes received so far.
     candidates: Vec<Vec<u8>>,
-    /// Those bytes, if the response is chunked.
+    /// The bytes received so far, if the response is chunked.
     chunked: Vec<u8>,
 }
 
 impl Reader {
     pub fn consume(&mut self, session: &Session, mut bytes: &[u8]) -> Result<(), String> {
         while !bytes.is_empty() {
-            let request = session.requests.get(self.done).ok_or("bytes behind the last answer")?;
+            let request =
+                session.requests.get(self.done).ok_or("unexpected data after the last response")?;
             if self.at == 0 {
                 for differs in [false, true] {
                     let payload = request.payload(differs);
@@ -247,7 +247,7 @@ impl Reader {
             let (chunk, rest) = bytes.split_at(left.fold(bytes.len(), usize::min));
             self.candidates.retain(|response| response[self.at..].starts_with(chunk));
             let Some(response) = self.candidates.first() else {
-                return Err(format!("answer {} is wrong behind byte {}", self.done, self.at));
+                return Err(format!("response {} is incorrect after byte {}", self.done, self.at));
             };
             (self.at, bytes) = (self.at + chunk.len(), rest);
             if self.at == response.len() {
@@ -257,7 +257,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Chunks may be cut anywhere. Returns the bytes after the response.
+    /// Verifies part of a chunked response, allowing any chunk boundaries. Returns the bytes after the response.
     fn consume_chunked<'b>(&mut self, bytes: &'b [u8]) -> Result<&'b [u8], String> {
         self.chunked.extend(bytes);
         let (content, len) = unchunk(&self.chunked)?;
@@ -265,7 +265,7 @@ impl Reader {
             if len.is_some() { *response == content } else { response.starts_with(&content) }
         });
         if self.candidates.is_empty() {
-            return Err(format!("answer {} is wrong behind byte {}", self.done, self.at));
+            return Err(format!("response {} is incorrect after byte {}", self.done, self.at));
         }
         let Some(len) = len else {
             self.at = self.chunked.len();
@@ -279,6 +279,6 @@ impl Reader {
 
 impl std::fmt::Debug for Reader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} answers and {} bytes", self.done, self.at)
+        write!(f, "{} responses and {} bytes", self.done, self.at)
     }
 }

@@ -1,4 +1,4 @@
-//! Clients whose TCP is smoltcp's.
+//! Clients that use smoltcp as their TCP stack.
 
 use smoltcp::iface::{Interface, SocketHandle, SocketSet};
 use smoltcp::socket::tcp::{Socket, State};
@@ -12,15 +12,15 @@ use super::work::Job;
 use crate::plan::{JobPlan, SocketOptions};
 use crate::time::US;
 
-/// Turns of a poll: what a client writes may let it read.
+/// Maximum number of iterations per poll. Several are needed because a write can make more data readable.
 const MAX_ITERATIONS: usize = 64;
 
-/// A client's machine.
+/// A client host that runs smoltcp.
 pub struct SmoltcpHost {
     settings: Settings,
     options: SocketOptions,
     device: Queues,
-    /// What this stack lacks.
+    /// ECN emulation, since smoltcp does not support ECN.
     ecn: Option<Ecn>,
     corrections: Corrections,
     interface: Interface,
@@ -29,7 +29,7 @@ pub struct SmoltcpHost {
 }
 
 impl SmoltcpHost {
-    /// A machine on the LAN.
+    /// Creates a host on the service LAN.
     #[must_use]
     pub fn new(settings: Settings, options: SocketOptions) -> SmoltcpHost {
         let mut device = Queues::new(settings.mtu);
@@ -40,30 +40,29 @@ impl SmoltcpHost {
         SmoltcpHost { settings, options, device, ecn, corrections, interface, sockets, jobs }
     }
 
-    /// What it was made with.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Opens a connection and begins its work.
+    /// Opens a connection and starts its job.
     pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
         let mut socket = self.options.socket();
         let local = self.settings.port(self.jobs.len());
         let remote = (IpAddress::from(self.settings.vip), plan.work.port());
         let connected = socket.connect(self.interface.context(), remote, local);
-        connected.expect("a new socket can connect");
+        connected.expect("a new socket should be able to connect");
         let handle = self.sockets.add(socket);
         self.jobs.push((Job::new(plan, now_ns), Some(handle)));
     }
 
-    /// A frame comes in.
+    /// Queues a received frame.
     pub fn deliver(&mut self, mut frame: Vec<u8>) {
         self.ecn.iter_mut().for_each(|ecn| ecn.received(&mut frame));
         self.corrections.receive(&mut frame);
         self.device.received.push_back(frame);
     }
 
-    /// Lets time and frames work, and returns what the machine sends.
+    /// Processes received frames and timers, and returns the frames to send.
     pub fn poll(&mut self, now_ns: u64) -> Vec<Vec<u8>> {
         let now = set_clock(now_ns);
         for _ in 0..MAX_ITERATIONS {
@@ -90,7 +89,7 @@ impl SmoltcpHost {
         sent
     }
 
-    /// When it wants to be polled at the latest.
+    /// Returns the deadline for the next poll.
     pub fn next_ns(&mut self, now_ns: u64) -> Option<u64> {
         let at = self.interface.poll_at(instant(now_ns), &self.sockets);
         let stack = at.and_then(|at| u64::try_from(at.total_micros()).ok()).map(|us| us * US);
@@ -98,17 +97,16 @@ impl SmoltcpHost {
         stack.into_iter().chain(jobs).min()
     }
 
-    /// The connections' work.
+    /// Returns the job of each connection.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.iter().map(|(job, _)| job)
     }
 
-    /// The work of one connection.
     pub fn job_mut(&mut self, job: usize) -> &mut Job {
         &mut self.jobs[job].0
     }
 
-    /// The state of each connection, by the local port.
+    /// Returns the local port and state of each connection.
     pub fn states(&self) -> impl Iterator<Item = (u16, engine::tcp::State)> {
         let open =
             self.jobs.iter().enumerate().filter_map(|(job, (_, handle))| Some((job, (*handle)?)));
@@ -118,7 +116,7 @@ impl SmoltcpHost {
         })
     }
 
-    /// Where a connection stands.
+    /// Describes the state of a connection.
     #[must_use]
     pub fn describe(&self, job: usize) -> String {
         match self.jobs.get(job) {
@@ -130,7 +128,7 @@ impl SmoltcpHost {
     }
 }
 
-/// The same state, as our stack calls it. A client never listens.
+/// Converts a smoltcp state to the engine's equivalent. A client never listens.
 fn engine_state(state: State) -> engine::tcp::State {
     use engine::tcp::State as Ours;
     match state {
@@ -149,6 +147,6 @@ fn engine_state(state: State) -> engine::tcp::State {
 
 impl std::fmt::Debug for SmoltcpHost {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ForeignHost").finish_non_exhaustive()
+        f.debug_struct("SmoltcpHost").finish_non_exhaustive()
     }
 }

@@ -1,4 +1,4 @@
-//! smoltcp's TCP behind a card of the world: what its clients and its servers share.
+//! Runs smoltcp on a simulated NIC. Shared by clients and backends.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -16,12 +16,12 @@ use crate::time::{MS, US};
 use crate::wire::LINK_HEADER;
 
 thread_local! {
-    /// smoltcp asks a function without arguments for the clock of timestamps.
+    /// The clock for TCP timestamps, which smoltcp reads through a function without arguments.
     static NOW_MS: Cell<u32> = const { Cell::new(0) };
 }
 
 impl SocketOptions {
-    /// A socket for one connection.
+    /// Creates a socket with these options.
     pub(super) fn socket(&self) -> Socket<'static> {
         let buffer = || SocketBuffer::new(vec![0; self.buffer]);
         let mut socket = Socket::new(buffer(), buffer());
@@ -38,20 +38,20 @@ impl SocketOptions {
     }
 }
 
-/// The machine's IP, on a card.
+/// Creates the host's IP interface on `device`.
 pub(super) fn interface(settings: &Settings, device: &mut Queues) -> Interface {
     let Address { mac, ip } = settings.address;
     let mut config = Config::new(HardwareAddress::Ethernet(EthernetAddress(mac.0)));
     config.random_seed = settings.seed;
     let mut interface = Interface::new(config, device, Instant::ZERO);
     interface.update_ip_addrs(|addresses| {
-        // There is room for one, which is all that a machine has.
+        // The list has space for one address, and a host never has more.
         let _full = addresses.push(IpCidr::new(ip.into(), settings.version.prefix_len()));
     });
     interface
 }
 
-/// What `now_ns` is to the stack, also for its timestamps.
+/// Sets the clock for TCP timestamps, and returns `now_ns` as a smoltcp instant.
 pub(super) fn set_clock(now_ns: u64) -> Instant {
     NOW_MS.set((now_ns / MS) as u32);
     instant(now_ns)
@@ -103,7 +103,7 @@ impl Pipe for Socket<'static> {
 
 /// The NIC.
 pub(super) struct Queues {
-    /// With the Ethernet header.
+    /// Maximum frame length, including the Ethernet header.
     max_frame_len: usize,
     pub received: VecDeque<Vec<u8>>,
     pub sent: Vec<Vec<u8>>,

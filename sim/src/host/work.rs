@@ -1,4 +1,4 @@
-//! What a client does with a connection, and what it must get for it: every byte, in order.
+//! Client workloads. Each one verifies that the client receives every expected byte, in order.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,80 +7,79 @@ use super::exchange::{Exchange, RELAY_PORT};
 use super::session::{Reader, Request, RequestKind, Session};
 use crate::plan::JobPlan;
 
-/// RFC 862.
+/// The port of the echo service (RFC 862).
 pub const ECHO_PORT: u16 = 7;
-/// RFC 863.
+/// The port of the discard service (RFC 863).
 pub const DISCARD_PORT: u16 = 9;
-/// Sends as much of the pattern as is asked for.
+/// The port of the service that sends the requested number of pattern bytes.
 pub const STREAM_PORT: u16 = 20;
-/// The same at a pace.
+/// The port of the rate-limited stream service.
 pub const PACED_PORT: u16 = 21;
-/// Where the paced stream's pattern begins.
+/// The offset in the pattern at which the paced stream starts.
 const PACED_OFFSET: u64 = 77;
-/// Files.
+/// The port of the HTTP file service.
 pub const HTTP_PORT: u16 = 80;
 
 /// Path and length of each file that is served.
 pub const FILES: [(&str, u64); 4] =
     [("/empty", 0), ("/note.txt", 37), ("/page.html", 5_000), ("/image.bin", 200_001)];
 
-/// How a visit is lost that gets a FIN too early.
-pub const CLOSED_EARLY: &str = "cut short";
+/// The reason for the loss of a session that receives a premature FIN.
+pub const CLOSED_EARLY: &str = "closed early";
 
 /// The longest response head that a client accepts.
 const MAX_HEAD: usize = 2048;
-/// How often a client that reads slowly does so.
+/// Number of pauses that a slow reader makes.
 const READ_PAUSES: u64 = 6;
-/// Bytes that are written at once.
+/// Maximum number of bytes per write.
 const WRITE_SIZE: u64 = 4096;
 
-/// A connection's purpose.
+/// The workload of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Sends `bytes` and expects them back.
     Echo { bytes: u64 },
-    /// Sends `bytes` and expects no answer.
+    /// Sends `bytes` and expects no response.
     Upload { bytes: u64 },
     /// Requests `bytes` of the pattern.
     Download { bytes: u64, paced: bool },
-    /// Asks for files, one after the other.
+    /// Requests files sequentially.
     Fetch { files: Vec<(&'static str, u64)> },
-    /// Talks with a server behind a relay.
+    /// Exchanges data with a backend through a relay.
     Exchange(Exchange),
-    /// Asks servers behind a relay with replay.
+    /// Sends requests through a relay with replay.
     Session(Session),
 }
 
-/// The manner in which it is done.
+/// The timing and closing behavior of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Behavior {
-    /// Bytes between two pauses.
+    /// Number of bytes written between pauses.
     pub chunk: u64,
-    /// Length of a pause.
+    /// Duration of each pause between writes.
     pub pause_ns: u64,
-    /// Time between two looks at what has come, for the first ones; nothing is read in between.
+    /// Delay after each of the first few reads, during which the client reads nothing.
     pub read_pause_ns: u64,
-    /// The client says nothing for so long when half is done.
+    /// Duration of an idle period after half of the data has been sent.
     pub silence_ns: u64,
-    /// It closes its side so long after it has asked for what it wants, and does not wait for it.
+    /// If set, the client half-closes this long after sending its request, without waiting for the response.
     pub half_close_ns: Option<u64>,
-    /// How it ends.
     pub ending: Ending,
 }
 
-/// How a connection ends.
+/// How the client ends a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// When everything is done.
+    /// Closes normally once the workload is complete.
     Orderly,
-    /// With a RST, once so many bytes were written.
+    /// Sends a RST after writing this many bytes.
     AbortAfter(u64),
-    /// The program is killed, once so many bytes were written.
+    /// The application is killed after writing this many bytes.
     AbandonAfter(u64),
 }
 
 impl Work {
-    /// The port of the service.
+    /// Returns the port of the service.
     #[must_use]
     pub fn port(&self) -> u16 {
         match self {
@@ -94,12 +93,12 @@ impl Work {
         }
     }
 
-    /// Bytes that the client sends altogether.
+    /// Returns the total number of bytes that the client sends.
     #[must_use]
     pub fn upload_len(&self) -> u64 {
         match self {
             Work::Echo { bytes } | Work::Upload { bytes } => *bytes,
-            // Its digits, and the end of the line.
+            // The request consists of the decimal digits and a newline.
             Work::Download { bytes, .. } => u64::from(bytes.max(&1).ilog10()) + 2,
             Work::Fetch { files } => files.iter().map(|file| request(file.0).len() as u64).sum(),
             Work::Exchange(exchange) => exchange.upload_len(),
@@ -107,7 +106,7 @@ impl Work {
         }
     }
 
-    /// Bytes that may be written after so many answers.
+    /// Returns the total number of bytes that the client may have written after this many responses.
     fn send_limit(&self, responses: usize) -> u64 {
         match self {
             Work::Fetch { files } => {
@@ -118,7 +117,7 @@ impl Work {
         }
     }
 
-    /// What the client sends, from byte `from` on: `len` bytes, which are there.
+    /// Returns `len` bytes of the client's stream, starting at offset `from`. The range must be within the stream.
     fn outgoing(&self, from: u64, len: u64) -> Vec<u8> {
         let whole = match self {
             Work::Echo { .. } | Work::Upload { .. } => {
@@ -137,13 +136,13 @@ impl Work {
     }
 }
 
-/// Byte `i` of the stream pattern, as the services' documentation has it.
+/// Returns byte `i` of the stream pattern, as specified in the documentation of the services.
 #[must_use]
 pub fn pattern(i: u64) -> u8 {
     (i.wrapping_mul(2_654_435_761) >> 16) as u8
 }
 
-/// A part of a file's content: no two files have the same.
+/// Returns part of a file's content. Every file has different content.
 pub fn file_bytes(path: &str, part: Range<u64>) -> impl Iterator<Item = u8> {
     let salt = path.bytes().map(u64::from).sum::<u64>();
     part.map(move |i| pattern(i * 31 + salt * 1009))
@@ -157,50 +156,49 @@ fn request(path: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nHost: sim\r\n\r\n")
 }
 
-/// A connection as a program sees it, on whichever stack.
+/// The application's interface to a connection, independent of the TCP stack.
 pub trait Pipe {
-    /// How far it is.
     fn phase(&self) -> Phase;
-    /// Writes; tells how much was taken.
+    /// Writes data, and returns the number of bytes accepted.
     fn send(&mut self, bytes: &[u8]) -> usize;
-    /// Reads all there is.
+    /// Passes all readable data to `take`.
     fn receive(&mut self, take: &mut impl FnMut(&[u8]));
-    /// The peer has closed its side, and all that it sent has been read.
+    /// Returns whether the peer has closed its side and all its data has been read.
     fn ended(&self) -> bool;
-    /// No more will be written.
+    /// Closes the sending side.
     fn close(&mut self);
-    /// Ends it with a RST.
+    /// Aborts the connection with a RST.
     fn abort(&mut self);
 }
 
-/// How far a connection is.
+/// The state of a connection as seen by the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// The handshake is not done.
+    /// The handshake is in progress.
     Opening,
-    /// Bytes can flow.
+    /// Data can be transferred.
     Open,
-    /// Both sides have closed; what is unread can be read. A RST, which answers any segment now
-    /// that the service has forgotten the connection, makes smoltcp forget that, too.
+    /// Both sides have closed, but unread data is still readable. The service has dropped the connection and responds
+    /// to any segment with a RST, which makes smoltcp drop the connection too.
     Closed,
-    /// It was refused, reset, or given up.
+    /// The connection was refused, was reset or timed out.
     Aborted,
 }
 
-/// How a connection came out.
+/// The outcome of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobResult {
-    /// The client got all that it wanted, or ended it itself.
+    /// The client received all expected data, or ended the connection itself.
     Done,
-    /// The connection was lost. What had come by then was right.
+    /// The connection was lost. All data received until then was correct.
     Lost(&'static str),
-    /// The client stopped waiting, and reset it.
+    /// The client stopped waiting and reset the connection.
     GivenUp,
-    /// What came is wrong.
+    /// The client received incorrect data.
     Corrupt(String),
 }
 
-/// A connection's work, and how far it is.
+/// The workload of one connection, and its progress.
 #[derive(Clone, Debug)]
 pub struct Job {
     plan: JobPlan,
@@ -216,14 +214,14 @@ pub struct Job {
     request_sent: bool,
     gives_up: bool,
     read_pauses: u64,
-    /// How it came out.
+    /// The outcome, once the job has finished.
     pub result: Option<JobResult>,
-    /// When it last went forward.
+    /// The time at which the job last made progress.
     pub progress_ns: u64,
 }
 
 impl Job {
-    /// A job that is about to be begun.
+    /// Creates a job that has not started yet.
     #[must_use]
     pub fn new(plan: JobPlan, now_ns: u64) -> Job {
         Job {
@@ -245,42 +243,41 @@ impl Job {
         }
     }
 
-    /// What it is to do.
     #[must_use]
     pub fn plan(&self) -> &JobPlan {
         &self.plan
     }
 
-    /// Of a visit: bytes sent, complete answers, and whether a part of the next one has come.
+    /// Returns a session's bytes sent, its number of complete responses, and whether the next one has started.
     #[must_use]
     pub fn progress(&self) -> (u64, usize, bool) {
         (self.sent, self.reader.done, self.reader.at > 0)
     }
 
-    /// Whether no byte has reached the client's program.
+    /// Returns whether the application has not received any data yet.
     #[must_use]
     pub fn has_received_nothing(&self) -> bool {
         self.received == 0
     }
 
-    /// Whether the client has closed its side without waiting for the responses.
+    /// Returns whether the client has half-closed without waiting for the responses.
     #[must_use]
     pub fn has_half_closed(&self) -> bool {
         self.closed && self.plan.behavior.half_close_ns.is_some()
     }
 
-    /// The client's program vanished silently, and its machine forgot the connection.
+    /// Returns whether the application was killed and its host silently dropped the connection.
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
         self.result.is_some() && matches!(self.plan.behavior.ending, Ending::AbandonAfter(_))
     }
 
-    /// Resets the connection at its next turn, unless it has ended.
+    /// Resets the connection on the next call to `run`, unless the job has finished.
     pub fn give_up(&mut self) {
         self.gives_up = true;
     }
 
-    /// Goes on as far as it can; says whether anything moved.
+    /// Reads and writes as much as possible. Returns whether there was any progress.
     pub fn run(&mut self, now_ns: u64, pipe: &mut impl Pipe) -> bool {
         if self.result.is_some() {
             return false;
@@ -310,7 +307,7 @@ impl Job {
         progressed
     }
 
-    /// When it wants to go on by itself.
+    /// Returns the time at which the current read or write pause ends.
     #[must_use]
     pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
         if self.result.is_some() {
@@ -349,11 +346,11 @@ impl Job {
             Work::Exchange(exchange) => (exchange.down, exchange.backend_offset()),
         };
         if self.received > total {
-            return Err(format!("{} bytes came, {total} were expected", self.received));
+            return Err(format!("received {} bytes, expected {total}", self.received));
         }
         let is_correct = |(at, byte): (u64, &u8)| *byte == pattern(at + offset);
         match (from..).zip(bytes).find(|pair| !is_correct(*pair)) {
-            Some((at, byte)) => Err(format!("byte {at} is {byte:#04x}")),
+            Some((at, byte)) => Err(format!("byte {at} has the wrong value {byte:#04x}")),
             None => Ok(()),
         }
     }
@@ -389,7 +386,7 @@ impl Job {
             self.write_at_ns = self.write_at_ns.max(now_ns + half_close_ns.unwrap_or(0));
         }
         let all_sent = self.sent == total && now_ns >= self.write_at_ns;
-        // Most clients wait for their answer before they close.
+        // Most clients wait for the response before they close.
         let should_close = match self.plan.work {
             Work::Echo { .. } | Work::Upload { .. } => true,
             Work::Download { .. } => half_close_ns.is_some(),
@@ -407,7 +404,7 @@ impl Job {
         }
     }
 
-    /// The client does not wait for the end.
+    /// Aborts or abandons the connection if the plan calls for it at this point. Returns whether it did.
     fn end_early(&mut self, pipe: &mut impl Pipe) -> bool {
         let (Ending::AbortAfter(bytes) | Ending::AbandonAfter(bytes)) = self.plan.behavior.ending
         else {
@@ -435,7 +432,8 @@ impl Job {
             }
     }
 
-    /// The service has closed its side, and still listens.
+    /// Returns whether an exchange or session has received all its data. The peer may then close while the client is
+    /// still sending.
     fn has_received_all(&self) -> bool {
         match &self.plan.work {
             Work::Exchange(exchange) => self.received == exchange.down,
@@ -460,13 +458,13 @@ impl Job {
                 self.result = Some(JobResult::Lost(CLOSED_EARLY));
             } else if !self.has_received_all() {
                 self.result = Some(JobResult::Corrupt(format!(
-                    "the stream ended after {} bytes sent and {} received",
+                    "premature end of stream after {} bytes sent and {} received",
                     self.sent, self.received
                 )));
             }
         } else if pipe.phase() == Phase::Aborted && was_closed && self.closed && self.is_complete()
         {
-            // The last of it was still to be read when the last ACK had come.
+            // Some data was still unread when the final ACK arrived.
             self.result = Some(JobResult::Done);
         } else if pipe.phase() == Phase::Aborted {
             self.result = Some(JobResult::Lost(if self.opened { "reset" } else { "refused" }));
@@ -474,13 +472,13 @@ impl Job {
     }
 }
 
-/// How far the answers to requests for files have come.
+/// Verifies the responses to file requests.
 #[derive(Clone, Debug, Default)]
 struct Responses {
-    /// Complete ones.
+    /// Number of complete responses.
     done: usize,
     head: VecDeque<u8>,
-    /// Bytes of the body that came, once the head is whole.
+    /// Number of body bytes received, or `None` while the head is incomplete.
     body: Option<u64>,
 }
 
@@ -488,7 +486,7 @@ impl Responses {
     fn consume(&mut self, files: &[(&'static str, u64)], mut bytes: &[u8]) -> Result<(), String> {
         while !bytes.is_empty() {
             let Some((path, len)) = files.get(self.done) else {
-                return Err("bytes came that nobody had asked for".to_owned());
+                return Err("unexpected data after the last file".to_owned());
             };
             let Some(offset) = self.body else {
                 let end = self.consume_head(bytes, *len)?;
@@ -499,7 +497,7 @@ impl Responses {
             let now = bytes.len().min((len - offset) as usize);
             let expected = file_bytes(path, offset..offset + now as u64);
             if !expected.eq(bytes[..now].iter().copied()) {
-                return Err(format!("the content of {path} is wrong behind byte {offset}"));
+                return Err(format!("content of {path} is incorrect after byte {offset}"));
             }
             self.body = Some(offset + now as u64);
             bytes = &bytes[now..];
@@ -508,7 +506,7 @@ impl Responses {
         Ok(())
     }
 
-    /// An empty body is complete with its head.
+    /// Finishes the current response if its body is complete. An empty body is complete as soon as the head is.
     fn finish(&mut self, len: u64) {
         if self.body == Some(len) {
             self.done += 1;
@@ -517,7 +515,7 @@ impl Responses {
         }
     }
 
-    /// Takes what belongs to the head; tells how much of `bytes` that was.
+    /// Consumes the response head, and returns the number of bytes consumed.
     fn consume_head(&mut self, bytes: &[u8], len: u64) -> Result<usize, String> {
         for (at, byte) in bytes.iter().enumerate() {
             self.head.push_back(*byte);
@@ -526,13 +524,13 @@ impl Responses {
                 let head = String::from_utf8_lossy(head).to_lowercase();
                 let length = format!("\r\ncontent-length: {len}\r\n");
                 if !head.starts_with("http/1.1 200 ") || !head.contains(&length) {
-                    return Err(format!("a head is wrong: {head:?}"));
+                    return Err(format!("invalid response head: {head:?}"));
                 }
                 self.body = Some(0);
                 return Ok(at + 1);
             }
             if self.head.len() > MAX_HEAD {
-                return Err("a head never ends".to_owned());
+                return Err("response head too long".to_owned());
             }
         }
         Ok(bytes.len())

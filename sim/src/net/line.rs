@@ -1,4 +1,4 @@
-//! One direction of one line, and its weather.
+//! One direction of a network line, with its impairments.
 
 use arrayvec::ArrayVec;
 
@@ -8,57 +8,57 @@ use crate::random::Random;
 use crate::time::{MS, S, US};
 use crate::wire::{self, CE, LINK_HEADER};
 
-/// Bytes of an IPv6 header that no checksum covers, and those between them.
+/// Length of the first part of an IPv6 header, which contains the fields that no checksum covers.
 const IPV6_UNCOVERED: usize = 8;
-/// Why a frame is lost that a router may speak of.
-const TOO_LONG: &str = "too long for the path";
-/// How long a frame is held back to come out of order, at most.
+/// The drop reason for which a router may send an ICMP error.
+const TOO_LONG: &str = "exceeded the path MTU";
+/// Maximum extra delay of a reordered frame.
 const MAX_REORDER_DELAY_NS: u64 = 3 * MS;
 
-/// What a line does to frames. Chances are in permille.
+/// The properties and impairments of a line. Probabilities are in permille.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Conditions {
-    /// Time on the line.
+    /// Propagation delay.
     pub delay_ns: u64,
-    /// Added to that: from nothing to so much.
+    /// Maximum random delay added to `delay_ns`.
     pub jitter_ns: u64,
-    /// Bandwidth; 0 for no limit.
+    /// Bandwidth, or 0 for unlimited.
     pub bits_per_s: u64,
-    /// Bytes that wait for the line at most; what comes then is lost.
+    /// Queue capacity in bytes. Frames that arrive at a full queue are dropped.
     pub queue_bytes: u64,
-    /// Frames lost, each for itself.
+    /// Probability that a frame is lost, independently of other frames.
     pub loss: u32,
-    /// Frames lost in a row.
+    /// Parameters for burst loss.
     pub burst: Option<Burst>,
-    /// Frames held back behind later ones.
+    /// Probability that a frame is reordered.
     pub reorder: u32,
-    /// Frames that come twice.
+    /// Probability that a frame is duplicated.
     pub duplicate: u32,
-    /// Frames that come with a byte changed.
+    /// Probability that one byte of a frame is corrupted.
     pub corrupt: u32,
-    /// Frames that are marked, of those that may be (RFC 3168).
+    /// Probability that an ECN-capable frame is marked (RFC 3168).
     pub mark: u32,
-    /// Bytes that wait for the line from which on all of these are.
+    /// Queue length in bytes above which all ECN-capable frames are marked.
     pub mark_above_bytes: u64,
-    /// Largest L3 packet that passes.
+    /// Maximum size of an IP packet in bytes.
     pub mtu: u16,
-    /// What becomes of a larger one.
+    /// How packets that exceed the MTU are handled.
     pub router: Router,
-    /// Nothing passes.
+    /// Whether the line drops all frames.
     pub cut: bool,
 }
 
-/// Loss with a memory (Gilbert and Elliott): in a burst everything is lost.
+/// Correlated loss (Gilbert-Elliott model). All frames are lost during a burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Burst {
-    /// Chance of each frame to begin one.
+    /// Probability per frame that a burst starts.
     pub begin: u32,
-    /// Chance of each frame in it to end it.
+    /// Probability per frame that the current burst ends.
     pub end: u32,
 }
 
 impl Conditions {
-    /// A line of a machine room: 10 Gbit/s.
+    /// An unimpaired 10 Gbit/s data center line.
     pub const IDEAL: Conditions = Conditions {
         delay_ns: 20 * US,
         jitter_ns: 0,
@@ -77,56 +77,56 @@ impl Conditions {
     };
 }
 
-/// What comes of a frame that was put on a line.
+/// The result of sending a frame on a line.
 #[derive(Debug, Default)]
 pub struct Delivery {
-    /// What arrives, and when: nothing, the frame, or that twice.
+    /// The copies of the frame that arrive (zero, one or two), with their arrival times.
     pub arrives: ArrayVec<(u64, Frame), 2>,
-    /// What a router says to the sender, and when it does.
+    /// A router's ICMP error to the sender, with the time at which it is sent.
     pub response: Option<(u64, Frame)>,
 }
 
-/// A line.
+/// The state of one direction of a line.
 #[derive(Debug)]
 pub struct Line {
     base: Conditions,
     conditions: Conditions,
     random: Random,
-    /// When the line has sent all that waits for it.
+    /// The time at which the queue will be empty.
     free_ns: u64,
-    /// Arrival of the last frame that kept its place.
+    /// The arrival time of the last frame that was not reordered.
     last_ns: u64,
     in_burst: bool,
-    /// When its queue last had no room.
+    /// The time at which the queue last overflowed.
     pub full_ns: u64,
 }
 
 impl Line {
-    /// A line with its everyday weather.
+    /// Creates a line whose normal conditions are `base`.
     #[must_use]
     pub fn new(base: Conditions, random: Random) -> Line {
         let (free_ns, last_ns, in_burst) = (0, 0, false);
         Line { base, conditions: base, random, free_ns, last_ns, in_burst, full_ns: 0 }
     }
 
-    /// Another weather, from now on.
+    /// Changes the current conditions.
     pub fn set(&mut self, change: impl FnOnce(&mut Conditions)) {
         change(&mut self.conditions);
     }
 
-    /// Back to everyday's weather.
+    /// Restores the normal conditions.
     pub fn reset(&mut self) {
         self.conditions = self.base;
         self.in_burst = false;
     }
 
-    /// The weather at the moment.
+    /// Returns the current conditions.
     #[must_use]
     pub fn conditions(&self) -> &Conditions {
         &self.conditions
     }
 
-    /// What comes of a frame that is sent at `now_ns`.
+    /// Sends a frame at `now_ns`, and applies the line's impairments to it.
     pub fn pass(&mut self, now_ns: u64, mut frame: Frame, coverage: &mut Coverage) -> Delivery {
         let mut delivery = Delivery::default();
         let waited_ns = self.free_ns.saturating_sub(now_ns);
@@ -164,7 +164,7 @@ impl Line {
             delivery.arrives.push((at_ns + random.below(MS), frame.clone()));
         }
         if random.permille(conditions.reorder) {
-            coverage.count("frames", "held back");
+            coverage.count("frames", "reordered");
             delivery.arrives.push((at_ns + random.below(MAX_REORDER_DELAY_NS), frame));
         } else {
             self.last_ns = self.last_ns.max(at_ns);
@@ -173,7 +173,7 @@ impl Line {
         delivery
     }
 
-    /// Marks a frame that may be marked, because of what waits before it, or by chance.
+    /// Marks an ECN-capable frame if the queue is above the threshold, or at random.
     fn mark(&mut self, waited_ns: u64, frame: &mut Frame, coverage: &mut Coverage) {
         let Conditions { mark, mark_above_bytes, bits_per_s, .. } = self.conditions;
         let above = bytes_within(waited_ns, bits_per_s) > mark_above_bytes.into();
@@ -184,7 +184,7 @@ impl Line {
         }
     }
 
-    /// When the last bit has left, if there is room for it to wait.
+    /// Enqueues a frame. Returns the time at which its last bit is sent, or `None` if the queue is full.
     fn queue(&mut self, now_ns: u64, bytes: usize, coverage: &mut Coverage) -> Option<u64> {
         let Conditions { bits_per_s, queue_bytes, .. } = self.conditions;
         if bits_per_s == 0 {
@@ -193,7 +193,7 @@ impl Line {
         let ahead_ns = self.free_ns.saturating_sub(now_ns);
         if bytes_within(ahead_ns, bits_per_s) > u128::from(queue_bytes) {
             self.full_ns = now_ns;
-            coverage.count("frames", "no room in the queue");
+            coverage.count("frames", "queue overflow");
             return None;
         }
         let send_ns = bytes as u64 * 8 * S / bits_per_s;
@@ -210,14 +210,14 @@ impl Line {
     }
 }
 
-/// Bytes that a line takes in this time.
+/// Returns the number of bytes that a line can send in `ns` nanoseconds.
 fn bytes_within(ns: u64, bits_per_s: u64) -> u128 {
     u128::from(ns) * u128::from(bits_per_s) / u128::from(8 * S)
 }
 
-/// Changes one byte of an IP packet. Behind the Ethernet header only: that one, ARP, and the first
-/// words of IPv6 have nothing but the frame check sequence, with which no damaged frame ever comes
-/// out of a card. A change within one byte cannot escape the sums of IP and of what it carries.
+/// Corrupts one byte of an IP packet. The Ethernet header, ARP and the first words of the IPv6 header are never
+/// changed: only the FCS protects them, and a NIC drops frames with a bad FCS. The IP and transport checksums always
+/// detect a change within a single byte.
 fn damage(frame: &mut Frame, random: &mut Random) {
     let is_ip = frame.bytes.get(12..14).is_some_and(|kind| kind != [8, 6]);
     let is_ipv6 = frame.bytes.get(12..14) == Some(&[0x86, 0xdd]);

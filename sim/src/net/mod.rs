@@ -1,4 +1,4 @@
-//! The wires: a switch that learns, with a line to each station, and a link among the nodes.
+//! The simulated network: a learning switch with a line to each station, and replication links between the nodes.
 
 mod line;
 mod router;
@@ -15,23 +15,23 @@ use crate::node;
 use crate::plan::{MAX_BACKENDS, MAX_NODES, MAX_POOLS};
 use crate::random::Random;
 
-/// Where a frame can come out, and go in.
+/// A network interface that sends and receives frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Station {
     /// A node's port on the service LAN.
     Lan(usize),
     /// A node's port on the replication link.
     Link(usize),
-    /// A node's port on the second one, where there are two.
+    /// A node's port on the second replication link, if there is one.
     SecondLink(usize),
-    /// A client's machine.
+    /// A client host.
     Host(usize),
-    /// A server's machine.
+    /// A backend host.
     Backend(usize),
 }
 
 impl Station {
-    /// A node's port on a link.
+    /// Returns a node's port on a replication link.
     #[must_use]
     pub fn of_link(link: Link, node: usize) -> Station {
         match link {
@@ -40,7 +40,7 @@ impl Station {
         }
     }
 
-    /// The link and the node, if it is a port on one.
+    /// Returns the link and the node if this is a port on a replication link.
     #[must_use]
     pub fn on_link(self) -> Option<(Link, usize)> {
         match self {
@@ -51,7 +51,7 @@ impl Station {
     }
 }
 
-/// A direction of a line, as the station sees it. The link has none of the second kind.
+/// The direction of a line, relative to its station. Replication links have only `Out` lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Direction {
     /// Away from the station.
@@ -61,7 +61,7 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// The other one.
+    /// Returns the opposite direction.
     #[must_use]
     pub fn reverse(self) -> Direction {
         match self {
@@ -74,17 +74,17 @@ impl Direction {
 /// One direction of one line.
 pub type LineId = (Station, Direction);
 
-/// A frame under way.
+/// A frame in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// From the Ethernet header on, without FCS.
+    /// The frame, starting at the Ethernet header and excluding the FCS.
     pub bytes: Vec<u8>,
-    /// A line has changed a bit of it.
+    /// Whether a line has corrupted the frame.
     pub damaged: bool,
 }
 
 impl Frame {
-    /// A frame as its sender made it.
+    /// Creates an undamaged frame.
     #[must_use]
     pub fn new(bytes: Vec<u8>) -> Frame {
         Frame { bytes, damaged: false }
@@ -103,11 +103,11 @@ enum Hop {
         from: usize,
         to: usize,
     },
-    /// A router at the far end of this line has something to say to the near one.
+    /// An ICMP error from a router at the far end of this line, addressed to the sender.
     Back(LineId),
 }
 
-/// Where a frame on a link goes: to the node whose it is, or to all.
+/// Returns the nodes that receive a frame on a replication link: the addressed node, or all others for multicast.
 fn link_receivers(
     (link, from): (Link, usize),
     nodes: usize,
@@ -118,13 +118,13 @@ fn link_receivers(
     let receives = move |to: &usize| {
         let is_addressed =
             destination.is_none_or(|mac| mac[0] & 1 == 1 || mac == node::link_mac(link, *to).0);
-        // A link of two is a cable.
+        // A link between two nodes is a direct cable.
         nodes == 2 || is_addressed
     };
     (0..nodes).filter(others).filter(receives)
 }
 
-/// A line's place among all, in the order of their names.
+/// Returns the index of a line in `Network::lines`.
 fn line_index((station, direction): LineId) -> usize {
     let number = match station {
         Station::Lan(node) => node,
@@ -136,24 +136,24 @@ fn line_index((station, direction): LineId) -> usize {
     2 * number + usize::from(direction == Direction::In)
 }
 
-/// All lines, and what is on them.
+/// All lines, and the frames in flight on them.
 #[derive(Debug)]
 pub struct Network {
-    /// By `line_index`.
+    /// Indexed by `line_index`.
     lines: Vec<Option<(LineId, Line)>>,
-    /// By arrival; the number keeps frames of one moment in their order.
+    /// Keyed by arrival time and a counter, which keeps simultaneous frames in order.
     in_flight: BTreeMap<(u64, u64), (Hop, Frame)>,
     sent: u64,
-    /// How many are on the link.
+    /// Number of nodes on the replication link.
     nodes: usize,
-    /// Blocked directions between nodes on the links, and until when.
+    /// Blocked paths on the replication links, as receiver, sender and end time.
     blocked: Vec<(usize, usize, u64)>,
-    /// The switch's table: where a MAC address was last seen.
+    /// The station at which the switch last saw each MAC address.
     mac_table: HashMap<[u8; 6], Station>,
 }
 
 impl Network {
-    /// A network with these lines.
+    /// Creates a network with the given lines.
     #[must_use]
     pub fn new(seed: u64, plan: &[(LineId, Conditions)]) -> Network {
         let nodes = plan.iter().filter(|(id, _)| matches!(id.0, Station::Link(_))).count();
@@ -173,12 +173,12 @@ impl Network {
         }
     }
 
-    /// The line itself, to change its weather.
+    /// Returns a line, so that its conditions can be changed.
     pub fn line(&mut self, id: LineId) -> Option<&mut Line> {
         self.lines.get_mut(line_index(id))?.as_mut().map(|(_, line)| line)
     }
 
-    /// When a line's queue last had no room.
+    /// Returns the time at which a line's queue last overflowed.
     #[must_use]
     pub fn full_ns(&self, id: LineId) -> u64 {
         self.lines[line_index(id)].as_ref().map_or(0, |(_, line)| line.full_ns)
@@ -193,12 +193,11 @@ impl Network {
         self.blocked.iter().any(|entry| (entry.0, entry.1) == (to, from) && now_ns < entry.2)
     }
 
-    /// All lines.
     pub fn lines(&mut self) -> impl Iterator<Item = (LineId, &mut Line)> {
         self.lines.iter_mut().flatten().map(|(id, line)| (*id, line))
     }
 
-    /// A station sends.
+    /// Sends a frame from a station.
     pub fn send(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &mut Coverage) {
         self.pass(now_ns, (from, Direction::Out), frame, coverage);
     }
@@ -228,13 +227,13 @@ impl Network {
         self.in_flight.insert((at_ns, self.sent), (hop, frame));
     }
 
-    /// When the next frame has come to the end of a line.
+    /// Returns the time at which the next frame reaches the end of a line.
     #[must_use]
     pub fn next_ns(&self) -> Option<u64> {
         self.in_flight.first_key_value().map(|((at_ns, _), _)| *at_ns)
     }
 
-    /// The next frame that has arrived at a station by `now_ns`.
+    /// Returns the next frame that has arrived at a station by `now_ns`.
     pub fn arrived(&mut self, now_ns: u64, coverage: &mut Coverage) -> Option<(Station, Frame)> {
         loop {
             let entry = self.in_flight.first_entry()?;
@@ -244,14 +243,14 @@ impl Network {
             match entry.remove() {
                 (Hop::Arrive(station), frame) => return Some((station, frame)),
                 (Hop::Link { from, to, .. }, _) if self.is_blocked(now_ns, to, from) => {
-                    coverage.count("frames", "not heard by one of several nodes");
+                    coverage.count("frames", "blocked between two nodes");
                 }
                 (Hop::Link { link, to, .. }, frame) => {
                     return Some((Station::of_link(link, to), frame));
                 }
                 (Hop::Switch { from }, frame) => self.switch(now_ns, from, frame, coverage),
                 (Hop::Back((station, direction)), frame) => {
-                    coverage.count("frames", "told to be too long");
+                    coverage.count("frames", "ICMP packet too big");
                     self.pass(now_ns, (station, direction.reverse()), frame, coverage);
                 }
             }
@@ -278,7 +277,7 @@ impl Network {
             .collect()
     }
 
-    /// Loses the last `frames` of those that are on their way to `station`.
+    /// Drops up to `frames` of the most recent frames in flight to `station`. Returns the number dropped.
     pub fn lose_tail(&mut self, station: Station, frames: usize) -> usize {
         self.lose_last(frames, |hop| match hop {
             Hop::Arrive(to) => *to == station,
@@ -294,20 +293,20 @@ impl Network {
         keys.len()
     }
 
-    /// How many frames `from` has on the line that leads away from it.
+    /// Returns the number of frames in flight on the outgoing line of `from`.
     #[must_use]
     pub fn leaving(&self, from: Station) -> usize {
         self.in_flight.values().filter(|(hop, _)| hop.starts_at(from)).count()
     }
 
-    /// A card that dies with its machine: the last `frames` that it was given never leave.
+    /// Drops the last `frames` frames that `from` sent, as if its NIC had failed along with the machine.
     pub fn lose_leaving(&mut self, from: Station, frames: usize) {
         self.lose_last(frames, |hop| hop.starts_at(from));
     }
 }
 
 impl Hop {
-    /// Whether it is the first after `station`.
+    /// Returns whether this is the first hop after `station`.
     fn starts_at(&self, station: Station) -> bool {
         match self {
             Hop::Link { link, from, .. } => Station::of_link(*link, *from) == station,

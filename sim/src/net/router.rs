@@ -1,4 +1,4 @@
-//! How a router answers a packet that exceeds its next link's MTU.
+//! Simulates how a router handles a packet that exceeds the MTU of the next hop.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -6,18 +6,18 @@ use super::Frame;
 use crate::plan::{LAN, Version};
 use crate::wire::{ICMP, ICMPV6, Packet, TCP, UDP, set_ecn, sum};
 
-/// Last number of its addresses.
+/// The host part of the router's addresses.
 const HOST: u8 = 254;
 const MAC: [u8; 6] = [2, 0, 0, 0, 10, 1];
-/// A quotation of so many bytes holds the ports and the sequence number (RFC 792).
+/// Number of quoted bytes needed to include the ports and the sequence number (RFC 792).
 const MIN_QUOTED: usize = 28;
-/// An error is no longer than this (RFC 1812 section 4.3.2.3, RFC 4443 section 3.2).
+/// Maximum length of an ICMP error for IPv4 and IPv6 (RFC 1812 section 4.3.2.3, RFC 4443 section 3.2).
 const MAX_ERROR_LEN: [usize; 2] = [576, 1280];
 
-/// What becomes of a packet that is too long.
+/// How a router handles a packet that exceeds the MTU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Router {
-    /// It vanishes: a black hole.
+    /// The router drops the packet silently, which creates a black hole.
     #[default]
     Silent,
     /// The router reports the next link's MTU (RFC 1191, RFC 8201).
@@ -27,11 +27,11 @@ pub enum Router {
 }
 
 impl Router {
-    /// The message to the sender of `frame`, for which there is room of `mtu` bytes only.
+    /// Returns the ICMP error, if any, for the sender of a `frame` that exceeds `mtu`.
     #[must_use]
     pub fn icmp_error(self, frame: &Frame, mtu: u16) -> Option<Frame> {
         let packet = Packet::parse(&frame.bytes).ok()??;
-        // RFC 1122 section 3.2.2: never an error about an error.
+        // Never send an ICMP error in response to an ICMP error (RFC 1122 section 3.2.2).
         if self == Router::Silent || !matches!(packet.protocol, TCP | UDP) {
             return None;
         }
@@ -45,13 +45,13 @@ impl Router {
             IpAddr::V6(to) => error_ipv6(to, mtu, packet.bytes),
         };
         let mut bytes = [sender, &MAC, kind, &message].concat();
-        // Fills in the header's checksum, too.
+        // `set_ecn` also fills in the IPv4 header checksum.
         set_ecn(&mut bytes, 0);
         Some(Frame::new(bytes))
     }
 }
 
-/// "Fragmentation needed" (RFC 1191 section 4).
+/// Builds a "fragmentation needed" error (RFC 1191 section 4).
 fn error_ipv4(to: Ipv4Addr, mtu: u16, original: &[u8]) -> Vec<u8> {
     let quoted = &original[..original.len().min(MAX_ERROR_LEN[0] - 28)];
     let mut message = [&[3, 4, 0, 0, 0, 0][..], &mtu.to_be_bytes(), quoted].concat();
@@ -64,7 +64,7 @@ fn error_ipv4(to: Ipv4Addr, mtu: u16, original: &[u8]) -> Vec<u8> {
     [&header[..], &octets(Version::V4), &to.octets(), &message].concat()
 }
 
-/// "Packet too big" (RFC 4443 section 3.2).
+/// Builds a "packet too big" error (RFC 4443 section 3.2).
 fn error_ipv6(to: Ipv6Addr, mtu: u16, original: &[u8]) -> Vec<u8> {
     let quoted = &original[..original.len().min(MAX_ERROR_LEN[1] - 48)];
     let mut message = [&[2, 0, 0, 0, 0, 0][..], &mtu.to_be_bytes(), quoted].concat();
@@ -77,7 +77,7 @@ fn error_ipv6(to: Ipv6Addr, mtu: u16, original: &[u8]) -> Vec<u8> {
     [&[0x60, 0, 0, 0, high, low, ICMPV6, 64][..], &from, &to, &message].concat()
 }
 
-/// Its address.
+/// Returns the router's IP address.
 fn octets(version: Version) -> Vec<u8> {
     match version.address(LAN, HOST) {
         IpAddr::V4(v4) => v4.octets().to_vec(),
@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    /// A segment of 1400 bytes of data from `from` to `to`.
+    /// Builds a segment with 1400 bytes of payload from `from` to `to`.
     fn frame(from: &str, to: &str) -> Frame {
         use engine::addr::{Addr, Endpoint, Flow};
         let end = |text: &str, port| Endpoint::new(text.parse::<Addr>().unwrap(), port);
@@ -119,7 +119,7 @@ mod tests {
         let long = frame("10.77.0.100", "10.77.0.10");
         for (router, mtu) in [(Router::ReportsMtu, 1300), (Router::OmitsMtu, 1006)] {
             let reply = router.icmp_error(&long, 1300).unwrap().bytes;
-            assert_eq!(reply[..6], [2; 6], "to who sent the segment");
+            assert_eq!(reply[..6], [2; 6], "the error should be addressed to the sender");
             let ip = ipv4::Packet::parse(&reply[14..], Checksums::Verify).unwrap();
             let error = icmpv4::parse_error(&ip).unwrap();
             assert_eq!((error.kind, error.seq.0), (IcmpErrorKind::TooBig { mtu }, 77));

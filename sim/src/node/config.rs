@@ -1,4 +1,4 @@
-//! The configuration with which a planned machine starts.
+//! Builds the configuration of a node from its plan.
 
 use std::sync::Arc;
 
@@ -21,7 +21,9 @@ pub(super) fn identity(
     incarnation: Incarnation,
     misconfig: Option<Misconfig>,
 ) -> Identity {
-    let name = |index: usize| NodeName::new(NAMES[index]).expect("a letter is a name");
+    let name = |index: usize| {
+        NodeName::new(NAMES[index]).expect("a single letter should be a valid node name")
+    };
     let manifest = |kind: Misconfig, default: &str| {
         Manifest::new(if misconfig == Some(kind) { "another\n" } else { default })
     };
@@ -61,7 +63,7 @@ pub(super) fn config(
         }
     };
     let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
-    // Lossy lines stall a backend for longer than any useful limit, and the checker expects the replay to succeed.
+    // Lossy lines stall a backend for longer than any realistic limit, but the checker expects the replay to succeed.
     let mut options = engine::config::PoolOptions::default();
     options.replay_pause_us = 3_600_000_000;
     let group = |group| worker::GroupConfig {
@@ -95,7 +97,7 @@ pub(super) fn config(
     }
 }
 
-/// How quickly nodes of the simulation notice that one is dead.
+/// Returns the failure detection timing of simulated nodes.
 #[must_use]
 pub fn member_config() -> MemberConfig {
     MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() }

@@ -1,4 +1,4 @@
-//! The control plane's member in its place on the lead worker, as the appliance has it.
+//! Runs the control plane's member on the main worker, as in production.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,22 +10,22 @@ use worker::ControlPlane;
 
 use super::trigger::{Point, Trigger};
 
-/// What the world can see of a member.
+/// The state of a member that is shared with the simulator.
 #[derive(Clone, Debug)]
 pub struct MemberView {
-    /// What happened, with the node's time in microseconds.
+    /// The member's events, each with the node's local time in microseconds.
     pub events: Rc<RefCell<Vec<(u64, Event)>>>,
-    /// Its last directive to the workers.
+    /// The member's most recent directive to the workers.
     pub directive: Rc<RefCell<Directive>>,
-    /// Its copy of the register.
+    /// The member's copy of the register.
     pub register: Rc<RefCell<View>>,
-    /// What an operator wants of it.
+    /// Pending operator commands.
     pub commands: Rc<RefCell<VecDeque<RoleCommand>>>,
-    /// A configuration that the node has read, and that its workers know.
+    /// A reloaded configuration that the node's workers have already received.
     pub offer: Rc<RefCell<Option<Offer>>>,
 }
 
-/// A member, with a window for the world.
+/// A member that exposes its state to the simulator.
 #[derive(Debug)]
 pub struct LocalMember {
     member: Member<AnyRegister>,
@@ -34,7 +34,7 @@ pub struct LocalMember {
 }
 
 impl LocalMember {
-    /// Puts `member` to work.
+    /// Wraps `member`, and returns the simulator's view of it.
     #[must_use]
     pub fn new(member: Member<AnyRegister>, trigger: Rc<Trigger>) -> (LocalMember, MemberView) {
         let directive = Rc::new(RefCell::new(member.directive()));
@@ -51,7 +51,7 @@ impl LocalMember {
 
 impl ControlPlane for LocalMember {
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
-        // A refusal is counted by the member.
+        // The member counts rejected datagrams itself.
         let _refused = self.member.receive(now_us, path, datagram);
     }
 
@@ -63,7 +63,7 @@ impl ControlPlane for LocalMember {
     ) -> Directive {
         self.trigger.count_call(Point::ControlPlane);
         while let Some(command) = self.view.commands.borrow_mut().pop_front() {
-            // One that makes no sense at the moment changes nothing.
+            // A command that is invalid in the current state has no effect.
             let _response = self.member.command(now_us, &command);
         }
         if let Some(offer) = self.view.offer.take() {

@@ -1,5 +1,5 @@
-//! A machine with its runs of the appliance: the very workers, replication and control plane that
-//! ship, behind cards and a clock of the world.
+//! A simulated node: the production workers, replication and control plane, running on simulated NICs and a simulated
+//! clock.
 
 mod config;
 mod member;
@@ -29,69 +29,67 @@ use member::{LocalMember, MemberView};
 use nic::{NicHandle, SimNic};
 use trigger::{Point, Trigger};
 
-/// The most that an idle node sleeps.
+/// Maximum sleep time of an idle node.
 const MAX_SLEEP_NS: u64 = MS;
-/// Between the ticks of a drowsy machine. Idle loops and heartbeats would else take most of a world's processor time.
+/// Wakeup interval in an idle world. Without it, idle polling and heartbeats would use most of a world's CPU time.
 const TICK_NS: u64 = 16 * MS;
-/// How soon a node looks again that waits for its peer.
+/// Poll interval of a node that is waiting for its peer.
 const PEER_POLL_NS: u64 = 30 * US;
-/// Frames that wait, at any time, for a neighbour on each line that does not answer: those for one
-/// peer that is dead.
+/// Maximum number of frames per NIC that can be waiting for the address resolution of one dead peer.
 const WAITING_FRAMES: usize = 8;
-/// What the nodes are called.
+/// The node names.
 pub const NAMES: [&str; MAX_NODES] = ["a", "b", "c", "d"];
-/// Loops within which a worker answers a question.
+/// Number of poll loop iterations within which a worker responds to a query.
 const RESPONSE_LOOPS: u32 = 70;
 
-/// One run of the appliance: from the start of the process to its end.
+/// One incarnation of a node, from process start to exit.
 #[derive(Debug)]
 pub struct Process {
     workers: Vec<Worker<SimNic, LocalMember>>,
     queries: Vec<Sender<Query>>,
     events: Receiver<worker::events::Stamped>,
-    /// Of each group.
+    /// One member per group.
     members: Vec<MemberView>,
-    /// A reload whose settings these workers have not received yet.
+    /// A pending reload, with one receipt per worker that is signaled once the worker has the settings.
     reload: Option<(Offer, Vec<Receiver<()>>)>,
-    /// The world's ends of the cards.
+    /// The simulator's handle to the NIC on the service LAN.
     pub lan: NicHandle,
-    /// As above, by the places of the links.
+    /// The simulator's handles to the NICs on the replication links, by link index.
     pub links: Vec<NicHandle>,
-    /// Where it will stop.
+    /// Crashes or freezes the process at a chosen point.
     pub trigger: Rc<Trigger>,
-    /// Its time.
+    /// The node's local clock.
     pub clock: DriftingClock,
-    /// Which run this is.
     pub incarnation: Incarnation,
-    /// It stands still until then.
+    /// The process is frozen until this time.
     pub frozen_until_ns: u64,
-    /// When it looks around again by itself.
+    /// The time at which the process wakes up if it receives no input.
     wake_ns: u64,
-    /// When the last loop was done.
+    /// The time at which the last iteration finished.
     busy_until_ns: u64,
     last_local_ns: u64,
-    /// Its shards as they would be if it took over after its last loop, once somebody has asked.
+    /// Lazily computed copies of the shards as they would be after a takeover following the last iteration.
     takeover_shards: [OnceCell<Vec<Shard>>; MAX_GROUPS],
-    /// What a loop costs.
+    /// The duration of one iteration of the poll loop.
     pub loop_ns: u64,
-    /// Nothing has happened for a while, and its machine wakes it at the next tick at the earliest.
+    /// Whether the world is idle. If so, timer wakeups are delayed until the next tick.
     pub is_idle: bool,
 }
 
-/// What a loop did to the world.
+/// The externally visible effects of one iteration of the poll loop.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Frames, with when they left.
+    /// The frames sent, each with its departure time and port.
     pub sent: Vec<(u64, net::Station, Vec<u8>)>,
-    /// What the control plane tells.
+    /// Events reported by the control plane.
     pub decisions: Vec<controlplane::Event>,
-    /// What the workers tell.
+    /// Events reported by the workers.
     pub events: Vec<Event>,
-    /// The fuse has burnt down here.
+    /// The point at which the trigger fired, if it did.
     pub fired_at: Option<Point>,
 }
 
-/// The clock of one loop: every look at it finds that the loop has taken time.
+/// The clock for one iteration of the poll loop. Each read advances the time.
 struct LoopClock<'a> {
     begin_ns: u64,
     clock: DriftingClock,
@@ -112,10 +110,10 @@ impl Clock for LoopClock<'_> {
 }
 
 impl Process {
-    /// Starts the appliance on a machine, optionally misconfigured.
+    /// Starts the process on a machine, optionally with a misconfiguration.
     ///
     /// # Panics
-    /// When the plan's configuration cannot run, which is the plan's fault.
+    /// Panics if the plan's configuration is invalid.
     #[must_use]
     pub fn start(
         now_ns: u64,
@@ -151,11 +149,14 @@ impl Process {
                 );
                 let member =
                     Member::with_register(config, identity, register, clock_us(clock, now_ns));
-                LocalMember::new(member.expect("a plan's timing can work"), Rc::clone(&trigger))
+                LocalMember::new(
+                    member.expect("the plan's timing should be valid"),
+                    Rc::clone(&trigger),
+                )
             })
             .unzip();
         let built = build(config(machine, incarnation, misconfig), shares, planes)
-            .expect("a plan's node can work");
+            .expect("the plan's node configuration should be valid");
         Process {
             workers: built.workers,
             queries: built.queries,
@@ -177,46 +178,46 @@ impl Process {
         }
     }
 
-    /// The node's current directive.
+    /// Returns the node's current directive for a group.
     #[must_use]
     pub fn directive(&self, group: usize) -> Ref<'_, Directive> {
         self.members[group].directive.borrow()
     }
 
-    /// The node's copy of a group's register.
+    /// Returns the node's copy of a group's register.
     #[must_use]
     pub fn view(&self, group: usize) -> Ref<'_, View> {
         self.members[group].register.borrow()
     }
 
-    /// The role in that directive.
+    /// Returns the node's current role in a group.
     #[must_use]
     pub fn role(&self, group: usize) -> Role {
         self.directive(group).role
     }
 
-    /// Whether it speaks for the service.
+    /// Returns whether the node is the group's primary and is allowed to send.
     #[must_use]
     pub fn serves(&self, group: usize) -> bool {
         let directive = self.directive(group);
         matches!(directive.role, Role::Primary(_)) && !directive.silent
     }
 
-    /// Queues an operator's order for the next loop.
+    /// Queues an operator command for the next iteration.
     pub fn command(&self, group: usize, command: RoleCommand) {
         self.members[group].commands.borrow_mut().push_back(command);
     }
 
-    /// An operator wants something of a server behind the relay.
+    /// Sends an operator's backend command to all workers.
     pub fn backend_command(&self, command: ServerOrder) {
         for worker in &self.queries {
-            // Nobody waits for the answer.
+            // The response is not needed.
             let (response, _) = bounded(1);
             let _full = worker.try_send(Query::Backend(command, response));
         }
     }
 
-    /// Reads the machine's configuration again. As in `holdfast reload`, the workers receive it before the members.
+    /// Reloads the machine's configuration. As in `holdfast reload`, the workers receive it before the members.
     pub fn reload(&mut self, machine: &Machine, misconfig: Option<Misconfig>) {
         let identity = identity(machine, self.incarnation, misconfig);
         let offer = Offer { config: identity.config, content: identity.content, older: None };
@@ -234,7 +235,7 @@ impl Process {
             for worker in workers {
                 let (sender, receipt) = bounded(1);
                 let sent = worker.try_send(Query::Settings(Arc::clone(&settings), sender));
-                sent.expect("a plan has fewer commands than a worker's queue holds");
+                sent.expect("a plan's commands should fit in a worker's queue");
                 receipts.push(receipt);
             }
         }
@@ -248,20 +249,20 @@ impl Process {
         }
     }
 
-    /// Whether it holds the state of the service, as far as it knows.
+    /// Returns whether the node believes that it holds the group's state.
     #[must_use]
     pub fn holds_state(&self, group: usize) -> bool {
         self.role(group) != Role::Spare
     }
 
-    /// Whether this run must act on an ICMP error that arrives now. A frozen node may have lost the group by the time it
-    /// reads the error, which then counts as a lost packet.
+    /// Returns whether this process must act on an ICMP error that arrives now. A frozen node may have lost the group
+    /// by the time it reads the error, which then counts as a lost packet.
     #[must_use]
     pub fn handles_icmp(&self, group: usize, now_ns: u64) -> bool {
         self.serves(group) && self.lan.has_normal_limits() && self.frozen_until_ns <= now_ns
     }
 
-    /// When its next loop begins.
+    /// Returns the time at which the next iteration starts.
     #[must_use]
     pub fn next_ns(&self) -> u64 {
         let input = self.lan.has_input() || self.links.iter().any(NicHandle::has_input);
@@ -269,7 +270,7 @@ impl Process {
         wake_ns.max(self.busy_until_ns).max(self.frozen_until_ns)
     }
 
-    /// One loop of each worker.
+    /// Runs one iteration of each worker's poll loop.
     pub fn run_once(&mut self, now_ns: u64, index: usize) -> Outcome {
         self.takeover_shards = Default::default();
         let mut outcome = Outcome::default();
@@ -316,8 +317,8 @@ impl Process {
         outcome
     }
 
-    /// Asks each worker how it fares. Runs as many loops as that takes, at one moment of the world;
-    /// what they do is as real as any other loop's.
+    /// Queries each worker for its summary. The required iterations all run at the same simulated time, and their
+    /// effects are as real as those of any other iteration.
     pub fn summaries(&mut self, now_ns: u64, index: usize) -> (Vec<Summary>, Vec<Outcome>) {
         let query = |queries: &Sender<Query>| {
             let (sender, receiver) = bounded(1);
@@ -338,7 +339,7 @@ impl Process {
         (found, outcomes)
     }
 
-    /// The shards that it holds of a group.
+    /// Returns the node's shards of a group.
     pub fn shards_of(&self, group: usize) -> impl Iterator<Item = &Shard> {
         self.workers.iter().flat_map(move |worker| worker.groups()[group].shards())
     }
@@ -347,12 +348,12 @@ impl Process {
         self.workers.iter().flat_map(Worker::groups)
     }
 
-    /// The shards that it holds.
+    /// Returns the node's shards of all groups.
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.parts().flat_map(Group::shards)
     }
 
-    /// Its shards as they would be if it took over now: with all that it has received applied.
+    /// Returns the shards as they would be if the node took over now, with the entire received log applied.
     pub fn takeover_shards(&self, group: usize) -> impl Iterator<Item = &Shard> {
         let copies = || {
             self.workers
@@ -364,50 +365,52 @@ impl Process {
         self.takeover_shards[group].get_or_init(copies).iter()
     }
 
-    /// Whether its lists, timers and memory are what its connections account for.
+    /// Checks that the lists, timers and memory usage of each shard are consistent with its connections.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// Returns a description of the first inconsistency.
     pub fn check(&self) -> Result<(), String> {
         self.shards().try_for_each(|shard| {
-            shard.check().map_err(|message| format!("shard {}: {message} is wrong", shard.index()))
+            shard.check().map_err(|message| {
+                format!("shard {}: inconsistent state: {message}", shard.index())
+            })
         })
     }
 
-    /// Whether its shards can be written down, and read again to the same.
+    /// Checks that each shard survives a round trip through a snapshot.
     ///
     /// # Errors
-    /// What is not so.
+    /// Fails if a snapshot cannot be restored, or if the restored shard differs.
     pub fn check_snapshots(&self) -> Result<(), String> {
         for worker in self.parts().filter(|worker| worker.pending_log_bytes() == 0) {
             let Some(copies) = worker.preview_takeover() else {
-                return Err("a snapshot of its shards is refused".to_owned());
+                return Err("cannot restore a snapshot of the shards".to_owned());
             };
             if !worker.shards().map(Shard::full_digest).eq(copies.iter().map(Shard::full_digest)) {
-                return Err("a snapshot of its shards is not what they are".to_owned());
+                return Err("restored snapshot differs from the original shards".to_owned());
             }
         }
         Ok(())
     }
 
-    /// The frames that the node has leaked after all connections ended. Allows for `dead` peers and flooded `responses`
-    /// of backends.
+    /// Describes any frames that the node has leaked after all connections ended. Allows for frames that wait for
+    /// `dead` peers, and for flooded `responses` from backends.
     #[must_use]
     pub fn leaked_frames(&self, dead: usize, responses: usize) -> Option<String> {
         let allowed = dead * WAITING_FRAMES + responses;
         let links = self.links.iter().map(|nic| (nic, "link"));
         let mut nics = [(&self.lan, "LAN")].into_iter().chain(links);
         let (nic, name) = nics.find(|(nic, _)| nic.in_use() > allowed)?;
-        Some(format!("{} frames of the {name} NIC", nic.in_use()))
+        Some(format!("{} frames on the {name} NIC", nic.in_use()))
     }
 
-    /// The bytes of a group's log that it has received and not applied.
+    /// Returns the number of log bytes that the node has received for a group but not yet applied.
     #[must_use]
     pub fn pending_log_bytes(&self, group: usize) -> usize {
         self.workers.iter().map(|worker| worker.groups()[group].pending_log_bytes()).sum()
     }
 
-    /// Each connection that it holds, as the appliance lists them, and the memory of its shards.
+    /// Lists the memory usage of the node's shards, and its connections as the product reports them.
     pub fn listing(&mut self, now_ns: u64, index: usize) -> Vec<String> {
         let query = |queries: &Sender<Query>| {
             let (sender, receiver) = bounded(1);
@@ -428,7 +431,7 @@ impl Process {
     }
 }
 
-/// What a shard holds without a connection to hold it for.
+/// Describes any resources that a shard still holds after all its connections should have closed.
 #[must_use]
 pub fn leftover(shard: &Shard) -> Option<String> {
     let memory = shard.memory();
@@ -443,7 +446,7 @@ pub fn leftover(shard: &Shard) -> Option<String> {
     }
     let blocks = services.enumerate().map(|(at, _)| shard.blocks_of(at)).sum::<u32>();
     if blocks > 0 {
-        return Some(format!("{blocks} blocks of its services"));
+        return Some(format!("{blocks} blocks charged to services"));
     }
     shard.next_deadline().map(|at| format!("a timer for {at:?}"))
 }
@@ -452,13 +455,13 @@ fn clock_us(clock: DriftingClock, now_ns: u64) -> u64 {
     clock.local_ns(now_ns) / US
 }
 
-/// Address of a node's port: 1 for the service LAN, 2 for the link.
+/// Returns the MAC address of a node's port. Port 1 is on the service LAN, and port 2 on the replication link.
 #[must_use]
 pub fn mac(node: usize, port: u8) -> Mac {
     Mac([2, 0, 0, 0, port, 1 + node as u8])
 }
 
-/// The MAC address of a node's port on a link.
+/// Returns the MAC address of a node's port on a replication link.
 #[must_use]
 pub fn link_mac(link: Link, node: usize) -> Mac {
     mac(node, 2 + link as u8)

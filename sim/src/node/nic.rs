@@ -1,4 +1,4 @@
-//! A network card in memory: rings with ends, a pool that can run dry, and a count of every frame.
+//! An in-memory NIC with bounded rings, a frame pool that can be exhausted, and accounting of every frame.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use super::offloads::{self, Capabilities};
 use super::trigger::{Point, Trigger};
 use crate::net;
 
-/// A frame of the card's pool. It goes back when it is dropped.
+/// A frame from the NIC's pool. Dropping the frame returns it to the pool.
 pub type NicFrame = MemoryFrame<Lease>;
 
 /// Counts a frame as in use.
@@ -29,31 +29,31 @@ impl Drop for Lease {
     }
 }
 
-/// What a card can do at the moment.
+/// The current resource limits of a NIC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Frames that wait to be received; what comes then is lost.
+    /// Capacity of the receive ring in frames. Frames that arrive at a full ring are dropped.
     pub receive_ring: usize,
-    /// Frames that the card takes in one loop.
+    /// Number of frames that the NIC accepts per iteration of the poll loop.
     pub transmit_ring: usize,
-    /// Frames in the pool.
+    /// Size of the pool in frames.
     pub pool: usize,
 }
 
 impl Limits {
-    /// As on a machine.
+    /// The limits of a real NIC.
     pub const NORMAL: Limits = Limits { receive_ring: 1024, transmit_ring: 1024, pool: 16_384 };
 }
 
 #[derive(Debug)]
 struct State {
     received: VecDeque<Vec<u8>>,
-    /// With how late they left within the loop.
+    /// The frames sent, each with its delay within the iteration.
     sent: Vec<(u64, Vec<u8>)>,
     limits: Limits,
 }
 
-/// The world's end of a card.
+/// The simulator's handle to a NIC.
 #[derive(Clone, Debug)]
 pub struct NicHandle {
     state: Rc<RefCell<State>>,
@@ -61,7 +61,7 @@ pub struct NicHandle {
 }
 
 impl NicHandle {
-    /// A frame comes in from the wire; false when the ring is full.
+    /// Delivers a frame from the network. Returns `false` if the receive ring is full.
     #[must_use]
     pub fn deliver(&self, frame: &net::Frame) -> bool {
         let mut state = self.state.borrow_mut();
@@ -72,37 +72,36 @@ impl NicHandle {
         fits
     }
 
-    /// What the card was given to send since this was last asked, each with its lateness.
+    /// Returns the frames sent since the last call, each with its delay within the iteration.
     #[must_use]
     pub fn take_sent(&self) -> Vec<(u64, Vec<u8>)> {
         std::mem::take(&mut self.state.borrow_mut().sent)
     }
 
-    /// Frames wait to be received.
+    /// Returns whether the receive ring contains any frames.
     #[must_use]
     pub fn has_input(&self) -> bool {
         !self.state.borrow().received.is_empty()
     }
 
-    /// Other limits, from now on.
     pub fn set_limits(&self, limits: Limits) {
         self.state.borrow_mut().limits = limits;
     }
 
-    /// Whether it has as much memory as on a machine.
+    /// Returns whether the NIC has its normal limits.
     #[must_use]
     pub fn has_normal_limits(&self) -> bool {
         self.state.borrow().limits == Limits::NORMAL
     }
 
-    /// Frames of the pool that the node holds.
+    /// Returns the number of pool frames that the node currently holds.
     #[must_use]
     pub fn in_use(&self) -> usize {
         self.in_use.load(Ordering::Relaxed)
     }
 }
 
-/// The worker's end.
+/// The worker's side of a simulated NIC.
 #[derive(Debug)]
 pub struct SimNic {
     handle: NicHandle,
@@ -115,7 +114,7 @@ pub struct SimNic {
 }
 
 impl SimNic {
-    /// A card, and the world's end of it.
+    /// Creates a NIC and the simulator's handle to it.
     #[must_use]
     pub fn new(mac: Mac, mtu: u16, is_link: bool, trigger: Rc<Trigger>) -> (SimNic, NicHandle) {
         let limits = Limits::NORMAL;
@@ -135,13 +134,13 @@ impl SimNic {
         )
     }
 
-    /// The same with offloads.
+    /// Enables the given offloads.
     #[must_use]
     pub fn with_offloads(self, capabilities: Capabilities) -> SimNic {
         SimNic { capabilities, ..self }
     }
 
-    /// A share of the same card for a worker for which it has no queues.
+    /// Returns a share of the same NIC for a worker that has no queues on it.
     #[must_use]
     pub fn without_queues(&self) -> SimNic {
         let (handle, trigger) = (self.handle.clone(), Rc::clone(&self.trigger));
@@ -200,7 +199,7 @@ impl Nic for SimNic {
         while !into.is_full() && !self.trigger.is_dead() {
             let Some((bytes, mss)) = self.next_received() else { break };
             let capacity = bytes.len();
-            // A card without a buffer drops what comes.
+            // A NIC drops incoming frames when it has no free buffer.
             if let Some(mut frame) = self.frame(bytes, capacity) {
                 frame.mss = mss;
                 into.push(frame);
@@ -221,14 +220,14 @@ impl Nic for SimNic {
     }
 
     fn transmit(&mut self, burst: &mut ArrayVec<NicFrame, BURST>) {
-        assert!(self.has_queues, "a share without queues is asked to transmit");
+        assert!(self.has_queues, "cannot transmit on a NIC share without queues");
         let point = self.point(Point::TransmitLink, Point::TransmitLan);
         let was_late_ns = self.trigger.stalled_ns();
         let counted = self.trigger.count_burst(point, burst.len());
         let mut state = self.handle.state.borrow_mut();
         let capacity = state.limits.transmit_ring.saturating_sub(state.sent.len());
         let taken = burst.len().min(capacity);
-        // A freeze at this point comes after the card has taken the burst.
+        // A freeze at this point starts after the NIC has accepted the burst.
         for frame in burst.drain(..taken).take(counted) {
             let finished = offloads::finish(frame.bytes, frame.tx_request);
             state.sent.extend(finished.into_iter().map(|bytes| (was_late_ns, bytes)));

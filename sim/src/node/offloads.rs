@@ -1,5 +1,4 @@
-//! What a card with offloads does to segments: it puts them together, cuts them, and finishes their checksums. It
-//! shares no code with the product.
+//! Emulates NIC offloads: coalescing, segmentation and checksums. Shares no code with the product.
 
 use worker::nic::TxChecksum;
 
@@ -7,19 +6,19 @@ use crate::check::segment::flags::ACK;
 use crate::wire::{LINK_HEADER, Packet, TCP, be32, fix_tcp, sum};
 
 const PSH: u8 = 8;
-/// Bytes of a long frame at most.
+/// Maximum length of a GSO frame in bytes.
 pub const MAX_GSO_FRAME: usize = 65_400;
 
-/// What a card of the service LAN can do.
+/// The offloads that a NIC on the service LAN supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities {
-    /// It finishes TCP checksums, and cuts long segments.
+    /// Whether the NIC computes TCP checksums and splits GSO segments.
     pub tso: bool,
-    /// It puts segments together.
+    /// Whether the NIC coalesces received segments.
     pub lro: bool,
 }
 
-/// Where TCP header and payload begin in the frame of a sound segment with data.
+/// Returns the offsets of the TCP header and the payload if the frame is a valid segment with data.
 fn layout(frame: &[u8]) -> Option<(usize, usize)> {
     let packet = Packet::parse(frame).ok()?.filter(|packet| packet.protocol == TCP)?;
     let tcp = LINK_HEADER + packet.bytes.len() - packet.payload.len();
@@ -28,7 +27,7 @@ fn layout(frame: &[u8]) -> Option<(usize, usize)> {
     (has_data && packet.verify_checksum().is_ok()).then_some((tcp, payload))
 }
 
-/// Makes the IP header fit the frame's length.
+/// Updates the IP header to match the length of the frame.
 fn set_length(frame: &mut [u8]) {
     let ip = &mut frame[LINK_HEADER..];
     let len = ip.len() as u16;
@@ -41,8 +40,8 @@ fn set_length(frame: &mut [u8]) {
     ip[10..12].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// Appends the payload of those that follow `first` in its flow, and leaves its TCP checksum wrong. Says how many it
-/// took, and the size of the segments.
+/// Appends the payload of the segments that follow `first` in its flow, without updating the TCP checksum. Returns the
+/// number of segments appended and the segment size.
 pub fn coalesce<'f>(
     first: &mut Vec<u8>,
     others: impl Iterator<Item = &'f Vec<u8>>,
@@ -52,7 +51,7 @@ pub fn coalesce<'f>(
     let (tcp, payload) = layout(first)?;
     let common = |frame: &[u8]| {
         let mut header = frame[..payload].to_vec();
-        // IPv4's identification, IPv6's length.
+        // Ignore the IPv4 identification or the IPv6 payload length.
         header[LINK_HEADER + 4..][..2].fill(0);
         set_length(&mut header);
         header[tcp + 4..][..4].fill(0);
@@ -80,10 +79,10 @@ pub fn coalesce<'f>(
     (taken > 0).then_some((taken, mss as u16))
 }
 
-/// The frames that reach the wire.
+/// Applies the transmit offloads, and returns the frames that go on the wire.
 ///
 /// # Panics
-/// If the frame is not prepared as a card needs it.
+/// Panics if the frame's headers do not match the requested offloads.
 #[must_use]
 pub fn finish(mut frame: Vec<u8>, work: Option<TxChecksum>) -> Vec<Vec<u8>> {
     let Some(work) = work else { return vec![frame] };
@@ -92,7 +91,7 @@ pub fn finish(mut frame: Vec<u8>, work: Option<TxChecksum>) -> Vec<Vec<u8>> {
     frame[tcp + 16..][..2].copy_from_slice(&checksum.to_be_bytes());
     let Some(mss) = work.mss else { return vec![frame] };
     let (header, payload) = frame.split_at(tcp + usize::from(work.l4_len));
-    assert_eq!(layout(&frame), Some((tcp, header.len())), "a long segment with wrong headers");
+    assert_eq!(layout(&frame), Some((tcp, header.len())), "GSO segment with invalid headers");
     let build_segment = |(offset, data): (usize, &[u8])| {
         let mut segment = [header, data].concat();
         let seq = be32(header, tcp + 4).wrapping_add(offset as u32);

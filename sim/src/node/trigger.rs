@@ -1,29 +1,29 @@
-//! Stops a node at a chosen place within its loop.
+//! Crashes or freezes a node at a chosen point in its poll loop.
 //!
-//! A loop reaches the world only through its cards and its clock. To kill a node between two such calls, the fuse makes
-//! the later ones do nothing. The rest of the loop still runs, so the product needs no hook.
+//! The poll loop interacts with the world only through its NICs and its clock. To kill a node between two such calls,
+//! the trigger turns all later calls into no-ops. The rest of the iteration still runs, so the product needs no hook.
 
 use std::cell::Cell;
 use std::fmt;
 
-/// A call of the loop to the world outside: between any two of them a node can die or fall asleep.
+/// An external call made by the poll loop. A node can crash or freeze between any two such calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    /// Looks at the clock.
+    /// Reads the clock.
     Clock,
-    /// Receives from the link: heartbeats, log, confirmations.
+    /// Receives heartbeats, log and confirmations from the replication link.
     ReceiveLink,
     /// Receives from the service LAN.
     ReceiveLan,
-    /// Asks its control plane, between what it has heard and what it does.
+    /// Polls the control plane, after receiving input and before acting on it.
     ControlPlane,
-    /// Asks for a frame: a step or the log has something to send.
+    /// Allocates a frame to send on the service LAN.
     AllocateLan,
-    /// The same for the link.
+    /// Allocates a frame to send on the replication link.
     AllocateLink,
-    /// Ships the log, or confirms it.
+    /// Sends log or confirmations.
     TransmitLink,
-    /// Sends what was released.
+    /// Sends the packets that the gate has released.
     TransmitLan,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Display for Point {
             Point::Clock => "clock",
             Point::ReceiveLink => "receive, link",
             Point::ReceiveLan => "receive, LAN",
-            Point::ControlPlane => "consult",
+            Point::ControlPlane => "poll control plane",
             Point::AllocateLan => "allocate, LAN",
             Point::AllocateLink => "allocate, link",
             Point::TransmitLink => "transmit, link",
@@ -43,7 +43,6 @@ impl fmt::Display for Point {
 }
 
 impl Point {
-    /// All kinds.
     pub const ALL: [Point; 8] = [
         Point::Clock,
         Point::ReceiveLink,
@@ -56,26 +55,26 @@ impl Point {
     ];
 }
 
-/// What happens when the fuse has burnt down.
+/// The way in which a node stops when its trigger fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Halt {
-    /// The node is dead.
+    /// The process dies.
     Crash,
-    /// It stands still for so long.
+    /// The process stalls for this many nanoseconds.
     Freeze(u64),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Armed {
-    /// Only these calls count, if one kind is named.
+    /// If set, only calls of this kind are counted.
     target: Option<Point>,
     calls: u64,
     halt: Halt,
-    /// Chooses how much of a burst a card has taken.
+    /// A random value that determines how much of the last burst the NIC sends.
     part: u64,
 }
 
-/// A node's fuse, which its cards and its clock share.
+/// A node's fault trigger, shared by its NICs and its clock.
 #[derive(Debug, Default)]
 pub struct Trigger {
     armed: Cell<Option<Armed>>,
@@ -86,51 +85,50 @@ pub struct Trigger {
 }
 
 impl Trigger {
-    /// Lights the fuse: the call after `calls` others is the last one before `halt`. With an `target`
-    /// only calls of that kind count.
+    /// Arms the trigger to cause `halt` after skipping `calls` calls. With a `target`, only calls of that kind count.
     pub fn arm(&self, target: Option<Point>, calls: u64, halt: Halt, part: u64) {
         self.armed.set(Some(Armed { target, calls, halt, part }));
     }
 
-    /// What is about to happen, if anything.
+    /// Returns the halt that the trigger is armed with, if any.
     #[must_use]
     pub fn pending(&self) -> Option<Halt> {
         self.armed.get().map(|armed| armed.halt)
     }
 
-    /// Pauses or resumes the count of calls.
+    /// Pauses or resumes the countdown.
     pub fn set_paused(&self, is_paused: bool) {
         self.is_paused.set(is_paused);
     }
 
-    /// Whether the node is dead.
+    /// Returns whether the node has crashed.
     #[must_use]
     pub fn is_dead(&self) -> bool {
         self.dead.get()
     }
 
-    /// How long the node has stood still within this loop.
+    /// Returns how long the node has been frozen during the current iteration.
     #[must_use]
     pub fn stalled_ns(&self) -> u64 {
         self.stalled_ns.get()
     }
 
-    /// A new loop begins; the last one was so late.
+    /// Resets the stall time at the start of an iteration.
     pub fn start_iteration(&self) {
         self.stalled_ns.set(0);
     }
 
-    /// Where the fuse burnt down since this was last asked.
+    /// Returns the point at which the trigger fired, if it has fired since the last call.
     pub fn fired_at(&self) -> Option<Point> {
         self.fired_at.take()
     }
 
-    /// A call of the loop, of which nothing can be done in part.
+    /// Counts a call that cannot complete partially.
     pub fn count_call(&self, point: Point) {
         self.count_burst(point, 0);
     }
 
-    /// A call of the loop for `frames` frames. Tells how many of these still count.
+    /// Counts a call that handles `frames` frames. Returns the number of frames that are handled before a crash.
     pub fn count_burst(&self, point: Point, frames: usize) -> usize {
         if self.dead.get() {
             return 0;

@@ -1,73 +1,68 @@
-//! Who the clients are, and what they do.
+//! Generates the clients and their workloads.
 
 use super::Version;
 use crate::host::work::{Behavior, Ending, FILES, Work};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
-/// Whose TCP a client has.
+/// The TCP stack of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stack {
-    /// smoltcp's, which shares no line with ours.
+    /// smoltcp, which shares no code with our engine.
     Smoltcp(SocketOptions),
-    /// Our engine as a client.
+    /// Our engine, acting as a client.
     Engine {
-        /// Largest receive buffer in bytes.
+        /// Maximum size of the receive buffer in bytes.
         buffer: u32,
     },
 }
 
-/// Settings that only smoltcp has.
+/// Socket options that apply only to smoltcp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SocketOptions {
-    /// With timestamps.
+    /// Whether TCP timestamps are enabled.
     pub timestamps: bool,
-    /// Buffers in bytes, for each direction.
+    /// Buffer size in bytes for each direction.
     pub buffer: usize,
-    /// ACKs wait for company.
+    /// Whether delayed ACKs are enabled.
     pub delays_acks: bool,
-    /// Its congestion control.
     pub congestion: Congestion,
 }
 
-/// smoltcp's congestion control.
+/// The congestion control algorithm that smoltcp uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Congestion {
-    /// Not at all.
+    /// No congestion control.
     None,
-    /// As RFC 5681 has it.
+    /// Reno (RFC 5681).
     Reno,
-    /// As RFC 9438 has it.
+    /// CUBIC (RFC 9438).
     Cubic,
 }
 
-/// A client's machine.
+/// The plan of a client host.
 #[derive(Clone, Debug)]
 pub struct HostPlan {
-    /// Its TCP.
     pub stack: Stack,
-    /// Its IP version.
     pub version: Version,
-    /// Which of the service's addresses of that version it uses.
+    /// The index of the VIP that the client uses, among the VIPs of its IP version.
     pub vip: u8,
-    /// Its maximum segment lifetime, if our engine is its TCP. `None`: the default.
+    /// The maximum segment lifetime if the client runs our engine, or `None` for the default.
     pub msl_us: Option<u64>,
-    /// MTU of its card.
+    /// The MTU of the host's NIC.
     pub mtu: u16,
-    /// It asks for ECN.
+    /// Whether the client requests ECN.
     pub ecn: bool,
-    /// Its connections.
+    /// One job per connection.
     pub jobs: Vec<JobPlan>,
 }
 
-/// A connection.
+/// The plan of one client connection.
 #[derive(Clone, Debug)]
 pub struct JobPlan {
-    /// When it is opened, from the moment that the pair has formed.
+    /// The time at which the connection opens, relative to the formation of the cluster.
     pub start_ns: u64,
-    /// What for.
     pub work: Work,
-    /// In which manner.
     pub behavior: Behavior,
 }
 
@@ -90,7 +85,7 @@ pub(super) fn plan(random: &mut Random) -> Vec<HostPlan> {
         .collect()
 }
 
-/// Some close their side early.
+/// Makes some connections half-close early.
 pub(super) fn close_early(hosts: &mut [HostPlan], random: &mut Random) {
     for job in hosts.iter_mut().flat_map(|host| &mut host.jobs) {
         let after_ns = random.magnitude(10, 100_000) * US;
@@ -120,14 +115,14 @@ fn job(random: &mut Random) -> JobPlan {
     JobPlan { start_ns, behavior: behavior(random, &work), work }
 }
 
-/// How somebody may do this.
+/// Generates random client behavior for a workload.
 pub(super) fn behavior(random: &mut Random, work: &Work) -> Behavior {
     let chunk = if random.permille(300) { random.magnitude(1, 500) } else { u64::MAX };
     let pause_ns = match chunk {
         u64::MAX => 0,
         _ => random.magnitude(1, 200) * MS,
     };
-    // A small piece at long intervals would take forever.
+    // Limit the total pause time, since small chunks with long pauses would take too long.
     let chunks = work.upload_len() / chunk.max(1);
     let pause_ns = pause_ns.min(3 * S / (chunks + 1));
     let read_pause_ns = if random.permille(250) { random.magnitude(1, 3000) * MS } else { 0 };

@@ -1,4 +1,4 @@
-//! Clusters of more than two nodes, and registers that bind.
+//! Generates clusters with binding registers and more than two nodes.
 
 use super::faults::{halt, node_fault, restart};
 use super::{Fault, MAX_NODES, Machine, NODES, Plan, Register};
@@ -8,8 +8,7 @@ use crate::random::Random;
 use crate::time::{MS, S, US};
 use worker::ConfirmLimits;
 
-/// Some worlds have a register that binds; most of these more than two nodes, of which one more may
-/// die at any time.
+/// Gives some worlds a binding register. Most of these get more than two nodes, and additional crashes at random times.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if plan.diverges.is_some() || !random.permille(250) {
         return;
@@ -70,7 +69,7 @@ fn faults(plan: &mut Plan, random: &mut Random) {
         };
         faults.push((random.below(span_ns), fault));
     }
-    // With more nodes more of them can die: one after the other, or almost at once.
+    // A larger cluster can lose more nodes, either one after another or almost simultaneously.
     for _ in 0..random.pick(&[0, 1, 1, 2]).min(nodes - 2) {
         let (at_ns, node) = (random.below(span_ns), any_node(random));
         faults.push((at_ns, halt(random, node, Halt::Crash)));

@@ -1,4 +1,4 @@
-//! A backup whose configuration is another one than its primary's.
+//! Generates backups whose configuration differs from that of their primary.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{COOKIES_NEVER, NODES, Plan};
 use crate::random::Random;
 use crate::time::MS;
 
-/// Some pairs have nothing else wrong: both nodes live for as long as it takes to notice.
+/// Makes divergence the only fault in some pairs, so that both nodes run long enough to detect it.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     let is_basic = plan.machines.len() == NODES
         && plan.early_ports().next().is_none()
@@ -22,17 +22,17 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.faults_end_ns = random.between(200, 2500) * MS;
 }
 
-/// One number of the backup's configuration is another, which no manifest tells. Whatever it is,
-/// it changes what a connection remembers long before it changes a packet.
+/// Changes the backup's configuration without changing its manifest, and returns the name of the change. Each change
+/// affects the state of a connection long before it affects a packet.
 pub(super) fn diverge(random: &mut Random, shard: &mut Arc<Config>) -> &'static str {
     let config = Arc::make_mut(shard);
-    // A node with another key cannot know the cookies of the one before.
+    // A node with a different key cannot validate the cookies of the previous primary.
     let cookies = config.services.iter().any(|service| service.cookies_above < COOKIES_NEVER);
     if random.below(3) == 0 && !cookies {
         config.isn_key[3] ^= 1;
         return "isn_key";
     }
-    // Some connections begin with one segment whatever this says, and others are never idle.
+    // Change several settings: some connections start with one segment regardless, and others are never idle.
     config.tcp.initial_cwnd += 1;
     config.tcp.min_rto_us += 1;
     config.services.iter_mut().for_each(|service| {
@@ -41,9 +41,9 @@ pub(super) fn diverge(random: &mut Random, shard: &mut Arc<Config>) -> &'static 
     "timers"
 }
 
-/// Lets a backup with other timers differ in nothing else, so that only their part of the digest can show it.
+/// Restricts a timer divergence to timers only, so that only the timer part of the digest can reveal it.
 pub(super) fn only_in_timers(plan: &mut Plan) {
-    // A connection that begins with a cookie has no timer for its SYN-ACK.
+    // A connection that starts with a cookie has no SYN-ACK timer.
     if plan.diverges == Some("timers") && !plan.is_stateless() {
         let tcp = &mut Arc::make_mut(&mut plan.machines[1].shard).tcp;
         tcp.initial_cwnd -= 1;

@@ -1,4 +1,4 @@
-//! Services whose payload leaves before the log is safe (commit rule SWFR).
+//! Generates services with the *early* commit rule, whose payload is sent before the log is confirmed.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::node::trigger::Halt;
 use crate::random::Random;
 use crate::time::{MS, S};
 
-/// In some worlds most services have the rule.
+/// Applies the *early* commit rule to most services in some worlds.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if plan.diverges.is_some() || !random.permille(250) {
         return;
@@ -29,7 +29,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     }
 }
 
-/// A node dies whose log has not been heard for a moment, while its clients have heard of it.
+/// Cuts a node's replication link and then crashes the node, so its clients have seen data that was never replicated.
 fn crash_with_unreplicated_log(plan: &mut Plan, random: &mut Random) {
     let node = random.below(2) as usize;
     let span_ns = random.pick(&[30 * MS, 200 * MS, S]);

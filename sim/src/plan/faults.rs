@@ -1,4 +1,4 @@
-//! What can go wrong, and a seed's choice of it.
+//! The kinds of faults, and their random selection.
 
 use std::fmt;
 
@@ -9,47 +9,46 @@ use crate::plan::{NODES, OutageKind};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
-/// A fault, and when.
+/// A fault with its start time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimedFault {
-    /// From the moment that the pair has formed.
+    /// Relative to the formation of the cluster.
     pub at_ns: u64,
-    /// What.
     pub fault: Fault,
 }
 
-/// Something that goes wrong. What has a length ends by itself, or with the calm at the latest.
+/// An injected fault. A fault with a duration ends after that duration, or at `Plan::faults_end_ns` at the latest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A node dies, or stands still, after `calls` calls of its loops to cards and clock; after so
-    /// many of one kind if it has an aim.
+    /// A node crashes or freezes after its poll loop has made `calls` calls to its NICs and clock. With a `target`,
+    /// only calls of that kind count.
     Halt {
         node: usize,
         target: Option<Point>,
         calls: u64,
         halt: Halt,
-        /// Chooses how much of the last burst the card has taken.
+        /// A random value that determines how much of the last burst the NIC sends.
         part: u64,
-        /// The card forgets what it has not sent yet.
+        /// Whether the NIC discards the frames that it has not sent yet.
         nic_dies: bool,
     },
-    /// A dead node is started again.
+    /// A dead node restarts.
     Restart { node: usize },
-    /// A dead node starts misconfigured; later it restarts with the right configuration.
+    /// A dead node starts with a misconfiguration, and later restarts with the correct configuration.
     Misconfig { node: usize, misconfig: Misconfig, for_ns: u64 },
-    /// A node's clock leaps forward.
+    /// A node's clock jumps forward.
     ClockJump { node: usize, by_ns: u64 },
-    /// An operator lets the other node serve.
+    /// An operator requests a switchover.
     Switchover,
-    /// An operator takes a node out of the pair for a while.
+    /// An operator drains a node temporarily.
     Drain { node: usize, for_ns: u64 },
-    /// Each loop of a node takes longer.
+    /// Each iteration of a node's poll loop takes longer.
     Slow { node: usize, loop_ns: u64, for_ns: u64 },
-    /// A node's clock runs at another rate.
+    /// A node's clock runs at a different rate.
     Drift { node: usize, ppm: i64 },
-    /// A node's card has less memory.
+    /// A node's NIC has a smaller frame pool and smaller rings.
     LimitNic { node: usize, link: bool, pool: usize, ring: usize, for_ns: u64 },
-    /// Blocks all traffic between a node and the register.
+    /// A node is cut off from the register.
     CutRegister { node: usize, for_ns: u64 },
     /// The witness crashes, and restarts from its disk.
     WitnessDown { for_ns: u64 },
@@ -57,54 +56,54 @@ pub enum Fault {
     FenceDown { for_ns: u64 },
     /// An operator changes a node's configuration file, and reloads it.
     Reload { node: usize, revision: u8 },
-    /// A node receives nothing from one peer on the links.
+    /// `node` receives nothing from `peer` on the replication links.
     BlockPeer { node: usize, peer: usize, for_ns: u64 },
-    /// A line passes nothing, one way.
+    /// A line drops all frames in one direction.
     Cut { line: LineId, for_ns: u64 },
-    /// A line loses frames.
+    /// A line drops frames at random.
     Loss { line: LineId, permille: u32, for_ns: u64 },
-    /// A line loses frames in a row.
+    /// A line drops frames in bursts.
     Bursts { line: LineId, burst: Burst, for_ns: u64 },
-    /// A line holds frames back, sends some twice, damages some.
+    /// A line reorders, duplicates and corrupts frames.
     Mangle { line: LineId, reorder: u32, duplicate: u32, corrupt: u32, for_ns: u64 },
-    /// A line becomes slow, and shaky.
+    /// A line has reduced bandwidth, with added delay and jitter.
     Throttle { line: LineId, bits_per_s: u64, delay_ns: u64, jitter_ns: u64, for_ns: u64 },
-    /// A line takes shorter packets only.
+    /// A line has a reduced MTU.
     ReduceMtu { line: LineId, mtu: u16, router: Router, for_ns: u64 },
-    /// A line marks packets that may be marked.
+    /// A line sets CE on ECN-capable packets.
     Mark { line: LineId, permille: u32, for_ns: u64 },
-    /// The last frames that are on their way to a place are lost.
+    /// The last frames in flight to a station are lost.
     TailLoss { station: Station, frames: usize },
-    /// Blocks all traffic of a client's machine.
+    /// All traffic to and from a client host is dropped.
     Unplug { host: usize, for_ns: u64 },
-    /// A client's machine is gone for ever.
+    /// A client host disappears permanently.
     Vanish { host: usize },
-    /// An operator gives a server another share of new clients, and may end its connections.
+    /// An operator changes a backend's weight, and also ends its connections if `ends` is set.
     BackendCommand { backend: usize, weight: u16, ends: bool },
-    /// A server does not serve.
+    /// A backend fails.
     Backend { backend: usize, kind: OutageKind, for_ns: u64 },
 }
 
 impl Fault {
-    /// For the coverage table.
+    /// Returns the name of the fault in the coverage table.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Fault::Halt { halt: Halt::Crash, .. } => "crash",
             Fault::Halt { halt: Halt::Freeze(_), .. } => "freeze",
             Fault::Restart { .. } => "restart",
-            Fault::Misconfig { misconfig: Misconfig::Key, .. } => "start with another key",
+            Fault::Misconfig { misconfig: Misconfig::Key, .. } => "start with the wrong key",
             Fault::Misconfig { misconfig: Misconfig::Configuration, .. } => {
-                "start with another configuration"
+                "start with the wrong configuration"
             }
-            Fault::Misconfig { misconfig: Misconfig::Content, .. } => "start with other files",
-            Fault::ClockJump { .. } => "clock leap",
+            Fault::Misconfig { misconfig: Misconfig::Content, .. } => "start with the wrong files",
+            Fault::ClockJump { .. } => "clock jump",
             Fault::Switchover => "switchover",
             Fault::Drain { .. } => "drain",
             Fault::Slow { .. } => "slow node",
             Fault::Drift { .. } => "clock drift",
-            Fault::LimitNic { .. } => "scarce frames",
-            Fault::BlockPeer { .. } => "node deaf to one other",
+            Fault::LimitNic { .. } => "reduced NIC resources",
+            Fault::BlockPeer { .. } => "link blocked from one peer",
             Fault::CutRegister { .. } => "node cut off from the register",
             Fault::WitnessDown { .. } => "witness down",
             Fault::FenceDown { .. } => "fence command fails",
@@ -113,21 +112,21 @@ impl Fault {
             Fault::Cut { line: (Station::SecondLink(_), _), .. } => "second link cut one way",
             Fault::Cut { .. } => "line cut one way",
             Fault::Loss { .. } => "random loss",
-            Fault::Bursts { .. } => "bursts of loss",
-            Fault::Mangle { .. } => "reordering, duplicates, corruption",
-            Fault::Throttle { .. } => "narrow line",
+            Fault::Bursts { .. } => "burst loss",
+            Fault::Mangle { .. } => "reordering, duplication, corruption",
+            Fault::Throttle { .. } => "throttled line",
             Fault::ReduceMtu { line: (Station::Link(_), _), .. } => "link with a smaller MTU",
             Fault::ReduceMtu { line: (Station::Lan(_), _), .. } => "node's line with a smaller MTU",
-            Fault::ReduceMtu { router: Router::Silent, .. } => "black hole for long packets",
+            Fault::ReduceMtu { router: Router::Silent, .. } => "MTU black hole",
             Fault::ReduceMtu { .. } => "smaller path MTU",
-            Fault::Mark { .. } => "marks",
+            Fault::Mark { .. } => "ECN marks",
             Fault::TailLoss { .. } => "tail loss",
             Fault::Unplug { .. } => "client unplugged",
-            Fault::Vanish { .. } => "client gone for ever",
-            Fault::Backend { kind: OutageKind::Crash, .. } => "death of a server",
-            Fault::Backend { kind: OutageKind::Refusal, .. } => "server refuses",
-            Fault::Backend { kind: OutageKind::Stall, .. } => "server stands still",
-            Fault::Backend { .. } | Fault::BackendCommand { .. } => "order about a server",
+            Fault::Vanish { .. } => "client permanently lost",
+            Fault::Backend { kind: OutageKind::Crash, .. } => "backend crash",
+            Fault::Backend { kind: OutageKind::Refusal, .. } => "backend refuses connections",
+            Fault::Backend { kind: OutageKind::Stall, .. } => "backend stall",
+            Fault::Backend { .. } | Fault::BackendCommand { .. } => "backend command",
         }
     }
 }
@@ -139,10 +138,10 @@ impl fmt::Display for TimedFault {
     }
 }
 
-/// Some worlds have one fault, some many; few have none.
+/// Generates the basic faults of a world. Most worlds get one or more faults, and a few get none.
 pub(super) fn plan(random: &mut Random, hosts: usize) -> Vec<TimedFault> {
     let mut faults = Vec::new();
-    // Most connections live within the first part of this.
+    // Most connections are active during the first part of this period.
     let span_ns = random.pick(&[30 * MS, 200 * MS, S, 3 * S]);
     for _ in 0..random.pick(&[0, 0, 1, 2, 3, 5]) {
         let fault = network_fault(random, hosts);
@@ -156,8 +155,8 @@ pub(super) fn plan(random: &mut Random, hosts: usize) -> Vec<TimedFault> {
         let node = random.below(NODES as u64) as usize;
         faults.push(TimedFault { at_ns: random.below(span_ns), fault: node_fault(random, node) });
     }
-    // One node of a pair may die, and come back as a spare. When the other follows it, all
-    // connections are lost, which is by design and so seldom worth a world.
+    // One node of a pair may crash and return as a spare. If the other node crashes too, all connections are lost by
+    // design, so that case is kept rare.
     let crashes = random.pick(&[0, 0, 1, 1, 1, 1, 1, 1, 1, 2]);
     let first = usize::from(random.permille(300));
     for crash in 0..crashes {
@@ -171,7 +170,7 @@ pub(super) fn plan(random: &mut Random, hosts: usize) -> Vec<TimedFault> {
     faults
 }
 
-/// An operator is at work in some worlds; now and then right before something fails.
+/// Adds operator commands to some worlds, occasionally just before another fault.
 pub(super) fn add_commands(faults: &mut Vec<TimedFault>, random: &mut Random) {
     let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
     for _ in 0..random.pick(&[0, 0, 1, 2, 5]) {
@@ -188,7 +187,7 @@ pub(super) fn add_commands(faults: &mut Vec<TimedFault>, random: &mut Random) {
     faults.sort_by_key(|timed| timed.at_ns);
 }
 
-/// A node that dies at `at_ns` comes back in every other world.
+/// Schedules a restart, with a probability of 50 %, for a node that crashes at `at_ns`.
 pub(super) fn restart(random: &mut Random, node: usize, at_ns: u64) -> Option<(u64, Fault)> {
     let restarts = random.permille(500);
     restarts.then(|| (at_ns + random.magnitude(1, 2000) * MS, Fault::Restart { node }))
@@ -196,7 +195,7 @@ pub(super) fn restart(random: &mut Random, node: usize, at_ns: u64) -> Option<(u
 
 pub(super) fn halt(random: &mut Random, node: usize, halt: Halt) -> Fault {
     let target = random.permille(600).then(|| random.pick(&Point::ALL));
-    // A loop makes about ten calls.
+    // One iteration of the poll loop makes about ten calls.
     let calls = random.below(if target.is_some() { 10 } else { 40 });
     Fault::Halt {
         node,
@@ -208,7 +207,7 @@ pub(super) fn halt(random: &mut Random, node: usize, halt: Halt) -> Fault {
     }
 }
 
-/// Trouble of a node that does not kill it.
+/// Generates a non-fatal fault for a node.
 pub(super) fn node_fault(random: &mut Random, node: usize) -> Fault {
     let for_ns = random.magnitude(1, 1500) * MS;
     match random.below(8) {
@@ -231,8 +230,7 @@ pub(super) fn node_fault(random: &mut Random, node: usize) -> Fault {
 fn network_fault(random: &mut Random, hosts: usize) -> Fault {
     let line = any_line(random, hosts);
     let for_ns = random.magnitude(1, 3000) * MS;
-    // What the nodes say to each other is bounded by what their detection timeout bears: beyond it
-    // a pair is right to part.
+    // Limit faults between nodes to what the detection timeout tolerates. Beyond that, a pair is expected to split.
     let between_nodes = !matches!(line.0, Station::Host(_));
     match random.below(12) {
         0 | 1 => {

@@ -6,29 +6,29 @@ use super::Version::{V4, V6};
 use super::{Fault, HostPlan, Plan, Register, Stack};
 use crate::net::{Direction, Router};
 
-/// A feature's name, and whether a plan has it.
+/// The name of a feature, and a predicate that tests whether a plan uses it.
 pub type Feature = (&'static str, fn(&Plan) -> bool);
 
-/// Every feature. A run of many worlds must reach each one.
+/// All features. A large run must cover each of them.
 pub const FEATURES: &[Feature] = &[
     ("IPv4 on the LAN", |plan| plan.machines[0].lan == [V4]),
     ("IPv6 on the LAN", |plan| plan.machines[0].lan == [V6]),
     ("both IP versions on the LAN", |plan| plan.machines[0].lan.len() > 1),
     ("IPv6 on the link", |plan| plan.machines[0].link == V6),
-    ("a second link", |plan| plan.machines[0].links() > 1),
-    ("a switch that floods", Plan::floods),
+    ("a second replication link", |plan| plan.machines[0].links() > 1),
+    ("a flooding switch", Plan::floods),
     ("one group", |plan| plan.groups().len() == 1),
     ("two groups", |plan| plan.groups().len() == 2),
     ("three or four groups", |plan| plan.groups().len() > 2),
-    ("an address for each group", |plan| plan.machines[0].split == Split::Address),
+    ("one address per group", |plan| plan.machines[0].split == Split::Address),
     ("three nodes", |plan| plan.machines.len() == 3),
     ("four nodes", |plan| plan.machines.len() == 4),
     ("register: pair", |plan| plan.register == Register::Pair),
     ("register: pair with a fence", |plan| matches!(plan.register, Register::Fenced(_))),
-    ("register: model of a binding one", |plan| matches!(plan.register, Register::Binding { .. })),
+    ("register: binding model", |plan| matches!(plan.register, Register::Binding { .. })),
     ("register: Raft", is_raft),
-    ("commit rule majority", |plan| plan.machines[0].member.by_majority),
-    ("commit rule early", |plan| plan.early_ports().next().is_some()),
+    ("the majority commit rule", |plan| plan.machines[0].member.by_majority),
+    ("the early commit rule", |plan| plan.early_ports().next().is_some()),
     ("a relay", |plan| !plan.backends.is_empty()),
     ("forwarding", Plan::forwards),
     ("direct forwarding", Plan::is_direct),
@@ -48,12 +48,14 @@ pub const FEATURES: &[Feature] = &[
     ("a client with our TCP", |plan| has_host(plan, |host| uses_engine(host) && !host.ecn)),
     ("a client with our TCP and ECN", |plan| has_host(plan, |host| uses_engine(host) && host.ecn)),
     ("a client with a smaller MTU", |plan| has_host(plan, |host| host.mtu < plan.machines[0].mtu)),
-    ("a narrow path, a black hole", |plan| has_small_path_mtu(plan, Router::Silent)),
-    ("a narrow path, with a router", |plan| has_small_path_mtu(plan, Router::ReportsMtu)),
-    ("a narrow path, with an old router", |plan| has_small_path_mtu(plan, Router::OmitsMtu)),
+    ("a small path MTU with a black hole", |plan| has_small_path_mtu(plan, Router::Silent)),
+    ("a small path MTU with ICMP errors", |plan| has_small_path_mtu(plan, Router::ReportsMtu)),
+    ("a small path MTU with ICMP errors that omit the MTU", |plan| {
+        has_small_path_mtu(plan, Router::OmitsMtu)
+    }),
 ];
 
-/// The names of the features that a plan has.
+/// Returns the names of the features that a plan uses.
 pub fn features(plan: &Plan) -> impl Iterator<Item = &'static str> {
     FEATURES.iter().filter(|(_, has)| has(plan)).map(|(name, _)| *name)
 }

@@ -1,4 +1,4 @@
-//! Clusters with several groups.
+//! Generates clusters with several groups.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ use crate::random::Random;
 use crate::time::MS;
 use crate::wire::{LINK_HEADER, TCP, be16};
 
-/// Of one transfer.
+/// Maximum size of one transfer in bytes.
 const MAX_BYTES: u64 = 150_000;
 
-/// Groups with short connections, which makes for many failovers in little processor time.
+/// Adds groups and shortens the connections, which yields many failovers for little CPU time.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.remove_divergence();
     divide(plan, random);
     shorten(plan);
 }
 
-/// Two groups, or up to as many as there are nodes.
+/// Divides the cluster into at least two groups, and at most one per node.
 pub(super) fn divide(plan: &mut Plan, random: &mut Random) {
     let (nodes, binds) = (plan.machines.len() as u8, plan.register.is_binding());
     let groups = random.pick(&[2, 3, 3, 4]).min(nodes);
@@ -69,13 +69,13 @@ fn shorten(plan: &mut Plan) {
 }
 
 impl Machine {
-    /// Its cluster's groups.
+    /// Returns the group layout of the machine's cluster.
     #[must_use]
     pub fn layout(&self) -> Layout {
         Layout { groups: self.member.groups, split: self.split, shards: self.shard.shards }
     }
 
-    /// The configuration of a group's shards. Relays connect only from addresses that lead back to it.
+    /// Returns the configuration of a group's shards. Relays connect only from addresses that belong to that group.
     #[must_use]
     pub fn shard_of(&self, group: u8) -> Arc<Config> {
         let (mut config, vips) = (Arc::clone(&self.shard), &self.shard.vips);
@@ -96,13 +96,13 @@ impl Machine {
 }
 
 impl Plan {
-    /// The numbers of its groups.
+    /// Returns the range of group indices.
     #[must_use]
     pub fn groups(&self) -> std::ops::Range<usize> {
         0..self.machines[0].member.groups.into()
     }
 
-    /// The group that a frame on the LAN concerns, in either direction; 0 if none.
+    /// Returns the group that a frame on the LAN belongs to, in either direction, or 0 if there is none.
     #[must_use]
     pub fn group_of(&self, frame: &[u8]) -> usize {
         let (layout, vips) = (self.machines[0].layout(), &self.machines[0].shard.vips);
@@ -115,7 +115,7 @@ impl Plan {
                 );
             }
             let (mut endpoints, mut protocol, mut rest) = split_ip(packet)?;
-            // An ICMP error quotes a segment.
+            // For an ICMP error, use the quoted segment.
             if matches!((protocol, rest.first()?), (1, 3) | (58, 1..=4)) {
                 (endpoints, protocol, rest) = split_ip(rest.get(8..)?)?;
             }
@@ -130,7 +130,7 @@ impl Plan {
         group().unwrap_or(0).into()
     }
 
-    /// The group of the connection between two ends, if one is the service's.
+    /// Returns the group of the connection between two endpoints, if one of them is a VIP.
     #[must_use]
     pub fn group_between(&self, endpoints: [(IpAddr, u16); 2]) -> Option<u8> {
         let (layout, vips) = (self.machines[0].layout(), &self.machines[0].shard.vips);
@@ -142,7 +142,7 @@ impl Plan {
         Some(layout.group_of_hash(flow_hash(&Flow { local, remote })))
     }
 
-    /// Whether a node that sends this frame passes it on for a group that another node serves.
+    /// Returns whether a node sends this frame in order to dispatch it to the node that serves its group.
     #[must_use]
     pub fn is_dispatched(&self, frame: &[u8]) -> bool {
         let to_service =
@@ -151,14 +151,14 @@ impl Plan {
         self.dispatches() && to_service() && to_node()
     }
 
-    /// Whether the first group passes on the frames of the others.
+    /// Returns whether the first group dispatches frames to the other groups.
     #[must_use]
     pub fn dispatches(&self) -> bool {
         self.groups().len() > 1 && self.machines[0].split == Split::Hash && !self.floods()
     }
 }
 
-/// Source and destination of an IP packet, its protocol and its payload.
+/// Returns the source and destination addresses, the protocol and the payload of an IP packet.
 fn split_ip(packet: &[u8]) -> Option<([IpAddr; 2], u8, &[u8])> {
     let v4 = |at: usize| packet.get(at..)?.first_chunk::<4>().copied().map(IpAddr::from);
     let v6 = |at: usize| packet.get(at..)?.first_chunk::<16>().copied().map(IpAddr::from);

@@ -1,7 +1,6 @@
-//! What lies between the clients and the cluster: IP versions, how long a packet may be, and
-//! routers that mark.
+//! Generates the paths between the clients and the cluster: IP versions, path MTUs and routers with ECN marking.
 //!
-//! It is drawn when everything else is, and changes nothing of that.
+//! These properties are drawn after the basic plan, and do not change its random choices.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -15,18 +14,18 @@ use crate::net::{Conditions, Direction, LineId, Router, Station};
 use crate::random::Random;
 use crate::time::{MS, S};
 
-/// The service LAN.
+/// The subnet number of the service LAN.
 pub const LAN: u8 = 77;
-/// The links.
+/// The subnet numbers of the replication links.
 pub const LINKS: [u8; MAX_LINKS] = [78, 80];
-/// Last number of the service's addresses.
+/// The host part of the first VIP.
 const VIP: u8 = 100;
-/// What paths take that are narrower than Ethernet; IPv6 has none below 1280 bytes.
+/// Path MTUs that are smaller than that of Ethernet. IPv6 requires at least 1280 bytes.
 const MTUS: [u16; 5] = [1492, 1400, 1280, 1006, 576];
-/// How many of these IPv6 can have.
+/// Number of leading entries in `MTUS` that are valid for IPv6.
 const MTUS_IPV6: usize = 3;
 
-/// A version of IP.
+/// An IP version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Version {
     #[default]
@@ -35,7 +34,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// The address with this last number in one of our networks.
+    /// Returns the address with host part `host` in subnet `net`.
     #[must_use]
     pub fn address(self, net: u8, host: u8) -> IpAddr {
         match self {
@@ -46,19 +45,19 @@ impl Version {
         }
     }
 
-    /// The service's address.
+    /// Returns the first VIP.
     #[must_use]
     pub fn vip(self) -> IpAddr {
         self.nth_vip(0)
     }
 
-    /// One of the service's addresses, where groups have one each.
+    /// Returns the VIP with index `nth`, for clusters with one VIP per group.
     #[must_use]
     pub fn nth_vip(self, nth: u8) -> IpAddr {
         self.address(LAN, VIP + nth)
     }
 
-    /// Length of the prefix of our networks.
+    /// Returns the prefix length of all simulated subnets.
     #[must_use]
     pub fn prefix_len(self) -> u8 {
         match self {
@@ -68,14 +67,14 @@ impl Version {
     }
 }
 
-/// Whether `address` is one of the service's.
+/// Returns whether `address` is a VIP.
 #[must_use]
 pub fn is_vip(address: IpAddr) -> bool {
     let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
     (0..replication::MAX_GROUPS as u8).any(|nth| version.nth_vip(nth) == address)
 }
 
-/// Whether `address` is a node's own on the service LAN.
+/// Returns whether `address` is a node's own address on the service LAN.
 #[must_use]
 pub fn is_node(address: IpAddr) -> bool {
     let version = if address.is_ipv4() { Version::V4 } else { Version::V6 };
@@ -115,7 +114,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 
 fn versions(plan: &mut Plan, random: &mut Random) {
     use Version::{V4, V6};
-    // The first of them is that of the heartbeats on the LAN.
+    // Heartbeats on the LAN use the first version in the list.
     let lan: &[Version] = random.pick(&[&[V4], &[V6], &[V6], &[V4, V6], &[V6, V4]]);
     let link = random.pick(&[V4, V4, V6]);
     for machine in &mut plan.machines {
@@ -152,7 +151,7 @@ fn faults(plan: &mut Plan, random: &mut Random) {
     plan.faults.sort_by_key(|timed| timed.at_ns);
 }
 
-/// Long packets vanish for a while at a node, of clients or of the log.
+/// Adds a temporary MTU black hole at a node, which affects either client traffic or the log.
 fn cluster_fault(plan: &mut Plan, random: &mut Random) {
     let node = random.below(NODES as u64) as usize;
     let lines = [
@@ -170,7 +169,7 @@ fn cluster_fault(plan: &mut Plan, random: &mut Random) {
     plan.faults.sort_by_key(|timed| timed.at_ns);
 }
 
-/// A black hole ends, and a client still has much to send when the stack probes for a larger MTU.
+/// Adds a black hole that ends while a client still has plenty to send, so that the stack probes for a larger MTU.
 fn add_mtu_recovery(plan: &mut Plan, random: &mut Random) {
     let index = random.below(plan.hosts.len() as u64) as usize;
     let host = &mut plan.hosts[index];
@@ -211,7 +210,8 @@ fn path(random: &mut Random, version: Version) -> (u16, Router) {
     (small_mtu(random, version), router)
 }
 
-/// The lines of a client that can be narrow. smoltcp ignores ICMP errors, so its own packets always fit.
+/// Returns the lines of a client whose MTU may be reduced. smoltcp ignores ICMP errors, so its own packets must always
+/// fit.
 fn reducible_lines(index: usize, host: &HostPlan) -> Vec<LineId> {
     let directions: &[Direction] = match host.stack {
         Stack::Smoltcp { .. } => &[Direction::In],

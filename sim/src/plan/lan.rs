@@ -1,11 +1,11 @@
-//! The service LAN fails at one node, while its link lives.
+//! Generates outages of the service LAN at one node, while its replication link stays up.
 
 use super::{Fault, Plan, TimedFault};
 use crate::net::{Direction, Station};
 use crate::random::Random;
 use crate::time::{MS, S};
 
-/// In some worlds a node's line there is cut, one way or both, for longer than it takes to notice.
+/// In some worlds, cuts a node's LAN line in one or both directions for longer than the detection time.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if !random.permille(250) {
         return;
@@ -13,11 +13,11 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     let nodes = plan.machines.len() as u64;
     let span_ns = random.pick(&[30 * MS, 200 * MS, S, 3 * S]);
     for _ in 0..random.pick(&[1, 1, 2, 4]) {
-        // The first primary, more often than not.
+        // Prefer the initial primary.
         let node = if random.permille(600) { 0 } else { random.below(nodes) as usize };
         let (at_ns, for_ns) = (random.below(span_ns), random.between(100, 4000) * MS);
         cut(plan, random, node, (at_ns, for_ns));
-        // Now and then the next one follows, or the whole switch is dead.
+        // Occasionally the next node is also cut off, either later or simultaneously as in a switch failure.
         if random.permille(300) {
             let other = (node + 1) % plan.machines.len();
             let later_ns = random.magnitude(1, 2000) * MS;
@@ -30,7 +30,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.faults_end_ns = plan.faults_end_ns.max(last_ns + random.between(200, 5000) * MS);
 }
 
-/// Nothing fails but the LAN at `node`, while clients are at work.
+/// Replaces all faults with one LAN outage at `node` while clients are active.
 pub(super) fn unplug(plan: &mut Plan, random: &mut Random, node: usize) {
     plan.remove_divergence();
     plan.faults.clear();

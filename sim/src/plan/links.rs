@@ -1,4 +1,4 @@
-//! A second replication link, and what becomes of either.
+//! Generates a second replication link, and faults on either link.
 
 use replication::Link;
 
@@ -7,7 +7,7 @@ use crate::net::{Conditions, Direction, Station};
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
-/// Some worlds have two links.
+/// Adds a second replication link to some worlds.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if !random.permille(300) {
         return;
@@ -18,7 +18,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
         let (at_ns, link) = (random.below(span_ns), random.pick(&Link::ALL));
         let for_ns = random.magnitude(1, 1500) * MS;
         cut(plan, random, (at_ns, for_ns), link);
-        // Now and then both at once, or almost.
+        // Occasionally both links fail almost simultaneously.
         if random.permille(200) {
             let at_ns = at_ns + random.magnitude(1, 60) * MS;
             cut(plan, random, (at_ns, for_ns), link.other());
@@ -34,7 +34,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.finalize_faults(random);
 }
 
-/// Nothing fails but links, one at a time, and the other one is well for long enough in between.
+/// Replaces all faults with failures of one link at a time, with enough time in between to recover.
 pub(super) fn alternate_failures(plan: &mut Plan, random: &mut Random) {
     plan.remove_divergence();
     plan.faults.clear();
@@ -58,7 +58,7 @@ fn add_second_link(plan: &mut Plan, random: &mut Random) {
     }
 }
 
-/// One way, or all ways.
+/// Cuts a link, either from one node or in all directions.
 fn cut(plan: &mut Plan, random: &mut Random, (at_ns, for_ns): (u64, u64), link: Link) {
     let nodes = plan.machines.len();
     let one = random.below(nodes as u64) as usize;

@@ -1,5 +1,4 @@
-//! Services whose packets leave as soon as a majority holds what they depend on (commit rule
-//! quorum).
+//! Generates services with the *majority* commit rule, whose packets are released once a majority has the log.
 
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use crate::node::trigger::Halt;
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
-/// In most worlds where it differs from another rule most services have it.
+/// Applies the *majority* commit rule to most services, in most worlds where it differs from the *all* rule.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     let binds = plan.register.is_binding();
     if !binds || plan.machines.len() == NODES || !random.permille(800) {
@@ -37,8 +36,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     }
 }
 
-/// Soon after the beginning the first primary dies, when one backup has not heard of it for a while
-/// and the others have.
+/// Crashes the initial primary soon after the start, while one backup is lagging behind the others.
 fn crash_with_lagging_backup(plan: &mut Plan, random: &mut Random) {
     let node = 1 + random.below(plan.machines.len() as u64 - 1) as usize;
     let span_ns = random.pick(&[60 * MS, 400 * MS]);
@@ -52,7 +50,7 @@ fn crash_with_lagging_backup(plan: &mut Plan, random: &mut Random) {
     plan.finalize_faults(random);
 }
 
-/// The backups do not receive the same, one of them confirms late, and then the primary may die.
+/// Makes the backups receive different parts of the log, delays one backup's confirmations, and may crash the primary.
 fn desynchronize_backups(plan: &mut Plan, random: &mut Random) {
     let nodes = plan.machines.len() as u64;
     let primary = random.below(NODES as u64) as usize;

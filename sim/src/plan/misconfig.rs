@@ -1,4 +1,4 @@
-//! Operators' mistakes: a node comes back misconfigured and is then corrected. Also clocks that jump.
+//! Generates operator errors, in which a node restarts with a misconfiguration that is later fixed, and clock jumps.
 
 use super::faults::halt;
 use super::{Fault, Plan, TimedFault};
@@ -9,17 +9,17 @@ use crate::time::{MS, S};
 /// How a node is misconfigured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misconfig {
-    /// Another shared key.
+    /// The node has the wrong shared key.
     Key,
-    /// A configuration that is not the others'.
+    /// The node's configuration differs from that of its peers.
     Configuration,
-    /// Other files to serve.
+    /// The node serves different files.
     Content,
 }
 
 const ALL: [Misconfig; 3] = [Misconfig::Key, Misconfig::Configuration, Misconfig::Content];
 
-/// Some worlds have one or the other.
+/// Adds a misconfiguration or a clock jump to some worlds.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     if plan.diverges.is_some() {
         return;
@@ -41,7 +41,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.finalize_faults(random);
 }
 
-/// A node dies, and is started with a mistake. Nobody else may die meanwhile, since it holds nothing.
+/// Crashes a node and restarts it misconfigured. Removes all other crashes, since that node holds no state.
 fn restart_misconfigured(plan: &mut Plan, random: &mut Random, node: usize, at_ns: u64) {
     let is_crash =
         |timed: &TimedFault| matches!(timed.fault, Fault::Halt { halt: Halt::Crash, .. });

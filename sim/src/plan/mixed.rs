@@ -1,4 +1,4 @@
-//! Worlds in which all features meet. Each is drawn independently of the others, unless the product refuses the
+//! Generates worlds that combine all features. Each feature is drawn independently, unless the product rejects the
 //! combination.
 
 use replication::Link;
@@ -27,7 +27,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     if random.permille(600) {
         groups::divide(&mut plan, random);
     }
-    // Our engine drops unread bytes at the end of TIME-WAIT, so that must outlast a client's pauses.
+    // Our engine drops unread data when TIME-WAIT ends, so TIME-WAIT must outlast a client's pauses.
     plan.hosts.iter_mut().for_each(|host| host.msl_us = Some(2_000_000));
     plan.finalize_faults(random);
     plan
@@ -73,12 +73,12 @@ fn add_pools(plan: &mut Plan, random: &mut Random) {
         replay::add_pool(plan, random, |job| job % 2 == 1);
     }
     if random.permille(600) {
-        // More frequent checks of six backends would take most of the processor time.
+        // With six backends, more frequent health checks would use most of the CPU time.
         relays::add_health_checks(plan, random, &[200_000, 500_000]);
     }
 }
 
-/// All paths of a node fail, one after the other. The gaps are of the order of the detection timeout.
+/// Cuts all paths of a node in sequence, at intervals on the order of the detection timeout.
 fn add_partition(plan: &mut Plan, random: &mut Random) {
     let is_guaranteed = plan.register != Register::Pair;
     if !random.permille(500) || !is_guaranteed && !plan.may_lose_state {

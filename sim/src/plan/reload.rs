@@ -1,4 +1,4 @@
-//! Reloads: an operator changes the file on one machine after the other.
+//! Generates reloads, in which an operator changes the configuration on one machine at a time.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 }
 
 impl Machine {
-    /// The same machine with a later configuration. Each revision renumbers the services, and
-    /// changes the settings of all services and pools. The second one also ends forwarding.
+    /// Returns this machine with a later revision of its configuration. Each revision renumbers the services and
+    /// changes the settings of all services and pools. Revision 2 also disables forwarding.
     #[must_use]
     pub fn revised(&self, revision: u8) -> Machine {
         let mut machine = Machine { revision, ..self.clone() };

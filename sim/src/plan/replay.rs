@@ -1,4 +1,4 @@
-//! A pool with replay, whose servers die in the middle of answers.
+//! Generates a pool with replay whose backends crash in the middle of responses.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,40 +15,40 @@ use crate::node::trigger::Halt;
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
-/// With so many blocks no client loses its coverage for want of memory.
+/// Number of buffer blocks with which no client loses replay coverage for lack of memory.
 pub const AMPLE_BLOCKS: u32 = 1024;
 
-/// A server's death.
+/// A planned crash of a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BackendCrash {
-    /// Its program hangs when it has written so many bytes in all.
+    /// The application hangs after it has written this many bytes in total.
     pub after_bytes: u64,
-    /// It dies so much later.
+    /// Delay between the hang and the crash.
     pub delay_ns: u64,
-    /// What its connections see.
+    /// How the crash appears to the backend's peers.
     pub symptom: Symptom,
-    /// It comes back after this time.
+    /// Time until the backend recovers.
     pub for_ns: u64,
-    /// The serving node dies with it.
+    /// Whether the primary crashes at the same time.
     pub with_node: bool,
 }
 
-/// What a dead server's connections see.
+/// How a backend crash appears on the backend's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Symptom {
-    /// A FIN behind what was written.
+    /// A FIN follows the data that was already written.
     Fin,
-    /// A RST.
+    /// The connection is reset.
     Reset,
-    /// Nothing.
+    /// The backend stops responding.
     Silence,
 }
 
-/// All clients use a pool with replay.
+/// Makes all clients use a pool with replay.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.remove_divergence();
     add_pool(plan, random, |_| true);
-    // These take long, and do not concern replay.
+    // Vanishing clients and black holes take a long time to simulate, and are irrelevant to replay.
     plan.faults.retain(|timed| !matches!(timed.fault, Fault::Vanish { .. }));
     for (_, conditions) in plan.lines.iter_mut().filter(|(_, it)| it.router == Router::Silent) {
         conditions.mtu = conditions.mtu.max(plan.machines[0].mtu);
@@ -60,7 +60,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
     plan.faults_end_ns = plan.faults.last().map_or(0, |timed| timed.at_ns) + 400 * MS;
 }
 
-/// Adds a pool with replay. `uses` chooses its clients by the index of their connection.
+/// Adds a pool with replay. `uses` selects the connections that use it, by index.
 pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> bool) {
     let (proxy_header, count) = (random.permille(300), random.pick(&[1, 2, 2, 2, 3, 3]));
     let pool = plan.machines[0].shard.pools.len();
@@ -75,8 +75,9 @@ pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> 
         (config.pools[pool].replay_kib, config.pool_blocks) = (kib, blocks);
         config.shards = config.shards.min(4);
         config.tcp.msl_us = config.tcp.msl_us.min(200_000);
-        // With cookies, late copies of a client's segments could repeat its POST.
-        config.services.last_mut().expect("it has a relay").cookies_above = COOKIES_NEVER;
+        // With cookies, late duplicates of a client's segments could repeat its POST.
+        config.services.last_mut().expect("the last service should be the relay").cookies_above =
+            COOKIES_NEVER;
     }
     for backend in &mut plan.backends[backends.clone()] {
         (backend.http, backend.differs) = (http, random.permille(200));
@@ -87,7 +88,7 @@ pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> 
     add_crashes(plan, random, backends, bytes / count);
 }
 
-/// Returns the bytes of all answers, roughly.
+/// Assigns sessions to the selected connections. Returns the approximate total size of all responses in bytes.
 fn add_sessions(
     plan: &mut Plan,
     random: &mut Random,
@@ -125,7 +126,7 @@ fn session(random: &mut Random, (http, port): (bool, u16), host: usize, job: usi
             0..=3 if posts => RequestKind::Post,
             4 => RequestKind::Head,
             5 | 6 => RequestKind::Chunked,
-            // A later request could end the coverage, and the hint might come twice.
+            // A later request could end the replay coverage, and the interim response might then arrive twice.
             7 if !pipelined => RequestKind::Hinted,
             8 | 9 if nth + 1 == count => random.pick(&[RequestKind::Last, RequestKind::Unsized]),
             _ => RequestKind::Get,
@@ -140,7 +141,7 @@ fn session(random: &mut Random, (http, port): (bool, u16), host: usize, job: usi
     Session { port, requests: (0..count).map(request).collect(), pipelined }
 }
 
-/// A server is always to be had: one is spared, or the only one is back soon.
+/// Plans backend crashes. One backend is always spared, or recovers quickly if it is the only one.
 fn add_crashes(plan: &mut Plan, random: &mut Random, backends: Range<usize>, bytes_each: u64) {
     let any = |random: &mut Random| backends.start + random.below(backends.len() as u64) as usize;
     let spared = (backends.len() > 1).then(|| any(random));

@@ -1,4 +1,4 @@
-//! The servers behind relays: what fails there, and whether both ends of each talk got all of it.
+//! Runs the backends, injects their faults, and checks that both sides of each exchange received all data.
 
 mod replay;
 
@@ -16,20 +16,20 @@ use crate::plan::{BackendPlan, OutageKind};
 use crate::random::Random;
 use crate::time::S;
 
-/// All servers, and what has failed.
+/// All backends and their outages.
 #[derive(Debug)]
 pub(super) struct Backends {
     machines: Vec<Backend>,
     due_ns: Vec<u64>,
     outages: Vec<Outage>,
-    /// Until then a node could not reach them, or was not reached.
+    /// The time until which a node may have been cut off from the backends in either direction.
     unreachable_until_ns: u64,
 }
 
-/// A relay may give up a server that it does not reach for so long.
+/// Time after which a relay may give up on an unreachable backend.
 const GIVE_UP_NS: u64 = S;
 
-/// A time of trouble.
+/// A period during which a backend is unavailable.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
     backend: usize,
@@ -48,14 +48,14 @@ impl Backends {
         Backends { due_ns, machines, outages: Vec::new(), unreachable_until_ns: 0 }
     }
 
-    /// A node's line of the service LAN is cut.
+    /// Records that a node's line to the service LAN is cut.
     pub fn on_lan_cut(&mut self, now_ns: u64, for_ns: u64) {
         if for_ns >= GIVE_UP_NS {
             self.unreachable_until_ns = self.unreachable_until_ns.max(now_ns + for_ns);
         }
     }
 
-    /// A server gets into trouble.
+    /// Starts an outage of a backend.
     pub fn fail(&mut self, now_ns: u64, backend: usize, kind: OutageKind, for_ns: u64) {
         let outage = Outage { backend, kind, from_ns: now_ns, until_ns: now_ns + for_ns };
         self.outages.push(outage);
@@ -65,7 +65,7 @@ impl Backends {
         self.apply_outages(now_ns);
     }
 
-    /// Every trouble is over, except planned deaths.
+    /// Ends all outages, except for drains and planned crashes.
     pub fn recover(&mut self, now_ns: u64) {
         let should_end = |outage: &&mut Outage| {
             outage.kind != OutageKind::Drain && self.machines[outage.backend].crashed().is_none()
@@ -75,7 +75,7 @@ impl Backends {
         self.apply_outages(now_ns);
     }
 
-    /// Tells the machines what their troubles are now.
+    /// Applies the current outages to the backend hosts.
     fn apply_outages(&mut self, now_ns: u64) {
         for index in 0..self.machines.len() {
             let refuses = self.has_outage(now_ns, index, OutageKind::Refusal);
@@ -92,27 +92,27 @@ impl Backends {
         outages.any(|outage| (outage.backend, outage.kind) == (backend, kind))
     }
 
-    /// How many backends are dead.
+    /// Returns the number of backends that are currently down.
     pub fn count_dead(&self, now_ns: u64) -> usize {
         (0..self.machines.len())
             .filter(|backend| self.has_outage(now_ns, *backend, OutageKind::Crash))
             .count()
     }
 
-    /// When anything happens there by itself.
+    /// Returns the time of the next backend timer or the next end of an outage.
     pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
         let ends = self.outages.iter().map(|outage| outage.until_ns);
         let ends = ends.filter(|at_ns| *at_ns > now_ns);
         self.due_ns.iter().copied().chain(ends).min()
     }
 
-    /// The connections that the backends of a pool have had.
+    /// Returns all connections that the backends of a pool have accepted.
     fn served(&self, pool: &Range<usize>) -> impl Iterator<Item = (usize, &BackendConnection)> {
         pool.clone()
             .flat_map(|index| self.machines[index].served().map(move |served| (index, served)))
     }
 
-    /// The backend that has received the start of this talk.
+    /// Returns the backend that received the header of this exchange.
     fn backend_of(
         &self,
         pool: &Range<usize>,
@@ -121,7 +121,7 @@ impl Backends {
         self.served(pool).find(|(_, served)| served.exchange == Some(*exchange))
     }
 
-    /// Whether a backend's machine has died and come back within this time.
+    /// Returns whether a backend's host came back from a crash within this time range.
     fn has_restarted(&self, backend: usize, time_ns: Range<u64>) -> bool {
         let is_restart = |outage: &Outage| {
             outage.kind == OutageKind::Crash && time_ns.contains(&outage.until_ns)
@@ -129,7 +129,7 @@ impl Backends {
         self.outages.iter().any(|outage| outage.backend == backend && is_restart(outage))
     }
 
-    /// Whether a backend has had one of these troubles since `from_ns`.
+    /// Returns whether a backend has had an outage that matches `predicate` since `from_ns`.
     fn had_outage(
         &self,
         backend: usize,
@@ -142,20 +142,21 @@ impl Backends {
         })
     }
 
-    /// Whether any backend of a pool has failed since `from_ns`. A client that has left is not passed on to another.
+    /// Returns whether any backend of a pool has failed since `from_ns`. A client that has disconnected is not moved to
+    /// another backend.
     fn has_failed(&self, pool: &Range<usize>, from_ns: u64) -> bool {
         let fails = |kind| !matches!(kind, OutageKind::Stall | OutageKind::Drain);
         pool.clone().any(|backend| self.had_outage(backend, from_ns, fails))
     }
 }
 
-/// By then all shards follow an order, or the node that was given it serves no more.
+/// Time within which all shards apply a command, unless the node that received it stops serving.
 const COMMAND_APPLIED_NS: u64 = S;
-/// Health checks find a backend up again within this time.
+/// Time within which health checks detect that a backend has recovered.
 const RECHECKED_NS: u64 = 2 * S;
 
 impl World {
-    /// An operator's order reaches whoever serves.
+    /// Sends an operator's backend command to all active primaries.
     pub(super) fn backend_command(&mut self, backend: usize, weight: u16, ends: bool) {
         let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let change = ServerChange::Weight(weight);
@@ -186,7 +187,7 @@ impl World {
         }
     }
 
-    /// Lets the servers work that have something to do.
+    /// Polls the backends that are due.
     pub(super) fn poll_backends(&mut self) -> CheckResult {
         if self.backends.outages.iter().any(|outage| outage.until_ns == self.now_ns) {
             self.backends.apply_outages(self.now_ns);
@@ -196,7 +197,7 @@ impl World {
         due.into_iter().try_for_each(|index| self.poll_backend(index, None))
     }
 
-    /// A server works, with a frame that has come.
+    /// Polls one backend, optionally delivering a frame to it.
     pub(super) fn poll_backend(&mut self, index: usize, frame: Option<Vec<u8>>) -> CheckResult {
         if let Some(crash) = self.backends.machines[index].crash_if_due(self.now_ns) {
             self.kill_backend(index, crash);
@@ -214,10 +215,10 @@ impl World {
         let next_ns = machine.next_ns(self.now_ns).unwrap_or(u64::MAX);
         self.backends.due_ns[index] = next_ns.max(self.now_ns + 1);
         let error = machine.served().find_map(|served| served.error.as_ref());
-        error.map_or(Ok(()), |error| Err(format!("server {index}: {error}")))
+        error.map_or(Ok(()), |error| Err(format!("backend {index}: {error}")))
     }
 
-    /// When a connection began, and since when the failure of a backend can have affected it.
+    /// Returns the start time of a connection, and the earliest time at which a backend failure can have affected it.
     fn times_of(&self, job: &Job) -> (u64, u64) {
         let start_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
         (
@@ -226,14 +227,14 @@ impl World {
         )
     }
 
-    /// Whether faults of the nodes may have left a connection without any backend.
+    /// Returns whether node faults may have left a connection without any reachable backend.
     fn may_have_no_backend(&self, job: &Job) -> bool {
         let (start_ns, checked_ns) = self.times_of(job);
         self.backends.unreachable_until_ns > start_ns
             || self.plan.has_health_checks() && self.record.has_disturbed_checks(checked_ns)
     }
 
-    /// Whether a client's connection may be lost because of its backend.
+    /// Returns whether a backend failure excuses the loss of a client's connection.
     pub(super) fn is_excused(&self, job: &Job) -> bool {
         match &job.plan().work {
             Work::Session(session) => self.excuse_session(job, session).is_some(),
@@ -242,7 +243,7 @@ impl World {
         }
     }
 
-    /// A talk may be lost if its backend has died, or if no backend would accept it.
+    /// Returns whether an exchange may be lost, because its backend crashed or no backend would accept it.
     fn excuse_exchange(&self, job: &Job, exchange: &Exchange) -> bool {
         let (backends, pool) = (&self.backends, self.plan.backends_of(0));
         let (start_ns, checked_ns) = self.times_of(job);
@@ -254,19 +255,19 @@ impl World {
         };
         let is_refused = pool.clone().all(refuses);
         if let Some((backend, _)) = backends.backend_of(&pool, exchange) {
-            // After the reset that refused a client, its next segment in flight can redeem the SYN cookie again.
+            // After a client is refused with a RST, its next segment in flight can redeem the SYN cookie again.
             let may_be_reopened = self.plan.is_stateless() && job.has_received_nothing();
             return has_crashed(backend) || is_refused && may_be_reopened;
         }
-        // A direct backend's refusal goes to the client, so no other backend is tried.
+        // A direct backend sends its RST straight to the client, so no other backend is tried.
         self.may_have_no_backend(job)
             || pool.clone().any(has_crashed)
             || self.plan.is_direct() && backends.has_failed(&pool, start_ns)
             || is_refused
     }
 
-    /// Whether a backend was drained, and a shard has missed the command that ends that. A command can be lost in a
-    /// failover, and this operator does not check.
+    /// Returns whether a backend was drained and a shard has missed the command that ends the drain. A command can be
+    /// lost in a failover, and the simulated operator does not retry.
     fn is_still_drained(&self, backend: usize) -> bool {
         let mut shards = self.processes().flat_map(|(_, process)| process.shards());
         self.backends.had_outage(backend, 0, |kind| kind == OutageKind::Drain)
@@ -275,15 +276,15 @@ impl World {
             })
     }
 
-    /// At the end: what the service has taken from a client has reached a server, also if the client has
-    /// reset its connection since, or vanished.
+    /// Checks at the end that all client data that the service acknowledged has reached a backend, even if the client
+    /// has since reset its connection or vanished.
     pub(super) fn validate_acked_data(&mut self) -> CheckResult {
         let pool = self.plan.backends_of(0);
         for (index, host) in self.hosts.iter().enumerate() {
             for (number, job) in host.jobs().into_iter().enumerate() {
                 let Work::Exchange(exchange) = job.plan().work else { continue };
                 let (ip, port) = host.local_endpoint(number);
-                // A FIN has a number of its own.
+                // The FIN also consumes a sequence number, so cap the count at the length of the data.
                 let acked =
                     self.checker.bytes_acked(&(ip, port, RELAY_PORT)).min(exchange.upload_len());
                 if acked < HEADER_LEN
@@ -297,19 +298,19 @@ impl World {
                     self.backends.backend_of(&pool, &exchange).map_or(0, |(_, it)| it.received);
                 if received < acked {
                     return Err(format!(
-                        "of {acked} bytes taken from {exchange:?} its server heard {received}"
+                        "backend received only {received} of {acked} acknowledged bytes of {exchange:?}"
                     ));
                 }
                 if job.plan().behavior.ending != Ending::Orderly {
-                    self.coverage.count("talks", "heard up to the client's reset");
+                    self.coverage.count("exchanges", "delivered up to the client's reset");
                 }
             }
         }
         Ok(())
     }
 
-    /// At the end: each talk was with one server, and who was not cut off by its client has heard it
-    /// out.
+    /// Checks at the end that each exchange reached exactly one backend, which received all of it unless the client
+    /// aborted.
     pub(super) fn validate_exchanges(&mut self) -> CheckResult {
         if self.plan.replay_pool() == Some(0) {
             return Ok(());
@@ -332,20 +333,20 @@ impl World {
             let Some(exchange) = served.exchange.filter(|it| jobs.contains_key(&it.number)) else {
                 continue;
             };
-            self.coverage.count("talks", served.lost.unwrap_or("heard out"));
+            self.coverage.count("exchanges", served.lost.unwrap_or("fully received"));
             let is_complete =
                 jobs.get(&exchange.number).is_some_and(|(_, is_complete)| *is_complete);
             if let (true, Some(reason)) = (is_complete, served.lost) {
-                return Err(format!("server {backend}: {exchange:?} was {reason}"));
+                return Err(format!("backend {backend}: connection was {reason}: {exchange:?}"));
             }
-            // Late copies of the answer to a cookie begin a connection again, as elsewhere.
+            // With cookies, a late duplicate of the cookie ACK can reopen a connection.
             if received.insert(exchange.number, backend).is_some() && !self.plan.is_stateless() {
-                return Err(format!("server {backend}: {exchange:?} came twice"));
+                return Err(format!("backend {backend}: exchange received twice: {exchange:?}"));
             }
         }
         let missing = jobs.values().find(|(exchange, is_complete)| {
             *is_complete && !received.contains_key(&exchange.number)
         });
-        missing.map_or(Ok(()), |(exchange, _)| Err(format!("no server has heard {exchange:?}")))
+        missing.map_or(Ok(()), |(exchange, _)| Err(format!("no backend received {exchange:?}")))
     }
 }

@@ -1,4 +1,4 @@
-//! Counts and checks the events that nodes report. No event excuses anything.
+//! Counts and checks the events that nodes report. A reported event never excuses a failure.
 
 use controlplane::Event as Decision;
 use controlplane::events::{Removal, Suspicion};
@@ -18,9 +18,9 @@ impl World {
         let role = match process.role(group) {
             Role::Spare => "crash of a spare",
             Role::Joining => "crash of a joining node",
-            Role::Backup => "crash of the backup",
-            Role::Primary(GateMode::Confirmed) => "crash of a primary with backup",
-            Role::Primary(GateMode::Open) => "crash of a primary alone",
+            Role::Backup => "crash of a backup",
+            Role::Primary(GateMode::Confirmed) => "crash of a primary with a backup",
+            Role::Primary(GateMode::Open) => "crash of a primary without a backup",
         };
         self.coverage.count("faults", role);
     }
@@ -29,7 +29,7 @@ impl World {
         self.trace.note(self.now_ns, format_args!("node {index}: {event:?}"));
         match event {
             Event::DigestMismatch(mismatch) if self.plan.diverges.is_some() => {
-                self.coverage.count("faults", "divergence noticed");
+                self.coverage.count("faults", "divergence detected");
                 self.divergence_seen = true;
                 self.trace.note(self.now_ns, mismatch);
                 Ok(())
@@ -38,10 +38,10 @@ impl World {
             Event::LogApplied { .. } => {
                 let Some(process) = &self.nodes[index].process else { return Ok(()) };
                 let result = process.check().and_then(|()| process.check_snapshots());
-                result.map_err(|message| format!("node {index} takes over: {message}"))
+                result.map_err(|message| format!("node {index} after takeover: {message}"))
             }
             Event::RecordRefused { shard, reason } => {
-                Err(format!("node {index} refuses a record of shard {shard}: {reason}"))
+                Err(format!("node {index} rejected a record of shard {shard}: {reason}"))
             }
             Event::BackendDown { .. } => {
                 self.coverage.count("servers", "found down");
@@ -58,8 +58,8 @@ fn name_of(decision: &Decision) -> String {
         Decision::TookOver { suspicion, .. } => {
             let reason = match suspicion {
                 Suspicion::AllPathsSilent => "all paths silent",
-                Suspicion::Restarted => "the primary's run ended",
-                Suspicion::SteppedDown => "the primary gave up",
+                Suspicion::Restarted => "the primary's process exited",
+                Suspicion::SteppedDown => "the primary stopped serving",
             };
             format!("{name}: {reason}")
         }
@@ -67,8 +67,8 @@ fn name_of(decision: &Decision) -> String {
             let reason = match removal {
                 Removal::AllPathsSilent => "all paths silent",
                 Removal::Restarted => "its run ended",
-                Removal::Left => "it left",
-                Removal::Switchover => "it makes way for another one",
+                Removal::Left => "left the in-sync set",
+                Removal::Switchover => "replaced by another node",
                 Removal::LinkSilent => "link silent",
                 Removal::LogUnconfirmed { .. } => "log unconfirmed",
             };

@@ -1,7 +1,7 @@
 //! The cases in which connections may be lost. `docs/guarantees.md` explains each one to users.
 //!
-//! `group_state.rs` detects a loss, and asks here whether the [record](super::record) of injected faults explains it. What a
-//! node reports can start that question, but never answers it.
+//! `group_state.rs` detects a loss, and this module decides whether the [record](super::record) of injected faults
+//! explains it. A node's own reports can trigger that check, but never determine its result.
 
 use controlplane::View;
 use replication::majority_of;
@@ -10,12 +10,12 @@ use super::World;
 use crate::plan::Register;
 use crate::time::MS;
 
-/// A node of a pair that has stalled for longer never serves without a reply from its peer.
+/// A node of a pair that has stalled for longer than this never serves without a reply from its peer.
 const SHORT_STALL_NS: u64 = 200 * MS;
-/// The difference between a stall in the record, and what the node's own loops measure.
+/// Maximum difference between the recorded length of a stall and the length that the node measures.
 const STALL_ERROR_NS: u64 = 10 * MS;
 
-/// Why a group's connections may be lost.
+/// A reason why a group's connections are allowed to be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Excuse {
     AllKilled,
@@ -30,17 +30,17 @@ pub enum Excuse {
 }
 
 impl Excuse {
-    /// Its line in the coverage table.
+    /// Returns the name of the excuse in the coverage table.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Excuse::AllKilled => "every member of the in-sync set was killed",
-            Excuse::MajorityKilled => "a majority was killed, with the primary",
-            Excuse::Diverged => "the only backup had another configuration",
-            Excuse::Unaware => "the primary was killed before its new backup knew of its role",
+            Excuse::MajorityKilled => "a majority was killed, including the primary",
+            Excuse::Diverged => "the only backup had a different configuration",
+            Excuse::Unaware => "the primary was killed before its new backup learned of its role",
             Excuse::FewerWorkers => "a successor with fewer workers was killed",
             Excuse::Partition => "all paths of a pair without a fence failed",
-            Excuse::ShortFreeze => "a short freeze in a pair, then the crash of the other node",
+            Excuse::ShortFreeze => "one node of a pair froze briefly, then the other crashed",
             Excuse::Quarantined => "a stalled node of a pair lost its peer",
             Excuse::NoDispatcher => "the group that owns the shared VIP was lost",
         }
@@ -48,7 +48,8 @@ impl Excuse {
 }
 
 impl World {
-    /// Why a member of the in-sync set may drop the state. `was_primary`: it served until now.
+    /// Returns the excuse, if any, for an in-sync node that drops the state. `was_primary` is set if it served until
+    /// now.
     pub(super) fn excuse_drop(
         &self,
         group: usize,
@@ -62,7 +63,7 @@ impl World {
         if self.plan.diverges.is_some() {
             Some(Excuse::Diverged)
         } else if !view.in_sync.iter().any(|member| member.incarnation == process.incarnation) {
-            // It was removed, or it has not learned that it was added.
+            // The node was removed, or has not yet learned that it was added.
             Some(Excuse::Unaware)
         } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
             Some(Excuse::FewerWorkers)
@@ -71,7 +72,7 @@ impl World {
         }
     }
 
-    /// Why no member of `view` may hold the state any more. `drops`: why each node last dropped it.
+    /// Returns the excuse, if any, for all members of `view` losing the state. `drops` has each node's last excuse.
     pub(super) fn excuse_loss(&self, view: &View, drops: &[Option<Excuse>]) -> Option<Excuse> {
         if !self.record.is_killed(view.primary?.incarnation) {
             return self.plan.diverges.map(|_| Excuse::Diverged);
@@ -80,14 +81,14 @@ impl World {
         alive.next().map_or(Some(Excuse::AllKilled), |it| drops[self.node_of(it.incarnation)])
     }
 
-    /// Whether the commit rule *majority* forbids a takeover: the primary was killed, and only `left` members can
-    /// supply the log.
+    /// Returns whether the *majority* commit rule forbids a takeover after the primary was killed, if only `left`
+    /// members can supply the log.
     pub(super) fn lacks_majority(&self, view: &View, left: usize) -> bool {
         let nodes = view.in_sync.len();
         self.plan.machines[0].member.by_majority && left <= nodes - majority_of(nodes).min(nodes)
     }
 
-    /// Whether `primary` may serve alone while `other` runs and has not dropped the state.
+    /// Returns whether `primary` may serve alone while `other` is running and has not dropped the state.
     pub(super) fn may_serve_alone(&self, primary: usize, other: usize) -> bool {
         match self.plan.register {
             Register::Pair => self.is_silenced(other, primary, self.now_ns),
@@ -96,7 +97,8 @@ impl World {
         }
     }
 
-    /// Why `node` may serve alone although its peer has served without it, since `stale_ns` if `node` has old state.
+    /// Returns the excuse, if any, for `node` serving alone although its peer has served without it. If `node` has
+    /// stale state, `stale_ns` is the time at which it became stale.
     pub(super) fn excuse_fork(&self, node: usize, stale_ns: Option<u64>) -> Option<Excuse> {
         let process =
             self.nodes[node].process.as_ref().filter(|_| self.plan.register == Register::Pair)?;
@@ -113,8 +115,8 @@ impl World {
         }
     }
 
-    /// Why `node` may hold the state and never serve: it has stalled, cannot know what it missed, and its peer
-    /// was killed.
+    /// Returns the excuse, if any, for `node` holding the state but never serving: it stalled, it cannot know what it
+    /// missed, and its peer was killed.
     pub(super) fn excuse_silence(&self, node: usize) -> Option<Excuse> {
         let process =
             self.nodes[node].process.as_ref().filter(|_| !self.plan.register.is_binding())?;

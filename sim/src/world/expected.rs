@@ -1,4 +1,4 @@
-//! What a run of many worlds must reach. A run that misses one of these has tested less than it claims.
+//! The coverage that a large run must reach. A run that misses an entry has not tested everything that it should.
 
 use super::promises::{BACKUP_TRANSITIONS, LONE_PRIMARY_TRANSITIONS, PRIMARY_TRANSITIONS};
 use crate::check::states::SERVICE_TRANSITIONS;
@@ -6,13 +6,13 @@ use crate::coverage::Coverage;
 use crate::node::trigger::Point;
 use crate::plan::FEATURES;
 
-/// Evidence that the features took effect, by the kinds and names of the coverage table.
+/// Coverage entries, by kind and name, which prove that the features took effect.
 const EFFECTS: &[(&str, &[&str])] = &[
     (
         "decisions",
         &[
             "took over: all paths silent",
-            "took over: the primary's run ended",
+            "took over: the primary's process exited",
             "backup removed: all paths silent",
             "backup removed: link silent",
             "handed over",
@@ -21,13 +21,13 @@ const EFFECTS: &[(&str, &[&str])] = &[
             "reloaded",
         ],
     ),
-    ("faults", &["divergence noticed", "fenced while alive", "client gone for ever"]),
+    ("faults", &["divergence detected", "fenced while alive", "client permanently lost"]),
     ("servers", &["found down"]),
     ("service", &["forwarded segment", "segment passed on to the node of its group"]),
     ("replay", &["replayed", "diverged", "ranges"]),
 ];
 
-/// Adds everything that is expected to the table, which then shows what was never reached.
+/// Registers all expected entries in the table, so that it shows those that were never reached.
 pub fn expect(coverage: &mut Coverage) {
     for kind in [BACKUP_TRANSITIONS, PRIMARY_TRANSITIONS, LONE_PRIMARY_TRANSITIONS] {
         SERVICE_TRANSITIONS.iter().for_each(|name| coverage.expect(kind, name));

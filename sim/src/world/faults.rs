@@ -1,4 +1,4 @@
-//! What goes wrong, and how it ends.
+//! Injects faults, and ends them.
 
 use controlplane::RoleCommand;
 use replication::Role;
@@ -13,7 +13,7 @@ use crate::node::trigger::Halt;
 use crate::plan::Fault;
 use crate::plan::misconfig::Misconfig;
 
-/// What ends by itself on a node.
+/// A temporary fault of a node that needs to be reverted.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Repair {
     Speed,
@@ -36,7 +36,7 @@ impl World {
                     && process.frozen_until_ns > now_ns
                     && !self.must_defer_crash(node)
                 {
-                    self.coverage.count("crash at", "asleep");
+                    self.coverage.count("crash at", "frozen");
                     self.kill_node(node);
                 } else {
                     process.trigger.arm(target, calls, halt, part);
@@ -57,10 +57,10 @@ impl World {
                 if let Some(process) = &mut self.nodes[node].process {
                     process.clock.jump(now_ns, by_ns);
                     let impact = Impact::Stall { node, stalled: process.incarnation };
-                    // The length matters, and a leap can be longer than the world is old.
+                    // Preserve the length of the stall, even if the jump is longer than the age of the world.
                     let start_ns = now_ns.saturating_sub(by_ns);
                     self.record.add(impact, start_ns..start_ns + by_ns);
-                    // The node checks the state of its paths at this moment.
+                    // Also record the current time, at which the node checks the state of its paths.
                     self.record.add(impact, now_ns..now_ns);
                 }
             }
@@ -102,7 +102,7 @@ impl World {
             }
             Fault::TailLoss { station, frames } => {
                 let lost = self.network.lose_tail(station, frames);
-                self.coverage.add("frames", "lost at a tail", lost as u64);
+                self.coverage.add("frames", "tail loss", lost as u64);
             }
             Fault::BlockPeer { node, peer, for_ns } => {
                 self.network.block(node, peer, now_ns + for_ns)
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    /// Whether a crash of this node has to wait, because it would end the checks of the world.
+    /// Returns whether a crash of this node must be deferred, because it would excuse the world from further checks.
     pub(super) fn must_defer_crash(&self, node: usize) -> bool {
         let needs_vote =
             matches!(&self.registers, Registers::Raft(raft) if !raft.can_lose_a_node());
@@ -181,12 +181,14 @@ impl World {
             || !self.plan.may_lose_state && self.is_indispensable(node)
     }
 
-    /// Carries out what the fence does. A node may fence its peer only if faults have silenced it.
+    /// Applies a fence event. A node may fence its peer only if injected faults have made that peer unresponsive.
     pub(super) fn apply_fence(&mut self, event: FenceEvent) -> CheckResult {
         self.trace.note(self.now_ns, format_args!("fence: {event:?}"));
         match event {
             FenceEvent::Requested { by } if !self.may_fence(by) => {
-                return Err(format!("node {by} fences a peer that no fault has silenced"));
+                return Err(format!(
+                    "node {by} fenced its peer although no fault made the peer unresponsive"
+                ));
             }
             FenceEvent::PowerOff { node } if self.nodes[node].process.is_some() => {
                 self.coverage.count("faults", "fenced while alive");
@@ -220,7 +222,7 @@ impl World {
         }
     }
 
-    /// Ends what has lasted long enough.
+    /// Reverts the faults whose duration has expired.
     pub(super) fn repair(&mut self) {
         let now_ns = self.now_ns;
         let network = &mut self.network;
@@ -264,9 +266,9 @@ impl World {
         }
     }
 
-    /// Nothing fails any more.
+    /// Ends all remaining faults.
     pub(super) fn end_faults(&mut self) {
-        self.trace.note(self.now_ns, "calm: nothing fails from here on");
+        self.trace.note(self.now_ns, "all faults ended");
         self.line_resets.clear();
         self.registers.recover();
         self.backends.recover(self.now_ns);

@@ -1,12 +1,12 @@
-//! Follows which nodes hold each group's state. A world fails, unless an [excuse](super::excuse) applies, if
+//! Tracks which nodes hold each group's state. Unless an [excuse](super::excuse) applies, a world fails if:
 //!
 //! - a member of the in-sync set drops the state;
-//! - no node holds it any more;
+//! - no node holds the state anymore;
 //! - a node of a pair opens its gate while its peer can still take over;
-//! - a node serves alone with state that another one has left behind, or with none;
-//! - two nodes serve for longer than it takes them to notice.
+//! - a node serves alone with stale state or without any state;
+//! - two primaries coexist for longer than they need to detect each other.
 //!
-//! Once a group has an excuse, its connections are no longer checked. Those of other groups are.
+//! Once a group has an excuse, its connections are no longer checked. Other groups are unaffected.
 
 use controlplane::View;
 use replication::{GateMode, Role};
@@ -19,14 +19,15 @@ use crate::node::trigger::Halt;
 use crate::plan::MAX_NODES;
 use crate::time::{MS, S};
 
-/// Of two primaries that reach each other, one steps down within this time: heartbeat, delivery, a loop.
+/// Time within which one of two connected primaries must step down: a heartbeat, its delivery and one iteration.
 const OVERLAP_NS: u64 = 40 * MS;
-/// A group that no node has served for this long needs an explanation.
+/// Time without an active primary after which a group's outage needs an excuse.
 const UNSERVED_NS: u64 = S;
-/// Behind a flooding switch, the other groups need group 0 only for ARP and NDP. No connection fails sooner without those.
+/// Replaces `UNSERVED_NS` behind a flooding switch, where the other groups need group 0 only for ARP and NDP. No
+/// connection fails sooner without those.
 const UNANNOUNCED_NS: u64 = 5 * S;
 
-/// The state that a node holds of a group.
+/// The version of a group's state that a node holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum NodeCopy {
     #[default]
@@ -34,31 +35,31 @@ enum NodeCopy {
     Current {
         is_primary: bool,
     },
-    /// Another node has served without this one since then.
+    /// Another node has been serving without this node since `since_ns`.
     Stale {
         since_ns: u64,
     },
 }
 
-/// What the world knows about one group's state.
+/// The simulator's record of one group's state.
 #[derive(Debug, Default)]
 pub(super) struct GroupState {
-    /// The last decided view. In a pair that is the newest copy that any node has had.
+    /// The last decided view. In a pair, this is the newest copy that either node has held.
     pub view: View,
-    /// Why the group's connections may be lost, and since when.
+    /// The reason why the group's connections may be lost, and the time from which it applies.
     pub excuse: Option<(Excuse, u64)>,
     node_copies: [NodeCopy; MAX_NODES],
-    /// Why each node last dropped the state.
+    /// The excuse for each node's most recent drop of the state.
     drops: [Option<Excuse>; MAX_NODES],
     /// Each node's copy of a pair's register, as last read.
     views: [View; MAX_NODES],
-    /// When a node last served.
+    /// The last time at which any node served the group.
     served_ns: u64,
     overlap_since_ns: Option<u64>,
 }
 
 impl GroupState {
-    /// A node has died.
+    /// Records that a node has crashed and lost its state.
     pub fn on_crash(&mut self, node: usize) {
         self.node_copies[node] = NodeCopy::Nothing;
     }
@@ -69,12 +70,12 @@ impl GroupState {
 }
 
 impl World {
-    /// Whether a group's connections may be lost.
+    /// Returns whether a group's connections are allowed to be lost.
     pub(super) fn is_lost(&self, group: usize) -> bool {
         self.groups[group].excuse.is_some()
     }
 
-    /// Whether the last decided view contains a node's current incarnation.
+    /// Returns whether the last decided view contains a node's current incarnation.
     pub(super) fn is_in_sync(&self, group: usize, node: usize) -> bool {
         self.nodes[node]
             .process
@@ -82,7 +83,7 @@ impl World {
             .is_some_and(|process| self.groups[group].contains(process))
     }
 
-    /// Notes the view of a binding register.
+    /// Records the latest view of a binding register.
     pub(super) fn record_decided_view(&mut self, group: usize) {
         if let Some(view) =
             self.registers.decided(group).filter(|it| it.epoch > self.groups[group].view.epoch)
@@ -91,7 +92,7 @@ impl World {
         }
     }
 
-    /// Checks what a node's last loop has changed.
+    /// Checks the changes that a node made in its last iteration.
     pub(super) fn check_node(&mut self, group: usize, node: usize) -> CheckResult {
         let Some(process) = self.nodes[node].process.as_ref().filter(|_| !self.is_lost(group))
         else {
@@ -102,7 +103,7 @@ impl World {
         let copy = process.view(group);
         if !self.plan.register.is_binding() && *copy != state.views[node] {
             state.views[node].clone_from(&copy);
-            // A node without state proposes a fresh start, which says nothing about the old state.
+            // A node without state proposes a fresh start, and that view is unrelated to the old state.
             let is_informed = held != NodeCopy::Nothing || self.formed_ns.is_none();
             if is_informed && copy.epoch >= state.view.epoch {
                 state.view.clone_from(&copy);
@@ -129,11 +130,11 @@ impl World {
             }
             NodeCopy::Nothing if !matches!(role, Role::Spare | Role::Joining) => self
                 .require_excuse(group, self.excuse_fork(node, None), || {
-                    format!("node {node} starts afresh although another node holds the state")
+                    format!("node {node} started without state although another node holds it")
                 }),
             NodeCopy::Stale { since_ns } if serves_alone => {
                 self.require_excuse(group, self.excuse_fork(node, Some(since_ns)), || {
-                    format!("node {node} serves alone with state that another node has left behind")
+                    format!("node {node} is serving alone with stale state")
                 })
             }
             NodeCopy::Current { .. } if serves_alone => self.mark_others_stale(group, node),
@@ -146,10 +147,11 @@ impl World {
         self.groups[group].drops[node] = excuse;
         excuse
             .map(drop)
-            .ok_or_else(|| format!("node {node} is in sync, and drops the state of group {group}"))
+            .ok_or_else(|| format!("node {node} dropped the state of group {group} while in sync"))
     }
 
-    /// A node serves alone, so the state of all others becomes stale. A joining node still follows it.
+    /// Marks the state of all other nodes as stale, because `primary` serves alone. A joining node still follows the
+    /// log.
     fn mark_others_stale(&mut self, group: usize, primary: usize) -> CheckResult {
         for node in (0..self.nodes.len()).filter(|node| *node != primary) {
             let joins =
@@ -159,7 +161,7 @@ impl World {
             }
             if !self.may_serve_alone(primary, node) {
                 return Err(format!(
-                    "node {primary} serves group {group} alone while node {node} can take over"
+                    "node {primary} is serving group {group} alone while node {node} can still take over"
                 ));
             }
             self.groups[group].node_copies[node] = NodeCopy::Stale { since_ns: self.now_ns };
@@ -167,7 +169,7 @@ impl World {
         Ok(())
     }
 
-    /// The nodes that hold the state and could still serve it. In a pair, even one that was removed could.
+    /// Returns the nodes that hold the state and could still serve it. In a pair, this includes a removed node.
     fn holders(&self, group: usize) -> impl Iterator<Item = (usize, &Process)> {
         let (state, is_binding) = (&self.groups[group], self.plan.register.is_binding());
         self.processes().filter(move |(_, process)| match process.role(group) {
@@ -177,7 +179,7 @@ impl World {
         })
     }
 
-    /// Checks that the group's state exists, and that one node serves it.
+    /// Checks that the group's state still exists, and that only one node serves it.
     pub(super) fn check_group(&mut self, group: usize) -> CheckResult {
         if self.formed_ns.is_none() {
             return Ok(());
@@ -195,7 +197,7 @@ impl World {
         if left == 0 {
             let excuse = self.excuse_loss(&state.view, &state.drops);
             return self.require_excuse(group, excuse, || {
-                "no node holds the state, and no fault explains it".to_owned()
+                "no node holds the state, and no injected fault explains the loss".to_owned()
             });
         }
         if let Some(excuse) = self.excuse_outage(group, left) {
@@ -204,7 +206,7 @@ impl World {
         self.check_overlap(group, serving > 1)
     }
 
-    /// Why a group that has `left` holders may never be served again.
+    /// Returns the reason why a group with `left` remaining holders may never be served again, if there is one.
     fn excuse_outage(&self, group: usize, left: usize) -> Option<Excuse> {
         let view = &self.groups[group].view;
         let is_unserved =
@@ -231,8 +233,8 @@ impl World {
             self.groups[group].overlap_since_ns = None;
             return Ok(());
         }
-        self.coverage.count("moments", "two primaries");
-        // A former primary that cannot receive the new one still has its gate closed.
+        self.coverage.count("transient states", "two primaries");
+        // An old primary that receives nothing from the new primary keeps its gate closed.
         let nodes = 0..self.nodes.len();
         let is_cut_off = !self.plan.register.is_binding()
             && nodes.into_iter().any(|node| self.is_silenced(node, 1 - node, self.now_ns));
@@ -240,13 +242,13 @@ impl World {
         *since_ns = since_ns.filter(|_| !is_cut_off).or(Some(self.now_ns));
         match since_ns {
             Some(since_ns) if self.now_ns - *since_ns > OVERLAP_NS => {
-                Err(format!("two primaries for {} ms", OVERLAP_NS / MS))
+                Err(format!("two primaries for more than {} ms", OVERLAP_NS / MS))
             }
             _ => Ok(()),
         }
     }
 
-    /// The group is lost. That is a failure unless there is an excuse.
+    /// Marks the group as lost if there is an excuse. Fails with `message` otherwise.
     fn require_excuse(
         &mut self,
         group: usize,
@@ -262,7 +264,7 @@ impl World {
         self.trace.note(self.now_ns, format_args!("group {group} may be lost: {}", excuse.name()));
     }
 
-    /// Whether some group would have no successor if this node died now.
+    /// Returns whether any group would be left without a successor if this node crashed now.
     pub(super) fn is_indispensable(&self, node: usize) -> bool {
         let mut groups = self.plan.groups().filter(|group| !self.is_lost(*group));
         groups.any(|group| {

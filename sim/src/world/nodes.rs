@@ -9,18 +9,18 @@ use crate::node::Process;
 use crate::plan::misconfig::Misconfig;
 use crate::time::{DriftingClock, MS, S};
 
-/// A cluster forms within this time.
+/// Time within which the cluster must form.
 const FORMATION_TIMEOUT_NS: u64 = 3 * S;
 
 impl Node {
-    /// Whether any incarnation on this machine has died.
+    /// Returns whether any incarnation on this machine has crashed.
     pub fn was_killed(&self) -> bool {
         self.process.is_none() || self.starts > 1
     }
 }
 
 impl World {
-    /// Starts the nodes, and lets them become a cluster.
+    /// Starts the nodes, and waits until they have formed a cluster.
     pub(super) fn form_cluster(&mut self) -> CheckResult {
         let mut starts: Vec<(u64, usize)> =
             self.plan.machines.iter().map(|machine| (machine.start_ns, machine.index)).collect();
@@ -38,13 +38,13 @@ impl World {
         };
         while !self.plan.groups().all(|group| is_formed(self, group)) {
             if self.now_ns > FORMATION_TIMEOUT_NS {
-                return Err("the nodes do not become a cluster".to_owned());
+                return Err("cluster did not form in time".to_owned());
             }
             self.step(FORMATION_TIMEOUT_NS + 1)?;
         }
         self.run_until(self.now_ns + 20 * MS)?;
         self.formed_ns = Some(self.now_ns);
-        self.trace.note(self.now_ns, "the pair has formed");
+        self.trace.note(self.now_ns, "cluster formed");
         Ok(())
     }
 
@@ -66,9 +66,11 @@ impl World {
         if misconfig == Some(Misconfig::Key) {
             self.record.add(Impact::WrongKey { node: index }, self.now_ns..u64::MAX);
         }
-        self.trace.note(self.now_ns, format_args!("node {index} starts, run {incarnation}"));
+        self.trace
+            .note(self.now_ns, format_args!("node {index} started as incarnation {incarnation}"));
         if let Some(misconfig) = misconfig {
-            self.trace.note(self.now_ns, format_args!("node {index} is told wrong: {misconfig:?}"));
+            self.trace
+                .note(self.now_ns, format_args!("node {index} is misconfigured: {misconfig:?}"));
         }
     }
 
@@ -88,7 +90,7 @@ impl World {
         }
     }
 
-    /// The machine of an incarnation.
+    /// Returns the index of the node that an incarnation belongs to.
     pub(super) fn node_of(&self, incarnation: Incarnation) -> usize {
         (incarnation.0 - 1) as usize % self.nodes.len()
     }

@@ -1,4 +1,4 @@
-//! Checks that each connection ends well, and that it advances once no fault is left.
+//! Checks that each connection ends successfully, and that it makes progress once all faults have ended.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,24 +11,24 @@ use crate::plan::AMPLE_BLOCKS;
 use crate::time::S;
 use crate::wire::Header;
 
-/// Each connection advances within this time: twice the longest retransmission timeout of a client.
+/// Time within which each connection must make progress: twice a client's maximum retransmission timeout.
 const STALL_TIMEOUT_NS: u64 = 130 * S;
-/// The same for a connection that waits for five of a node's longest retransmission timeouts. Behind a black hole, four
-/// detect it and one more gets through. If memory is scarce, a vanished client can hold all of it until its own end.
+/// The stall timeout for a connection that may wait for five of a node's maximum RTOs: four to detect a black hole, and
+/// one more to get through. If memory is scarce, a vanished client can also hold all of it until it times out.
 const LONG_STALL_TIMEOUT_NS: u64 = 610 * S;
-/// Clients reset the connections that still crawl after this time. Some wait a minute after each loss.
+/// Time after which clients reset connections that are still running. Some clients wait a minute after each loss.
 const MAX_LIFETIME_NS: u64 = 1200 * S;
-/// A client whose backend is lost, and that has received nothing for this long, never will.
+/// Idle time after which a client whose backend was lost is assumed never to receive anything again.
 const CUT_OFF_NS: u64 = 60 * S;
 
-/// The acknowledgments that pass the clients' NICs.
+/// Tracks the acknowledgments that pass through the clients' NICs.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The highest one and when it was seen, by the client's host, its port and the direction.
+    /// The highest ACK and the time at which it was first seen, keyed by client host, port and direction.
     acks: BTreeMap<(usize, u16, Direction), (u32, u64)>,
-    /// Why the checker has made a client give up, if it has.
+    /// The reason why the checker made a client give up, if it did.
     pub excuse: Option<&'static str>,
-    /// Whether connections may be forwarded. They outlive a reload that ends forwarding.
+    /// Whether connections may be forwarded. Forwarded connections outlive a reload that disables forwarding.
     forwards: bool,
 }
 
@@ -37,7 +37,7 @@ impl Progress {
         Progress { forwards, ..Progress::default() }
     }
 
-    /// An undamaged frame passes a client's NIC.
+    /// Records an undamaged frame that a client's NIC sends or receives.
     pub fn record(
         &mut self,
         now_ns: u64,
@@ -49,7 +49,7 @@ impl Progress {
         let Some(header) = Header::read(frame) else { return };
         let (address, port) =
             if direction == Direction::In { header.destination } else { header.source };
-        // After a takeover, a node probes forwarded connections with made-up numbers.
+        // After a takeover, a node probes forwarded connections with arbitrary sequence numbers.
         if address != client || !header.has(flags::ACK) || header.seq == header.ack {
             return;
         }
@@ -59,28 +59,28 @@ impl Progress {
         }
     }
 
-    /// When an acknowledgment of this connection last rose.
+    /// Returns the time at which an ACK last advanced on this connection.
     fn last_advance_ns(&self, host: usize, port: u16) -> u64 {
         let acks = self.acks.range((host, port, Direction::Out)..=(host, port, Direction::In));
         acks.map(|(_, (_, at_ns))| *at_ns).max().unwrap_or(0)
     }
 
-    /// The same for any connection.
+    /// Returns the time at which an ACK last advanced on any connection.
     pub fn latest_ns(&self) -> u64 {
         self.acks.values().map(|(_, at_ns)| *at_ns).max().unwrap_or(0)
     }
 }
 
-/// What the checker makes of a connection that is still open.
+/// The checker's assessment of a connection that is still open.
 enum Liveness {
     Progressing,
-    /// It may wait for ever. Its client gives up, for a reason that counts against the share of excused worlds or not.
+    /// The connection may never finish, so its client gives up. With a reason, the world counts as excused.
     GiveUp(Option<&'static str>),
     Stuck,
 }
 
 impl World {
-    /// The group of a client's connection.
+    /// Returns the group of a client's connection.
     pub(super) fn group_of_job(&self, host: usize, number: usize, job: &Job) -> usize {
         let host = &self.hosts[host];
         self.plan
@@ -89,7 +89,7 @@ impl World {
             .into()
     }
 
-    /// Checks each connection, after the faults have ended at `faults_end_ns`. Returns whether all are over.
+    /// Checks each connection after the faults have ended at `faults_end_ns`. Returns whether all have finished.
     pub(super) fn check_jobs(&mut self, faults_end_ns: u64) -> Result<bool, String> {
         let (mut all_finished, mut to_reset) = (true, Vec::new());
         for host in (0..self.hosts.len()).filter(|host| !self.vanished[*host]) {
@@ -108,7 +108,7 @@ impl World {
         }
         for (host, number, excuse) in to_reset {
             self.trace
-                .note(self.now_ns, format_args!("client {host} gives up connection {number}"));
+                .note(self.now_ns, format_args!("client {host} gave up on connection {number}"));
             self.hosts[host].give_up(number);
             self.host_due_ns[host] = self.now_ns;
             self.progress.excuse = self.progress.excuse.or(excuse);
@@ -122,7 +122,7 @@ impl World {
         if excuse.is_some_and(|(_, since_ns)| since_ns <= job.progress_ns) || self.is_excused(job) {
             return Ok(());
         }
-        Err(format!("client {host}: a connection was {reason}: {job:?}"))
+        Err(format!("client {host}: connection was {reason}: {job:?}"))
     }
 
     fn check_open(&self, host: usize, number: usize, job: &Job, faults_end_ns: u64) -> Liveness {
@@ -133,25 +133,26 @@ impl World {
             self.vanished.contains(&true) && self.plan.machines[0].shard.pool_blocks < AMPLE_BLOCKS;
         let may_wait_long = may_starve || self.plan.has_black_hole(host);
         let timeout_ns = if may_wait_long { LONG_STALL_TIMEOUT_NS } else { STALL_TIMEOUT_NS };
-        // A relay's only notice of a lost backend can be lost too.
+        // The only segment that notifies a relay of a lost backend can itself be lost.
         let is_cut_off = idle_ns > CUT_OFF_NS && self.is_excused(job);
         if is_cut_off || self.is_lost(self.group_of_job(host, number, job)) {
             Liveness::GiveUp(None)
         } else if idle_ns > timeout_ns && self.overflows_client_queue(host, job) {
             Liveness::GiveUp(Some(
-                "the ends of a forwarded connection overfilled the client's queue",
+                "the endpoints of a forwarded connection overflowed the client's queue",
             ))
         } else if idle_ns > timeout_ns {
             Liveness::Stuck
         } else if self.now_ns > faults_end_ns + MAX_LIFETIME_NS {
-            Liveness::GiveUp(Some("a connection was too slow to wait for"))
+            Liveness::GiveUp(Some("a connection was too slow to finish"))
         } else {
             Liveness::Progressing
         }
     }
 
-    /// Ends without congestion control retransmit whole windows in step, and the same connection loses each time.
-    /// Only the client's own lines count, so a storm of the nodes excuses nothing.
+    /// Returns whether a forwarded connection overflows its client's queue. Endpoints without congestion control
+    /// retransmit whole windows in lockstep, so the same connection loses every time. Only the client's own lines
+    /// count, so a packet storm from the nodes is not excused.
     fn overflows_client_queue(&self, host: usize, job: &Job) -> bool {
         let was_full = |direction| {
             self.network.full_ns((Station::Host(host), direction))
@@ -165,9 +166,6 @@ impl World {
     fn describe_stuck(&self, host: usize, number: usize) -> String {
         let client = &self.hosts[host];
         let ((_, port), job) = (client.local_endpoint(number), client.jobs()[number]);
-        format!(
-            "client {host}: no progress from port {port}: {job:?}\n  {}",
-            client.describe(number)
-        )
+        format!("client {host}: no progress on port {port}: {job:?}\n  {}", client.describe(number))
     }
 }

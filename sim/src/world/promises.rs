@@ -1,4 +1,4 @@
-//! Checks that whichever node dies next, the others hold all that clients have received.
+//! Checks that if any node crashed now, the other nodes could reproduce everything that clients have received.
 
 use engine::addr::Flow;
 use replication::{GateMode, Role, majority_of};
@@ -10,20 +10,19 @@ use crate::host::exchange::RELAY_PORTS;
 
 pub(super) const BACKUP_TRANSITIONS: &str = "transitions on a backup";
 pub(super) const PRIMARY_TRANSITIONS: &str = "transitions on a primary with a backup";
-pub(super) const LONE_PRIMARY_TRANSITIONS: &str = "transitions on a primary alone";
+pub(super) const LONE_PRIMARY_TRANSITIONS: &str = "transitions on a primary without a backup";
 
-/// What was last seen of a node.
+/// The most recently sampled state of a node.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     role: Option<Role>,
-    /// Of each of its shards.
+    /// The digest of each shard.
     digests: Vec<u64>,
     states: States<Flow>,
 }
 
 impl World {
-    /// A node has just made a promise in the name of all that are in sync. If it died now, could
-    /// each of the others keep it?
+    /// Checks that the other in-sync nodes could keep a promise that `sender` has just made, if `sender` crashed now.
     pub(super) fn check_promise(
         &mut self,
         group: usize,
@@ -36,9 +35,9 @@ impl World {
         let others: Vec<usize> =
             (0..self.nodes.len()).filter(|other| self.may_succeed(group, *other, sender)).collect();
         if others.is_empty() {
-            self.coverage.count("promises", "made where no other node holds the state");
+            self.coverage.count("promises", "made while no other node held the state");
         }
-        // The port of a connection to a server is not the relay's.
+        // A backend connection does not use the relay's port, so find that port through the backend's pool.
         let Flow { local, remote } = promise.flow;
         let backend = self.plan.backend_addresses().position(|ip| remote.addr == ip.into());
         let service =
@@ -51,8 +50,8 @@ impl World {
             .try_for_each(|other| self.check_promise_on(group, other, sender, promise))
     }
 
-    /// Every group that suffices for a takeover must include a node that can keep the promise. A dead node counts as
-    /// one, since it may have confirmed.
+    /// Checks that every set of nodes large enough for a takeover includes one that can keep the promise. A dead node
+    /// counts as such a node, since it may have confirmed the log.
     fn check_promise_by_majority(
         &mut self,
         group: usize,
@@ -66,14 +65,14 @@ impl World {
         let (mut lacking, mut result) = (0, Ok(()));
         for other in in_sync {
             if let Err(error) = self.check_promise_on(group, other, sender, promise) {
-                self.coverage.count("promises", "beyond one other node, and held by a majority");
+                self.coverage.count("promises", "missing on a backup under the majority rule");
                 (lacking, result) = (lacking + 1, Err(error));
             }
         }
         if lacking > nodes - majority_of(nodes).min(nodes) { result } else { Ok(()) }
     }
 
-    /// Whether `other` may have to keep what `sender` promises.
+    /// Returns whether `other` may have to keep the promises of `sender`.
     fn may_succeed(&self, group: usize, other: usize, sender: usize) -> bool {
         let process =
             self.nodes[other].process.as_ref().filter(|process| process.holds_state(group));
@@ -86,7 +85,7 @@ impl World {
             .into_iter()
             .flatten()
             .any(|log| log.required && log.incarnation == process.incarnation);
-        // One that joins has what left before its log began to count only when it is counted in.
+        // A joining node is only guaranteed to have the earlier log once it has been added to the in-sync set.
         let joined = process.role(group) != Role::Joining || self.is_in_sync(group, other);
         other != sender && joined && (counts || !self.plan.register.is_binding())
     }
@@ -114,14 +113,14 @@ impl World {
             sender.is_none_or(|process| process.shards_of(group).find_map(keeps).is_none());
         let may_be_closed = matches!(other.role(group), Role::Primary(_));
         if after_takeover.is_none() && (is_closed || may_be_closed) {
-            self.coverage.count("promises", "to a connection that is over");
+            self.coverage.count("promises", "made on a closed connection");
             return Ok(());
         }
         let state = other.takeover_shards(group).find_map(|shard| shard.standing(&promise.flow));
-        Err(format!("if it died now, {promise:?} would be broken: the other has {state:?}"))
+        Err(format!("a crash now would break {promise:?}: the other node has {state:?}"))
     }
 
-    /// Counts how a node and its connections have changed since the last look.
+    /// Counts the role changes and TCP state transitions of a node since the last sample.
     pub(super) fn sample_states(&mut self, group: usize, index: usize) {
         let node = &mut self.nodes[index];
         let Some(process) = node.process.as_ref().filter(|process| !process.trigger.is_dead())
@@ -156,6 +155,6 @@ fn name_of(role: Role) -> &'static str {
         Role::Joining => "joining",
         Role::Backup => "backup",
         Role::Primary(GateMode::Confirmed) => "primary with a backup",
-        Role::Primary(GateMode::Open) => "primary alone",
+        Role::Primary(GateMode::Open) => "primary without a backup",
     }
 }

@@ -1,4 +1,4 @@
-//! The simulator's own record of the faults that it has injected. Nothing that a node reports enters it.
+//! The simulator's own record of the faults that it has injected. It is independent of anything that nodes report.
 
 use std::ops::Range;
 
@@ -8,21 +8,21 @@ use crate::net::{Direction, LineId, Station};
 use crate::plan::Fault;
 use crate::time::MS;
 
-/// A node acts on a silence within this time: the ceiling of the detection timeout, and some heartbeats.
+/// Time within which a node reacts to an unresponsive peer: the maximum detection timeout plus a few heartbeats.
 const REACTION_NS: u64 = 150 * MS;
-/// The longest interval between a node's requests for one neighbor.
+/// Maximum interval between a node's address resolution requests for one neighbor.
 const NEIGHBOR_RETRY_NS: u64 = 500 * MS;
 
-/// What a fault affects.
+/// The effect of an injected fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Impact {
-    /// A line may lose heartbeats. The direction `In` of a link stands for the receiving NIC.
+    /// A line may lose heartbeats. On a replication link, the direction `In` represents the receiving NIC.
     Line(LineId),
-    /// A node receives nothing from one peer on the links.
+    /// `node` receives nothing from `peer` on the replication links.
     Blocked { node: usize, peer: usize },
-    /// A node is frozen, or its clock has leapt by the length of the entry.
+    /// A node is frozen, or its clock has jumped by the duration of the entry.
     Stall { node: usize, stalled: Incarnation },
-    /// A node is dead.
+    /// A node is down.
     Dead { node: usize, dead: Incarnation },
     /// A node runs with the wrong key.
     WrongKey { node: usize },
@@ -30,7 +30,7 @@ pub(super) enum Impact {
     Drain { incarnation: Incarnation },
 }
 
-/// Every injected fault, and when it lasted.
+/// All injected faults, each with its time range.
 #[derive(Debug, Default)]
 pub(super) struct FaultRecord {
     entries: Vec<(Impact, Range<u64>)>,
@@ -41,7 +41,7 @@ impl FaultRecord {
         self.entries.push((impact, time));
     }
 
-    /// Notes a fault of the network or of a node's NICs.
+    /// Records a fault that affects the network or a node's NICs.
     pub fn add_network_fault(&mut self, now_ns: u64, fault: &Fault) {
         let nic = |station| {
             [Direction::In, Direction::Out]
@@ -65,7 +65,7 @@ impl FaultRecord {
         self.entries.extend(impacts.into_iter().map(|impact| (impact, now_ns..now_ns + for_ns)));
     }
 
-    /// Ends the open entries of a node that starts again.
+    /// Closes the open-ended entries of a node that restarts.
     pub fn restart(&mut self, now_ns: u64, index: usize) {
         for (impact, time) in &mut self.entries {
             if matches!(*impact, Impact::Dead { node, .. } | Impact::WrongKey { node } if node == index)
@@ -87,12 +87,12 @@ impl FaultRecord {
         )
     }
 
-    /// Whether a drain command may have been in effect at this time.
+    /// Returns whether a drain command may have been in effect at `at_ns`.
     pub fn is_drained(&self, incarnation: Incarnation, at_ns: u64) -> bool {
         self.has(&before(at_ns), |impact| impact == Impact::Drain { incarnation })
     }
 
-    /// The stalls of an incarnation.
+    /// Returns the stalls of an incarnation.
     pub fn stalls(&self, incarnation: Incarnation) -> impl Iterator<Item = Range<u64>> {
         let is_stall =
             move |impact| matches!(impact, Impact::Stall { stalled, .. } if stalled == incarnation);
@@ -102,11 +102,11 @@ impl FaultRecord {
             .map(|(_, time)| time.clone())
     }
 
-    /// Whether faults explain that `to` had no heartbeat from `from` shortly before `at_ns`.
+    /// Returns whether injected faults explain why `to` received no heartbeat from `from` shortly before `at_ns`.
     pub fn is_silenced(&self, from: usize, to: usize, at_ns: u64, links: usize) -> bool {
         let during = before(at_ns);
         let is_sender_down = |impact| matches!(impact, Impact::Stall { node, .. } | Impact::Dead { node, .. } | Impact::WrongKey { node } if node == from);
-        // A node with the wrong key still sees on the LAN that its peer serves.
+        // A node with the wrong key can still see on the LAN that its peer is serving.
         let is_blocked = |impact| {
             impact == Impact::Blocked { node: to, peer: from }
                 || impact == Impact::WrongKey { node: to }
@@ -127,8 +127,8 @@ impl FaultRecord {
         })
     }
 
-    /// Whether `node` may not have resolved its peer's MAC addresses by `at_ns`, because it has received nothing from
-    /// that peer between its restart and its last request.
+    /// Returns whether `node` may not have resolved its peer's MAC addresses by `at_ns`, because it received nothing
+    /// from that peer between its restart and its last request.
     pub fn is_unresolved(&self, node: usize, peer: usize, at_ns: u64, links: usize) -> bool {
         let is_dead = |impact| matches!(impact, Impact::Dead { node: dead, .. } if dead == node);
         let restarts =
@@ -140,7 +140,7 @@ impl FaultRecord {
         })
     }
 
-    /// Whether a fault affected any path between nodes shortly before `at_ns`.
+    /// Returns whether a fault affected any path between nodes shortly before `at_ns`.
     pub fn is_any_path_impaired(&self, at_ns: u64) -> bool {
         self.has(&before(at_ns), |impact| match impact {
             Impact::Line((station, _)) => {
@@ -150,7 +150,7 @@ impl FaultRecord {
         })
     }
 
-    /// Whether a fault since `from_ns` may have made a node's health checks fail.
+    /// Returns whether a fault since `from_ns` may have caused a node's health checks to fail.
     pub fn has_disturbed_checks(&self, from_ns: u64) -> bool {
         self.has(&(from_ns..u64::MAX), |impact| {
             matches!(impact, Impact::Line((Station::Lan(_), _)) | Impact::Stall { .. })

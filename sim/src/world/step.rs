@@ -1,4 +1,4 @@
-//! One moment of a world: delivers frames, runs nodes and hosts, and passes what they send to the checkers.
+//! One simulation step: delivers frames, runs the nodes and hosts, and passes their output to the checkers.
 
 use replication::{Directive, Epoch, Role};
 
@@ -15,11 +15,11 @@ use crate::node::{Outcome, Process};
 use crate::plan::VMAC;
 use crate::time::MS;
 
-/// For so long after a client's frame nodes keep their timers exactly.
+/// How long the nodes' timers fire exactly on time after a client has sent a frame.
 const AWAKE_NS: u64 = 50 * MS;
-/// Turns of a node in a row at one moment: more is a node that never comes to rest.
+/// The maximum number of node iterations. Exceeding it means that a node never becomes idle.
 const MAX_ITERATIONS: u64 = 20_000_000;
-/// A client does not change.
+/// The sender identity of every client. Clients never restart or fail over, so it is constant.
 const CLIENT: Sender = Sender { epoch: 1, incarnation: 1 };
 
 impl World {
@@ -30,14 +30,13 @@ impl World {
         Ok(())
     }
 
-    /// Everything that happens at this moment; then time goes on to the next one, `limit_ns` at the
-    /// latest.
+    /// Processes everything that is due now, then advances the time to the next event, but not beyond `limit_ns`.
     pub(super) fn step(&mut self, limit_ns: u64) -> CheckResult {
         self.repair();
         let events = self.registers.poll(self.now_ns, self.now_ns >= self.idle_from_ns);
         events.into_iter().try_for_each(|event| self.apply_fence(event))?;
         for group in self.plan.groups() {
-            // A fresh start must not hide that the holders of the former view have died.
+            // Check the group first, so that a fresh start cannot hide that all members of the previous view have died.
             self.check_group(group)?;
             self.record_decided_view(group);
         }
@@ -111,14 +110,14 @@ impl World {
 
     fn deliver_to_node(&mut self, location: Station, index: usize, frame: &Frame) -> &'static str {
         let Some(run) = &self.nodes[index].process else { return "  (dead)" };
-        // A frozen node's cards go on filling their rings.
+        // The NICs of a paused node keep filling their receive rings.
         let nic = match location.on_link() {
             Some((link, _)) => &run.links[link.index()],
             None => &run.lan,
         };
         if !nic.deliver(frame) {
-            self.coverage.count("frames", "no room in a card's ring");
-            return "  (no room)";
+            self.coverage.count("frames", "dropped: NIC receive ring full");
+            return "  (ring full)";
         }
         if matches!(location, Station::Lan(_)) {
             let group = self.plan.group_of(&frame.bytes);
@@ -177,7 +176,7 @@ impl World {
     fn run_node(&mut self, index: usize) -> CheckResult {
         self.iterations += 1;
         if self.iterations > MAX_ITERATIONS {
-            return Err(format!("node {index} never comes to rest"));
+            return Err(format!("node {index} never becomes idle"));
         }
         let fuse = self.nodes[index].process.as_ref().map(|run| &run.trigger);
         fuse.inspect(|fuse| {
@@ -229,26 +228,27 @@ impl World {
         Ok(())
     }
 
-    /// Grows whenever a group may kick its connections: also when another node passes frames on to it.
+    /// Returns a value that increases whenever a group may kick its connections, including when a different node starts
+    /// dispatching frames to it.
     fn epoch_of(&self, index: usize, run: &Process, group: usize) -> u64 {
         let moves = if self.plan.dispatches() { self.nodes[index].dispatcher.1 } else { 0 };
         run.directive(group).epoch.0 << 32 | moves
     }
 
-    /// Counts the changes of the first group's primary, as a node sees them.
+    /// Counts how often the first group's primary changes, from the perspective of node `index`.
     fn note_dispatcher(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         let primary = node.process.as_ref().and_then(|run| run.view(0).primary);
         node.dispatcher = (primary, node.dispatcher.1 + u64::from(primary != node.dispatcher.0));
     }
 
-    /// A frame leaves a node for the LAN.
+    /// Validates a frame that node `index` sends on the LAN.
     fn check_sent(&mut self, index: usize, at_ns: u64, frame: &[u8]) -> CheckResult {
         let Some(run) = &self.nodes[index].process else { return Ok(()) };
         let layout = self.plan.machines[index].layout();
         let owner = (0..layout.groups).position(|group| frame[6..12] == layout.vmac(VMAC, group).0);
         if owner.is_some_and(|group| !matches!(run.role(group), Role::Primary(_))) {
-            return Err("it sends from the VMAC of a group that it does not serve".into());
+            return Err("sent a frame from the VMAC of a group that it does not serve".into());
         }
         if self.plan.is_dispatched(frame) {
             self.coverage.count("service", "segment passed on to the node of its group");
@@ -258,7 +258,7 @@ impl World {
         if self.is_lost(group) {
             return Ok(());
         }
-        // Health checks belong to the node, and stop only if all its groups are silent.
+        // Health checks are per node, so they stop only if all of the node's groups are silent.
         let silent = self.plan.groups().all(|group| run.directive(group).silent);
         let directive = Directive {
             epoch: Epoch(self.epoch_of(index, run, group)),

@@ -1,4 +1,4 @@
-//! The end of a world: nothing is left of it, and replicas are equal.
+//! The final checks of a world: all resources have been freed, and the replicas are identical.
 
 use worker::query::Summary;
 
@@ -7,18 +7,19 @@ use crate::host::Host;
 use crate::node::{self, Process};
 use crate::time::{MS, S};
 
-/// After this no connection is left: lifetimes, FIN-WAIT-2, keepalives, and all timeouts of a segment that nobody
-/// acknowledges.
+/// The time after which no connection may remain. It covers connection lifetimes, FIN-WAIT-2, keepalives, and all
+/// retransmission timeouts of an unacknowledged segment.
 const CLOSE_TIMEOUT_NS: u64 = 2000 * S;
-/// Once the last connection has ended, frames, log and timers must be gone within this time.
+/// The time after the last connection has closed within which all frames, log records and timers must be freed.
 const FREE_TIMEOUT_NS: u64 = 130 * S;
-/// The first pause between two inspections.
+/// The initial interval between inspections.
 const INSPECT_INTERVAL_NS: u64 = 500 * MS;
-/// Confirmed segments of connections, at least, of which one tells of another configuration.
+/// The number of replicated segments after which a backup must have detected a configuration mismatch.
 const MIN_SEGMENTS_TO_DIVERGE: u32 = 100;
 
 impl World {
-    /// Everything is done: nothing of it may be left, and replicas must be equal.
+    /// Runs the world after all work is done, until all resources are freed and the replicas are identical. Fails if
+    /// that takes too long.
     pub(super) fn sweep(&mut self) -> CheckResult {
         let (begin_ns, mut connected_ns) = (self.now_ns, self.now_ns);
         let mut pause_ns = INSPECT_INTERVAL_NS;
@@ -32,7 +33,7 @@ impl World {
             if self.has_connections() {
                 connected_ns = self.now_ns;
             }
-            // The ends of a forwarded connection may still repair one segment at a time.
+            // The endpoints of a forwarded connection may still be recovering one segment at a time.
             let end_ns = (begin_ns.max(self.progress.latest_ns()) + CLOSE_TIMEOUT_NS)
                 .min(connected_ns + FREE_TIMEOUT_NS);
             let difference =
@@ -48,12 +49,12 @@ impl World {
                 Some(problem) if self.now_ns > end_ns => return Err(problem),
                 Some(_) => {}
             }
-            // Only timers are left, and each look takes many loops.
+            // Back off, because only timers remain and each inspection takes many iterations.
             pause_ns += pause_ns / 16;
         }
     }
 
-    /// Asks the nodes that hold the state how they fare.
+    /// Queries the summaries of all nodes that hold state.
     pub(super) fn collect_summaries(&mut self) -> Result<Vec<(usize, Vec<Summary>)>, String> {
         let mut node_summaries = Vec::new();
         for index in 0..self.nodes.len() {
@@ -70,7 +71,7 @@ impl World {
         Ok(node_summaries)
     }
 
-    /// Whether a node or a client with our TCP still has a connection.
+    /// Returns whether any node, or any client that uses Holdfast's TCP, still has a connection.
     fn has_connections(&self) -> bool {
         let mut shards = self
             .checked_groups()
@@ -84,11 +85,11 @@ impl World {
             || hosts.any(|(host, _)| !host.states().is_empty())
     }
 
-    /// What a node still holds of the groups that are checked.
+    /// Describes a resource that a node still holds for the checked groups, if any.
     fn node_leftover(&self, run: &Process, summaries: &[Summary]) -> Option<String> {
         let group_leftover = |group: usize| {
             let log = run.pending_log_bytes(group);
-            let log = (log > 0).then(|| format!("{log} bytes of log that it has not applied"));
+            let log = (log > 0).then(|| format!("{log} bytes of unapplied log"));
             let mut summaries =
                 summaries.iter().filter(|summary| usize::from(summary.group) == group);
             summaries
@@ -96,37 +97,39 @@ impl World {
                 .or(log)
                 .or_else(|| run.shards_of(group).find_map(node::leftover))
         };
-        // Heartbeats and health checks wait for neighbors that are dead.
+        // Heartbeats and health checks stay queued for neighbors that are dead.
         let checked =
             if self.plan.has_health_checks() { self.backends.count_dead(self.now_ns) } else { 0 };
         let dead = self.nodes.len() - self.processes().count() + checked;
-        // Each backend gets an ARP request once a second. Two seconds of the replies are buffered at most.
+        // Each backend gets one ARP request per second, and at most two seconds of replies are buffered.
         let replies = if self.plan.floods() { 3 * self.plan.backends.len() } else { 0 };
-        // Frames do not show their group, and a lost one may keep some.
+        // Frames cannot be attributed to a group and a lost group may hold some, so check them only if no group was
+        // lost.
         let has_all_groups = self.checked_groups().eq(self.plan.groups());
         let frames = || run.leaked_frames(dead, replies).filter(|_| has_all_groups);
         self.checked_groups().find_map(group_leftover).or_else(frames)
     }
 
-    /// What is left on any machine, of nodes or of clients.
+    /// Describes a resource that any node or client still holds, if any.
     fn leftover(&self, node_summaries: &[(usize, Vec<Summary>)]) -> Option<String> {
         for (index, run) in self.processes() {
             let summaries = node_summaries.iter().find(|(node, _)| *node == index);
             if let Some(left) = self.node_leftover(run, summaries.map_or(&[], |(_, list)| list)) {
-                return Some(format!("node {index} still holds something: {left}"));
+                return Some(format!("node {index} leaked resources: {left}"));
             }
         }
         let is_finished = |host: &Host| host.jobs().iter().all(|job| job.result.is_some());
         let finished = self.hosts.iter().enumerate();
         let finished = finished.filter(|(index, host)| !self.vanished[*index] && is_finished(host));
         finished.map(|(index, host)| (index, host.leftover())).find_map(|(index, left)| {
-            left.map(|left| format!("client {index} still holds something: {left}"))
+            left.map(|left| format!("client {index} leaked resources: {left}"))
         })
     }
 
-    /// What keeps a group from being at rest: on all its copies, equal, and at home.
+    /// Describes why a group has not settled, if it has not. A settled group has all its copies in sync and identical,
+    /// and is served by its home node.
     fn unsettled_reason(&self, group: usize) -> Option<String> {
-        // Of all that would be in a snapshot.
+        // The full digest covers all the state that a snapshot would contain.
         let digests = |run: &Process| {
             let mut digests: Vec<_> =
                 run.shards_of(group).map(|shard| (shard.index(), shard.full_digest())).collect();
@@ -136,35 +139,35 @@ impl World {
         let runs = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let all: Vec<_> = runs.filter(|run| run.holds_state(group)).map(digests).collect();
         if self.plan.diverges.is_none() && all.windows(2).any(|two| two[0] != two[1]) {
-            return Some("the replicas differ at rest".to_owned());
+            return Some("the replicas differ after all activity has stopped".to_owned());
         }
         let copies = self.plan.machines[0].member.copies.map_or(usize::MAX, usize::from);
         let in_sync = self.processes().filter(|(node, _)| self.is_in_sync(group, *node)).count();
         if self.plan.diverges.is_none() && in_sync < copies.min(self.processes().count()) {
-            return Some(format!("a node does not rejoin group {group}"));
+            return Some(format!("a node did not rejoin group {group}"));
         }
         let has_home = self.plan.groups().len() > 1 && self.plan.diverges.is_none();
         let home = self.nodes[group].process.as_ref().filter(|_| has_home);
         home.filter(|run| run.holds_state(group) && !run.serves(group))
-            .map(|_| format!("group {group} does not come home"))
+            .map(|_| format!("group {group} did not return to its home node"))
     }
 
     pub(super) fn note_summaries(&mut self, node_summaries: &[(usize, Vec<Summary>)]) {
         for summary in node_summaries.iter().flat_map(|(_, summaries)| summaries) {
             for (name, count) in summary.counters.iter() {
-                self.coverage.add("workers count", name, count);
+                self.coverage.add("worker counters", name, count);
             }
             for shard in &summary.shards {
                 for (name, count) in shard.counters.iter() {
-                    self.coverage.add("shards count", name, count);
+                    self.coverage.add("shard counters", name, count);
                 }
             }
         }
     }
 
-    /// A backup with another configuration must have noticed, if it had enough to see: a digest
-    /// tells of the batch before, and of the connections that are there. One that was given
-    /// connections has those of the primary.
+    /// Checks that a backup with a different configuration has detected the divergence, provided that it applied enough
+    /// segments. A digest reflects only the preceding batch and the open connections. A backup that received a state
+    /// transfer is exempt, because it has the primary's connections.
     pub(super) fn check_divergence_detected(
         &self,
         node_summaries: &[(usize, Vec<Summary>)],
@@ -180,15 +183,15 @@ impl World {
         {
             return Ok(());
         }
-        Err(format!("the backup has another {setting} and nobody noticed"))
+        Err(format!("the backup's {setting} differs, but no divergence was detected"))
     }
 }
 
-/// What a node's workers still hold although everything is over.
+/// Describes the gated packets or unconfirmed log that a worker still holds, if any.
 fn unsent(summary: &Summary) -> Option<String> {
     match (summary.gate_len, summary.unconfirmed_since_us) {
         (0, None) => None,
-        (0, Some(_)) => Some("log that is not confirmed".to_owned()),
-        (packets, _) => Some(format!("{packets} packets in its gate")),
+        (0, Some(_)) => Some("unconfirmed log records".to_owned()),
+        (packets, _) => Some(format!("{packets} packets in the gate")),
     }
 }

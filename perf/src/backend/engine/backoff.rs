@@ -1,23 +1,23 @@
-//! What the poll loop does when there is nothing to do.
+//! Idle backoff for the poll loop.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use hw_profiles::{Idle, IdleStrategy};
 
-/// How much a sleep may overrun.
+/// Timer slack: the maximum time by which a sleep may overrun.
 const TIMER_SLACK_NS: u64 = 1000;
-/// The cost of waking up. The loop does not sleep if a deadline is closer.
+/// Wakeup latency. The loop does not sleep if it could not wake up before the next deadline.
 const WAKE_UP_NS: u64 = 50_000;
 
-/// Yields the core according to the hardware profile, but never past a deadline.
+/// Spins, yields or sleeps as configured in the hardware profile, but never sleeps past a deadline.
 #[derive(Debug, Clone)]
 pub(super) struct IdleBackoff {
     idle: Idle,
     empty_polls: u32,
 }
 
-/// What to do now.
+/// The action to take after an empty poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum IdleAction {
     Spin,
@@ -27,18 +27,18 @@ enum IdleAction {
 
 impl IdleBackoff {
     pub fn new(idle: Idle) -> IdleBackoff {
-        // Without it sleeps are 50 µs longer; nothing breaks.
+        // A failure is harmless: sleeps just take 50 µs longer.
         let _slack = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
         IdleBackoff { idle, empty_polls: 0 }
     }
 
-    /// Something happened.
+    /// Resets the backoff after a poll that found work.
     #[inline]
     pub fn reset(&mut self) {
         self.empty_polls = 0;
     }
 
-    /// Nothing happened, and for `left_ns` nothing is due.
+    /// Backs off after an empty poll. `left_ns` is the time until the next deadline.
     #[inline]
     pub fn wait(&mut self, left_ns: u64) {
         match self.choose(left_ns) {

@@ -1,31 +1,31 @@
-//! Maps the load's connection numbers to the shard's, and back.
+//! Maps between the workload's connection indices and the shard's connection IDs.
 
 use engine::shard::ConnectionId;
 
 use super::local_endpoints::LocalEndpoints;
 use crate::load::transport::Index;
 
-/// No connection.
+/// Sentinel for an unused index or ID.
 const UNUSED: u32 = u32::MAX;
 
-/// A connection of the load.
+/// Per-connection state of the generator.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
-    /// Its number in the shard; `UNUSED` if there is none.
+    /// The shard's connection ID, or `UNUSED` if the entry is free.
     id: u32,
-    /// Its local end.
+    /// Number of the connection's local endpoint.
     endpoint: u32,
-    /// The last write was cut short.
+    /// Whether the last write was partial.
     pub blocked: bool,
 }
 
-/// Connections by the load's number and by the shard's.
+/// Connections, looked up by workload index or by shard connection ID.
 #[derive(Debug)]
 pub(super) struct ConnectionMap {
     entries: Vec<Entry>,
     indices: Vec<Index>,
     pub endpoints: LocalEndpoints,
-    /// Ended connections. The next poll reports them, after the load has read their last bytes.
+    /// Closed connections. The next poll reports them, after the workload has read their remaining data.
     pub closed: Vec<Index>,
 }
 
@@ -34,29 +34,32 @@ impl ConnectionMap {
         ConnectionMap { entries: Vec::new(), indices: Vec::new(), endpoints, closed: Vec::new() }
     }
 
-    /// Notes a new connection.
+    /// Registers a new connection.
     pub fn insert(&mut self, index: Index, id: ConnectionId, endpoint: u32) {
         grow_to_fit(&mut self.entries, index, Entry { id: UNUSED, endpoint: 0, blocked: false });
         grow_to_fit(&mut self.indices, id.0, UNUSED);
-        debug_assert_eq!(self.entries[index as usize].id, UNUSED, "the index is in use");
+        debug_assert_eq!(
+            self.entries[index as usize].id, UNUSED,
+            "connection index is already in use"
+        );
         self.entries[index as usize] = Entry { id: id.0, endpoint, blocked: false };
         self.indices[id.0 as usize] = index;
     }
 
-    /// The load's number for a connection of the shard, if the load still uses it.
+    /// Returns the workload index for a connection ID, if the workload still uses the connection.
     #[inline]
     pub fn index(&self, id: ConnectionId) -> Option<Index> {
         self.indices.get(id.0 as usize).copied().filter(|index| *index != UNUSED)
     }
 
-    /// The shard's number and the entry for a connection of the load.
+    /// Returns the connection ID and the entry for a workload index.
     #[inline]
     pub fn entry(&mut self, index: Index) -> Option<(ConnectionId, &mut Entry)> {
         let entry = self.entries.get_mut(index as usize)?;
         (entry.id != UNUSED).then_some((ConnectionId(entry.id), entry))
     }
 
-    /// The load is done with a connection.
+    /// Removes a connection and releases its local endpoint.
     pub fn remove(&mut self, index: Index) {
         let Some((id, entry)) = self.entry(index) else { return };
         entry.id = UNUSED;
@@ -66,7 +69,7 @@ impl ConnectionMap {
     }
 }
 
-/// Makes `list` long enough to have `at`.
+/// Grows `list` so that `at` is a valid index.
 fn grow_to_fit<T: Clone>(list: &mut Vec<T>, at: u32, filler: T) {
     if list.len() <= at as usize {
         list.resize(at as usize + 1, filler);
@@ -91,6 +94,6 @@ mod tests {
         assert!(connections.index(ConnectionId(3)).is_none() && connections.entry(7).is_none());
         connections.endpoints.allocate().unwrap();
         assert_eq!(connections.endpoints.allocate().unwrap().0, endpoint);
-        assert!(connections.endpoints.allocate().is_none(), "it was given back once");
+        assert!(connections.endpoints.allocate().is_none(), "endpoint must be released only once");
     }
 }

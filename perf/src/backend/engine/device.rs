@@ -1,4 +1,4 @@
-//! Opens the device that the command line names, and reports its error counters.
+//! Opens the device given on the command line and reports its error counters.
 
 use crate::nic;
 use anyhow::Context;
@@ -9,26 +9,26 @@ use worker::DpdkNic;
 use super::backoff::IdleBackoff;
 use crate::cli::load::BackendArgs;
 
-/// An open card and its description.
+/// An open NIC and its description.
 pub(super) struct OpenedDevice {
     pub nic: DpdkNic,
     pub backoff: IdleBackoff,
-    /// The profile's name.
+    /// Name of the hardware profile.
     pub name: String,
-    /// For messages.
+    /// Description of the device for use in messages.
     pub description: String,
     pub device: Device,
 }
 
-/// The device itself.
+/// The DPDK port, retained to read its error counters.
 pub(super) struct Device(Port);
 
-/// Starts EAL in this thread, pins the thread and opens the device.
+/// Initializes the EAL on the calling thread, pins the thread, and opens the device.
 pub(super) fn open(args: &BackendArgs) -> anyhow::Result<OpenedDevice> {
-    let name = args.profile.as_deref().context("--profile is missing")?;
+    let name = args.profile.as_deref().context("missing required option --profile")?;
     let prefix = format!("holdfast-perf-{}", std::process::id());
     let request = nic::Request {
-        device: args.device.as_deref().context("--device is missing")?,
+        device: args.device.as_deref().context("missing required option --device")?,
         profile: name,
         profile_file: args.profile_file.as_deref(),
         mtu: args.mtu,
@@ -48,14 +48,14 @@ pub(super) fn open(args: &BackendArgs) -> anyhow::Result<OpenedDevice> {
 }
 
 impl Device {
-    /// The device's error counters, as remarks.
+    /// Returns a warning for each nonzero error counter of the device.
     pub fn warnings(&self) -> Vec<String> {
         let Ok(stats) = self.0.stats() else { return Vec::new() };
         let counts = [
-            (stats.rx_missed, "frames were missed by the device: its receive queue was full"),
-            (stats.rx_no_mbuf, "frames were missed for want of a free mbuf (`mempool.mbufs`)"),
-            (stats.rx_errors, "frames came in with an error, says the device"),
-            (stats.tx_errors, "frames could not be sent, says the device"),
+            (stats.rx_missed, "frames dropped by the device: receive queue full"),
+            (stats.rx_no_mbuf, "frames dropped by the device: no free mbuf (see `mempool.mbufs`)"),
+            (stats.rx_errors, "receive errors reported by the device"),
+            (stats.tx_errors, "transmit errors reported by the device"),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);
         counts.map(|(count, description)| format!("{count} {description}")).collect()

@@ -1,4 +1,4 @@
-//! The poll loop, and the transport on it.
+//! The poll loop and its `Transport` implementation.
 
 use std::fmt;
 use std::time::{Duration, Instant as Moment};
@@ -22,16 +22,16 @@ use super::neighbor::{Neighbor, NeighborMessage};
 use super::wire::Wire;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
 
-/// Local ends tried for one connection: those in TIME-WAIT are passed over.
+/// Maximum number of local endpoints to try per connection. Endpoints in TIME-WAIT are skipped.
 const MAX_ENDPOINT_ATTEMPTS: usize = 16;
-/// Interval between two ARP requests or neighbour solicitations.
+/// Retry interval for ARP requests and neighbor solicitations.
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(50);
-/// The least room in the send buffer that is worth a write.
+/// Minimum free space in the send buffer, in bytes, that justifies a partial pattern write.
 const MIN_PATTERN_WRITE: u64 = 64 * 1024;
-/// Shard time at the start. It leaves room for timestamps in the past.
+/// Initial shard time. It is nonzero so that timestamps in the past can be represented.
 const ORIGIN_US: u64 = 1_000_000;
 
-/// Drives connections to one target over one card.
+/// Drives connections to one target through one NIC.
 pub struct Generator<N: Nic> {
     wire: Wire<N>,
     shard: Shard,
@@ -43,11 +43,11 @@ pub struct Generator<N: Nic> {
     now_ns: u64,
     name: String,
     dropped: Dropped,
-    /// Supplies the device's remarks at the end.
+    /// Callback that returns the device's warnings at the end of the run.
     device_warnings: Box<dyn Fn() -> Vec<String>>,
 }
 
-/// Received frames that were dropped.
+/// Counts of received frames that were dropped.
 #[derive(Debug, Default)]
 struct Dropped {
     malformed: u64,
@@ -79,12 +79,12 @@ impl<N: Nic> Generator<N> {
         }
     }
 
-    /// Adds the device's remarks to those of the transport.
+    /// Sets the callback whose device warnings are appended to the transport's own.
     pub(super) fn set_device_warnings(&mut self, warnings: impl Fn() -> Vec<String> + 'static) {
         self.device_warnings = Box::new(warnings);
     }
 
-    /// Resolves the next hop. Returns false if it does not answer in time.
+    /// Resolves the MAC address of the next hop. Returns false on timeout.
     pub(super) fn resolve_next_hop(&mut self, timeout: Duration) -> bool {
         let start = Moment::now();
         let mut last_request = None;
@@ -92,7 +92,7 @@ impl<N: Nic> Generator<N> {
             if start.elapsed() >= timeout {
                 return false;
             }
-            // While the link is down the last request is still queued, and one is enough.
+            // While the link is down, the previous request is still queued, so do not add another.
             let due = last_request.is_none_or(|at: Moment| at.elapsed() >= RESOLVE_INTERVAL);
             if due && self.wire.is_empty() {
                 let mac = self.wire.nic.mac();
@@ -116,17 +116,17 @@ impl<N: Nic> Generator<N> {
         self.now_ns = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
     }
 
-    /// Moves packets from the shard to the card.
+    /// Flushes packets from the shard to the NIC.
     #[inline]
     fn send(&mut self) {
-        // While the card is busy the data stays in the shard, so we drop nothing.
+        // While the NIC is busy, leave the data in the shard so that nothing is dropped.
         if self.wire.is_empty() {
             self.shard.flush(&mut self.wire);
         }
         self.wire.transmit();
     }
 
-    /// Takes one burst in. True if anything came or was due.
+    /// Receives and processes one burst. Returns true if a frame arrived or a timer expired.
     #[inline]
     fn receive(&mut self, notices: &mut Vec<Notice>) -> bool {
         let mut frames: ArrayVec<N::Frame, BURST> = ArrayVec::new();
@@ -150,7 +150,7 @@ impl<N: Nic> Generator<N> {
         true
     }
 
-    /// A segment for us.
+    /// Returns the frame's TCP segment if it was sent by the target to one of our addresses.
     #[inline]
     fn parse_segment<'f>(&self, frame: &'f N::Frame) -> Option<Segment<'f>> {
         let (header, packet) = ethernet::Header::parse(frame.bytes()).ok()?;
@@ -163,12 +163,12 @@ impl<N: Nic> Generator<N> {
             return None;
         }
         let segment = Segment::parse(packet, checks).ok()?;
-        // Segments of an earlier run also go to the shard, which resets their connections.
+        // Segments left over from an earlier run also go to the shard, which resets their connections.
         let ours = self.neighbor.is_ours(segment.flow.local.addr);
         (ours && segment.flow.remote.addr == self.target.addr).then_some(segment)
     }
 
-    /// Handles a frame that is not a segment for us.
+    /// Handles a frame that `parse_segment` rejected: ARP, NDP, malformed or unrelated traffic.
     #[cold]
     fn handle_other_frame(&mut self, frame: &[u8]) {
         let Ok((header, packet)) = ethernet::Header::parse(frame) else {
@@ -189,7 +189,7 @@ impl<N: Nic> Generator<N> {
         match response {
             Ok(Some(message)) => self.wire.send_neighbor_message(&message),
             Ok(None) => {}
-            // The packet is valid, but not for us.
+            // The packet is valid but not addressed to us.
             Err(Malformed::Protocol) => self.dropped.foreign += 1,
             Err(_) => self.dropped.malformed += 1,
         }
@@ -207,10 +207,10 @@ impl<N: Nic> Generator<N> {
         Ok(self.neighbor.receive_ndp(from, &message, self.wire.nic.mac()))
     }
 
-    /// Reports a connection's events to the load.
+    /// Reports a connection's events to the workload.
     #[inline]
     fn notify(&mut self, ready: Ready, notices: &mut Vec<Notice>) {
-        // The load gets no events for connections that it has aborted.
+        // The workload receives no events for connections that it has aborted.
         let Some(index) = self.connections.index(ready.id) else { return };
         let Some((_, entry)) = self.connections.entry(index) else { return };
         let mut events = Events::NONE;
@@ -244,7 +244,7 @@ impl<N: Nic> Generator<N> {
         }
     }
 
-    /// Reports the end of connections whose last bytes an earlier poll reported.
+    /// Reports the close of connections whose final data was reported by the previous poll.
     fn notify_closed(&mut self, notices: &mut Vec<Notice>) {
         while let Some(index) = self.connections.closed.pop() {
             self.connections.remove(index);
@@ -344,12 +344,15 @@ impl<N: Nic> Transport for Generator<N> {
     fn warnings(&self) -> Vec<String> {
         let counters = self.shard.counters();
         let counts = [
-            (self.wire.lost, "packets could not be sent: no free frame (raise `mempool.mbufs`)"),
-            (self.dropped.malformed, "frames came in that are malformed or have a wrong checksum"),
-            (self.dropped.foreign, "frames came in that are for somebody else"),
-            (counters.retransmissions, "segments had to be sent again"),
-            (counters.pool_exhausted, "segments were dropped for want of buffers"),
-            (counters.scoreboard_exhausted, "times there was no room to note a sent segment"),
+            (self.wire.lost, "packets not sent: no free mbuf (increase `mempool.mbufs`)"),
+            (self.dropped.malformed, "received frames were malformed or had a bad checksum"),
+            (self.dropped.foreign, "received frames were not addressed to the generator"),
+            (counters.retransmissions, "segments retransmitted"),
+            (counters.pool_exhausted, "segments dropped: buffer pool exhausted"),
+            (
+                counters.scoreboard_exhausted,
+                "scoreboard allocations failed: no space to track a sent segment",
+            ),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);
         let mut warnings: Vec<String> =
@@ -365,7 +368,7 @@ impl<N: Nic> fmt::Debug for Generator<N> {
     }
 }
 
-/// A connection of the generator.
+/// A handle to one of the generator's connections.
 #[derive(Debug)]
 pub struct EngineStream<'a> {
     stream: engine::shard::Stream<'a>,

@@ -1,4 +1,4 @@
-//! Local addresses and ports for connections.
+//! Allocator for the local endpoints (address and port) of outgoing connections.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -7,39 +7,39 @@ use engine::addr::Endpoint;
 
 use crate::cli::ranges::{AddressRange, PortRange};
 
-/// Hands out pairs of address and port, each to one user at a time. Those never used come first,
-/// then those free for longest.
+/// Allocates address and port pairs, each to one connection at a time. Pairs that were never used come first, followed
+/// by the least recently released.
 #[derive(Debug)]
 pub struct LocalEndpoints {
     addresses: AddressRange,
     ports: PortRange,
     total: u32,
-    /// Which of them is the first to be handed out.
+    /// Offset of the first pair to allocate.
     start: u32,
     fresh: u32,
     free: VecDeque<u32>,
 }
 
 impl LocalEndpoints {
-    /// At most 2^32 - 1 pairs are used.
+    /// Creates an allocator that uses at most 2^32 - 1 pairs.
     pub fn new(addresses: AddressRange, ports: PortRange) -> LocalEndpoints {
         let total = addresses.count().saturating_mul(ports.count());
         let total = u32::try_from(total).unwrap_or(u32::MAX);
         LocalEndpoints { addresses, ports, total, start: 0, fresh: 0, free: VecDeque::new() }
     }
 
-    /// Starts at a random pair. Otherwise a run would collide with the connections of an aborted
-    /// one, and lose a second for each.
+    /// Starts allocating at a random pair. Otherwise, a run would collide with connections left over from an aborted
+    /// run, and each collision would cost one second.
     pub fn starting_at(self, random: u32) -> LocalEndpoints {
         LocalEndpoints { start: random % self.total, ..self }
     }
 
-    /// How many pairs there are.
+    /// Returns the total number of pairs.
     pub fn total(&self) -> u32 {
         self.total
     }
 
-    /// A pair and its number; nothing when all are in use.
+    /// Allocates a pair and returns it with its number, or `None` if all pairs are in use.
     pub fn allocate(&mut self) -> Option<(u32, Endpoint)> {
         let number = if self.fresh < self.total {
             self.fresh += 1;
@@ -50,18 +50,18 @@ impl LocalEndpoints {
         Some((number, self.at(number)))
     }
 
-    /// Frees a pair.
+    /// Releases a pair for reuse.
     pub fn release(&mut self, number: u32) {
         self.free.push_back(number);
     }
 
-    /// Consecutive numbers have different addresses, so all addresses are used evenly.
+    /// Returns the pair for a number. Consecutive numbers map to different addresses to spread the load evenly.
     fn at(&self, number: u32) -> Endpoint {
         let addresses = u32::try_from(self.addresses.count()).unwrap_or(u32::MAX);
         let index = (u64::from(number) + u64::from(self.start)) % u64::from(self.total);
-        let number = u32::try_from(index).expect("it is below the total");
+        let number = u32::try_from(index).expect("index is less than the total");
         let port = u32::from(self.ports.first) + number / addresses;
-        let port = u16::try_from(port).expect("numbers end with the last port");
+        let port = u16::try_from(port).expect("port is within the port range");
         Endpoint::new(self.addresses.at(number % addresses), port)
     }
 }

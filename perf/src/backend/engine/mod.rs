@@ -1,8 +1,8 @@
-//! Connections over DPDK and this project's own TCP: one shard in the client's role and a poll loop
-//! on one core, made to load a node to its limits.
+//! The transport that uses Holdfast's TCP over DPDK. One shard acts as the client in a poll loop on one core, which is
+//! designed to saturate a node.
 //!
-//! On the packet path there is no heap, no lock and no system call but the clock's. Start with
-//! [`start`], then `generator`, which is the poll loop.
+//! The packet path does not allocate, lock, or make system calls except to read the clock. Start reading at [`start`],
+//! then at `generator`, which contains the poll loop.
 
 mod backoff;
 mod connection_map;
@@ -34,19 +34,19 @@ use generator::Generator;
 pub use local_endpoints::LocalEndpoints;
 use neighbor::Neighbor;
 
-/// The transport of a real device.
+/// The transport over a DPDK device.
 pub type Engine = Generator<DpdkNic>;
 
 /// Timeout for resolving the target or its gateway. A device's link may need a moment to come up.
 const HOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Connections beyond those of the load: in TIME-WAIT, or about to go.
+/// Extra capacity for connections that are closing or in TIME-WAIT.
 const SPARE_CONNECTIONS: u32 = 4096;
-/// A local port is reused after twice this time. Segments do not live long on a test network.
+/// The maximum segment lifetime, which is short on a test network. A local port is reused after twice this time.
 const MSL_US: u64 = 1000;
-/// Bytes of a connection's send and receive buffer.
+/// The size of each connection's send buffer and receive buffer, in bytes.
 const BUFFER_BYTES: u32 = 1 << 20;
 
-/// ARP or neighbour discovery got no answer: the target is down or absent.
+/// The error returned if ARP or neighbor discovery times out because the target is down or absent.
 #[derive(Debug)]
 pub struct Unreachable {
     hop: IpAddr,
@@ -58,24 +58,24 @@ impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Unreachable { hop, target, device } = self;
         let subject = if hop == target { "the target" } else { "the gateway" };
-        let query = if hop.is_ipv4() { "ARP" } else { "a neighbour solicitation" };
+        let query = if hop.is_ipv4() { "ARP" } else { "a neighbor solicitation" };
         let seconds = HOP_TIMEOUT.as_secs();
         write!(
             f,
-            "{subject} {hop} did not answer {query} within {seconds} s on {device}: is it up, and "
+            "{subject} {hop} did not respond to {query} within {seconds} s on {device}; check that it is "
         )?;
-        f.write_str("on the other end of this device? Is it the primary?")
+        f.write_str("up and connected to this device, and that the target is the primary")
     }
 }
 
 impl std::error::Error for Unreachable {}
 
-/// Opens the device and finds the target, for a load of so many connections at a time. The calling
-/// thread must be the one that polls.
+/// Opens the device and resolves the next hop to `target`, for a load of up to `connections` concurrent connections.
+/// Must be called on the thread that will poll.
 ///
 /// # Errors
-/// The arguments are wrong, the machine lacks a resource, or the target is [`Unreachable`] (see
-/// [`anyhow::Error::downcast_ref`]).
+/// Returns an error if the arguments are invalid, the machine lacks a required resource, or the target is
+/// [`Unreachable`] (see [`anyhow::Error::downcast_ref`]).
 pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow::Result<Engine> {
     let plan = Plan::new(args, target, connections)?;
     let opened = device::open(args)?;
@@ -88,7 +88,7 @@ pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow
     Ok(engine)
 }
 
-/// What is decided before a device is opened.
+/// The settings that are computed before the device is opened.
 struct Plan {
     config: Config,
     endpoints: LocalEndpoints,
@@ -99,15 +99,15 @@ struct Plan {
 
 impl Plan {
     fn new(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow::Result<Plan> {
-        let network = args.address.context("--address is missing")?;
+        let network = args.address.context("missing --address")?;
         let sources = args.sources.unwrap_or_else(|| AddressRange::single(network.address));
         let [a, b, c, d, ..] = random_key();
         let endpoints =
             LocalEndpoints::new(sources, args.ports).starting_at(u32::from_le_bytes([a, b, c, d]));
         ensure!(
             connections <= endpoints.total(),
-            "{connections} connections are wanted, which is more than local addresses and ports \
-             allow ({endpoints}): widen --sources or --ports"
+            "cannot open {connections} connections: not enough local addresses and ports ({endpoints}); widen --sources or \
+             --ports"
         );
         let neighbor = Neighbor::new(network, sources, args.gateway, target.ip())?;
         let config = config(connections, args);
@@ -123,10 +123,10 @@ impl Plan {
     }
 }
 
-/// One service for all connections, with buffers for a fast stream and memory for what is likely to
-/// be under way at a time.
+/// Returns a configuration with one service for all connections, buffers large enough for a fast stream, and memory for
+/// the expected amount of data in flight.
 fn config(connections: u32, args: &BackendArgs) -> Config {
-    // Each connection comes back through the relay.
+    // With an echo port, the relay connects back to this shard, which doubles the number of connections.
     let connections = connections.saturating_mul(if args.echo_port.is_some() { 2 } else { 1 });
     let mut service = ServiceConfig::new("load", 1, ServiceKind::External);
     service.send_buffer_bytes = BUFFER_BYTES;
@@ -144,8 +144,8 @@ fn config(connections: u32, args: &BackendArgs) -> Config {
     }
 }
 
-/// The standard library's source of randomness is meant for hash maps, and good enough to tell runs
-/// apart.
+/// Returns a random key. The standard library's hash map seed is not meant for this, but is good enough to distinguish
+/// runs.
 fn random_key() -> [u8; 16] {
     use std::hash::{BuildHasher, RandomState};
     let half = || RandomState::new().hash_one(0_u8).to_le_bytes();

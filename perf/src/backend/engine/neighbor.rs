@@ -1,4 +1,4 @@
-//! ARP (RFC 826) and neighbour discovery (RFC 4861): resolves the next hop, and answers for our
+//! ARP (RFC 826) and neighbor discovery (RFC 4861). Resolves the next hop and replies to requests for the local
 //! addresses.
 
 use std::net::IpAddr;
@@ -12,20 +12,20 @@ use engine::wire::{arp, ipv6, ndp};
 use crate::cli::load::Network;
 use crate::cli::ranges::AddressRange;
 
-/// Our addresses on the network, and the host that takes our packets.
+/// The local addresses and the next hop to the target.
 #[derive(Debug, Clone)]
 pub(super) struct Neighbor {
-    /// Our own address.
+    /// The generator's own address.
     own: Addr,
-    /// Addresses that connections come from.
+    /// Source addresses for connections.
     sources: RangeInclusive<Addr>,
-    /// The next hop towards the target.
+    /// The next hop toward the target.
     hop: Addr,
-    /// Its MAC address, once known. A takeover may change it.
+    /// MAC address of the next hop, once resolved. A takeover may change it.
     pub mac: Option<Mac>,
 }
 
-/// An outgoing request or reply.
+/// An outgoing ARP or NDP message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NeighborMessage {
     pub destination: Mac,
@@ -48,7 +48,7 @@ impl Neighbor {
     /// Chooses the next hop for `target`.
     ///
     /// # Errors
-    /// There is no route, or we may not use an address. The message names the fix.
+    /// Fails if there is no route to the target or a local address is unusable. The message suggests a fix.
     pub fn new(
         network: Network,
         sources: AddressRange,
@@ -59,19 +59,18 @@ impl Neighbor {
         for (name, other) in [("the target", target), ("--sources", sources.first)] {
             anyhow::ensure!(
                 other.is_ipv4() == own.is_ipv4(),
-                "{name} {other} and --address {own} are of two IP versions: make them one"
+                "{name} {other} and --address {own} have different IP versions; use the same version for both"
             );
         }
         let hop = match gateway {
             _ if network.contains(target) => target,
             Some(gateway) if network.contains(gateway) => gateway,
             Some(gateway) => anyhow::bail!(
-                "--gateway {gateway} is not in the network of --address {own}/{}: name one that is",
+                "invalid --gateway {gateway}: expected an address in the subnet of --address {own}/{}",
                 network.prefix_len
             ),
             None => anyhow::bail!(
-                "the target {target} is not in the network of --address {own}/{}: set --gateway, or \
-                 another --address",
+                "target {target} is outside the subnet of --address {own}/{}; set --gateway or change --address",
                 network.prefix_len
             ),
         };
@@ -80,25 +79,24 @@ impl Neighbor {
         for (name, address) in [("the target", target), ("the gateway", hop)] {
             anyhow::ensure!(
                 !neighbor.is_ours(address.into()),
-                "{address} is {name} and cannot be one of our own addresses as well: change --address \
-                 or --sources"
+                "cannot use {address} as a local address: it belongs to {name}; change --address or --sources"
             );
         }
         Ok(neighbor)
     }
 
-    /// The next hop towards the target.
+    /// Returns the next hop toward the target.
     pub fn hop(&self) -> IpAddr {
         self.hop.to_ip()
     }
 
-    /// Whether we answer for this address.
+    /// Returns whether `address` is a local address.
     #[inline]
     pub fn is_ours(&self, address: Addr) -> bool {
         address == self.own || self.sources.contains(&address)
     }
 
-    /// Asks for the next hop.
+    /// Builds an ARP request or neighbor solicitation for the next hop.
     pub fn query(&self, mac: Mac) -> NeighborMessage {
         match (self.own.as_ipv4(), self.hop.as_ipv4()) {
             (Some(own), Some(hop)) => {
@@ -113,7 +111,8 @@ impl Neighbor {
         }
     }
 
-    /// Learns from an ARP packet, and returns our reply if it needs one. `mac` is our address.
+    /// Learns the next hop's MAC address from an ARP packet and returns the reply, if any. `mac` is the local MAC
+    /// address.
     pub fn receive_arp(&mut self, packet: &arp::Packet, mac: Mac) -> Option<NeighborMessage> {
         if Addr::from(packet.sender_ip) == self.hop && packet.sender_mac.is_unicast() {
             self.mac = Some(packet.sender_mac);
@@ -124,7 +123,7 @@ impl Neighbor {
             .then(|| NeighborMessage::arp(packet.sender_mac, &packet.reply(mac)))
     }
 
-    /// The same for IPv6; `from` is the sender.
+    /// Like `receive_arp`, but for NDP messages. `from` is the sender's MAC address.
     pub fn receive_ndp(
         &mut self,
         from: Mac,
@@ -199,7 +198,7 @@ mod tests {
         assert!(error_for(None, "10.9.0.100").contains("set --gateway"));
         assert!(error_for(Some("10.8.0.1"), "10.9.0.100").contains("--gateway 10.8.0.1"));
         assert!(error_for(None, "10.0.0.20").contains("change --address or --sources"));
-        assert!(error_for(None, "fd77::100").contains("two IP versions"));
+        assert!(error_for(None, "fd77::100").contains("different IP versions"));
         assert!(neighbor_ipv6(None, "fd77::1a").unwrap_err().to_string().contains("--sources"));
     }
 

@@ -1,4 +1,4 @@
-//! The generator against a server's shard, with a wire in memory between them.
+//! Tests the generator against a server shard over an in-memory link.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -28,10 +28,10 @@ const SERVER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 const SERVER_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100);
 const ECHO: u16 = 7;
 const STREAM: u16 = 19;
-/// Far more polls than anything here needs.
+/// Poll limit, far above what any test needs.
 const MAX_POLLS: usize = 100_000;
 
-/// The server: a shard behind a wire, that answers ARP and neighbour solicitations.
+/// A server shard on the in-memory link. It also replies to ARP requests and neighbor solicitations.
 struct Server {
     wire: Wire,
     shard: Shard,
@@ -67,7 +67,7 @@ impl Server {
         Server { wire, shard, out: Vec::new() }
     }
 
-    /// Takes what has come and answers it.
+    /// Processes the pending frames and sends the responses.
     fn run(&mut self, now_ns: u64) {
         let frames: Vec<Vec<u8>> = std::iter::from_fn(|| self.wire.take()).collect();
         let mut segments = Vec::new();
@@ -104,7 +104,7 @@ fn parse_ndp(packet: &[u8]) -> Option<ndp::Message> {
     ndp::Message::parse(&ipv6::Packet::parse(packet).ok()?, Checksums::Verify).ok()
 }
 
-/// Advertises the server's MAC address.
+/// Builds a neighbor advertisement for the server's MAC address.
 fn advertisement() -> Vec<u8> {
     let (target, target_mac) = (SERVER_V6, Some(SERVER_MAC));
     let response = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
@@ -146,7 +146,7 @@ impl World {
         World::with(&args, (SERVER_V6, port).into(), connections, advertisement())
     }
 
-    /// `response` gives the generator the server's MAC address.
+    /// Creates the test setup. `response` is the frame that gives the generator the server's MAC address.
     fn with(args: &BackendArgs, target: SocketAddr, connections: u32, response: Vec<u8>) -> World {
         let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
         let plan = Plan::new(args, target, connections).unwrap();
@@ -159,13 +159,16 @@ impl World {
         };
         let mut generator = plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned());
         let server = Server::new(wire);
-        assert!(!generator.resolve_next_hop(Duration::ZERO), "nobody has answered yet");
+        assert!(
+            !generator.resolve_next_hop(Duration::ZERO),
+            "next hop must not resolve before a reply arrives"
+        );
         server.wire.deliver(response);
         assert!(generator.resolve_next_hop(Duration::from_secs(1)));
         World { generator, server, notices: Vec::new() }
     }
 
-    /// Polls and passes every notice to `handle`, until that is done.
+    /// Polls and passes each notice to `handle` until it returns true.
     fn run(&mut self, mut handle: impl FnMut(&mut Generator<MemoryNic>, Notice) -> bool) {
         for _ in 0..MAX_POLLS {
             self.generator.poll(0, &mut self.notices).unwrap();
@@ -176,7 +179,7 @@ impl World {
             }
             self.server.run(self.generator.now_ns());
         }
-        panic!("it never came to that");
+        panic!("condition not met within the poll limit");
     }
 }
 
@@ -201,7 +204,10 @@ fn connections_from_all_sources_exchange_and_close() {
             opened += 1;
             assert_eq!(generator.stream(index).unwrap().write(text.as_bytes()), text.len());
         }
-        assert!(!notice.events.has(Events::WRITABLE), "nothing was cut short");
+        assert!(
+            !notice.events.has(Events::WRITABLE),
+            "unexpected WRITABLE event without a partial write"
+        );
         if notice.events.has(Events::READABLE) {
             let mut stream = generator.stream(index).unwrap();
             let len = stream.read(|bytes| assert_eq!(bytes, text.as_bytes()));
@@ -307,7 +313,7 @@ fn connections_of_an_earlier_run_are_reset() {
     world.server.wire.deliver(arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC)));
     for round in 0..10 {
         world.generator.poll(0, &mut world.notices).unwrap();
-        // The server's timers need time to pass.
+        // Advance the time so that the server's timers fire.
         world.server.run(1_000_000_000 * (round + 1));
     }
     assert_eq!(world.server.shard.memory().connections, 0);
@@ -324,8 +330,11 @@ fn malformed_and_unrelated_frames_are_counted() {
     world.server.wire.deliver(lldp);
     world.generator.poll(0, &mut world.notices).unwrap();
     let warnings = world.generator.warnings();
-    assert!(warnings[0].starts_with("1 frames came in that are malformed"), "{warnings:?}");
-    assert!(warnings[1].starts_with("1 frames came in that are for somebody else"), "{warnings:?}");
+    assert!(warnings[0].starts_with("1 received frames were malformed"), "{warnings:?}");
+    assert!(
+        warnings[1].starts_with("1 received frames were not addressed to the generator"),
+        "{warnings:?}"
+    );
 }
 
 #[test]
@@ -336,7 +345,7 @@ fn invalid_options_are_rejected_before_opening_the_device() {
     assert!(error_for("--ports 1-10", 11).contains("10.0.0.2, ports 1-10: 10 connections"));
     assert!(error_for("--sources 10.0.0.90-10.0.0.110", 1).contains("--sources"));
     let v6 = Plan::new(&args(""), "[::1]:7".parse().unwrap(), 1).err().unwrap();
-    assert!(v6.to_string().contains("two IP versions"), "{v6}");
+    assert!(v6.to_string().contains("different IP versions"), "{v6}");
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! From the shard's packets to the card: headers, checksums, and a queue for what the card has no
-//! room for.
+//! Transmit path from the shard to the NIC. Adds headers and checksums, and queues frames while the NIC is full.
 
 use std::collections::VecDeque;
 
@@ -12,26 +11,26 @@ use worker::{Frame, Nic};
 
 use super::neighbor::NeighborMessage;
 
-/// The most frames that wait for the card. The shard sends nothing while any waits, so only answers
-/// to stray segments can come close.
+/// Maximum number of frames queued for the NIC. The shard sends no data while frames are queued, so only responses to
+/// unmatched segments can approach this limit.
 const MAX_BACKLOG: usize = 16_384;
 
-/// The sending side of a card.
+/// The transmit side of a NIC.
 #[derive(Debug)]
 pub(super) struct Wire<N: Nic> {
     pub nic: N,
     burst: ArrayVec<N::Frame, BURST>,
     backlog: VecDeque<N::Frame>,
-    /// The EtherType of our IP version.
+    /// EtherType of the IP version in use.
     ethertype: u16,
-    /// To the next hop.
+    /// Ethernet header for frames to the next hop.
     link_header: [u8; ethernet::HEADER_LEN],
-    /// Packets that got no frame: the pool was empty, or the backlog full.
+    /// Number of packets dropped because the mbuf pool was empty or the backlog was full.
     pub lost: u64,
 }
 
 impl<N: Nic> Wire<N> {
-    /// `ipv6`: packets are of that version, and not of IPv4.
+    /// Creates the transmit path for IPv6 if `ipv6` is true, and for IPv4 otherwise.
     pub fn new(nic: N, ipv6: bool) -> Wire<N> {
         let ethertype = if ipv6 { ethernet::ETHERTYPE_IPV6 } else { ethernet::ETHERTYPE_IPV4 };
         let mut wire = Wire {
@@ -46,19 +45,19 @@ impl<N: Nic> Wire<N> {
         wire
     }
 
-    /// Packets go to this neighbour from now on.
+    /// Sets the destination MAC address for subsequent packets.
     pub fn set_destination(&mut self, destination: Mac) {
         let (source, ethertype) = (self.nic.mac(), self.ethertype);
         self.link_header = ethernet::Header { destination, source, ethertype }.to_bytes();
     }
 
-    /// Whether no frame waits for the card.
+    /// Returns whether the transmit queue is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.burst.is_empty()
     }
 
-    /// Hands frames to the card, as far as it takes them.
+    /// Passes as many queued frames to the NIC as it accepts.
     #[inline]
     pub fn transmit(&mut self) {
         while !self.burst.is_empty() {
@@ -74,7 +73,7 @@ impl<N: Nic> Wire<N> {
         }
     }
 
-    /// Sends an ARP or neighbour discovery message.
+    /// Sends an ARP or neighbor discovery message.
     pub fn send_neighbor_message(&mut self, message: &NeighborMessage) {
         let (source, ethertype, destination) =
             (self.nic.mac(), message.ethertype, message.destination);
@@ -102,7 +101,7 @@ impl<N: Nic> Wire<N> {
         }
     }
 
-    /// Source and destination of segments.
+    /// Returns the source and destination MAC addresses for TCP segments.
     #[inline]
     fn macs(&self) -> (Mac, Mac) {
         let mac = |at: usize| Mac(std::array::from_fn(|byte| self.link_header[at + byte]));
@@ -118,7 +117,7 @@ impl<N: Nic> Egress for Wire<N> {
         let macs = self.macs();
         match segment_frame(&mut self.nic, packet, macs) {
             Some(frame) => self.push(frame),
-            // TCP retransmits it, as after a loss on the wire.
+            // TCP will retransmit the segment as if it had been lost on the wire.
             None => self.lost += 1,
         }
     }

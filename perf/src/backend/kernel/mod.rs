@@ -1,4 +1,4 @@
-//! Connections of the kernel's TCP: non-blocking sockets and epoll, in one thread.
+//! Transport over the kernel's TCP stack, using non-blocking sockets and epoll on a single thread.
 
 mod socket;
 
@@ -23,20 +23,20 @@ use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
 use crate::system::{pin, queue_depth::QueueDepth, raise_file_limit, timespec};
 use socket::Socket;
 
-/// Events taken from the kernel at once.
+/// Maximum number of events per `epoll_wait` call.
 const MAX_EVENTS: usize = 1024;
-/// Bytes read from a socket at once.
+/// Size of the read buffer in bytes.
 const READ_BUFFER_BYTES: usize = 128 << 10;
-/// The most bytes read from one socket before the next is served.
+/// Maximum number of bytes to read from one socket before serving the next.
 const READ_BUDGET_BYTES: usize = 1 << 20;
-/// A sleep may overrun by this much, so the loop spins for the last part of a wait.
+/// Maximum expected sleep overrun. The loop spins for this final part of each wait.
 const OVERSLEEP_NS: u64 = 60_000;
-/// File descriptors beyond those of connections.
+/// Number of file descriptors reserved in addition to those for connections.
 const SPARE_FILES: u64 = 64;
-/// Local ends to try for one connection, since others may hold them.
+/// Maximum number of local endpoints to try per connection, since other sockets may be using some.
 const MAX_ENDPOINT_ATTEMPTS: u32 = 70_000;
 
-/// Connections over sockets.
+/// A transport that uses kernel sockets.
 pub struct Kernel {
     target: SocketAddr,
     endpoints: Option<LocalEndpoints>,
@@ -45,16 +45,16 @@ pub struct Kernel {
     start: Instant,
     sockets: Vec<Option<Socket>>,
     events: Vec<epoll::Event>,
-    /// Connections that were found to be over outside of a poll.
+    /// Pending notices for connections that were found to be closed outside of a poll.
     ended: Vec<Notice>,
     buffer: Vec<u8>,
 }
 
 impl Kernel {
-    /// Prepares for the given number of concurrent connections.
+    /// Creates a transport for the given number of concurrent connections.
     ///
     /// # Errors
-    /// The limit of open files is too low, or an address does not belong to this host.
+    /// Fails if the open file limit is too low or a bind address does not belong to this host.
     pub fn start(
         args: &BackendArgs,
         target: SocketAddr,
@@ -66,8 +66,8 @@ impl Kernel {
         let needed = u64::from(connections) + SPARE_FILES;
         if let Err((limit, error)) = raise_file_limit(needed) {
             bail!(
-                "this run needs {needed} open files and the limit is {limit}: raise it with \
-                 `ulimit -n` (as root), and `sysctl fs.nr_open` if that is below: {error}"
+                "cannot raise the open file limit from {limit} to {needed}: {error}; try `ulimit -n` as root, and \
+                 increase `sysctl fs.nr_open` if it is too low"
             );
         }
         let endpoints = match args.bind {
@@ -76,21 +76,22 @@ impl Kernel {
                 let endpoints = LocalEndpoints::new(range, args.ports);
                 ensure!(
                     connections <= endpoints.total(),
-                    "{connections} connections are wanted, and there are local ends for {} of \
-                     them ({endpoints}): widen --bind or --ports",
+                    "cannot open {connections} connections: only {} local endpoints are available ({endpoints}); widen \
+                     --bind or --ports",
                     endpoints.total()
                 );
                 Some(endpoints)
             }
             None => None,
         };
-        // Without this a sleep may overrun by 50 us. A failure is harmless.
+        // With the default timer slack, a sleep may overrun by 50 us. A failure here is harmless.
         let _ = set_current_timer_slack(NonZeroU64::new(1));
         Ok(Kernel {
             target,
             endpoints,
-            epoll: epoll::create(CreateFlags::CLOEXEC).context("cannot create an epoll set")?,
-            queue_depth: QueueDepth::open().context("cannot open a socket to sock_diag(7)")?,
+            epoll: epoll::create(CreateFlags::CLOEXEC)
+                .context("cannot create an epoll instance")?,
+            queue_depth: QueueDepth::open().context("cannot open a sock_diag(7) netlink socket")?,
             start: Instant::now(),
             sockets: Vec::new(),
             events: Vec::with_capacity(MAX_EVENTS),
@@ -106,7 +107,7 @@ impl Kernel {
         for _ in 0..MAX_ENDPOINT_ATTEMPTS.min(endpoints.total()) {
             let (number, endpoint) = endpoints.allocate().ok_or(Errno::ADDRNOTAVAIL)?;
             match Socket::connect(self.target, Some((number, endpoint))) {
-                // In TIME-WAIT, or somebody else's.
+                // The endpoint is in TIME-WAIT or in use by another socket.
                 Err(Errno::ADDRNOTAVAIL | Errno::ADDRINUSE) => endpoints.release(number),
                 Err(errno) => {
                     endpoints.release(number);
@@ -118,7 +119,7 @@ impl Kernel {
         Err(Errno::ADDRNOTAVAIL)
     }
 
-    /// Closes a socket and forgets it.
+    /// Removes a socket and releases its local endpoint. Dropping the returned socket closes it.
     fn close(&mut self, index: Index) -> Option<Socket> {
         let socket = self.sockets.get_mut(index as usize)?.take()?;
         if let (Some(endpoints), Some(number)) = (&mut self.endpoints, socket.endpoint) {
@@ -134,7 +135,7 @@ impl Kernel {
         }
     }
 
-    /// What an event of epoll means for a connection.
+    /// Translates a connection's epoll event into a notice.
     fn handle_event(&mut self, index: Index, flags: EventFlags) -> Option<Notice> {
         let socket = self.sockets.get_mut(index as usize)?.as_mut()?;
         let mut notice = Notice { index, events: Events::NONE, failure: None };
@@ -222,7 +223,7 @@ impl Transport for Kernel {
             notices.append(&mut self.ended);
             for event_index in 0..self.events.len() {
                 let (data, flags) = (self.events[event_index].data, self.events[event_index].flags);
-                let index = Index::try_from(data.u64()).expect("an index of ours");
+                let index = Index::try_from(data.u64()).expect("epoll data is a connection index");
                 notices.extend(self.handle_event(index, flags));
             }
             if !notices.is_empty() || left_ns == 0 {
@@ -238,14 +239,15 @@ impl Transport for Kernel {
     fn local_endpoints(&self) -> String {
         match &self.endpoints {
             Some(endpoints) => endpoints.to_string(),
-            None => "the kernel's choice of address, ports of ip_local_port_range: \
-                     see --bind for more"
-                .to_owned(),
+            None => {
+                "address chosen by the kernel, ports from ip_local_port_range; use --bind for more"
+                    .to_owned()
+            }
         }
     }
 }
 
-/// A connection of [`Kernel`].
+/// A handle to a connection of the [`Kernel`] transport.
 pub struct KernelStream<'a> {
     kernel: &'a mut Kernel,
     index: Index,
@@ -273,7 +275,7 @@ impl Stream for KernelStream<'_> {
                 Ok(len) => {
                     sink(&self.kernel.buffer[..len]);
                     total += len;
-                    // A short read means that the socket is empty.
+                    // A short read means that the receive buffer is empty.
                     if len < READ_BUFFER_BYTES {
                         break;
                     }
@@ -310,7 +312,8 @@ impl Stream for KernelStream<'_> {
         written
     }
 
-    /// Each write leaves at once, so short ones would never fill a long segment.
+    /// Writes the pattern in large chunks. Each write is sent immediately, so small ones would never fill a GSO
+    /// segment.
     fn write_pattern(&mut self, offset: u64, len: u64) -> u64 {
         let mut buffer = std::mem::take(&mut self.kernel.buffer);
         let written = self.write_pattern_through(&mut buffer, offset, len);
@@ -355,17 +358,17 @@ fn failure(errno: Errno) -> Failure {
     }
 }
 
-/// Whether connections can come from every address of a range.
+/// Checks that every address in `range` can be used as a source address.
 fn check_addresses(range: AddressRange, target: SocketAddr) -> anyhow::Result<()> {
     ensure!(
         target.is_ipv4() == range.first.is_ipv4(),
-        "--bind {range} and the target {target} are of two IP versions"
+        "--bind {range} and target {target} have different IP versions"
     );
     let count = u32::try_from(range.count()).unwrap_or(u32::MAX);
     for address in (0..count).map(|index| range.at(index)) {
         check_address(address).with_context(|| {
             format!(
-                "cannot connect from {address} of --bind {range}: is it an address of this host?"
+                "cannot bind to {address} (from --bind {range}); check that it is an address of this host"
             )
         })?;
     }

@@ -1,4 +1,4 @@
-//! One socket of a connection.
+//! A non-blocking TCP socket registered with epoll.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -12,30 +12,30 @@ use rustix::net::{SendFlags, Shutdown, sockopt};
 use crate::load::transport::Index;
 use crate::system;
 
-/// A socket and what is known of its connection.
+/// A socket and its connection state.
 #[derive(Debug)]
 pub(super) struct Socket {
     pub fd: OwnedFd,
-    /// Number of the local end that was chosen for it.
+    /// Number of the local endpoint that the socket is bound to, if one was allocated.
     pub endpoint: Option<u32>,
-    /// The handshake is complete.
+    /// Whether the handshake is complete.
     pub is_open: bool,
-    /// A write was cut short.
+    /// Whether the socket is waiting to become writable after a partial write.
     pub write_blocked: bool,
-    /// FIN came.
+    /// Whether a FIN was received.
     pub peer_closed: bool,
-    /// FIN was sent.
+    /// Whether a FIN was sent.
     pub is_shut_down: bool,
-    /// What epoll watches; None: nothing yet.
+    /// Events registered with epoll, or `None` if the socket is not registered yet.
     watched: Option<EventFlags>,
 }
 
 impl Socket {
-    /// Begins a connection, from a local end and its number if given.
+    /// Starts a connection. If `from` is given, binds to that local endpoint and records its number.
     pub fn connect(target: SocketAddr, from: Option<(u32, Endpoint)>) -> Result<Socket, Errno> {
         let fd = system::connect(target, |fd| {
             let Some((_, endpoint)) = from else { return Ok(()) };
-            // Allows a port whose previous connection is in TIME-WAIT.
+            // Allow binding to a port whose previous connection is in TIME-WAIT.
             sockopt::set_socket_reuseaddr(fd, true)?;
             rustix::net::bind(fd, &SocketAddr::new(endpoint.addr.to_ip(), endpoint.port))
         })?;
@@ -50,7 +50,7 @@ impl Socket {
         })
     }
 
-    /// Updates the events that epoll watches.
+    /// Updates the socket's epoll registration to match its state.
     pub fn watch(&mut self, epoll: &OwnedFd, index: Index) -> Result<(), Errno> {
         let mut flags = EventFlags::empty();
         flags.set(EventFlags::OUT, !self.is_open || self.write_blocked);
@@ -75,20 +75,20 @@ impl Socket {
         rustix::net::getsockname(&self.fd).ok()?.try_into().ok()
     }
 
-    /// The error that it holds, if any.
+    /// Returns the pending socket error, if any.
     pub fn error(&self) -> Option<Errno> {
         sockopt::socket_error(&self.fd).unwrap_or_else(Err).err()
     }
 
     pub fn shut_down(&mut self) {
         self.is_shut_down = true;
-        // It fails only if the connection is over, which epoll reports.
+        // This fails only if the connection is already closed, which epoll reports.
         let _ = rustix::net::shutdown(&self.fd, Shutdown::Write);
     }
 
-    /// Closes it with RST, and without TIME-WAIT.
+    /// Closes the socket with a RST, which avoids TIME-WAIT.
     pub fn reset(self) {
-        // Should it fail, it is closed with FIN.
+        // If this fails, the socket is closed with a FIN instead.
         let _ = sockopt::set_socket_linger(&self.fd, Some(Duration::ZERO));
     }
 }

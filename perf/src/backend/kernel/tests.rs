@@ -14,7 +14,7 @@ fn backend(options: &str) -> BackendArgs {
     }
 }
 
-/// A transport with connection 0 open, and the other end of it.
+/// Returns a transport with connection 0 established, and the server's side of that connection.
 fn connected(options: &str) -> (Kernel, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = listener.local_addr().unwrap();
@@ -123,7 +123,7 @@ fn local_endpoints_are_exhausted_and_reused() {
 fn invalid_bind_addresses_are_rejected_at_startup() {
     let target = "127.0.0.1:7".parse().unwrap();
     let mixed = Kernel::start(&backend("--bind ::1"), target, 1).err().unwrap();
-    assert!(mixed.to_string().contains("two IP versions"), "{mixed}");
+    assert!(mixed.to_string().contains("different IP versions"), "{mixed}");
     let error = Kernel::start(&backend("--bind 192.0.2.1"), target, 1).err().unwrap();
     assert!(format!("{error:#}").contains("192.0.2.1"), "{error:#}");
 }

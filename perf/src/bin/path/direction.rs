@@ -1,49 +1,48 @@
-//! One direction of a path: random loss, then a bottleneck with a queue, then a delay. It does no
-//! I/O: the caller passes the time and takes the frames that are due.
+//! One direction of an emulated path: random loss, then a bottleneck queue, then a delay. This module does no I/O. The
+//! caller supplies the time and dequeues the frames that are due.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What a path does to frames.
+/// Rate, delay and loss parameters of a path.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Shape {
-    /// The bottleneck's rate in bit/s, Ethernet header included.
+    /// Bottleneck rate in bit/s, including Ethernet headers.
     pub rate_bps: f64,
-    /// From the bottleneck's end to the other side.
+    /// Propagation delay from the bottleneck to the receiver.
     pub delay: Duration,
-    /// Size of the bottleneck's queue. A frame that does not fit is dropped (drop-tail).
+    /// Size of the bottleneck queue. A frame that does not fit is dropped (drop-tail).
     pub queue_bytes: usize,
-    /// Drop probability at a nearly full queue, 0 to 1. It grows from 0 at half of the queue, like
-    /// random early detection without the average. Without it, a full queue penalizes bursty
-    /// senders.
+    /// Drop probability when the queue is nearly full, from 0 to 1. It rises from 0 at half occupancy, like random
+    /// early detection without averaging. Without early drops, a full queue penalizes bursty senders.
     pub early_drop: f64,
-    /// Share of the frames that are lost before they reach the bottleneck, 0 to 1.
+    /// Fraction of frames lost before they reach the bottleneck, from 0 to 1.
     pub loss: f64,
 }
 
-/// What became of the frames.
+/// Frame counts by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     pub passed: u64,
     pub lost: u64,
-    /// The bottleneck's queue was full.
+    /// Frames dropped at the bottleneck queue.
     pub dropped: u64,
 }
 
-/// Frames in flight.
+/// The frames in flight in one direction.
 #[derive(Debug)]
 pub struct Direction<F> {
     shape: Shape,
     random: fastrand::Rng,
-    /// When the bottleneck's queue will be empty.
+    /// Time at which the bottleneck queue will be empty.
     free_at_ns: u64,
-    /// Frames with their arrival times. They are in order, since all have the same delay.
+    /// Frames with their arrival times. All frames have the same delay, so the queue is sorted.
     in_flight: VecDeque<(u64, F)>,
     counts: Counts,
 }
 
 impl<F> Direction<F> {
-    /// An empty one; the same `seed` loses the same frames.
+    /// Creates an empty direction. The same `seed` causes the same frames to be lost.
     pub fn new(shape: Shape, seed: u64) -> Direction<F> {
         Direction {
             shape,
@@ -54,7 +53,7 @@ impl<F> Direction<F> {
         }
     }
 
-    /// A frame of `bytes` enters.
+    /// Enqueues a frame of length `bytes`, unless it is lost or dropped.
     pub fn enqueue(&mut self, now_ns: u64, frame: F, bytes: usize) {
         if self.random.f64() < self.shape.loss {
             self.counts.lost += 1;
@@ -78,7 +77,7 @@ impl<F> Direction<F> {
         probability > 0.0 && self.random.f64() < probability
     }
 
-    /// The next frame that has arrived.
+    /// Returns the next frame whose arrival time has been reached.
     pub fn dequeue(&mut self, now_ns: u64) -> Option<F> {
         let (arrives_ns, _) = self.in_flight.front()?;
         if *arrives_ns > now_ns {
@@ -97,7 +96,7 @@ impl<F> Direction<F> {
 mod tests {
     use super::*;
 
-    /// 1000 bytes take 1 ms.
+    /// A path on which 1000 bytes take 1 ms to transmit.
     const SHAPE: Shape = Shape {
         rate_bps: 8e6,
         delay: Duration::from_millis(10),
@@ -133,7 +132,7 @@ mod tests {
     #[test]
     fn early_drop_starts_at_half_occupancy() {
         let shape = Shape { queue_bytes: 4000, early_drop: 0.2, ..SHAPE };
-        // Keeps the queue at this level by adding a frame whenever one leaves.
+        // Holds the queue at a constant depth by enqueuing one frame for each frame that leaves.
         let dropped = |waiting: u64| {
             let mut direction = Direction::new(shape, 1);
             (0..waiting).for_each(|_| direction.enqueue(0, (), 1000));
@@ -144,7 +143,7 @@ mod tests {
             direction.counts().dropped
         };
         assert_eq!(dropped(1), 0);
-        // Three of four thousand bytes: half way from none to a fifth.
+        // At 3000 of 4000 bytes, the drop probability is halfway between 0 and 0.2.
         assert!((900..1100).contains(&dropped(2)), "{}", dropped(2));
     }
 

@@ -1,5 +1,5 @@
-//! `holdfast-path`: joins two interfaces by a path with a given rate, delay and loss. Start reading
-//! at [`direction`].
+//! `holdfast-path`: a link emulator that connects two interfaces with a given rate, delay and loss. Start reading at
+//! [`direction`].
 
 mod direction;
 
@@ -13,48 +13,48 @@ use clap::Parser;
 use direction::{Counts, Direction, Shape};
 use dpdk::{Eal, EalConfig, Mbuf, Mempool, MempoolConfig, Port, PortConfig, QueuePair};
 
-/// Frames of one call to a port.
+/// Maximum number of frames per receive or transmit call.
 const BURST: usize = 32;
-/// The sleep when nothing is due. Delays are accurate to about twice this.
+/// Sleep time when idle. Delays are accurate to about twice this value.
 const SLEEP: Duration = Duration::from_micros(30);
-/// Mbufs for the ports, in addition to those for queue and delay.
+/// Number of mbufs for the ports, in addition to those for queued and delayed frames.
 const SPARE_MBUFS: u32 = 8192;
-/// The frame size assumed for sizing the pool. Small frames rarely fill a path.
+/// Frame size assumed when sizing the pool. Small frames rarely saturate a path.
 const TYPICAL_FRAME_BYTES: f64 = 500.0;
-/// The profile of both interfaces.
+/// Hardware profile for both interfaces.
 const PROFILE: &str = "af_packet";
 
-/// A path between two interfaces: rate, delay, queue and loss, the same in both directions.
+/// Emulates a network path between two interfaces, with the same rate, delay, queue and loss in both directions.
 ///
-/// Interfaces are used promiscuously, through packet sockets; their kernel ends must not offload
-/// segmentation. It runs until SIGINT or SIGTERM, and then prints what it lost and dropped.
+/// The interfaces are opened through packet sockets in promiscuous mode. Segmentation offload must be disabled on their
+/// kernel side. The program runs until SIGINT or SIGTERM, then prints the number of lost and dropped frames.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast-path", version)]
 struct Args {
-    /// One end
+    /// First interface
     #[arg(long, value_name = "INTERFACE")]
     left: String,
-    /// The other end
+    /// Second interface
     #[arg(long, value_name = "INTERFACE")]
     right: String,
-    /// Rate of the bottleneck, in Mbit/s
+    /// Bottleneck rate, in Mbit/s
     #[arg(long, value_name = "MBIT_PER_S", default_value_t = 200.0, value_parser = positive)]
     rate: f64,
-    /// Round trip: half of it each way, in milliseconds
+    /// Round-trip time in milliseconds, split evenly between the two directions
     #[arg(long, value_name = "MS", default_value_t = 1.0, value_parser = positive)]
     rtt: f64,
-    /// Queue of the bottleneck, in KiB
+    /// Size of the bottleneck queue, in KiB
     #[arg(long, value_name = "KIB", default_value_t = 256,
           value_parser = clap::value_parser!(u32).range(2..=65_536))]
     queue: u32,
-    /// Frames that the bottleneck drops at random when its queue is nearly full, in percent; none
-    /// while it is half empty
+    /// Random drop probability when the bottleneck queue is nearly full, in percent; no frames are dropped until it is
+    /// half full
     #[arg(long, value_name = "PERCENT", default_value_t = 0.0, value_parser = percent)]
     early_drop: f64,
-    /// Frames lost at random in each direction, in percent
+    /// Random frame loss in each direction, in percent
     #[arg(long, value_name = "PERCENT", default_value_t = 0.0, value_parser = percent)]
     loss: f64,
-    /// Seed that selects the lost frames
+    /// Seed for the random frame loss
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
@@ -70,7 +70,7 @@ impl Args {
         }
     }
 
-    /// Mbufs that both directions hold when delay and queue are full.
+    /// Returns the number of mbufs needed when the delay lines and queues of both directions are full.
     fn mbufs(&self) -> u32 {
         let shape = self.shape();
         let on_the_wire = shape.rate_bps / 8.0 * shape.delay.as_secs_f64();
@@ -88,7 +88,7 @@ fn main() -> anyhow::Result<()> {
     let profile = hw_profiles::load(PROFILE, None)?;
     let prefix = format!("holdfast-path-{}", std::process::id());
     let eal = Eal::init(&EalConfig::from_profile(&profile.eal, &prefix, Vec::new()))
-        .context("DPDK did not start")?;
+        .context("cannot initialize DPDK")?;
     let (mut left, left_port) = open(&eal, &args, &profile, 0, &args.left)?;
     let (mut right, right_port) = open(&eal, &args, &profile, 1, &args.right)?;
     let mut left_to_right = Direction::new(args.shape(), args.seed);
@@ -120,7 +120,7 @@ fn open(
     interface: &str,
 ) -> anyhow::Result<(QueuePair, Port)> {
     const MTU: u16 = 1500;
-    let unsupported_mtu = "the profile has no frames for 1500 bytes";
+    let unsupported_mtu = "the profile does not support an MTU of 1500";
     let config =
         PortConfig::from_profile(profile, index, interface, 1, MTU).context(unsupported_mtu)?;
     let mempool = config.mempool(profile).context(unsupported_mtu)?;
@@ -129,11 +129,11 @@ fn open(
     let mut port = Port::open(eal, &config, &pool)?;
     port.set_promiscuous(true)?;
     let queues = port.take_queues().into_iter().next();
-    Ok((queues.with_context(|| format!("{interface} has no queue"))?, port))
+    Ok((queues.with_context(|| format!("interface {interface} has no queues"))?, port))
 }
 
-/// Moves frames from `from` into `direction`, and those that are due on to `to`. Returns their
-/// number.
+/// Receives frames on `from`, queues them in `direction`, and transmits the frames that are due on `to`. Returns the
+/// number of frames handled.
 fn forward(
     now_ns: u64,
     from: &mut QueuePair,
@@ -152,7 +152,7 @@ fn forward(
         burst.push(frame);
     }
     let due = burst.len();
-    // Frames that the interface has no room for are dropped, as at any full queue.
+    // Frames that do not fit in the interface's transmit queue are dropped, as at any full queue.
     to.tx.transmit(&mut burst);
     received + due
 }
@@ -161,14 +161,14 @@ fn positive(text: &str) -> Result<f64, String> {
     const RANGE: std::ops::RangeInclusive<f64> = 0.01..=10_000.0;
     match text.parse() {
         Ok(number) if RANGE.contains(&number) => Ok(number),
-        _ => Err(format!("expected a number, {} to {}", RANGE.start(), RANGE.end())),
+        _ => Err(format!("expected a number from {} to {}", RANGE.start(), RANGE.end())),
     }
 }
 
 fn percent(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(share) if (0.0..=100.0).contains(&share) => Ok(share),
-        _ => Err("expected a number, 0 to 100".to_owned()),
+        _ => Err("expected a number from 0 to 100".to_owned()),
     }
 }
 

@@ -1,5 +1,5 @@
-//! A card as a smoltcp device. smoltcp handles IP and TCP. This module handles Ethernet and ARP,
-//! which is cheaper for a single neighbour.
+//! Adapts a NIC to a smoltcp device. smoltcp handles IP and TCP. This module handles Ethernet and ARP, which is cheaper
+//! when there is only one neighbor.
 
 use std::net::Ipv4Addr;
 
@@ -10,15 +10,15 @@ use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, HEADER_LEN, Header, 
 use smoltcp::phy::{self, Device, DeviceCapabilities, Medium};
 use smoltcp::time::Instant;
 
-/// Frames of one call to the card.
+/// Maximum number of frames per receive or transmit call.
 const BURST: usize = 64;
 
-/// One card with one neighbour, which is all that memif can have.
+/// A NIC with a single neighbor, since a memif link is point-to-point.
 #[derive(Debug)]
 pub struct Link {
     rx: RxQueue,
     received: ArrayVec<Mbuf, BURST>,
-    /// Frames of `received` that smoltcp has consumed.
+    /// Number of frames in `received` that smoltcp has consumed.
     consumed: usize,
     sender: Sender,
     mac: Mac,
@@ -30,10 +30,10 @@ pub struct Link {
 struct Sender {
     tx: TxQueue,
     pool: Mempool,
-    /// Empty frames, allocated by the burst.
+    /// Empty frames, allocated in bursts.
     spare: ArrayVec<Mbuf, BURST>,
     burst: ArrayVec<Mbuf, BURST>,
-    /// The Ethernet header of frames to the neighbour.
+    /// Ethernet header for frames to the neighbor.
     header: [u8; HEADER_LEN],
 }
 
@@ -52,7 +52,7 @@ impl Link {
         }
     }
 
-    /// Sends what smoltcp has written, and takes the next burst in if it has read the last one.
+    /// Transmits the frames that smoltcp has written, and receives the next burst once the previous one is consumed.
     #[inline]
     pub fn exchange(&mut self) {
         self.sender.flush();
@@ -70,7 +70,7 @@ impl Device for Link {
 
     #[inline]
     fn receive(&mut self, _now: Instant) -> Option<(Packet<'_>, TxSlot<'_>)> {
-        // A frame stays where it is until there is room for its answer.
+        // Leave a frame queued until there is space for its response.
         while self.consumed < self.received.len() && self.sender.has_capacity() {
             let frame = self.received[self.consumed].data();
             self.consumed += 1;
@@ -114,7 +114,7 @@ impl Sender {
         }
     }
 
-    /// Answers the neighbour's ARP request, and learns its MAC address.
+    /// Replies to an ARP request and learns the neighbor's MAC address from it.
     #[cold]
     fn reply_to_arp(&mut self, packet: &[u8], mac: Mac, address: Ipv4Addr) {
         let Ok(query) = arp::Packet::parse(packet) else { return };
@@ -144,7 +144,7 @@ impl phy::RxToken for Packet<'_> {
     }
 }
 
-/// Room for one packet: an empty frame, and a place in the burst.
+/// Capacity to transmit one packet: an empty frame and a slot in the burst.
 #[derive(Debug)]
 pub struct TxSlot<'a>(&'a mut Sender);
 
@@ -153,7 +153,7 @@ impl phy::TxToken for TxSlot<'_> {
     fn consume<R, F: FnOnce(&mut [u8]) -> R>(self, len: usize, write: F) -> R {
         let mut frame = self.0.spare.pop();
         let buffer = frame.as_mut().and_then(|frame| frame.append(HEADER_LEN + len));
-        // Neither fails: `has_capacity` ensures the frame, and the MTU its length.
+        // The fallback is never used: `has_capacity` guarantees a frame, and the MTU guarantees that the packet fits.
         let Some(buffer) = buffer else { return write(&mut vec![0; len]) };
         let (header, packet) = buffer.split_at_mut(HEADER_LEN);
         header.copy_from_slice(&self.0.header);

@@ -1,8 +1,8 @@
-//! `smoltcp-server`: the baseline for a TCP in user space. It offers a node's services with
-//! smoltcp's TCP, on the same port and core as a node.
+//! `smoltcp-server`: the user-space TCP baseline for benchmarks. It offers a node's services using smoltcp, on the same
+//! port and core as a node.
 //!
-//! smoltcp scans all its sockets for each packet, and again to send. So `--sockets` should equal
-//! the number of connections.
+//! smoltcp scans all sockets for every received packet, and again to transmit, so `--sockets` should equal the number
+//! of connections.
 
 mod link;
 mod server;
@@ -17,33 +17,33 @@ use perf::nic::{Nic, Request};
 use server::Server;
 use smoltcp::time::Instant;
 
-/// Largest IP packet in bytes.
+/// Maximum IP packet size in bytes.
 const MTU: u16 = 1500;
 
-/// Echo (port 7), discard (9) and an endless stream (19) with smoltcp's TCP on one core, over DPDK:
-/// what a node is measured against.
+/// Single-core smoltcp server over DPDK, used as a baseline in benchmarks. Serves echo (port 7), discard (port 9) and
+/// an endless stream (port 19).
 ///
-/// It never sleeps, and runs until it is killed.
+/// The server busy-polls and runs until it is killed.
 #[derive(Debug, Parser)]
 #[command(name = "smoltcp-server", version)]
 struct Args {
-    /// The device: a socket as `role=server,socket=PATH`, an interface, ...
+    /// Device to use, such as an interface or a socket given as `role=server,socket=PATH`
     #[arg(long, value_name = "DEVICE")]
     device: String,
-    /// What kind of device
+    /// Hardware profile of the device
     #[arg(long, value_name = "NAME", default_value = "memif")]
     profile: String,
-    /// Address to serve
+    /// Address to listen on
     #[arg(long, value_name = "IP")]
     address: Ipv4Addr,
-    /// Connections to the echo at a time; more are refused
+    /// Maximum number of concurrent echo connections; further connections are refused
     #[arg(long, value_name = "COUNT", default_value_t = 64,
           value_parser = clap::value_parser!(u32).range(1..=65_536))]
     sockets: u32,
-    /// Processor to run on
+    /// CPU core to run on
     #[arg(long, value_name = "N")]
     core: Option<u16>,
-    /// Keeps this process' DPDK apart from others' on this host
+    /// DPDK file prefix, which separates this process from other DPDK processes on the host
     #[arg(long, value_name = "TEXT", default_value = "smoltcp-server")]
     file_prefix: String,
 }
@@ -59,7 +59,7 @@ fn main() -> anyhow::Result<()> {
         file_prefix: &args.file_prefix,
         memory_mib: None,
     })?;
-    let mac = nic.port.mac().context("the device has no address")?;
+    let mac = nic.port.mac().context("cannot read the MAC address of the device")?;
     let mut link = Link::new(nic.queues, nic.pool, Mac(mac), args.address, MTU);
     let mut server = Server::new(&mut link, args.address, args.sockets)?;
     let start = std::time::Instant::now();

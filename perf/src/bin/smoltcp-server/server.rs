@@ -1,4 +1,4 @@
-//! The services, and one pass of the poll loop.
+//! The services and one iteration of the poll loop.
 
 use std::net::Ipv4Addr;
 
@@ -12,16 +12,16 @@ use smoltcp::socket::tcp::{CongestionControl, ListenError, Socket, SocketBuffer,
 use smoltcp::time::{Duration, Instant};
 use smoltcp::wire::{HardwareAddress, IpCidr};
 
-/// Bytes of each buffer of a socket for requests: few, so that many of them stay in the cache.
+/// Size in bytes of each buffer of an echo socket. It is small so that many sockets fit in the cache.
 const REQUEST_BUFFER: usize = 4 * 1024;
-/// The same for a stream.
+/// Size in bytes of each buffer of a stream or discard socket.
 const STREAM_BUFFER: usize = 512 * 1024;
-/// More than this cannot leave in one segment.
+/// Maximum payload of one segment, in bytes.
 const MSS: usize = 1460;
-/// Interval at which an idle loop polls the sockets for their timers.
+/// Interval at which an idle loop polls the sockets to run their timers.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// smoltcp with its sockets.
+/// The smoltcp interface and its sockets.
 pub struct Server {
     interface: Interface,
     sockets: SocketSet<'static>,
@@ -30,7 +30,7 @@ pub struct Server {
     scratch: Vec<u8>,
 }
 
-/// A socket, which serves one connection after the other.
+/// A socket that serves one connection at a time and is then reused.
 #[derive(Debug)]
 struct Slot {
     handle: SocketHandle,
@@ -41,7 +41,7 @@ struct Slot {
 enum Service {
     Echo,
     Discard,
-    /// Position in the pattern.
+    /// The stream service, with the current position in the pattern.
     Stream(u64),
 }
 
@@ -60,15 +60,15 @@ impl Service {
 }
 
 impl Server {
-    /// Serves `count` connections to the echo at a time, and one each to the others.
+    /// Creates a server with `count` echo sockets, one discard socket and one stream socket.
     pub fn new(device: &mut impl Device, address: Ipv4Addr, count: u32) -> anyhow::Result<Server> {
         let mut interface = Interface::new(Config::new(HardwareAddress::Ip), device, Instant::ZERO);
         let mut result = Ok(());
         interface.update_ip_addrs(|addresses| {
             result = addresses.push(IpCidr::new(address.into(), 24));
         });
-        result.ok().context("smoltcp has no room for an address")?;
-        // smoltcp finds the first sockets fastest, so the measured ones come first.
+        result.ok().context("cannot add the IP address: smoltcp's address list is full")?;
+        // smoltcp searches its sockets in order, so the ones being measured come first.
         let echoes = std::iter::repeat_n(Service::Echo, count as usize);
         let services = echoes.chain([Service::Discard, Service::Stream(0)]);
         let mut sockets = SocketSet::new(Vec::new());
@@ -79,7 +79,7 @@ impl Server {
         Ok(Server { interface, sockets, slots, next_poll_at, scratch })
     }
 
-    /// Receives from the device, runs the services, and sends their answers.
+    /// Receives from the device, runs the services, and sends their responses.
     #[inline]
     pub fn poll_once(&mut self, now: Instant, device: &mut impl Device) {
         let Server { interface, sockets, .. } = self;
@@ -91,7 +91,7 @@ impl Server {
             return;
         }
         let is_streaming = self.serve();
-        // Each pass sends one segment of each socket: enough for requests, not for a stream.
+        // Each call sends one segment per socket, which is enough for requests but not for a stream.
         let Server { interface, sockets, .. } = self;
         while interface.poll_egress(now, device, sockets) == PollResult::SocketStateChanged
             && is_streaming
@@ -99,7 +99,7 @@ impl Server {
         self.next_poll_at = if is_streaming { now } else { now + IDLE_POLL_INTERVAL };
     }
 
-    /// Lets each service do what it can. True if one has more to send than a segment.
+    /// Runs the service of each socket. Returns true if any socket has more than one segment to send.
     #[inline]
     fn serve(&mut self) -> bool {
         let mut is_streaming = false;
@@ -133,15 +133,14 @@ impl Server {
 fn new_socket(service: Service) -> Result<Socket<'static>, ListenError> {
     let buffer = || SocketBuffer::new(vec![0; service.buffer_bytes()]);
     let mut socket = Socket::new(buffer(), buffer());
-    // A memif loses nothing, and small answers must not wait.
+    // A memif link is lossless, and small responses must not be delayed.
     socket.set_congestion_control(CongestionControl::None);
     socket.set_nagle_enabled(false);
     socket.listen(service.port())?;
     Ok(socket)
 }
 
-/// Consumes received bytes, and sends them back for the echo service. Returns true if they exceed a
-/// segment.
+/// Consumes received data and, for the echo service, sends it back. Returns true if the echo exceeds one segment.
 #[inline]
 fn read(socket: &mut Socket<'_>, service: Service, scratch: &mut [u8]) -> bool {
     if service != Service::Echo {
@@ -150,7 +149,7 @@ fn read(socket: &mut Socket<'_>, service: Service, scratch: &mut [u8]) -> bool {
     }
     let space = (socket.send_capacity() - socket.send_queue()).min(scratch.len());
     let len = socket.recv_slice(&mut scratch[..space]).unwrap_or(0);
-    // There is room for all; a connection that was reset meanwhile has lost its answer, too.
+    // The data always fits. If the connection was reset in the meantime, the response no longer matters.
     let _sent = socket.send_slice(&scratch[..len]);
     len > MSS
 }
@@ -174,7 +173,7 @@ mod tests {
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 
-    /// Polls until `is_done` holds for the client's socket and the server's first one.
+    /// Polls until `is_done` returns true for the client socket and the state of the server's first socket.
     fn poll_until(
         (server, device): (&mut Server, &mut Loopback),
         client: SocketHandle,
@@ -187,7 +186,7 @@ mod tests {
                 return;
             }
         }
-        panic!("nothing came of it");
+        panic!("condition not met within the poll limit");
     }
 
     #[test]
@@ -227,7 +226,11 @@ mod tests {
                     |bytes: &mut [u8]| (bytes.len(), pattern::matching(received as u64, bytes));
                 let before = socket.recv_queue();
                 let matching = socket.recv(read).unwrap();
-                assert_eq!(matching, before - socket.recv_queue(), "at {received}");
+                assert_eq!(
+                    matching,
+                    before - socket.recv_queue(),
+                    "pattern mismatch after offset {received}"
+                );
                 received += matching;
             }
             server.sockets.get_mut::<Socket<'_>>(client).abort();

@@ -1,4 +1,4 @@
-//! A simulated server and clock. Time advances only when nothing happens.
+//! A simulated server and clock. Time advances only when no event is ready.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
 use engine::buffer::pattern;
 
-/// What the server does with bytes.
+/// The service that the simulated server runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Server {
     Echo,
@@ -15,25 +15,25 @@ pub enum Server {
     Stream,
 }
 
-/// How the server and the network behave.
+/// Simulated behavior of the server and the network.
 #[derive(Debug, Clone)]
 pub struct Behavior {
     pub server: Server,
-    /// From a write, or a SYN, until its effect is here.
+    /// Time from a write or SYN until the response arrives.
     pub round_trip_ns: u64,
-    /// Nothing comes from the server between these times.
+    /// Start and end of a period in which the server sends nothing.
     pub pause_ns: Option<(u64, u64)>,
-    /// Bytes that a write takes at most.
+    /// Maximum number of bytes accepted per write.
     pub max_write: usize,
-    /// Bytes of a piece that is read.
+    /// Maximum number of bytes per chunk passed to the reader.
     pub max_read: usize,
-    /// Connections of which the byte at this position is wrong.
+    /// Connection and position of a byte to corrupt.
     pub corrupt: Option<(Index, u64)>,
-    /// A connection that the server resets, or closes, at a time.
+    /// A connection that the server resets or closes, and the time at which it does so.
     pub lost: Option<(Index, u64, Loss)>,
-    /// Connections that may be open at a time.
+    /// Maximum number of concurrent connections.
     pub ports: u32,
-    /// From then on this connection receives nothing.
+    /// A connection that stops receiving anything, and the time at which that starts.
     pub blackholed: Option<(Index, u64)>,
 }
 
@@ -68,7 +68,7 @@ enum MockEvent {
     Reset,
 }
 
-/// Time, order, connection, its generation, and the event.
+/// A queued event: time, sequence number, connection index, connection generation and the event itself.
 type Scheduled = (u64, u64, Index, u64, MockEvent);
 
 #[derive(Debug, Default)]
@@ -76,12 +76,12 @@ struct Connection {
     generation: u64,
     is_open: bool,
     inbox: VecDeque<u8>,
-    /// Bytes from the server so far.
+    /// Total number of bytes from the server so far.
     received: u64,
     is_shut_down: bool,
 }
 
-/// The transport.
+/// The simulated transport.
 #[derive(Debug)]
 pub struct Mock {
     behavior: Behavior,
@@ -202,7 +202,7 @@ impl Transport for Mock {
         if slot >= self.connections.len() {
             self.connections.resize_with(slot + 1, || None);
         }
-        assert!(self.connections[slot].is_none(), "{index} is in use");
+        assert!(self.connections[slot].is_none(), "connection index {index} is already in use");
         if self.connections.iter().flatten().count() >= self.behavior.ports as usize {
             return Err(Failure::NoPorts);
         }
@@ -223,7 +223,7 @@ impl Transport for Mock {
         let next_ns = self.queue.peek().map_or(u64::MAX, |Reverse((at_ns, ..))| *at_ns);
         self.now_ns = self.now_ns.max(next_ns.min(until_ns));
         while let Some(Reverse((at_ns, _, index, ..))) = self.queue.peek() {
-            // One notice of a connection at a time.
+            // Report at most one notice per connection in each poll.
             if *at_ns > self.now_ns || notices.iter().any(|notice| notice.index == *index) {
                 break;
             }
@@ -243,7 +243,7 @@ impl Transport for Mock {
     }
 }
 
-/// A connection of it.
+/// A handle to a simulated connection.
 pub struct MockStream<'a> {
     mock: &'a mut Mock,
     index: Index,

@@ -1,4 +1,4 @@
-//! Whole runs over simulated connections and time.
+//! Tests of complete runs with simulated connections and time.
 
 mod mock;
 
@@ -50,7 +50,7 @@ fn error_counts(outcome: &Outcome) -> Vec<(String, u64)> {
     outcome.tally.failures().into_iter().map(|failure| (failure.text, failure.count)).collect()
 }
 
-/// Within the histogram's precision.
+/// Returns whether `value` equals `expected` within the precision of the histogram.
 fn is_about(value: u64, expected: u64) -> bool {
     value.abs_diff(expected) <= expected / 500
 }
@@ -84,11 +84,11 @@ fn server_pause_delays_every_request_scheduled_during_it() {
     let (outcome, recorded) = run(behavior(), load, plan(Some(2 * SECOND)));
     assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
     assert_eq!(recorded.latency.len(), 2000);
-    // 500 were due in the pause, and waited from 0 to 500 ms; some behind them waited for these.
+    // The 500 requests scheduled during the pause waited 0 to 500 ms, and some later requests queued behind them.
     let late = recorded.latency.count_between(100 * MS, 600 * MS);
-    assert!((400..=460).contains(&late), "{late} of more than 100 ms");
+    assert!((400..=460).contains(&late), "{late} requests took more than 100 ms");
 
-    // In a closed loop the same pause delays only one request of each connection.
+    // In a closed loop, the same pause delays only one request per connection.
     let load = Rpc::new(rpc(10, Pace::Closed), Exchange::echo(64));
     let (_, recorded) = run(behavior(), load, plan(Some(2 * SECOND)));
     assert_eq!(recorded.latency.count_between(100 * MS, 600 * MS), 10);
@@ -131,7 +131,10 @@ fn corrupted_byte_fails_only_its_own_connection() {
 fn lost_connections_are_counted_and_the_last_ends_the_run() {
     for (loss, text) in [
         (Loss::Reset, "reset by the peer"),
-        (Loss::Closed, "closed by the peer while bytes were due (first: connection 0, position "),
+        (
+            Loss::Closed,
+            "closed by the peer before all data arrived (first: connection 0, position ",
+        ),
     ] {
         let lost = Some((0, 300 * MS, loss));
         let behavior = || Behavior { lost, ..Behavior::default() };
@@ -148,7 +151,7 @@ fn lost_connections_are_counted_and_the_last_ends_the_run() {
         let (outcome, recorded) = run(behavior(), load, plan(Some(SECOND)));
         assert!(matches!(outcome.stop_reason, Some(StopReason::NoConnection)), "{outcome:?}");
         assert!((290..310).contains(&recorded.requests));
-        // Opening it took a millisecond.
+        // Opening the connection took one millisecond.
         assert!(is_about(outcome.measured_ns, 299 * MS), "{}", outcome.measured_ns);
     }
 }
@@ -165,12 +168,12 @@ fn unresponsive_target_ends_the_run_with_partial_results() {
     let texts: Vec<_> = error_counts(&outcome).into_iter().map(|(text, _)| text).collect();
     assert_eq!(texts.len(), 2, "{texts:?}");
 
-    // No answer to the SYN either.
+    // This time, the target does not even respond to the SYN.
     let behavior = Behavior { pause_ns: Some((0, u64::MAX)), ..Behavior::default() };
     let load = Rpc::new(rpc(20, Pace::Closed), Exchange::echo(64));
     let (outcome, _) = run(behavior, load, plan(Some(SECOND)));
     assert!(matches!(outcome.stop_reason, Some(StopReason::NoConnection)), "{outcome:?}");
-    assert_eq!(error_counts(&outcome), [("no answer to the SYN in time".to_owned(), 20)]);
+    assert_eq!(error_counts(&outcome), [("handshake timed out".to_owned(), 20)]);
 }
 
 #[test]
@@ -202,8 +205,8 @@ fn idle_connections_are_checked_for_liveness() {
     let (outcome, recorded) =
         run(behavior, Rpc::new(config, Exchange::echo(64)), plan(Some(3 * SECOND)));
     assert_eq!((outcome.counts.open, outcome.verified), (3000, Some(2999)));
-    assert_eq!(error_counts(&outcome), [("a request was not answered".to_owned(), 1)]);
-    // The liveness check does not count as load.
+    assert_eq!(error_counts(&outcome), [("request received no response".to_owned(), 1)]);
+    // The liveness check is excluded from the measurement.
     assert_eq!((recorded.requests, recorded.latency.len()), (300, 300));
     let silent = Config { verifies: true, ..rpc(5, Pace::Silent) };
     let (outcome, _) =
@@ -245,7 +248,7 @@ fn cycle_latency_is_measured_from_the_scheduled_start() {
     let load = Crr::new(config, Exchange::echo(64));
     let (outcome, recorded) = run(behavior, load, plan(Some(2 * SECOND)));
     assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
-    // 8 at a time, each of 3 round trips, are enough to catch up with the schedule in the end.
+    // Eight concurrent cycles of three round trips each are enough to catch up with the schedule eventually.
     assert!((1900..=2000).contains(&recorded.requests), "{}", recorded.requests);
     assert!(recorded.latency.count_between(100 * MS, 600 * MS) > 350);
     assert!(is_about(recorded.latency.min(), 3 * MS + 3000), "{}", recorded.latency.min());
@@ -280,7 +283,7 @@ fn bulk_transfers_every_byte_in_each_direction() {
         let load = Bulk::new(direction, 2, Some(1_000_000));
         let (outcome, recorded) = run(behavior, load, plan(None));
         assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
-        // The stream sends on until it is reset.
+        // The stream service keeps sending until the connection is reset.
         let bytes = (recorded.bytes_up, recorded.bytes_down);
         let max = if server == Server::Stream { 2_020_014 } else { 2_000_000 };
         assert!(bytes.0 >= up * 2_000_000 && bytes.0 <= up * max, "{direction:?}: {bytes:?}");

@@ -1,40 +1,40 @@
-//! Streams of bytes, as fast as they go.
+//! The `bulk` workload: byte streams at maximum throughput.
 
 use super::{Context, Index, Notice, Transport, Workload, base};
 use crate::load::errors::RunError;
 use crate::load::transport::{Events, Stream as _};
 use engine::buffer::pattern;
 
-/// Bytes offered to a send buffer at a time.
+/// Maximum number of bytes per write call.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// The most bytes written in one go, in case a send buffer is unbounded.
+/// Maximum number of bytes to write in one batch, in case the send buffer is unbounded.
 const MAX_BATCH_BYTES: u64 = 64 << 20;
-/// Interval at which senders query the acknowledged bytes. It grows with many streams.
+/// Minimum interval between queries of the acknowledged bytes. The interval grows with the number of streams.
 const ACK_POLL_NS: u64 = 1_000_000;
-/// Each stream's share of that interval.
+/// Amount that each active stream contributes to the query interval.
 const ACK_POLL_NS_PER_STREAM: u64 = 50_000;
 
-/// Where bytes go.
+/// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// To the target, which discards them. Acknowledged bytes count.
+    /// Upload to a target that discards the data. Only acknowledged bytes are counted.
     Up,
-    /// From the target, which sends the pattern without end.
+    /// Download from a target that endlessly sends the pattern.
     Down,
-    /// To the target and back. Echoed bytes count in both directions.
+    /// Upload to a target that echoes the data. Echoed bytes are counted in both directions.
     Both,
 }
 
-/// The load.
+/// State of the `bulk` workload.
 #[derive(Debug)]
 pub struct Bulk {
     direction: Direction,
-    /// Bytes after which a stream is done; `u64::MAX`: never.
+    /// Number of bytes after which a stream is complete, or `u64::MAX` for no limit.
     limit: u64,
     streams: Vec<Stream>,
     started: bool,
     stopped: bool,
-    /// Streams that are open and not done.
+    /// Number of streams that are open and not yet complete.
     active: u64,
     next_ack_poll_ns: u64,
 }
@@ -42,7 +42,7 @@ pub struct Bulk {
 #[derive(Debug, Clone, Default)]
 struct Stream {
     written: u64,
-    /// Bytes acknowledged, or received.
+    /// Number of bytes acknowledged (for uploads) or received.
     done: u64,
     progress_ns: u64,
     longest_stall_ns: u64,
@@ -50,7 +50,7 @@ struct Stream {
 }
 
 impl Bulk {
-    /// This many streams, each up to `bytes` if given.
+    /// Creates a workload with the given number of streams, each limited to `bytes` if set.
     pub fn new(direction: Direction, streams: u32, bytes: Option<u64>) -> Bulk {
         Bulk {
             direction,
@@ -108,7 +108,7 @@ impl Bulk {
         len
     }
 
-    /// Records the total of received or acknowledged bytes.
+    /// Records that a total of `done` bytes has been received or acknowledged.
     fn progress<T: Transport>(&mut self, context: &mut Context<T>, index: Index, done: u64) {
         let stream = &mut self.streams[index as usize];
         let bytes = done - stream.done;

@@ -1,4 +1,4 @@
-//! Connect, request, response, close: over and over, a number of cycles at a time.
+//! The `crr` workload: concurrent, repeated cycles of connect, request, response and close.
 
 use super::exchange::{Exchange, Incoming};
 use super::{Context, Index, Notice, Transport, Workload};
@@ -6,31 +6,31 @@ use crate::load::errors::RunError;
 use crate::load::schedule::Schedule;
 use crate::load::transport::{Events, Stream};
 
-/// Cycles begun before the transport is polled again.
+/// Maximum number of cycles to start before polling the transport again.
 const BATCH_SIZE: u32 = 64;
-/// The pause after a failure, which avoids flooding a target that refuses connections.
+/// Delay after a failure, to avoid flooding a target that refuses connections.
 const PAUSE_NS: u64 = 1_000_000;
 
-/// What to do.
+/// Configuration of the `crr` workload.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
-    /// Cycles that may be under way.
+    /// Maximum number of concurrent cycles.
     pub concurrent: u32,
-    /// Cycles a second; None: as fast as they end.
+    /// Cycles per second, or `None` to start a new cycle as soon as one completes.
     pub rate: Option<f64>,
-    /// How many cycles; None: until the time is over.
+    /// Total number of cycles, or `None` to run until the time limit.
     pub count: Option<u64>,
-    /// Ends each with RST after its response.
+    /// Whether to end each cycle with a RST after the response.
     pub resets: bool,
 }
 
-/// The load.
+/// State of the `crr` workload.
 #[derive(Debug)]
 pub struct Crr {
     config: Config,
     exchange: Exchange,
     slots: Vec<Slot>,
-    /// Slots in which no cycle is under way.
+    /// Slots that have no cycle in progress.
     free: Vec<Index>,
     schedule: Option<Schedule>,
     started: u64,
@@ -50,18 +50,17 @@ enum Stage {
 #[derive(Debug, Default)]
 struct Slot {
     stage: Stage,
-    /// Which cycle of this slot it is.
+    /// Sequence number of the current cycle in this slot.
     number: u64,
     intended_ns: u64,
     progress_ns: u64,
     longest_stall_ns: u64,
-    /// Bytes of the request that the send buffer has not taken yet.
+    /// Number of request bytes that the send buffer has not accepted yet.
     unsent: u32,
     incoming: Incoming,
 }
 
 impl Crr {
-    /// A load that has not begun.
     pub fn new(config: Config, exchange: Exchange) -> Crr {
         Crr {
             config,
@@ -107,7 +106,7 @@ impl Crr {
         let expected = u64::from(slot.stage == Stage::Exchanging && slot.unsent == 0);
         let has_excess = received > 0
             && (complete > expected || (complete == expected && slot.incoming.is_partial()));
-        // An echo may begin before the request is fully sent, but it cannot be complete.
+        // An echo may start before the request is fully sent, but it cannot be complete yet.
         if has_excess && (slot.unsent == 0 || complete > 0) {
             error = error.or(Some((RunError::ExcessData, received)));
         }
@@ -144,7 +143,7 @@ impl Crr {
         context.meter.stalled(gap_ns);
     }
 
-    /// A cycle is complete.
+    /// Records a completed cycle and frees its slot.
     fn end<T: Transport>(&mut self, context: &mut Context<T>, index: Index) {
         let slot = &mut self.slots[index as usize];
         slot.stage = Stage::Free;
@@ -152,7 +151,7 @@ impl Crr {
         self.free.push(index);
     }
 
-    /// Fails a cycle. Without a trouble, the connection is already over.
+    /// Records a failed cycle. If `error` is `None`, the connection is already closed.
     fn fail<T: Transport>(
         &mut self,
         context: &mut Context<T>,

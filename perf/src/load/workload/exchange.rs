@@ -1,4 +1,4 @@
-//! Requests and the verification of their responses.
+//! Generates requests and verifies their responses.
 
 use super::http::{self, Http};
 use super::{Index, base};
@@ -6,47 +6,47 @@ use crate::load::errors::RunError;
 use crate::load::transport::Stream;
 use engine::buffer::pattern;
 
-/// What a request is, and what its response must be.
+/// The request to send and the response to expect.
 #[derive(Debug)]
 pub enum Exchange {
-    /// A piece of the pattern, which comes back.
+    /// A chunk of the pattern, which the server echoes.
     Echo {
-        /// Its bytes.
+        /// Request size in bytes.
         size: u32,
-        /// Room for one request.
+        /// Buffer for one request.
         request: Vec<u8>,
     },
-    /// An HTTP GET.
+    /// An HTTP GET request.
     Http(Http),
 }
 
-/// How far a connection's next response has come.
+/// Receive state of a connection's next response.
 #[derive(Debug, Default)]
 pub struct Incoming {
-    /// Bytes of it.
+    /// Number of response bytes received so far. For HTTP, this is 1 if a response is incomplete.
     received: u32,
     http: Option<Box<http::Incoming>>,
 }
 
 impl Incoming {
-    /// Whether part of a response has arrived.
+    /// Returns whether an incomplete response has been received.
     pub fn is_partial(&self) -> bool {
         self.received > 0
     }
 }
 
 impl Exchange {
-    /// Requests of `size` bytes that are echoed.
+    /// Creates an echo exchange with requests of `size` bytes.
     pub fn echo(size: u32) -> Exchange {
         Exchange::Echo { size, request: vec![0; size as usize] }
     }
 
-    /// Requests for a path of an HTTP server. `closes`: the server is to close after each.
+    /// Creates an HTTP exchange for `path`. If `closes` is true, each request includes `Connection: close`.
     pub fn http(host: &str, path: &str, closes: bool) -> Exchange {
         Exchange::Http(Http::new(host, path, closes))
     }
 
-    /// Bytes of a request.
+    /// Returns the request size in bytes.
     pub fn request_len(&self) -> u32 {
         match self {
             Exchange::Echo { size, .. } => *size,
@@ -54,8 +54,8 @@ impl Exchange {
         }
     }
 
-    /// Writes the last `left` bytes of a connection's `number`-th request. Returns how many of them
-    /// the stream took.
+    /// Writes the last `left` bytes of request `number` on a connection. Returns the number of bytes that the stream
+    /// accepted.
     #[inline]
     pub fn write(&mut self, stream: &mut impl Stream, index: Index, number: u64, left: u32) -> u32 {
         let written = match self {
@@ -67,15 +67,15 @@ impl Exchange {
             }
             Exchange::Http(http) => stream.write(http.last_bytes(left)),
         };
-        // At most `left`, so it fits the type.
+        // The count is at most `left`, so the cast is lossless.
         written as u32
     }
 
-    /// Verifies received bytes, starting in the response to the connection's `number`-th request.
-    /// Returns how many responses they complete.
+    /// Verifies received data, starting within the response to request `number` on a connection. Returns the number of
+    /// responses completed.
     ///
     /// # Errors
-    /// The error, and its offset in `bytes`.
+    /// Returns the error and its offset in `bytes` if verification fails.
     #[inline]
     pub fn verify(
         &mut self,
@@ -114,7 +114,7 @@ impl Exchange {
     }
 }
 
-/// Where a request of a connection begins in the pattern.
+/// Returns the pattern offset at which request `number` of a connection starts.
 #[inline]
 fn echo_at(index: Index, number: u64, size: u32) -> u64 {
     base(index).wrapping_add(number.wrapping_mul(size.into()))
@@ -135,7 +135,7 @@ mod tests {
             for chunk in bytes.chunks(chunk_size) {
                 completed += exchange.verify(&mut incoming, 3, completed, chunk).unwrap();
             }
-            assert_eq!((completed, incoming.is_partial()), (12, false), "pieces of {chunk_size}");
+            assert_eq!((completed, incoming.is_partial()), (12, false), "chunk size {chunk_size}");
         }
         bytes[25] ^= 1;
         let corrupted = exchange.verify(&mut Incoming::default(), 3, 2, &bytes);

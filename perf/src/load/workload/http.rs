@@ -1,17 +1,17 @@
-//! The subset of HTTP/1.1 (RFC 9112) for a client that fetches one path repeatedly.
+//! A minimal HTTP/1.1 (RFC 9112) client that fetches one path repeatedly.
 
 use crate::load::errors::{HttpError, RunError};
 
-/// Longest head of a response.
+/// Maximum size of a response's header section, in bytes.
 const MAX_HEAD: usize = 16 << 10;
 
-/// A GET request, and what its responses have in common.
+/// A GET request and the state needed to verify its responses.
 #[derive(Debug)]
 pub struct Http {
     request: Vec<u8>,
-    /// The first response's body. All others must equal it.
+    /// Length and checksum of the first response body. All later bodies must match.
     body: Option<Body>,
-    /// The last valid response that arrived in one piece. An equal one needs no parsing.
+    /// The last valid response that arrived in a single read. An identical response does not need to be parsed.
     last: Vec<u8>,
 }
 
@@ -21,10 +21,10 @@ struct Body {
     crc: u32,
 }
 
-/// How far a connection's next response has come.
+/// Receive state of a connection's next response.
 #[derive(Debug, Default)]
 pub struct Incoming {
-    /// The head, if it came in pieces.
+    /// Buffer for a header section that spans multiple reads.
     head: Vec<u8>,
     body: Option<Pending>,
 }
@@ -37,34 +37,34 @@ struct Pending {
 }
 
 impl Incoming {
-    /// Whether nothing of a response has come.
+    /// Returns whether no part of a response has been received.
     pub fn is_empty(&self) -> bool {
         self.head.is_empty() && self.body.is_none()
     }
 }
 
 impl Http {
-    /// A request. `closes`: the server is asked to close after its response.
+    /// Builds a GET request. If `closes` is true, the request includes `Connection: close`.
     pub fn new(host: &str, path: &str, closes: bool) -> Http {
         let connection = if closes { "Connection: close\r\n" } else { "" };
         let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{connection}\r\n");
         Http { request: request.into_bytes(), body: None, last: Vec::new() }
     }
 
-    /// Bytes of a request.
+    /// Returns the request size in bytes.
     pub fn request_len(&self) -> u32 {
         u32::try_from(self.request.len()).unwrap_or(u32::MAX)
     }
 
-    /// The last bytes of a request.
+    /// Returns the last `count` bytes of the request.
     pub fn last_bytes(&self, count: u32) -> &[u8] {
         &self.request[self.request.len() - count as usize..]
     }
 
-    /// Verifies bytes that came. Returns how many responses they completed.
+    /// Verifies received data. Returns the number of responses completed.
     ///
     /// # Errors
-    /// The error, and an offset in `bytes` at or after it.
+    /// Returns the error and an offset in `bytes` at or after it if verification fails.
     pub fn verify(
         &mut self,
         incoming: &mut Incoming,
@@ -117,7 +117,7 @@ impl Pending {
     }
 }
 
-/// Consumes the head, or a part of it. Once it is complete, returns the bytes after it.
+/// Consumes all or part of the header section. Once it is complete, returns the bytes that follow it.
 fn consume_head<'a>(
     incoming: &mut Incoming,
     bytes: &'a [u8],
@@ -143,12 +143,12 @@ fn consume_head<'a>(
     Ok(Some(remainder))
 }
 
-/// Where the head ends, the empty line included.
+/// Returns the length of the header section, including the terminating empty line.
 fn end_of_head(bytes: &[u8]) -> Option<usize> {
     bytes.windows(4).position(|window| window == b"\r\n\r\n").map(|at| at + 4)
 }
 
-/// Checks the status of a head and returns the length of the body.
+/// Checks the status line and returns the body length.
 fn content_length(head: &[u8]) -> Result<u64, RunError> {
     let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let status_line = lines.next().unwrap_or_default();
@@ -192,11 +192,11 @@ mod tests {
     fn responses_complete_for_any_chunk_size() {
         let three = RESPONSE.repeat(3);
         for chunk_size in 1..=three.len() {
-            assert_eq!(verify_in_chunks(&three, chunk_size), Ok(3), "pieces of {chunk_size}");
+            assert_eq!(verify_in_chunks(&three, chunk_size), Ok(3), "chunk size {chunk_size}");
         }
         let empty = b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n".repeat(2);
         for chunk_size in 1..=empty.len() {
-            assert_eq!(verify_in_chunks(&empty, chunk_size), Ok(2), "pieces of {chunk_size}");
+            assert_eq!(verify_in_chunks(&empty, chunk_size), Ok(2), "chunk size {chunk_size}");
         }
     }
 
@@ -205,7 +205,7 @@ mod tests {
         let later: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nDate: later\r\n\r\nhello";
         let all = [RESPONSE, RESPONSE, later, RESPONSE, later, later].concat();
         for chunk_size in [1, 50, all.len()] {
-            assert_eq!(verify_in_chunks(&all, chunk_size), Ok(6), "pieces of {chunk_size}");
+            assert_eq!(verify_in_chunks(&all, chunk_size), Ok(6), "chunk size {chunk_size}");
         }
     }
 

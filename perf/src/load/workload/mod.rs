@@ -1,5 +1,4 @@
-//! The kinds of loads: each a state machine for each of its connections, fed by the
-//! [`driver`](super::driver).
+//! The workloads. Each one keeps a state machine per connection and is run by the [`driver`](super::driver).
 
 pub mod bulk;
 pub mod crr;
@@ -12,62 +11,62 @@ pub use exchange::Exchange;
 use super::context::Context;
 use super::transport::{Index, Notice, Transport};
 
-/// A load.
+/// A traffic pattern that the driver can run.
 pub trait Workload {
-    /// How many connections must be open before the measurement begins: indices 0 up to that.
+    /// Returns the number of connections to open before the measurement starts. Their indices start at 0.
     fn connections(&self) -> u32;
 
-    /// The measurement begins, at `context.now_ns`. Connections that could not be opened are over.
+    /// Starts the measurement at `context.now_ns`. Connections that failed to open are already closed.
     fn begin<T: Transport>(&mut self, context: &mut Context<T>);
 
-    /// Something happened to a connection, before or after the beginning.
+    /// Handles events on a connection. This may also be called before the measurement starts.
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice);
 
-    /// Does a bounded share of the work that is due at `context.now_ns`. Returns the next deadline,
-    /// or `u64::MAX` if only a notice brings more work.
+    /// Performs a bounded amount of the work that is due at `context.now_ns`. Returns the next deadline, or `u64::MAX`
+    /// if further work depends on a notice.
     fn run_due<T: Transport>(&mut self, context: &mut Context<T>) -> u64;
 
-    /// Checks acknowledgments and stalls, which raise no events. Called ten times a second.
+    /// Checks for acknowledgments and stalls, which generate no events. Called ten times per second.
     fn inspect<T: Transport>(&mut self, context: &mut Context<T>);
 
-    /// Whether the target owes an answer.
+    /// Returns whether a response from the target is outstanding.
     fn is_waiting(&self) -> bool;
 
-    /// Whether all work is done before the time is over.
+    /// Returns whether all work is done, so that the run can end before its time limit.
     fn is_complete(&self) -> bool;
 
-    /// The measurement is over: nothing new begins.
+    /// Ends the measurement. No new work is started afterward.
     fn stop(&mut self, now_ns: u64);
 
-    /// Abandons and counts the unanswered requests, some time after the stop.
+    /// Abandons and counts the requests that are still outstanding some time after the measurement ended.
     fn abandon_outstanding<T: Transport>(&mut self, context: &mut Context<T>);
 
-    /// Starts the final liveness check; each call of [`run_due`](Self::due) checks more connections.
-    /// Returns false if this load has no such check.
+    /// Starts the final liveness check. Each call to [`run_due`](Self::run_due) then checks more connections. Returns
+    /// false if the workload has no such check.
     fn verify(&mut self) -> bool {
         false
     }
 
-    /// Reports each connection's longest stall in nanoseconds, since the start or
-    /// [`reset_stalls`](Self::forget_stalls). Skips connections that never expected progress.
+    /// Reports each connection's longest stall in nanoseconds, since the start or the last call to
+    /// [`reset_stalls`](Self::reset_stalls). Skips connections that never expected progress.
     fn stalls(&self, now_ns: u64, is_open: &dyn Fn(Index) -> bool, report: &mut dyn FnMut(u64));
 
     /// Resets the longest stalls. An ongoing stall keeps its length.
     fn reset_stalls(&mut self);
 
-    /// Connections that have passed the liveness check.
+    /// Returns the number of connections that have passed the liveness check.
     fn verified(&self) -> u64 {
         0
     }
 
-    /// What the user should know beside the numbers.
+    /// Returns warnings to show alongside the results.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
-/// Where the bytes of a connection begin in the pattern: far from its neighbours', so that bytes
-/// which end up in another connection are noticed.
+/// Returns a connection's starting offset in the pattern. The offsets are far apart so that data delivered to the wrong
+/// connection is detected.
 #[inline]
 fn base(index: Index) -> u64 {
     u64::from(index) * 1_000_003

@@ -1,4 +1,4 @@
-//! Requests and responses on connections that stay open.
+//! The `rpc` workload: requests and responses on persistent connections.
 
 use super::exchange::{Exchange, Incoming};
 use super::{Context, Index, Notice, Transport, Workload};
@@ -7,55 +7,53 @@ use crate::load::meter::Meter;
 use crate::load::schedule::Schedule;
 use crate::load::transport::{Events, Stream};
 
-/// First requests sent, or requests of a schedule, before the transport is polled again.
+/// Maximum number of initial or scheduled requests to send before polling the transport again.
 const BATCH_SIZE: u32 = 64;
-/// Concurrent liveness checks.
+/// Maximum number of concurrent liveness checks.
 const MAX_LIVENESS_CHECKS: u64 = 1024;
-/// Connections looked at in one inspection.
+/// Maximum number of connections to check for stalls per call to `inspect`.
 const INSPECT_BATCH: u32 = 4096;
 
-/// When requests begin.
+/// Determines when requests are sent.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Pace {
-    /// As soon as a connection's pipeline has room.
+    /// Closed loop: send as soon as a connection's pipeline has a free slot.
     Closed,
-    /// At this rate per second, round-robin over the connections.
+    /// Open loop: send this many requests per second, round-robin across the connections.
     Open(f64),
-    /// Never.
+    /// Send no requests.
     Silent,
 }
 
-/// What to do.
+/// Configuration of the `rpc` workload.
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
-    /// Connections.
     pub connections: u32,
-    /// Requests of one connection that may be in flight.
+    /// Maximum number of outstanding requests per connection.
     pub pipeline: u32,
-    /// When requests begin.
     pub pace: Pace,
-    /// How many requests; None: until the time is over.
+    /// Total number of requests, or `None` to run until the time limit.
     pub count: Option<u64>,
-    /// Whether each connection has to answer one more request in the end, to prove that it lives.
+    /// Whether to send a final request on each connection to check that it is still alive.
     pub verifies: bool,
 }
 
-/// The load.
+/// State of the `rpc` workload.
 #[derive(Debug)]
 pub struct Rpc {
     config: Config,
     exchange: Exchange,
     connections: Vec<Connection>,
-    /// When the requests in flight were sent: `pipeline` places for each connection.
+    /// Send times of the outstanding requests, with `pipeline` slots per connection.
     sent_ns: Vec<u64>,
     stage: Stage,
-    /// Requests begun, or due in an open loop.
+    /// Number of requests started or, in an open loop, scheduled so far.
     issued: u64,
-    /// Requests due and not begun, of open connections.
+    /// Number of requests on open connections that are due but have not been started.
     backlog: u64,
-    /// Requests begun and not answered, of open connections.
+    /// Number of requests on open connections that are awaiting a response.
     waiting: u64,
-    /// Requests that were due and could not be sent before the end.
+    /// Number of scheduled requests that could not be sent before the run ended.
     unsent: u64,
     inspected: Index,
     stopped_ns: Option<u64>,
@@ -65,32 +63,31 @@ pub struct Rpc {
 #[derive(Debug, Clone, Copy)]
 enum Stage {
     Idle,
-    /// Closed loop: connections up to this one have begun.
+    /// Closed loop. Connections below this index have started sending.
     Starting(Index),
-    /// Open loop: the next request is this connection's.
+    /// Open loop. The index selects the connection for the next request.
     Scheduled(Schedule, Index),
-    /// Connections up to this one have been asked whether they are alive.
+    /// Liveness check. Connections below this index have been sent their final request.
     Verifying(Index),
 }
 
 #[derive(Debug, Default)]
 struct Connection {
-    /// Requests that may begin; in a closed loop more than ever will.
+    /// Number of requests that are allowed to start. Effectively unlimited in a closed loop.
     due: u64,
-    /// Requests whose first byte was written.
+    /// Number of requests whose first byte has been written.
     started: u64,
-    /// Responses that came in full.
+    /// Number of responses received in full.
     completed: u64,
-    /// Time of the last progress.
+    /// Time at which the connection last made progress.
     progress_ns: u64,
     longest_stall_ns: u64,
-    /// Bytes of the last request begun that the send buffer has not taken yet.
+    /// Number of bytes of the current request that the send buffer has not accepted yet.
     left: u32,
     incoming: Incoming,
 }
 
 impl Rpc {
-    /// A load that has not begun.
     pub fn new(config: Config, exchange: Exchange) -> Rpc {
         let count = config.connections as usize;
         Rpc {
@@ -109,7 +106,7 @@ impl Rpc {
         }
     }
 
-    /// When a connection's request was due to be sent.
+    /// Returns the intended send time of request `number` on a connection.
     #[inline]
     fn intended_ns(&self, index: Index, number: u64) -> u64 {
         match &self.stage {
@@ -127,7 +124,7 @@ impl Rpc {
         index as usize * depth + slot
     }
 
-    /// Reads what came, and sends what may be sent.
+    /// Reads the available responses and sends any requests that are ready.
     #[inline]
     fn serve<T: Transport>(&mut self, context: &mut Context<T>, index: Index) {
         let Some(mut stream) = context.transport.stream(index) else { return };
@@ -167,7 +164,7 @@ impl Rpc {
         self.send(&mut stream, &mut context.meter, context.now_ns, index);
     }
 
-    /// Records received bytes that answer the requests from `before` on, or a part of one.
+    /// Records received data, including the latencies of the requests completed from number `before` onward.
     #[inline]
     fn progress(&mut self, meter: &mut Meter, now_ns: u64, index: Index, before: u64) {
         let expected_ns = self.intended_ns(index, before);
@@ -188,7 +185,7 @@ impl Rpc {
         }
     }
 
-    /// Writes what is left of a request, and begins the ones that may begin.
+    /// Writes the remainder of the current request, then starts any further requests that are allowed.
     #[inline]
     fn send(&mut self, stream: &mut impl Stream, meter: &mut Meter, now_ns: u64, index: Index) {
         loop {
@@ -251,7 +248,7 @@ impl Rpc {
         }
     }
 
-    /// Stops waiting for a connection that is over or about to end.
+    /// Abandons the outstanding requests of a connection that has closed or is about to close.
     fn abandon_requests(&mut self, meter: &mut Meter, now_ns: u64, index: Index) {
         let connection = &self.connections[index as usize];
         let (started, completed) = (connection.started, connection.completed);
@@ -266,7 +263,7 @@ impl Rpc {
         (connection.due, connection.started, connection.left) = (completed, completed, 0);
     }
 
-    /// The length of an open connection's ongoing stall.
+    /// Returns the length of an open connection's ongoing stall.
     fn current_stall_ns(&self, now_ns: u64, index: Index) -> u64 {
         let connection = &self.connections[index as usize];
         let has_backlog =
@@ -359,7 +356,7 @@ impl Workload for Rpc {
             self.serve(context, index);
         }
         if notice.events.has(Events::PEER_CLOSED) && context.is_open(index) {
-            // Unread bytes before the FIN still count.
+            // Process any data that arrived before the FIN.
             self.serve(context, index);
             if context.is_open(index) {
                 let completed = self.connections[index as usize].completed;
@@ -457,8 +454,8 @@ impl Workload for Rpc {
     fn warnings(&self) -> Vec<String> {
         let warning = || {
             format!(
-                "the target did not keep up with the rate: {} requests that were due had not been \
-                 sent at the end; they count in the latencies with the time until then",
+                "the target did not keep up with the rate: {} scheduled requests were never sent; their wait until \
+                 the end of the run is included in the latencies",
                 self.unsent
             )
         };

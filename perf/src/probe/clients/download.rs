@@ -1,4 +1,4 @@
-//! Receives the documented pattern and verifies every byte.
+//! Downloads the documented pattern and verifies every byte.
 
 use crate::cli::probe::DownloadArgs;
 use crate::probe::bytes::verify_pattern;
@@ -6,21 +6,20 @@ use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::Connection;
 use crate::probe::pace::RateLimiter;
 
-/// One downloading connection.
+/// A client that downloads over one connection.
 #[derive(Debug)]
 pub struct Download {
-    /// Bytes asked for; without it, without end.
+    /// Number of bytes requested, or `None` for an endless stream.
     total: Option<u64>,
-    /// Where in the pattern byte 0 lies.
+    /// Offset of the first byte in the pattern.
     offset: u64,
-    /// What is left of the request line.
+    /// The unsent part of the request line.
     request: Vec<u8>,
     pace: RateLimiter,
     stopping: bool,
 }
 
 impl Download {
-    /// A connection; all are alike.
     pub fn new(args: &DownloadArgs) -> Download {
         let request = args.bytes.map_or(String::new(), |bytes| format!("{bytes}\n"));
         Download {
@@ -57,7 +56,7 @@ impl Client for Download {
         }
         connection.record.stall.expect(now_us);
         self.read(connection, now_us, shared);
-        // An endless download succeeds once it has received anything.
+        // An endless download succeeds if it has received any data.
         if self.stopping && self.total.is_none() && connection.record.bytes > 0 {
             connection.finish(now_us);
         }

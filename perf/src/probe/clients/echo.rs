@@ -1,31 +1,30 @@
-//! Interactive: a message each interval, whether or not the last echo has come.
+//! An interactive client that sends a message at a fixed interval, even if the previous echo has not arrived.
 
 use crate::cli::probe::EchoArgs;
 use crate::probe::bytes::Noise;
 use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::{Connection, Failure};
 
-/// An interactive client. Message k starts at byte `k * size` and is due at `first_due_us + k *
-/// interval_us`.
+/// An interactive client. Message k starts at byte `k * size` and is due at `first_due_us + k * interval_us`.
 #[derive(Debug)]
 pub struct Echo {
     noise: Noise,
     size: u64,
     interval_us: u64,
-    /// Connections do not all send at the same moment.
+    /// Initial delay that keeps the connections from all sending at the same time.
     stagger_us: u64,
     first_due_us: Option<u64>,
-    /// Messages that were due so far.
+    /// Number of messages that have become due so far.
     due: u64,
     written: u64,
     read: u64,
-    /// No message becomes due any more.
+    /// Whether the run has stopped, so that no further messages become due.
     stopping: bool,
     shut_down: bool,
 }
 
 impl Echo {
-    /// The connection with this number.
+    /// Creates the client for connection `index`.
     pub fn new(args: &EchoArgs, index: u32) -> Echo {
         let common = &args.common;
         let interval_us = args.interval * 1000;
@@ -47,7 +46,7 @@ impl Echo {
         self.first_due_us.map(|first_us| first_us + message * self.interval_us)
     }
 
-    /// Counts the messages that are due now; after the stop at least the first one is.
+    /// Updates the number of messages that are due. At least one message is sent, even if the run has stopped.
     fn count_due(&mut self, now_us: u64) {
         let stagger_us = if self.stopping { 0 } else { self.stagger_us };
         let first_us = *self.first_due_us.get_or_insert(now_us + stagger_us);
@@ -66,7 +65,8 @@ impl Echo {
         let due = self.due * self.size;
         while self.written < due {
             let len = (due - self.written).min(shared.buffer.len() as u64);
-            let chunk = &mut shared.buffer[..usize::try_from(len).expect("within the buffer")];
+            let chunk = &mut shared.buffer
+                [..usize::try_from(len).expect("length is bounded by the buffer size")];
             self.noise.fill(self.written, chunk);
             let accepted = connection.write(now_us, chunk);
             self.written += accepted as u64;
@@ -108,7 +108,7 @@ impl Echo {
 impl Client for Echo {
     fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         self.count_due(now_us);
-        // Read first: `now_us` is too early for the echo of a message sent in this call.
+        // Read before writing, because `now_us` would predate the echo of a message sent in this call.
         self.read(connection, now_us, shared);
         self.write(connection, now_us, shared);
         if self.stopping && !self.shut_down && self.read == self.due * self.size {

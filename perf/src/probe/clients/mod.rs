@@ -1,4 +1,4 @@
-//! What a connection does: the part that differs from command to command.
+//! Per-connection behavior of each probe command.
 
 pub mod download;
 pub mod echo;
@@ -10,65 +10,63 @@ use crate::probe::connection::Connection;
 use crate::probe::latency::Latency;
 use crate::system::queue_depth::QueueDepth;
 
-/// The task of one connection. The event loop opens the connection; a client never blocks.
+/// The logic of one connection. The event loop opens the connection, and a client never blocks.
 pub trait Client {
-    /// Creates the tools of a run with this kind of client.
+    /// Creates the state that all clients of this type share during a run.
     fn shared_state() -> anyhow::Result<SharedState> {
         Ok(SharedState::new())
     }
 
-    /// When the SYN is due; a stall counts from then. `None`: at the start, and the handshake is
-    /// not timed.
+    /// Returns the scheduled time of the SYN, from which a stall is measured. If `None`, the connection is opened at
+    /// the start of the run and the handshake is not timed.
     fn opens_at_us(&self) -> Option<u64> {
         None
     }
 
-    /// A fixed size for the socket's receive buffer, in bytes.
+    /// Returns a fixed size in bytes for the socket's receive buffer, if the client needs one.
     fn receive_buffer(&self) -> Option<usize> {
         None
     }
 
-    /// Reads and writes on an open connection. Called when the socket is ready, and at
-    /// [`wake_at_us`](Self::wake_at_us).
+    /// Reads and writes on an open connection. Called when the socket is ready and at [`wake_at_us`](Self::wake_at_us).
     fn advance(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState);
 
-    /// The run is over: start nothing new, and finish when all outstanding bytes have arrived.
+    /// Signals the end of the run. The client starts no new work and finishes once all outstanding data has arrived.
     fn stop(&mut self, connection: &mut Connection, now_us: u64);
 
-    /// What to wait for while the connection is open.
+    /// Returns the socket events to wait for while the connection is open.
     fn interest(&self) -> Interest;
 
-    /// The client's next deadline, in microseconds of the run's clock.
+    /// Returns the client's next deadline, in microseconds since the start of the run.
     fn wake_at_us(&self) -> Option<u64>;
 }
 
-/// What a client waits for.
+/// The socket events that a client waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Interest {
-    /// Bytes to read, or FIN.
+    /// Wait for data or a FIN.
     pub read: bool,
-    /// Room to write.
+    /// Wait for space in the send buffer.
     pub write: bool,
 }
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 #[derive(Debug)]
 pub struct SharedState {
-    /// For bytes that are read or about to be written.
+    /// Scratch buffer for reads and writes.
     pub buffer: Vec<u8>,
-    /// Latencies of whatever the command measures.
+    /// The latencies that the command measures.
     pub latency: Latency,
-    /// For uploads.
+    /// Socket for querying unacknowledged bytes. Used only by uploads.
     pub queue_depth: Option<QueueDepth>,
-    /// Connections that were opened and answered once.
+    /// Number of connections that have received their first echo.
     pub ready: u32,
 }
 
 impl SharedState {
-    /// Bytes that one call reads or writes at a time.
+    /// Maximum number of bytes per read or write call.
     const BUFFER_BYTES: usize = 256 << 10;
 
-    /// An empty buffer and an empty histogram.
     pub fn new() -> SharedState {
         SharedState {
             buffer: vec![0; SharedState::BUFFER_BYTES],
@@ -79,5 +77,5 @@ impl SharedState {
     }
 }
 
-/// The most reads or writes in one call, for fairness.
+/// Maximum number of reads or writes per call to `advance`, so that one connection cannot starve the others.
 pub const IO_BUDGET: usize = 8;

@@ -1,20 +1,19 @@
-//! A message and its echo on a fresh connection; and perhaps, much later, another one.
+//! Exchanges one message on a new connection and, optionally, a second one much later.
 
 use crate::cli::probe::{Common, ConnectArgs, IdleArgs};
 use crate::probe::bytes::Noise;
 use crate::probe::clients::{Client, Interest, SharedState};
 use crate::probe::connection::{Connection, Failure};
 
-/// Bytes of a message.
 const MESSAGE_BYTES: u64 = 64;
 
-/// One connection.
+/// A client that exchanges one or two messages over one connection.
 #[derive(Debug)]
 pub struct Ping {
     noise: Noise,
-    /// When the SYN is due.
+    /// Scheduled time of the SYN.
     start_us: u64,
-    /// Bytes to send so far: one message, or two.
+    /// Total number of bytes to send so far, covering one or two messages.
     goal: u64,
     written: u64,
     first_echo_received: bool,
@@ -22,27 +21,27 @@ pub struct Ping {
     shut_down: bool,
 }
 
-/// Whether there is a second message.
+/// The state of the optional second message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SecondMessage {
-    /// No. The time from the due SYN to the echo is measured.
+    /// There is no second message. Latency is measured from the scheduled SYN to the echo.
     Never,
-    /// This long after the stop.
+    /// The message is due this many microseconds after the run stops.
     AfterStop(u64),
-    /// At this time.
+    /// The message is due at this time.
     At(u64),
-    /// It was sent, or is about to be.
+    /// The message has been sent or is about to be.
     Sent,
 }
 
 impl Ping {
-    /// Number `index` of many that stay open.
+    /// Creates client `index` for `idle`, which keeps its connection open for a second message.
     pub fn twice(args: &IdleArgs, index: u32) -> Ping {
         let offset_us = u64::from(index) * 1_000_000 / args.ramp;
         Ping::new(&args.common, index, offset_us, SecondMessage::AfterStop(offset_us))
     }
 
-    /// Number `index` of many that come and go.
+    /// Creates client `index` for `connect`, which closes its connection after one message.
     pub fn once(args: &ConnectArgs, index: u32) -> Ping {
         let start_us = u64::from(index) * args.interval * 1000;
         Ping::new(&args.common, index, start_us, SecondMessage::Never)
@@ -62,7 +61,8 @@ impl Ping {
 
     fn write(&mut self, connection: &mut Connection, now_us: u64) {
         let mut message = [0; 2 * MESSAGE_BYTES as usize];
-        let len = usize::try_from(self.goal - self.written).expect("two messages at most");
+        let len =
+            usize::try_from(self.goal - self.written).expect("at most two messages are pending");
         self.noise.fill(self.written, &mut message[..len]);
         if len > 0 {
             self.written += connection.write(now_us, &message[..len]) as u64;
@@ -114,7 +114,7 @@ impl Client for Ping {
             self.goal = 2 * MESSAGE_BYTES;
             connection.record.stall.expect(due_us);
         }
-        // Read first: `now_us` is too early for the echo of a message sent in this call.
+        // Read before writing, because `now_us` would predate the echo of a message sent in this call.
         self.read(connection, now_us, shared);
         self.write(connection, now_us);
     }
@@ -127,7 +127,7 @@ impl Client for Ping {
             SecondMessage::AfterStop(after_us) => {
                 self.second = SecondMessage::At(now_us + after_us)
             }
-            // A connection that is not due yet never will be; one that is late will be opened.
+            // Skip connections that are not due yet. Overdue connections are still opened.
             SecondMessage::Never if connection.is_new() && now_us < self.start_us => {
                 connection.finish(now_us);
             }

@@ -1,4 +1,4 @@
-//! `upload-echo` and `halfclose`: send a number of bytes and a FIN, and verify the echo.
+//! `upload-echo` and `halfclose`: send a fixed number of bytes and a FIN, and verify the echo.
 
 use crate::cli::probe::{HalfcloseArgs, UploadEchoArgs};
 use crate::probe::bytes::Noise;
@@ -6,11 +6,11 @@ use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
 use crate::probe::connection::Connection;
 use crate::probe::pace::RateLimiter;
 
-/// A small receive buffer leaves the echo at the server, which must then keep the half-closed
-/// connection.
+/// Receive buffer size for `halfclose`. A small buffer leaves the echo queued at the server, which must then keep the
+/// half-closed connection open.
 const HALFCLOSE_BUFFER_BYTES: usize = 16 << 10;
 
-/// A client that sends `total` bytes of noise and gets them back.
+/// A client that sends `total` pseudorandom bytes and verifies their echo.
 #[derive(Debug)]
 pub struct RoundTrip {
     noise: Noise,
@@ -21,13 +21,13 @@ pub struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// Reads while it sends, so both directions are busy.
+    /// Creates a client that reads while it sends, to load both directions.
     pub fn upload_echo(args: &UploadEchoArgs, index: u32) -> RoundTrip {
         let (noise, pace) = (Noise::new(args.common.seed, index), RateLimiter::new(args.rate));
         RoundTrip { noise, total: args.bytes, written: 0, pace, reading: true }
     }
 
-    /// Reads nothing until the run stops.
+    /// Creates a client that does not read until the run stops.
     pub fn halfclose(args: &HalfcloseArgs, index: u32) -> RoundTrip {
         let (noise, pace) = (Noise::new(args.common.seed, index), RateLimiter::new(None));
         RoundTrip { noise, total: args.bytes, written: 0, pace, reading: false }
@@ -37,7 +37,7 @@ impl RoundTrip {
         self.written < self.total
     }
 
-    /// Writes what the socket takes; sends FIN behind the last byte.
+    /// Writes as much as the socket accepts, and sends a FIN after the last byte.
     fn write(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         for _ in 0..IO_BUDGET {
             let max_len = self.pace.available(now_us).min(shared.buffer.len() as u64);
@@ -45,7 +45,8 @@ impl RoundTrip {
             if len == 0 {
                 return;
             }
-            let chunk = &mut shared.buffer[..usize::try_from(len).expect("within the buffer")];
+            let chunk = &mut shared.buffer
+                [..usize::try_from(len).expect("length is bounded by the buffer size")];
             self.noise.fill(self.written, chunk);
             let accepted = connection.write(now_us, chunk);
             self.written += accepted as u64;
@@ -58,7 +59,7 @@ impl RoundTrip {
         }
     }
 
-    /// Verifies what came back, and that FIN comes behind the last byte.
+    /// Verifies the echoed data and checks that the FIN follows the last byte.
     fn read(&mut self, connection: &mut Connection, now_us: u64, shared: &mut SharedState) {
         for _ in 0..IO_BUDGET {
             let complete = connection.record.bytes == self.total;

@@ -1,5 +1,4 @@
-//! Sends to a discard port. The kernel buffers writes, so only acknowledged bytes count as
-//! progress.
+//! Uploads to a discard port. The kernel buffers writes, so only acknowledged bytes count as progress.
 
 use anyhow::Context;
 
@@ -9,13 +8,13 @@ use crate::probe::connection::{Connection, Failure};
 use crate::probe::pace::RateLimiter;
 use crate::system::queue_depth::QueueDepth;
 
-/// Interval between two queries for the acknowledged bytes.
+/// Interval between queries of the acknowledged bytes.
 const SAMPLE_US: u64 = 1000;
 
-/// One uploading connection.
+/// A client that uploads over one connection.
 #[derive(Debug)]
 pub struct Upload {
-    /// Bytes to send; without it, until the stop.
+    /// Number of bytes to send, or `None` to send until the run stops.
     total: Option<u64>,
     written: u64,
     pace: RateLimiter,
@@ -24,7 +23,6 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// A connection; all are alike.
     pub fn new(args: &UploadArgs) -> Upload {
         Upload {
             total: args.bytes,
@@ -65,9 +63,10 @@ impl Upload {
             return;
         }
         self.next_sample_us = Some(now_us + SAMPLE_US);
-        let depth = shared.queue_depth.as_ref().expect("an upload's tools hold the diagnosis");
+        let depth =
+            shared.queue_depth.as_ref().expect("upload clients always have a sock_diag socket");
         let Some((local, remote)) = connection.endpoints() else { return };
-        // The kernel forgets an ended connection. The next read reports how it ended.
+        // The query fails once the connection has closed. The next read reports the cause.
         let Ok(unacknowledged) = depth.unacknowledged(local, remote) else { return };
         let acknowledged = self.written.saturating_sub(unacknowledged);
         if acknowledged > connection.record.bytes {
@@ -94,8 +93,9 @@ impl Upload {
 
 impl Client for Upload {
     fn shared_state() -> anyhow::Result<SharedState> {
-        let depth = QueueDepth::open()
-            .context("can't ask the kernel for unacknowledged bytes (sock_diag): load inet_diag")?;
+        let depth = QueueDepth::open().context(
+            "cannot query unacknowledged bytes through sock_diag; try loading the inet_diag module",
+        )?;
         Ok(SharedState { queue_depth: Some(depth), ..SharedState::new() })
     }
 
@@ -111,7 +111,7 @@ impl Client for Upload {
     }
 
     fn interest(&self) -> Interest {
-        // The next sample also resumes a paced write.
+        // A rate-limited write resumes at the next sample, so it needs no timer of its own.
         let may_write = self.remaining() > 0 && self.pace.blocked_until_us().is_none();
         Interest { read: true, write: may_write }
     }

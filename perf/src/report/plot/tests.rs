@@ -29,7 +29,7 @@ fn svg_labels_each_run_once_and_marks_the_takeover() {
     for text in ["takeover", "99.99 %", "99.9 %", "90 %", "seconds", "longest stall"] {
         assert!(svg.contains(text), "{text}");
     }
-    assert!(!svg.contains("<image") && !svg.contains("href"), "refers to something outside");
+    assert!(!svg.contains("<image") && !svg.contains("href"), "SVG contains an external reference");
 }
 
 #[test]

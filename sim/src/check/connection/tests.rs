@@ -1,4 +1,4 @@
-//! Each rule, broken once: a checker that never complains proves nothing.
+//! Violates each rule once, to show that the checker detects the violation.
 
 use super::*;
 
@@ -7,7 +7,7 @@ const SERVICE_ISN: u32 = 9_000;
 const FIRST: Sender = Sender { epoch: 1, incarnation: 1 };
 const SECOND: Sender = Sender { epoch: 2, incarnation: 2 };
 
-/// A connection whose handshake is done, with what the client has sent.
+/// An established connection on which both sides have sent data.
 struct Fixture {
     connection: Connection,
     coverage: Coverage,
@@ -27,7 +27,7 @@ fn syn() -> Segment {
     }
 }
 
-/// A segment of the client from its byte `seq` on; the SYN has number 0.
+/// Builds a client segment that starts at offset `seq`. The SYN is at offset 0.
 fn incoming(seq: u32, len: usize, ack: u32) -> Segment {
     Segment {
         seq: CLIENT_ISN + seq,
@@ -40,7 +40,7 @@ fn incoming(seq: u32, len: usize, ack: u32) -> Segment {
     }
 }
 
-/// A segment of the service, likewise.
+/// Builds a service segment that starts at offset `seq`.
 fn outgoing(seq: u32, payload: &[u8], ack: u32) -> Segment {
     Segment {
         seq: SERVICE_ISN + seq,
@@ -87,9 +87,9 @@ impl Fixture {
         Ok(advance.acknowledged || advance.sent)
     }
 
-    /// The service says what it must not.
+    /// Asserts that the checker rejects `segment` with an error that contains `expected`.
     fn assert_rejects(&mut self, segment: &Segment, expected: &str) {
-        let error = self.sends(segment).expect_err("it must be wrong");
+        let error = self.sends(segment).expect_err("the segment should be rejected");
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -106,7 +106,7 @@ fn late_duplicate_syn_opens_new_connection_after_close() {
     };
     let mut fixture = Fixture::new();
     fixture.receives(&syn());
-    assert!(fixture.sends(&response(77)).is_err(), "it lives");
+    assert!(fixture.sends(&response(77)).is_err(), "the first connection is still open");
     let mut fixture = Fixture::new();
     fixture.receives(&Segment { flags: flags::ACK | flags::FIN, ..incoming(101, 0, 6) });
     let fin = Segment { flags: flags::ACK | flags::FIN, ..outgoing(6, &[], 102) };
@@ -115,7 +115,7 @@ fn late_duplicate_syn_opens_new_connection_after_close() {
     assert_eq!(fixture.connection.state, State::Closed);
     let mut without = fixture.connection.clone();
     let result = without.check_sent(9 * MS, &response(77), FIRST, &mut Coverage::default());
-    assert!(result.is_err(), "no SYN came");
+    assert!(result.is_err(), "no new SYN was received");
     fixture.receives(&syn());
     assert!(fixture.sends(&response(77)).is_ok());
     assert_eq!(fixture.connection.state, State::SynReceived);
@@ -123,15 +123,16 @@ fn late_duplicate_syn_opens_new_connection_after_close() {
 
 #[test]
 fn detects_ack_of_unreceived_data() {
-    Fixture::new().assert_rejects(&outgoing(6, &[], 102), "have received up to 101 only");
+    Fixture::new().assert_rejects(&outgoing(6, &[], 102), "have only received up to 101");
 }
 
 #[test]
 fn detects_ack_moving_backward_across_takeover() {
-    Fixture::new().assert_rejects(&outgoing(6, &[], 100), "the ACK goes back from 101 to 100");
-    let error =
-        Fixture::new().sends_as(SECOND, &outgoing(1, b"hello", 51)).expect_err("it goes back");
-    assert!(error.contains("the ACK goes back"), "{error}");
+    Fixture::new().assert_rejects(&outgoing(6, &[], 100), "ACK moved backward from 101 to 100");
+    let error = Fixture::new()
+        .sends_as(SECOND, &outgoing(1, b"hello", 51))
+        .expect_err("the ACK moved backward");
+    assert!(error.contains("ACK moved backward"), "{error}");
 }
 
 #[test]
@@ -140,15 +141,16 @@ fn old_primary_may_lag_but_must_send_correct_data() {
     fixture.receives(&incoming(101, 100, 6));
     assert_eq!(fixture.sends_as(SECOND, &outgoing(6, &[], 201)), Ok(true));
     assert_eq!(fixture.sends_as(FIRST, &outgoing(6, &[], 101)), Ok(false));
-    let error = fixture.sends_as(FIRST, &outgoing(1, b"jello", 101)).expect_err("another byte");
-    assert!(error.contains("byte 0 left with two values"), "{error}");
+    let error =
+        fixture.sends_as(FIRST, &outgoing(1, b"jello", 101)).expect_err("the first byte differs");
+    assert!(error.contains("byte 0 was sent with two different values"), "{error}");
 }
 
 #[test]
 fn detects_shrinking_window() {
     Fixture::new().assert_rejects(
         &Segment { window: 4_999, ..outgoing(6, &[], 101) },
-        "the window's edge goes back from 5101 to 5100",
+        "window edge moved backward from 5101 to 5100",
     );
 }
 
@@ -168,31 +170,35 @@ fn retransmitted_syn_ack_may_omit_window_rounding() {
     for segment in [&response, &window(512), &response, &window(513)] {
         assert!(fixture.sends(segment).is_ok());
     }
-    fixture.assert_rejects(&response, "the window's edge goes back");
+    fixture.assert_rejects(&response, "window edge moved backward");
 }
 
 #[test]
 fn detects_data_beyond_client_window() {
     let mut fixture = Fixture::new();
     fixture.receives(&Segment { window: 20, ..incoming(101, 0, 10_000 - 20) });
-    // The edge is where the widest window was: 10001.
+    // The edge stays at 10001, where the largest window ended.
     assert_eq!(fixture.sends(&outgoing(9_981, &[1; 20], 101)), Ok(true));
-    fixture
-        .assert_rejects(&outgoing(10_001, &[1], 101), "data up to 10002, the window ends at 10001");
+    fixture.assert_rejects(
+        &outgoing(10_001, &[1], 101),
+        "data up to 10002 exceeds the window, which ends at 10001",
+    );
 }
 
 #[test]
 fn detects_segment_larger_than_client_mss() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.sends(&outgoing(6, &[1; 1_000], 101)), Ok(true));
-    fixture.assert_rejects(&outgoing(1_006, &[1; 1_001], 101), "the client's MSS is 1000");
+    fixture.assert_rejects(&outgoing(1_006, &[1; 1_001], 101), "exceeds the client's MSS of 1000");
 }
 
 #[test]
 fn detects_changed_byte_from_another_node() {
     let mut fixture = Fixture::new();
-    let error = fixture.sends_as(SECOND, &outgoing(3, b"lpo", 101)).expect_err("it was an l");
-    assert!(error.contains("byte 3 left with two values"), "{error}");
+    let error = fixture
+        .sends_as(SECOND, &outgoing(3, b"lpo", 101))
+        .expect_err("byte 3 was first sent as 'l'");
+    assert!(error.contains("byte 3 was sent with two different values"), "{error}");
 }
 
 #[test]
@@ -202,13 +208,13 @@ fn detects_changed_end_of_stream() {
     assert_eq!(fixture.sends(&last), Ok(true));
     assert_eq!(fixture.connection.state, State::FinWait1);
     assert_eq!(fixture.sends(&last), Ok(false));
-    fixture.assert_rejects(&outgoing(9, b"!", 101), "the stream had ended at 9");
+    fixture.assert_rejects(&outgoing(9, b"!", 101), "end of stream moved from 9");
     let earlier = Segment {
         flags: flags::ACK | flags::FIN,
         timestamps: Some((709, 100)),
         ..outgoing(6, b"by", 101)
     };
-    fixture.assert_rejects(&earlier, "the stream had ended at 9, and now goes to 8");
+    fixture.assert_rejects(&earlier, "end of stream moved from 9 to 8");
 }
 
 #[test]
@@ -220,20 +226,22 @@ fn detects_changed_isn() {
         sack_permitted: true,
         ..outgoing(0, &[], 1)
     };
-    Fixture::new().assert_rejects(&second, "the service's ISN was 9000, and is 9001 now");
+    Fixture::new().assert_rejects(&second, "service ISN changed from 9000 to 9001");
 }
 
 #[test]
 fn detects_decreasing_or_missing_timestamps() {
     let late = |value, echo| Segment { timestamps: Some((value, echo)), ..outgoing(6, &[], 101) };
-    Fixture::new().assert_rejects(&late(700, 100), "TSval goes back from 701 to 700");
-    let error = Fixture::new().sends_as(SECOND, &late(3, 100)).expect_err("another clock");
-    assert!(error.contains("TSval goes back"), "{error}");
-    // The client's newest is 101.
+    Fixture::new().assert_rejects(&late(700, 100), "TSval moved backward from 701 to 700");
+    let error = Fixture::new()
+        .sends_as(SECOND, &late(3, 100))
+        .expect_err("the new primary uses a different clock");
+    assert!(error.contains("TSval moved backward"), "{error}");
+    // The client's newest TSval is 101.
     assert_eq!(Fixture::new().sends(&late(702, 101)), Ok(false));
     Fixture::new().assert_rejects(&late(702, 102), "TSecr 102 was never sent");
     let bare = Segment { timestamps: None, ..outgoing(6, &[], 101) };
-    Fixture::new().assert_rejects(&bare, "a timestamp is missing");
+    Fixture::new().assert_rejects(&bare, "missing timestamp option");
 }
 
 #[test]
@@ -245,8 +253,8 @@ fn detects_sack_of_unreceived_data() {
         ..outgoing(6, &[], 101)
     };
     assert_eq!(fixture.sends(&block(201, 301)), Ok(false));
-    fixture.assert_rejects(&block(201, 302), "SACK of 201..302, of which something never came");
-    fixture.assert_rejects(&block(200, 301), "of which something never came");
+    fixture.assert_rejects(&block(201, 302), "SACK block 201..302 covers unreceived data");
+    fixture.assert_rejects(&block(200, 301), "covers unreceived data");
 }
 
 #[test]
@@ -260,6 +268,6 @@ fn detects_missing_backoff() {
     for ms in [10, 200, 400, 800] {
         assert_eq!(send_after(&mut fixture, ms), Ok(false), "{ms}");
     }
-    let error = send_after(&mut fixture, 900).expect_err("800 ms come after 400 ms");
+    let error = send_after(&mut fixture, 900).expect_err("the timeout should double after 800 ms");
     assert!(error.contains("no backoff"), "{error}");
 }

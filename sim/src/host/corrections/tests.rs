@@ -1,4 +1,4 @@
-//! Minimal traces of smoltcp's faults, with and without the corrections.
+//! Minimal reproductions of the smoltcp bugs, run with and without the corrections.
 
 use smoltcp::iface::{Interface, SocketHandle};
 use smoltcp::wire::IpAddress;
@@ -24,7 +24,7 @@ struct Host {
     corrections: Corrections,
 }
 
-/// Two hosts on one cable. The first has connected to the second.
+/// Two directly connected hosts, with a connection from the first to the second.
 struct Cable {
     hosts: [Host; 2],
     handles: [SocketHandle; 2],
@@ -49,7 +49,7 @@ impl Cable {
         let remote = (IpAddress::from(Address::of(1, version).ip), PORT);
         client.connect(hosts[0].interface.context(), remote, 40_000).unwrap();
         backend.listen(PORT).unwrap();
-        // A later socket reuses the first index, as it does after a connection has ended.
+        // Free the first index so that a later socket reuses it, as happens after a connection has closed.
         let earlier = hosts[1].sockets.add(OPTIONS.socket());
         let handles = [hosts[0].sockets.add(client), hosts[1].sockets.add(backend)];
         hosts[1].sockets.remove(earlier);
@@ -101,7 +101,7 @@ impl Cable {
     }
 }
 
-/// Both ends send two segments, all ACKs are lost, and both time out together.
+/// Both endpoints send two segments, all ACKs are lost, and both time out simultaneously.
 #[test]
 fn both_sides_advance_after_simultaneous_timeout() {
     for corrected in [false, true] {
@@ -132,7 +132,7 @@ fn duplicate_syn_does_not_reset_its_connection() {
     }
 }
 
-/// The neighbor entry of the client expires while an earlier socket waits for an absent host.
+/// The neighbor entry for the client expires while an earlier socket is waiting for an absent host.
 #[test]
 fn unreachable_neighbor_does_not_block_the_others() {
     for corrected in [false, true] {
@@ -148,7 +148,7 @@ fn unreachable_neighbor_does_not_block_the_others() {
     }
 }
 
-/// The duplicate ACKs come from another MAC address, and after the neighbor entry has expired.
+/// The duplicate ACKs come from a different MAC address, after the neighbor entry has expired.
 #[test]
 fn fast_retransmission_survives_an_expired_neighbor_entry() {
     for corrected in [false, true] {
@@ -166,7 +166,7 @@ fn fast_retransmission_survives_an_expired_neighbor_entry() {
     }
 }
 
-/// The client has closed its direction. Then its window closes although data is still in flight.
+/// The client half-closes the connection. Its window then drops to zero while data is still in flight.
 #[test]
 fn retransmits_after_zero_window_in_last_ack() {
     for corrected in [false, true] {

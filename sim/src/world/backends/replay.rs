@@ -1,5 +1,5 @@
-//! What replay promises: a covered client outlives its server, no POST is repeated, and nothing is while no
-//! backend fails. The ends check the bytes themselves.
+//! Checks the guarantees of replay: a covered client survives its backend, a POST is never repeated, and no request is
+//! repeated unless a backend fails. The endpoints verify the data themselves.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,13 @@ use crate::node::trigger::Halt;
 use crate::plan::{AMPLE_BLOCKS, BackendCrash, Fault, OutageKind, Symptom};
 use crate::time::S;
 
-/// How long an idle client outlives its server.
+/// How long an idle client's connection survives without a backend.
 const PARKED_NS: u64 = 10 * S;
 
 impl World {
     pub(super) fn kill_backend(&mut self, backend: usize, crash: BackendCrash) {
-        self.trace.note(self.now_ns, format_args!("server {backend}: {crash:?}"));
-        self.coverage.count("servers die by", &format!("{:?}", crash.symptom));
+        self.trace.note(self.now_ns, format_args!("backend {backend}: {crash:?}"));
+        self.coverage.count("backend crashes", &format!("{:?}", crash.symptom));
         let kind =
             if crash.symptom == Symptom::Silence { OutageKind::Crash } else { OutageKind::Refusal };
         self.backends.fail(self.now_ns, backend, kind, crash.for_ns);
@@ -25,17 +25,17 @@ impl World {
             self.nodes.iter().position(|node| node.process.iter().any(|process| process.serves(0)));
         let faults_ended = self.idle_from_ns != u64::MAX;
         if let Some(node) = serving.filter(|_| crash.with_node && !faults_ended) {
-            self.coverage.count("servers die by", "any of these, with the serving node");
+            self.coverage.count("backend crashes", "together with the primary");
             let (calls, part) = (self.random.below(40), self.random.below(64));
             let halt = Halt::Crash;
             self.inject(&Fault::Halt { node, target: None, calls, halt, part, nic_dies: true });
         }
     }
 
-    /// Why a visit may be lost, if it may.
+    /// Returns the reason why a session is allowed to be lost, if there is one.
     pub(super) fn excuse_session(&self, job: &Job, session: &Session) -> Option<&'static str> {
         if self.may_have_no_backend(job) {
-            return Some("lost: no server was reached");
+            return Some("lost: no reachable backend");
         }
         let (start_ns, checked_ns) = self.times_of(job);
         let (index, config) = (self.plan.replay_pool()?, &self.plan.machines[0].shard);
@@ -49,14 +49,14 @@ impl World {
             && !partial
             && pool.clone().all(may_be_down)
         {
-            return Some("lost: no server was reached");
+            return Some("lost: no reachable backend");
         }
         let request = session.requests[responses.min(session.requests.len() - 1)];
         let crashes = self.backends.machines.iter().filter_map(|machine| machine.crashed());
         let fins = crashes.filter(|crash| crash.symptom == Symptom::Fin).count();
         let closes_first = plans.iter().any(|backend| backend.http && backend.closes_first);
-        // A plain server's FIN is checked at another one, which then gets the client's last bytes
-        // as from an ordinary relay.
+        // In raw mode, a backend's FIN is verified against a second backend, which then receives the client's last
+        // bytes as it would from an ordinary relay.
         let has_closed = |(_, served): (usize, &BackendConnection)| {
             served.exchange == Some(request.exchange) && served.closed
         };
@@ -71,17 +71,17 @@ impl World {
                 && !partial
                 && job.progress_ns > start_ns + PARKED_NS
             {
-                return Some("lost: idle without a server");
+                return Some("lost: idle without a backend");
             }
-            // A FIN makes a part look whole, so it must come from a server.
+            // A FIN makes a partial response look complete, so it must have come from a backend.
             if fins == 0 && (partial || !closes_first) {
                 return None;
             }
             if matches!(request.kind, RequestKind::Raw | RequestKind::Unsized) && fins > 0 {
-                return Some("lost: a FIN ends a response without a length");
+                return Some("lost: a FIN ended a response of unknown length");
             }
         }
-        // A backend may close or reset because of the client's FIN. A machine that has restarted resets, too.
+        // A backend may close or reset in response to the client's FIN. A rebooted host also sends a RST.
         let can_close = |backend| {
             self.backends.had_outage(backend, start_ns, |kind| kind == OutageKind::Refusal)
                 || self.backends.has_restarted(backend, start_ns..self.now_ns)
@@ -95,7 +95,7 @@ impl World {
             || config.pool_blocks < AMPLE_BLOCKS
             || half_closed && has_failed
         {
-            return Some("lost: uncovered");
+            return Some("lost: not covered by replay");
         }
         let responses_differ = |request: &Request| {
             let recipients = self.backends.served(&pool).filter(|(_, served)| {
@@ -105,17 +105,18 @@ impl World {
         };
         // The node may be replaying a later request than the one whose response the client is reading.
         let unread = &session.requests[responses.min(session.requests.len() - 1)..];
-        unread.iter().any(responses_differ).then_some("lost: its servers differ")
+        unread.iter().any(responses_differ).then_some("lost: the backends' responses differ")
     }
 
-    /// At the end: no POST has reached backends twice, nor has any request been answered twice without a failure.
+    /// Checks at the end that no POST reached the backends twice, and that no request was served twice without a
+    /// failure.
     pub(in crate::world) fn validate_sessions(&mut self) -> CheckResult {
         let Some(index) = self.plan.replay_pool() else { return Ok(()) };
         let pool = self.plan.backends_of(index);
         let mut posts = BTreeSet::new();
         for request in self.backends.served(&pool).flat_map(|(_, served)| &served.requests) {
             if request.kind == RequestKind::Post && !posts.insert(request.exchange.number) {
-                return Err(format!("{request:?} came twice"));
+                return Err(format!("POST received twice: {request:?}"));
             }
         }
         let mut responded = BTreeSet::new();
@@ -124,7 +125,7 @@ impl World {
                 if !responded.insert(request.exchange.number) && !self.backends.has_failed(&pool, 0)
                 {
                     return Err(format!(
-                        "{request:?} was answered twice, although no backend failed"
+                        "request served twice although no backend failed: {request:?}"
                     ));
                 }
             }
@@ -134,7 +135,7 @@ impl World {
             let Work::Session(session) = &job.plan().work else { continue };
             let lost =
                 self.excuse_session(job, session).filter(|_| job.result != Some(JobResult::Done));
-            self.coverage.count("visits", lost.unwrap_or("done"));
+            self.coverage.count("sessions", lost.unwrap_or("done"));
         }
         let serving =
             self.nodes.iter().flat_map(|node| &node.process).filter(|process| process.serves(0));

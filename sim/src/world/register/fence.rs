@@ -12,7 +12,7 @@ const BOOT_NS: u64 = 2 * S;
 /// How long the outcome of a command also applies to other groups.
 const SHARED_NS: u64 = 250 * MS;
 
-/// What a fence does to the world.
+/// An action of the fence that affects the world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceEvent {
     /// A node has requested that its peer be powered off.
@@ -29,9 +29,9 @@ pub enum FenceEvent {
 
 #[derive(Debug)]
 enum Step {
-    /// The command starts at this time, unless the order is canceled.
+    /// The fence command starts at this time, unless the request is canceled.
     Waiting(FenceRequest, u64),
-    /// The command ends at this time, with this outcome.
+    /// The fence command ends at this time, with this outcome.
     Running(FenceRequest, u64, bool),
 }
 
@@ -52,7 +52,7 @@ pub struct Fence {
     plan: FencePlan,
     groups: u8,
     threads: [Option<Thread>; NODES],
-    /// What the switches will do, and when. A command takes effect even if its sender has died.
+    /// Scheduled power switch events. A command takes effect even if its sender has crashed in the meantime.
     switches: Vec<(u64, FenceEvent)>,
     fails_until_ns: u64,
 }
@@ -83,7 +83,7 @@ impl Fence {
         self.threads[node].iter_mut().for_each(|thread| thread.frozen_until_ns = until_ns);
     }
 
-    /// Commands that start before `until_ns` fail.
+    /// Makes all fence commands that start before `until_ns` fail.
     pub fn fail_until(&mut self, until_ns: u64) {
         self.fails_until_ns = until_ns;
     }
@@ -137,7 +137,7 @@ impl Fence {
 }
 
 impl Thread {
-    /// Takes the next order. Returns whether it needs a command.
+    /// Receives the next fence request. Returns whether it requires running the fence command.
     fn receive_request(&mut self, now_ns: u64, plan: FencePlan) -> bool {
         let Ok(request) = self.channels.requests.try_recv() else { return false };
         let is_shared = |(incarnation, at_ns)| {
@@ -158,6 +158,6 @@ impl Thread {
 
     fn report(&self, request: &FenceRequest, is_off: bool) {
         let outcomes = &self.channels.outcomes[usize::from(request.group)];
-        outcomes.try_send(is_off).expect("a group has one order at a time");
+        outcomes.try_send(is_off).expect("a group should have only one pending fence request");
     }
 }

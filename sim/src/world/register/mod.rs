@@ -1,4 +1,4 @@
-//! The registers of a world, as far as they are outside the nodes' poll loops.
+//! Simulates the parts of the registers that run outside the nodes' poll loops.
 
 mod fence;
 mod model;
@@ -39,7 +39,7 @@ impl Registers {
         }
     }
 
-    /// Returns the register of each group for a node that starts.
+    /// Returns the register of each group for a node that is starting.
     pub fn start(&mut self, now_ns: u64, node: usize) -> Vec<AnyRegister> {
         match self {
             Registers::Pair { groups } => {
@@ -53,7 +53,7 @@ impl Registers {
         }
     }
 
-    /// Ends the threads of a node that has died.
+    /// Stops the threads of a node that has crashed.
     pub fn stop(&mut self, node: usize) {
         match self {
             Registers::Pair { .. } | Registers::Model(_) => {}
@@ -90,7 +90,7 @@ impl Registers {
         }
     }
 
-    /// Does what is due. Only a fence acts on the world.
+    /// Runs all work that is due. Only a fence produces events that affect the world.
     pub fn poll(&mut self, now_ns: u64, is_idle: bool) -> Vec<FenceEvent> {
         match self {
             Registers::Pair { .. } => {}
@@ -101,7 +101,7 @@ impl Registers {
         Vec::new()
     }
 
-    /// When something is due next.
+    /// Returns the time at which the next work is due.
     pub fn next_ns(&self) -> Option<u64> {
         match self {
             Registers::Pair { .. } => None,
@@ -111,7 +111,7 @@ impl Registers {
         }
     }
 
-    /// The newest view of a binding register.
+    /// Returns the newest decided view of a binding register.
     pub fn decided(&self, group: usize) -> Option<&View> {
         match self {
             Registers::Pair { .. } | Registers::Fenced(_) => None,

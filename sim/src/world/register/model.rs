@@ -1,4 +1,4 @@
-//! A model of a binding register such as etcd: it decides one change at a time, and its messages have a delay.
+//! A model of a binding register such as etcd. It decides one change at a time, and its messages are delayed.
 
 use std::collections::BTreeMap;
 
@@ -20,11 +20,11 @@ pub struct Model {
     delay_ns: u64,
     random: Random,
     decided: View,
-    /// What the disk of each node has of it, and the node's end.
+    /// For each node, the view stored on its disk and the channels to its process.
     nodes: Vec<(View, Option<QuorumChannels>)>,
-    /// Until when nothing passes to and from each node.
+    /// The time until which each node is cut off from the register.
     cut_until_ns: Vec<u64>,
-    /// By arrival.
+    /// Keyed by arrival time and a counter.
     in_flight: BTreeMap<(u64, u64), Message>,
     sent: u64,
 }
@@ -42,7 +42,7 @@ impl Model {
         }
     }
 
-    /// What a run that starts on `node` has of it.
+    /// Returns the register for a process that is starting on `node`.
     pub fn start(&mut self, now_ns: u64, node: usize) -> AnyRegister {
         let (disk, channels) = &mut self.nodes[node];
         let (register, new_channels) = QuorumRegister::new(disk.clone());
@@ -51,7 +51,7 @@ impl Model {
         AnyRegister::Quorum(register)
     }
 
-    /// The newest view.
+    /// Returns the newest decided view.
     pub fn decided(&self) -> &View {
         &self.decided
     }
@@ -64,7 +64,7 @@ impl Model {
         self.cut_until_ns.fill(0);
     }
 
-    /// What has come to pass by now.
+    /// Sends pending changes, and delivers the messages that have arrived by `now_ns`.
     pub fn poll(&mut self, now_ns: u64) {
         for node in 0..self.nodes.len() {
             while let Some(change) = self.nodes[node].1.as_mut().and_then(next_change) {
@@ -87,7 +87,7 @@ impl Model {
         }
     }
 
-    /// When the next message arrives.
+    /// Returns the arrival time of the next message.
     pub fn next_ns(&self) -> Option<u64> {
         self.in_flight.first_key_value().map(|((at_ns, _), _)| *at_ns)
     }
@@ -96,7 +96,7 @@ impl Model {
         if change.expected == self.decided.epoch {
             self.decided = change.next;
         }
-        // A node whose change failed learns the view now at the latest.
+        // Notify all nodes, so that a node whose change failed also learns the current view.
         (0..self.nodes.len()).for_each(|node| self.notify(now_ns, node));
     }
 
@@ -105,7 +105,7 @@ impl Model {
         self.send(now_ns, node, Message::View { node, view });
     }
 
-    /// Sends a message between the register and `node`. A blocked one arrives later, as a real sender retries.
+    /// Sends a message between the register and `node`. A blocked message is delayed, since a real sender would retry.
     fn send(&mut self, now_ns: u64, node: usize, message: Message) {
         let from_ns = now_ns.max(self.cut_until_ns[node]);
         let at_ns = from_ns + self.random.between(self.delay_ns / 2, self.delay_ns * 2);

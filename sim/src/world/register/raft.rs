@@ -1,4 +1,4 @@
-//! The voters that ship, on a management network of their own.
+//! Runs the production Raft voters on a separate management network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,10 +13,10 @@ use crate::random::Random;
 use crate::time::MS;
 
 const TICK_NS: u64 = 10 * MS;
-/// The tick of an idle world. Raft counts all its time in ticks, so this only saves processor time.
+/// Tick interval in an idle world. Raft measures all time in ticks, so a longer interval only saves CPU time.
 const IDLE_TICK_NS: u64 = 160 * MS;
 
-/// A disk whose writes take no time.
+/// An in-memory disk whose writes complete instantly.
 #[derive(Debug, Default)]
 struct MemoryDisk(Option<Vec<u8>>);
 
@@ -33,7 +33,7 @@ struct Machine {
     name: NodeName,
     disk: MemoryDisk,
     voter: Option<Voter>,
-    /// The node's members; a witness has none.
+    /// The channels to the node's members. Empty for a witness.
     channels: Vec<QuorumChannels>,
     frozen_until_ns: u64,
     cut_until_ns: u64,
@@ -42,14 +42,14 @@ struct Machine {
 /// All voters, and the messages between them.
 #[derive(Debug)]
 pub struct Raft {
-    /// The nodes, then the witness.
+    /// The nodes, followed by the witness.
     machines: Vec<Machine>,
     nodes: usize,
-    /// When the witness starts, if it is down.
+    /// The time at which the witness restarts, if it is down.
     witness_ns: u64,
     /// For each group, the newest view that any voter knows to be decided.
     decided: Vec<View>,
-    /// Sender, receiver and message, by arrival.
+    /// Sender, receiver and message, keyed by arrival time and a counter.
     in_flight: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
     sent: u64,
     tick_ns: u64,
@@ -62,7 +62,7 @@ impl Raft {
         let names =
             NAMES.into_iter().take(nodes).chain(nodes.is_multiple_of(2).then_some("witness"));
         let machine = |name| Machine {
-            name: NodeName::new(name).expect("these names are valid"),
+            name: NodeName::new(name).expect("the voter names should be valid"),
             disk: MemoryDisk::default(),
             voter: None,
             channels: Vec::new(),
@@ -89,7 +89,7 @@ impl Raft {
         let witness = self.machines.get(self.nodes).map(|witness| witness.name);
         let machine = &mut self.machines[index];
         let voter = Voter::new(Voters::new("sim", me, others, witness), machine.disk.0.as_deref());
-        let voter = voter.expect("a voter can read what it has saved");
+        let voter = voter.expect("a voter should be able to read its saved state");
         let groups = 0..if index < self.nodes { self.decided.len() as u8 } else { 0 };
         let (registers, channels): (Vec<_>, _) =
             groups.map(|group| QuorumRegister::new(voter.view(group).clone())).unzip();
@@ -121,7 +121,7 @@ impl Raft {
         self.machines.iter_mut().for_each(|machine| machine.cut_until_ns = 0);
     }
 
-    /// Whether a majority of voters remains after one more node has died. The witness always returns.
+    /// Returns whether a majority of voters would remain after one more node crash. The witness always restarts.
     pub fn can_lose_a_node(&self) -> bool {
         let dead = self.machines[..self.nodes].iter().filter(|it| it.voter.is_none()).count();
         dead < self.machines.len() / 2
@@ -173,7 +173,7 @@ impl Raft {
     fn deliver(&mut self, now_ns: u64, from: usize, to: usize, message: Vec<u8>) {
         let (name, machine) = (self.machines[from].name, &mut self.machines[to]);
         if machine.frozen_until_ns > now_ns {
-            // It waits in the socket.
+            // The message waits in the socket buffer until the node resumes.
             let at_ns = machine.frozen_until_ns;
             self.send(at_ns, from, to, message);
         } else if let Some(voter) =
@@ -190,10 +190,13 @@ impl Raft {
         let mut out = Vec::new();
         let acted =
             voter.process_ready(&mut machine.disk, &mut |to, bytes| out.push((to, bytes.to_vec())));
-        acted.expect("this disk never fails");
+        acted.expect("the in-memory disk should never fail");
         for (group, decided) in (0..).zip(&mut self.decided) {
             let view = voter.view(group);
-            assert!(view.epoch != decided.epoch || view == decided, "two views of one epoch");
+            assert!(
+                view.epoch != decided.epoch || view == decided,
+                "two different views have the same epoch"
+            );
             if view.epoch > decided.epoch {
                 decided.clone_from(view);
             }
@@ -205,7 +208,11 @@ impl Raft {
             return;
         }
         for (name, message) in out {
-            let to = self.machines.iter().position(|it| it.name == name).expect("it is a voter");
+            let to = self
+                .machines
+                .iter()
+                .position(|it| it.name == name)
+                .expect("the recipient should be a known voter");
             let at_ns = now_ns + self.random.between(self.delay_ns / 2, self.delay_ns * 2);
             self.send(at_ns, index, to, message);
         }
