@@ -119,7 +119,7 @@ async fn run(configs: &ConfigStore, workers: &[Sender<Query>]) {
                 Some(lookup) = lookups.join_next() => {
                     lookup.into_iter().for_each(|lookup| table.handle_result(lookup));
                 }
-                () = &mut look => break,
+                () = &mut tick => break,
             }
         }
     }
