@@ -1,11 +1,6 @@
 //! Fuzzes `node.toml` and hardware profiles. Any text must either be rejected with a message or produce a working
 //! setup.
 
-/// The configuration parser of the `holdfast` binary, included by path because it is not in a library.
-#[path = "../../src/config/mod.rs"]
-#[allow(dead_code, unused_imports, clippy::pedantic)]
-mod node;
-
 use std::path::Path;
 use std::sync::Arc;
 
@@ -28,7 +23,7 @@ pub fn run(input: &[u8]) {
 fn node_file(text: &str) {
     // Resolve relative paths in a nonexistent directory, so that local files cannot affect the result.
     let mut warnings = Vec::new();
-    let config = node::parse(text, Path::new("/nonexistent/node.toml"), &mut warnings);
+    let config = config::parse(text, Path::new("/nonexistent/node.toml"), &mut warnings);
     assert!(!warnings.concat().contains(char::is_control), "a warning contains control characters");
     let config = match config {
         Ok(config) => config,

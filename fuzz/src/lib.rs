@@ -18,8 +18,3 @@ pub mod options;
 pub mod packets;
 pub mod replay;
 pub mod snapshot;
-
-/// Text helpers that the `holdfast` configuration parser uses to format its messages.
-#[path = "../../src/text.rs"]
-#[allow(dead_code, clippy::pedantic)]
-mod text;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::pci::PciId;
 use crate::profile::{IdleStrategy, Profile};
-use crate::strict::{self, StrictError};
+use strict_toml::StrictError;
 
 const BUILTIN: &[(&str, &str)] = &[
     ("af_packet", include_str!("../profiles/af_packet.toml")),
@@ -40,7 +40,7 @@ const BUILTIN: &[(&str, &str)] = &[
 pub enum ProfileError {
     #[error(
         "unknown hardware profile `{name}`{}; expected one of: {}",
-        strict::did_you_mean(name, names()),
+        strict_toml::did_you_mean(name, names()),
         names().collect::<Vec<_>>().join(", ")
     )]
     UnknownName { name: String },
@@ -76,17 +76,17 @@ pub fn load(name: &str, override_file: Option<&Path>) -> Result<Profile, Profile
     load_with_warnings(name, override_file, &mut Vec::new())
 }
 
-/// Like [`load`], but also appends the file's [warnings](strict::warnings), even if the file is invalid.
+/// Like [`load`], but also appends the file's [warnings](strict_toml::warnings), even if the file is invalid.
 pub fn load_with_warnings(
     name: &str,
     override_file: Option<&Path>,
     warnings: &mut Vec<String>,
 ) -> Result<Profile, ProfileError> {
     let Some(path) = override_file else { return load_text(name, None) };
-    let text = strict::read_text(path)
+    let text = strict_toml::read_text(path)
         .map_err(|source| ProfileError::Unreadable { path: path.to_owned(), source })?;
     let source_name = path.display().to_string();
-    warnings.extend(strict::warnings::<Profile>(&text, &source_name, |_| None));
+    warnings.extend(strict_toml::warnings::<Profile>(&text, &source_name, |_| None));
     load_text(name, Some((&text, &source_name)))
 }
 
@@ -97,8 +97,8 @@ pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile,
         .find(|(known, _)| *known == name)
         .ok_or_else(|| ProfileError::UnknownName { name: name.to_owned() })?;
     let profile: Profile = match overrides {
-        None => strict::from_toml(base, name)?,
-        Some((text, source_name)) => strict::from_toml_over(base, text, source_name)?,
+        None => strict_toml::from_toml(base, name)?,
+        Some((text, source_name)) => strict_toml::from_toml_over(base, text, source_name)?,
     };
     validate(&profile)?;
     Ok(profile)

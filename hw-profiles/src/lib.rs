@@ -5,13 +5,17 @@
 //! keys ([`load`]). This crate contains only data, so that any crate can depend on it. It must never access a device, a
 //! clock or DPDK.
 //!
-//! Start reading at [`Profile`]. [`for_card`] finds the profile for a PCI device. [`strict`] is the TOML reader, which
-//! suggests corrections for unknown keys.
+//! Start reading at [`Profile`]. [`for_card`] finds the profile for a PCI device.
 
 mod builtin;
 mod pci;
 mod profile;
-pub mod strict;
+
+/// The former location of the TOML reader.
+#[deprecated(since = "0.4.0", note = "moved to the crate `strict-toml`")]
+pub mod strict {
+    pub use strict_toml::*;
+}
 
 pub use builtin::{ProfileError, builtin, for_card, load, load_text, load_with_warnings, names};
 pub use pci::{NotAPciId, PciId};

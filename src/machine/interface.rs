@@ -1,7 +1,7 @@
 //! Interfaces that a node shares with the kernel (`af_packet`).
 
 use super::Outcome;
-use crate::doctor::system::System;
+use crate::machine::system::System;
 
 /// Offloads that coalesce segments into frames too large for a port's ring, as `ethtool` option and feature name.
 const COALESCING_OFFLOADS: [(&str, &str); 3] = [

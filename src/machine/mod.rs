@@ -6,18 +6,17 @@ pub mod nic;
 pub mod pages;
 pub mod persist;
 mod softirq;
+pub mod system;
 pub mod usage;
 
 use std::path::Path;
 
 use anyhow::bail;
+use config::{LinkSettings, NodeConfig};
 use hw_profiles::Profile;
 use tracing::{info, warn};
 
-use crate::{
-    config::{LinkSettings, NodeConfig},
-    doctor::system::System,
-};
+use crate::machine::system::System;
 use nic::Nic;
 
 /// The command that performs this setup manually if the node lacks permission. [`with_config_path`] fills in FILE.

@@ -9,7 +9,7 @@ use dpdk::KERNEL_DRIVERS;
 use hw_profiles::{Attach, Profile};
 
 use super::{FIX_COMMAND, Refusal, persist, usage};
-use crate::{doctor::system::System, profiles};
+use crate::{commands::profiles, machine::system::System};
 
 const DEVICES: &str = "/sys/bus/pci/devices";
 const DRIVERS: &str = "/sys/bus/pci/drivers";

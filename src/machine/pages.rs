@@ -1,7 +1,8 @@
 //! Counts hugepages and reserves any that the node still needs.
 
 use super::{FIX_COMMAND, Outcome};
-use crate::{config::NodeConfig, doctor::system::System, run::ports};
+use crate::{machine::system::System, run::ports};
+use config::NodeConfig;
 
 const DIRECTORY: &str = "/sys/kernel/mm/hugepages";
 const MOUNT: &str = "/dev/hugepages";
@@ -85,7 +86,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::config::testing;
+    use config::testing;
 
     #[test]
     fn missing_pages_are_added_to_existing_reservation() {

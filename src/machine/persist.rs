@@ -1,7 +1,7 @@
 //! Settings that persist across reboots: boot-time setup, and the NICs that were released to the node.
 
 use super::nic::Nic;
-use crate::doctor::system::System;
+use crate::machine::system::System;
 
 /// The list of modules that systemd loads at boot, one per line.
 pub const MODULES: &str = "/etc/modules-load.d/holdfast.conf";

@@ -7,7 +7,7 @@
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 
 use super::Outcome;
-use crate::doctor::system::System;
+use crate::machine::system::System;
 
 /// `PF_KTHREAD` from linux/sched.h. A user process can choose any name, but cannot set this flag.
 const KERNEL_THREAD: u32 = 0x0020_0000;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, env, net::IpAddr};
 
-use crate::doctor::system::System;
+use crate::machine::system::System;
 
 /// Returns the reason the host needs the NIC with these interfaces, or `None` if the NIC is unused.
 pub fn in_use_reason(interfaces: &[String], system: &System) -> Option<String> {

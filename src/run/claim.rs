@@ -11,7 +11,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use tracing::{debug, error, info};
 
 use super::command::{self, Outcome};
-use crate::config::NodeConfig;
+use config::NodeConfig;
 
 /// Time limit for one execution of the command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

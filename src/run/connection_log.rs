@@ -11,7 +11,7 @@ use engine::shard::{Coverage, EndRecord, ReplayCause};
 use tracing::info;
 
 use super::reload::ConfigStore;
-use crate::config::Cluster;
+use config::Cluster;
 
 /// Starts the connection logging thread, which exits when all workers have been dropped.
 ///

@@ -11,7 +11,7 @@ use replication::Incarnation;
 use tracing::{error, info, warn};
 
 use super::command::{self, Outcome, POLL_INTERVAL};
-use crate::config::Fence;
+use config::Fence;
 
 /// The default head start that a lower-ranking node gives its peer.
 const DELAY: Duration = Duration::from_secs(2);

@@ -7,7 +7,7 @@ use tracing_subscriber::{
 };
 
 use super::lines;
-use crate::config::{Log, LogFormat};
+use config::{Log, LogFormat};
 
 /// The process's logger. Dropping it flushes the remaining lines.
 #[derive(Debug)]

@@ -34,6 +34,8 @@ use std::{
 
 use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
+use config::NodeConfig;
+use config::content_loader;
 use controlplane::{AnyRegister, Member, MemberConfig};
 use dpdk::{Eal, ThreadRegistration};
 use engine::{content::Content, wire::ethernet::Mac};
@@ -41,13 +43,7 @@ use replication::Incarnation;
 use tracing::{info, warn};
 use worker::{Clock, DpdkNic, MonotonicClock, Shares, Worker};
 
-use crate::{
-    cli::RunArgs,
-    config::{self, NodeConfig},
-    content_loader, machine,
-    reload::describe,
-    warnings,
-};
+use crate::{cli::RunArgs, commands::reload::describe, machine, output::warnings};
 pub use logging::install as install_log;
 use member::LocalMember;
 use names::ResolverThread;

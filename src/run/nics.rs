@@ -19,7 +19,7 @@ use dpdk::{Port, PortError, Stats};
 use tracing::{info, warn};
 
 use super::{member::MemberQuery, ports::Ports};
-use crate::config::NodeConfig;
+use config::NodeConfig;
 use kernel::{Interface, InterfaceState};
 
 /// Drivers that attach to kernel interfaces.

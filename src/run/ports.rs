@@ -1,6 +1,7 @@
 //! Opens the node's ports according to its profiles and configuration.
 
 use anyhow::Context;
+use config::{IngressSettings, NodeConfig};
 use dpdk::{
     Eal, EalConfig, LongFrames, MacFilter, Mempool, MempoolConfig, Port, PortConfig, PortError,
 };
@@ -9,8 +10,7 @@ use hw_profiles::{Attach, Profile};
 use replication::MAX_LINKS;
 use tracing::info;
 
-use crate::config::{IngressSettings, NodeConfig};
-use crate::{doctor::system::System, machine::nic::is_cloud_nic};
+use crate::{machine::nic::is_cloud_nic, machine::system::System};
 
 /// All ports, opened and started.
 #[derive(Debug)]
@@ -224,7 +224,7 @@ fn offload_names(port: &Port) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::testing::{GOOD, config_with_profile, read, with};
+    use config::testing::{GOOD, config_with_profile, read, with};
 
     #[test]
     fn nics_get_the_options_of_their_profile() {

@@ -12,7 +12,7 @@ use quorum::{
 };
 
 use super::fence;
-use crate::config::{Etcd, Fence, NodeConfig, Raft, Register, Secret};
+use config::{Etcd, Fence, NodeConfig, Raft, Register, Secret};
 pub use health::Health;
 
 /// The thread of a Raft or etcd register.

@@ -17,10 +17,8 @@ use tracing::{info, warn};
 use worker::{Settings, checks::Findings};
 
 use super::logging::Logging;
-use crate::{
-    config::{self, NodeConfig, content_manifest, reload::non_reloadable_changes},
-    content_loader,
-};
+use config::content_loader;
+use config::{NodeConfig, content_manifest, reload::non_reloadable_changes};
 
 /// Time to wait for a reload's outcome. Agreement takes a few heartbeats, and fetching a diff slightly longer.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);

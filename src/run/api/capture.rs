@@ -28,7 +28,7 @@ use worker::{
 };
 
 use super::sources::send_query;
-use crate::pcapng;
+use crate::output::pcapng;
 
 /// Capture ring size per worker, enough for 10 ms of traffic at 6 Gbit/s.
 const RING_BYTES: usize = 8 << 20;

@@ -76,7 +76,7 @@ mod tests {
     use controlplane::RoleCommandError;
 
     use super::*;
-    use crate::status::testing;
+    use crate::commands::status::testing;
 
     fn members() -> Vec<MemberStatus> {
         testing::two_groups().members().cloned().collect()

@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 
 use admin::{BackendLeg, ConnRow, ConnStats, Coverage, TcpState};
+use config::Cluster;
 use engine::{
     addr::Endpoint,
     shard::{self, ConnectionInfo},
     tcp::State,
 };
 use worker::query::{ListedConnection, ListedForwarded};
-
-use crate::config::Cluster;
 
 /// Returns the row for a connection that terminates at this node.
 pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow {

@@ -27,15 +27,13 @@ use worker::{
 };
 
 use super::{EventLog, capture::Captures, groups, health, latency, rows};
-use crate::{
-    config::{Cluster, KeySource, NodeConfig, versions},
-    run::{
-        member::MemberQuery,
-        nics::NicStatus,
-        register::Health,
-        reload::{ConfigStore, LoadedConfig, RunningNode},
-    },
+use crate::run::{
+    member::MemberQuery,
+    nics::NicStatus,
+    register::Health,
+    reload::{ConfigStore, LoadedConfig, RunningNode},
 };
+use config::{Cluster, KeySource, NodeConfig, versions};
 
 /// Time allowed for a poll loop to reply. A poll loop checks for queries every few iterations, so one that takes this
 /// long is stuck.
@@ -114,7 +112,7 @@ impl AdminSource for Sources {
         // The clock starts at node startup, so it also gives the uptime.
         let now_us = self.clock.clone().now_us();
         let cores = self.cores.len();
-        let vip = |vip: &crate::config::Cidr| {
+        let vip = |vip: &config::Cidr| {
             // The main worker claims a group's addresses on behalf of all workers.
             let group = cluster.announcer(vip.address.into());
             let main_worker = &summaries[usize::from(group) * cores];
@@ -240,11 +238,11 @@ impl AdminSource for Sources {
             (Err(error), Ok(_)) => Err(error),
             (Err(error), Err(keys)) => Err(RequestError::Conflict(format!("{error}\n{keys}"))),
         };
-        crate::warnings::log(&warnings);
+        crate::output::warnings::log(&warnings);
         match result {
             Ok(report) => Ok(ReloadReport { warnings, ..report }),
             Err(RequestError::Conflict(error)) => {
-                Err(RequestError::Conflict(crate::warnings::appended(&error, &warnings)))
+                Err(RequestError::Conflict(crate::output::warnings::appended(&error, &warnings)))
             }
             Err(error) => Err(error),
         }
@@ -416,7 +414,7 @@ fn memory(summaries: &[Summary]) -> MemoryStatus {
 fn services(summaries: &[Summary], cluster: &Cluster) -> Vec<ServiceStatus> {
     let status = |(index, config): (usize, &ServiceConfig)| {
         let (name, port) = (config.name.clone(), config.port);
-        let listens = crate::config::format_listeners(config);
+        let listens = config::format_listeners(config);
         let mut all = ServiceStatus { name, port, listens, ..ServiceStatus::default() };
         for shard in summaries.iter().flat_map(|summary| &summary.shards) {
             let Some(service) = shard.services.get(index) else { continue };

@@ -26,7 +26,7 @@ use serde::Serialize;
 use tokio::{net::TcpListener, sync::oneshot, task::spawn_blocking, time::sleep};
 use tracing::{error, info};
 
-use crate::history::History;
+use crate::output::history::History;
 use served::ServedTotals;
 
 /// The self-contained status page, which loads no external scripts or styles.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use worker::{Counters, latency::Latency, query::LatencySummary};
 
 use super::prometheus;
-use crate::{run::api::latency, status::testing};
+use crate::{commands::status::testing, run::api::latency};
 
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
 const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");

@@ -192,7 +192,7 @@ fn node(status: &Status, metrics: &mut Metrics) {
         &labels,
         1.0,
     );
-    let serves = crate::status::is_serving(status);
+    let serves = crate::commands::status::is_serving(status);
     metrics.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
     let help = "Whether a backup exists and all in-sync nodes agree on this.";
     metrics.gauge("in_sync", help, &[], number(member.pair_in_sync));
@@ -434,7 +434,7 @@ mod tests {
     use worker::{latency::Latency, query::LatencySummary};
 
     use super::*;
-    use crate::{run::api::latency, status::testing};
+    use crate::{commands::status::testing, run::api::latency};
 
     #[test]
     fn metrics_have_one_type_line_and_escaped_labels() {

@@ -100,7 +100,7 @@ fn totals<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::testing;
+    use crate::commands::status::testing;
 
     /// Returns the status of a node that has received `shards_taken` shards and whose counters all equal `total`.
     fn node(serves: bool, shards_taken: u64, total: u64) -> Status {

@@ -11,7 +11,7 @@ use domain::base::{Rtype, iana::Rcode};
 use engine::addr::Addr;
 
 use super::query::Response;
-use crate::config::InvalidBackend;
+use config::InvalidBackend;
 
 /// Lower and upper bounds on the refresh interval, regardless of a record's TTL.
 const MIN_TTL: Duration = Duration::from_secs(2);

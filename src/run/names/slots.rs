@@ -3,13 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use config::Cluster;
 use engine::{
     addr::Addr,
     shard::{ServerChange, ServerOrder},
 };
 use worker::query::ShardSummary;
-
-use crate::config::Cluster;
 
 /// The backends that share a hostname: one, or the number set by `backends`.
 #[derive(Debug)]

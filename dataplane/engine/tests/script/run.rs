@@ -678,7 +678,9 @@ fn act(
                 Content::Bytes(bytes) => bytes.clone(),
                 Content::Len(len) => (written..written + len).map(pattern).collect(),
                 Content::All => {
-                    return Err("invalid write: expected a byte count or a quoted string".to_owned());
+                    return Err(
+                        "invalid write: expected a byte count or a quoted string".to_owned()
+                    );
                 }
             };
             let requested = bytes.len();

@@ -15,10 +15,8 @@ use tracing::{info, warn};
 use worker::{Query, query::Summary};
 
 use super::{QUERY_TIMEOUT, Sources, send_query};
-use crate::{
-    config::Cluster,
-    run::member::{MemberQuery, PeerCommand},
-};
+use crate::run::member::{MemberQuery, PeerCommand};
+use config::Cluster;
 
 /// The maximum weight of a backend.
 const MAX_WEIGHT: u16 = 256;

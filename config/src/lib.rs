@@ -1,0 +1,328 @@
+//! Parses and validates `node.toml`, and derives each component's configuration from it.
+//!
+//! [`schema`] describes the file, and [`validate`] turns it into a [`NodeConfig`]. From that, [`parts`] builds the
+//! engine, worker and member configurations and the manifest that nodes compare.
+
+mod addresses;
+mod backend_address;
+mod checker;
+mod checks;
+mod clients;
+pub mod content_loader;
+mod counts;
+mod direct;
+mod error;
+mod etcd;
+mod groups;
+mod hints;
+mod keys;
+mod limits;
+mod older;
+mod parts;
+mod pools;
+mod profiles;
+mod reachable;
+mod register;
+pub mod reload;
+mod replay;
+mod schema;
+mod services;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod types;
+mod validate;
+pub mod versions;
+pub mod witness;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use engine::config::{PoolConfig, ServiceConfig, SourceLimits, TcpConfig};
+use replication::KeyRing;
+use serde::{Serialize, de::DeserializeOwned};
+use strict_toml::Lines;
+use worker::checks::PoolCheck;
+
+pub use backend_address::InvalidBackend;
+pub use error::{ConfigError, Problem, printable};
+pub use etcd::Etcd;
+pub use groups::GroupBy;
+pub use keys::KeySource;
+pub use parts::content_manifest;
+pub use profiles::Profiles;
+pub use register::{Fence, Raft, Register};
+pub use services::format_listeners;
+pub use types::{Cidr, Encryption, MacAddress, Secret};
+
+/// A validated `node.toml`.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    pub cluster: Cluster,
+    /// Directories of the `http` services. Their contents must match on all nodes, but their paths may differ.
+    pub content_roots: Vec<ContentRoot>,
+    pub node: Node,
+    /// The other nodes, in file order.
+    pub peers: Vec<Peer>,
+    pub register: Register,
+    pub admin_socket: PathBuf,
+    /// Listen address for metrics and the status page.
+    pub metrics: Option<SocketAddr>,
+    pub log: Log,
+    pub profiles: Profiles,
+    /// The shared keys at the time the configuration was loaded.
+    pub keys: KeyRing,
+    pub key_source: KeySource,
+    /// The values that older releases use for settings that the file omits.
+    pub older_defaults: older::Defaults,
+    /// Problems that break part of the configuration but do not prevent the node from starting.
+    pub nonfatal: Vec<Problem>,
+}
+
+/// Settings that must be identical on all nodes. Nodes compare the serialized form.
+#[derive(Debug, Clone, Serialize)]
+pub struct Cluster {
+    pub name: String,
+    pub secret: Secret,
+    /// Encryption of the replication log. Control messages are always encrypted.
+    pub encryption: Encryption,
+    #[serde(rename = "vip")]
+    pub vips: Vec<Cidr>,
+    pub vmac: MacAddress,
+    pub ingress: IngressSettings,
+    pub detection_timeout_ms: u32,
+    pub heartbeat_ms: u32,
+    /// Whether a primary that loses its service LAN switches over to a node whose LAN works.
+    pub lan_watch: bool,
+    /// Number of groups. Each group handles a share of the connections and has its own primary.
+    #[serde(skip_serializing_if = "is_one")]
+    pub groups: u8,
+    /// How connections are assigned to groups, or `None` if there is only one group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_by: Option<GroupBy>,
+    /// Number of nodes that hold each group, or `None` for all nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u8>,
+    /// Number of shards per group.
+    pub shards: u16,
+    pub max_connections: u32,
+    pub buffer_mib: u32,
+    pub control_port: u16,
+    pub mtu: u16,
+    pub tcp: TcpConfig,
+    pub commit: CommitSettings,
+    #[serde(rename = "per_source")]
+    pub sources: SourceLimits,
+    #[serde(rename = "service")]
+    pub services: Vec<ServiceConfig>,
+    /// The backend pools of `relay` services.
+    #[serde(rename = "pool", skip_serializing_if = "Vec::is_empty")]
+    pub pools: Vec<PoolConfig>,
+    /// Options by pool name, only for pools with non-default options.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pool_options: BTreeMap<String, engine::config::PoolOptions>,
+    /// The health checks of the pools that have one.
+    #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<PoolCheck>,
+    /// Names of the `http` services that serve dotfiles.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dotfiles: Vec<String>,
+}
+
+fn is_one(groups: &u8) -> bool {
+    *groups == 1
+}
+
+/// The default commit rule, and how often backups confirm the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct CommitSettings {
+    pub rule: Rule,
+    pub confirm_bytes: u32,
+    pub confirm_delay_us: u32,
+}
+
+/// The confirmations that a packet waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rule {
+    /// The *all* commit rule: wait for all in-sync nodes.
+    Swmu,
+    /// The *majority* commit rule: wait for a majority of the in-sync nodes, unless the service overrides it.
+    Quorum,
+    /// Do not wait for any confirmation.
+    None,
+}
+
+/// How client frames reach the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum IngressSettings {
+    /// The switch learns the port of the virtual MAC address.
+    Switch,
+    /// The switch floods frames for the virtual MAC address to all nodes.
+    Flood {
+        /// How long a backup keeps client frames in its flood buffer, in milliseconds.
+        keep_ms: u32,
+        /// Maximum number of frames in each worker's flood buffer.
+        keep_frames: u32,
+    },
+}
+
+/// The directory that an `http` service serves.
+#[derive(Debug, Clone, Serialize)]
+pub struct ContentRoot {
+    /// The service name, which also identifies this root in the engine's configuration.
+    pub name: String,
+    pub folder: PathBuf,
+    /// Whether directory listings are served.
+    pub directory_index: bool,
+    /// Whether files whose names begin with a dot are served.
+    pub dotfiles: bool,
+}
+
+/// The settings of the local node.
+#[derive(Debug, Clone, Serialize)]
+pub struct Node {
+    pub name: String,
+    pub priority: u16,
+    pub lone_start_ms: u32,
+    pub handover_mbit: u32,
+    /// Seconds before a group is returned to its home node, or 0 to never return it.
+    #[serde(skip_serializing_if = "is_default_home_after")]
+    pub home_after_s: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_timeout_ms: Option<u32>,
+    /// The program and arguments that make the network route the VIP to this node.
+    pub claim: Option<Vec<String>>,
+    pub cores: Vec<u16>,
+    pub lan: Lan,
+    /// The replication links, of which there are one or two.
+    #[serde(rename = "link")]
+    pub links: Vec<LinkSettings>,
+}
+
+fn is_default_home_after(seconds: &u32) -> bool {
+    *seconds == groups::HOME_AFTER_S
+}
+
+/// The settings of the client-facing port.
+#[derive(Debug, Clone, Serialize)]
+pub struct Lan {
+    pub device: String,
+    /// The VLAN ID, or `None` if the port is untagged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
+    /// The node's own addresses: at least one, and at most one per IP version.
+    #[serde(rename = "address")]
+    pub addresses: Vec<Cidr>,
+    /// The default gateways, at most one per IP version.
+    #[serde(rename = "gateway")]
+    pub gateways: Vec<IpAddr>,
+}
+
+/// The settings of a replication link's port.
+#[derive(Debug, Clone, Serialize)]
+pub struct LinkSettings {
+    pub device: String,
+    /// The VLAN ID, or `None` if the port is untagged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
+    pub address: Cidr,
+    pub mtu: u16,
+}
+
+impl LinkSettings {
+    /// Returns the display name of the link at `index` in [`Node::links`].
+    pub fn name(index: usize) -> &'static str {
+        if index == 0 { "link" } else { "second link" }
+    }
+}
+
+/// The name and addresses of another node.
+#[derive(Debug, Clone, Serialize)]
+pub struct Peer {
+    pub name: String,
+    pub lan: IpAddr,
+    /// The peer's address on each of this node's links.
+    #[serde(rename = "link")]
+    pub links: Vec<IpAddr>,
+}
+
+/// Logging settings.
+#[derive(Debug, Clone)]
+pub struct Log {
+    /// A log level or filter directives, in the syntax of [`tracing_subscriber::filter::Targets`].
+    pub level: String,
+    pub format: LogFormat,
+}
+
+/// The output format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    Text,
+    Json,
+}
+
+/// Reads and validates the file at `path`. Appends a message to `warnings` for each ignored line in the file or its
+/// profile files, even on error.
+///
+/// # Errors
+/// Fails if the file cannot be read, is not valid TOML, has unknown or missing keys, or contains invalid values. All
+/// invalid values are reported together.
+pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, ConfigError> {
+    parse(&read_file(path)?, path, warnings)
+}
+
+/// Like [`load`], but also rejects settings that cannot work even though a node would start with them.
+///
+/// # Errors
+/// Fails if [`load`] fails or [`NodeConfig::nonfatal`] is not empty.
+pub fn load_strict(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig, ConfigError> {
+    let config = load(path, warnings)?;
+    match config.nonfatal.is_empty() {
+        true => Ok(config),
+        false => Err(ConfigError::Invalid { path: path.into(), problems: config.nonfatal }),
+    }
+}
+
+/// Like [`load`], but parses `text`. `path` is used in messages and to resolve relative paths.
+///
+/// # Errors
+/// Fails in the same cases as [`load`].
+pub fn parse(
+    text: &str,
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<NodeConfig, ConfigError> {
+    let (file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
+    counts::validate(&file).map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
+    let base = path.parent().unwrap_or(Path::new(""));
+    let profiles = Profiles::load(&file.node, base, warnings)
+        .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
+    let config = validate::validate(&file, base, profiles)
+        .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
+    let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
+    Ok(NodeConfig { nonfatal, ..config })
+}
+
+fn read_file(path: &Path) -> Result<String, ConfigError> {
+    strict_toml::read_text(path).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => ConfigError::TooLarge { path: path.into(), source },
+        _ => ConfigError::Read { path: path.into(), source },
+    })
+}
+
+fn deserialize<T: DeserializeOwned>(
+    text: &str,
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<(T, Lines), ConfigError> {
+    let name = path.display().to_string();
+    warnings.extend(strict_toml::warnings::<T>(text, &name, hints::for_key));
+    Ok(strict_toml::from_toml_with(text, &name, hints::for_key)?)
+}

@@ -1,0 +1,320 @@
+//! `holdfast backends`: lists and controls the backends of a running node.
+
+use std::{
+    io::{self, Write},
+    process::ExitCode,
+};
+
+use admin::{
+    AdminClient, BackendCommand, BackendHealth, BackendStatus, GroupStatus, PoolStatus,
+    UnreachedGroup,
+};
+use anyhow::{Context, bail, ensure};
+
+use crate::{
+    cli::{BackendsAction, BackendsArgs},
+    commands::{node_socket, status},
+    exit,
+    output::text::{self, Table},
+};
+
+/// Lists the backends of all pools, or sends the node a command for one backend.
+///
+/// # Errors
+/// Fails if the arguments are invalid, the node is unreachable or rejects the command, or writing the output fails.
+pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
+    let command = backend_command(args)?;
+    let client = AdminClient::new(&node_socket::choose(&args.socket)?);
+    if let Some(command) = command {
+        let result = client.backend_command(&command).map_err(|error| status::failure(&error))?;
+        let text = if args.json { serde_json::to_string(&result)? } else { describe(&result) };
+        writeln!(io::stdout(), "{text}")?;
+        let is_complete = result.elsewhere.is_empty();
+        return Ok(if is_complete { ExitCode::SUCCESS } else { exit::PROBLEM.into() });
+    }
+    let admin::Status { pools, groups, .. } =
+        client.status().map_err(|error| status::failure(&error))?;
+    let text = if args.json {
+        serde_json::to_string(&pools)? + "\n"
+    } else {
+        render(&pools) + &weight_mismatches(&pools, &groups)
+    };
+    io::stdout().write_all(text.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the backend command from the arguments. Returns `None` for `list`.
+fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>> {
+    use BackendsAction::{Disable, Drain, Enable, List, Undrain, Weight};
+    let weight = match (args.action, args.weight) {
+        (List, _) => {
+            ensure!(args.backend.is_none(), "'list' shows all backends: omit POOL/BACKEND");
+            return Ok(None);
+        }
+        (Weight, None) => {
+            bail!("missing weight; usage: holdfast backends weight POOL/BACKEND 0..256")
+        }
+        (Weight, weight) => weight,
+        (_, Some(weight)) => bail!(
+            "unexpected argument {weight}: only 'holdfast backends weight POOL/BACKEND' takes a weight"
+        ),
+        (Drain | Disable, None) => Some(0),
+        (Undrain | Enable, None) => None,
+    };
+    let name = args.backend.as_deref().and_then(|name| name.split_once('/'));
+    let (pool, backend) =
+        name.context("missing or invalid backend: expected POOL/BACKEND, e.g. postgres/pg1")?;
+    let reset = args.action == Disable;
+    Ok(Some(BackendCommand {
+        pool: pool.to_owned(),
+        backend: backend.to_owned(),
+        weight,
+        reset,
+        elsewhere: Vec::new(),
+    }))
+}
+
+fn describe(command: &BackendCommand) -> String {
+    let BackendCommand { pool, backend, weight, reset, elsewhere } = command;
+    let clients = match weight.unwrap_or_default() {
+        0 => "receives no new connections".to_owned(),
+        weight => format!("receives new connections with weight {weight}"),
+    };
+    let connections = if *reset { "; its connections were reset" } else { "" };
+    let missed = |UnreachedGroup { group, primary }: &UnreachedGroup| {
+        let node = primary.as_deref().unwrap_or("its primary");
+        format!(
+            "\nNOT applied in group {group}: its primary is unreachable; run the same command on {node}"
+        )
+    };
+    format!("{pool}/{backend} {clients}{connections}")
+        + &elsewhere.iter().map(missed).collect::<String>()
+}
+
+/// Returns a line for each backend whose weight in some group differs from the weight shown in the table.
+fn weight_mismatches(pools: &[PoolStatus], groups: &[GroupStatus]) -> String {
+    let mut text = String::new();
+    for group in groups.iter().filter(|group| group.member.pair_in_sync || group.serving) {
+        for (pool, own) in pools.iter().zip(&group.pools) {
+            for (shown, backend) in pool.backends.iter().zip(&own.backends) {
+                if shown.weight != backend.weight {
+                    text += &format!(
+                        "{}/{} has weight {} in group {}: repeat the last command\n",
+                        own.name, backend.name, backend.weight, group.group
+                    );
+                }
+            }
+        }
+    }
+    text
+}
+
+fn render(pools: &[PoolStatus]) -> String {
+    if pools.is_empty() {
+        return "no pools are configured; add a [[cluster.pool]] and a service of kind \"relay\"\n"
+            .into();
+    }
+    let mut table = Table::with_headings(&[
+        "POOL",
+        "BACKEND",
+        "ADDRESS",
+        "WEIGHT",
+        "HEALTH",
+        "FOR",
+        "CONNECTIONS",
+        "OPENED",
+        "FAILED",
+        "TO",
+        "FROM",
+    ]);
+    for (pool, backend) in
+        pools.iter().flat_map(|pool| pool.backends.iter().map(move |b| (pool, b)))
+    {
+        table.row([
+            pool.name.clone(),
+            backend.name.clone(),
+            backend.address.clone(),
+            weight(backend),
+            health(backend),
+            since(backend),
+            text::count(backend.connections),
+            text::count(backend.opened),
+            text::count(backend.failed),
+            text::bytes(backend.bytes_to),
+            text::bytes(backend.bytes_from),
+        ]);
+    }
+    table.render(0) + &pools.iter().map(|pool| replays(pool) + &refused(pool)).collect::<String>()
+}
+
+/// Returns a line with the pool's replay totals, or an empty string if replay is off.
+fn replays(pool: &PoolStatus) -> String {
+    let total = |name| Some(format!("{} {name}", text::count(*pool.counters.get(name)?)));
+    let totals: Option<Vec<_>> =
+        ["covered", "replayed", "uncovered", "diverged"].into_iter().map(total).collect();
+    let Some(totals) = totals else { return String::new() };
+    let cause = |(cause, count): (&String, &u64)| {
+        format!("{} {}", text::count(*count), text::printable(cause))
+    };
+    let causes: Vec<_> = pool.replay_causes.iter().map(cause).collect();
+    let causes =
+        if causes.is_empty() { String::new() } else { format!("; causes: {}", causes.join(", ")) };
+    format!("replay of {}: {}{causes}\n", pool.name, totals.join(", "))
+}
+
+fn weight(backend: &BackendStatus) -> String {
+    format!("{}{}", backend.weight, if backend.backup { " backup" } else { "" })
+}
+
+/// Returns the health state and any failure reason, or `-` if the backend has no health check.
+pub fn health(backend: &BackendStatus) -> String {
+    match &backend.health {
+        None => "-".into(),
+        Some(BackendHealth { state, reason: None, .. }) => state.clone(),
+        Some(BackendHealth { state, reason: Some(reason), .. }) => format!("{state}: {reason}"),
+    }
+}
+
+fn since(backend: &BackendStatus) -> String {
+    let for_us = backend.health.as_ref().and_then(|health| health.for_us);
+    for_us.map_or_else(|| "-".into(), text::duration_us)
+}
+
+/// Returns a line for each reason why the pool refused clients, with the count and a remedy.
+fn refused(pool: &PoolStatus) -> String {
+    let line = |(name, count): (&String, &u64)| {
+        let description = describe_counter(name).filter(|_| *count > 0)?;
+        Some(format!("clients of {}: {} {description}\n", pool.name, text::count(*count)))
+    };
+    pool.counters.iter().filter_map(line).collect()
+}
+
+/// Describes a pool counter of clients that were not served. Unknown counters, which a node running another release may
+/// report, are described by their names.
+fn describe_counter(counter: &str) -> Option<String> {
+    let description = match counter {
+        "opened" | "retried" | "queued" | "covered" | "replayed" | "uncovered" => return None,
+        "diverged" => {
+            "reset: the next backend's response differed (see the causes above). Make sure that all backends have the \
+             same content and file times"
+        }
+        "no_backend" => "refused: no backend accepted the connection. See HEALTH and FAILED above",
+        "no_port" => {
+            "refused: the node ran out of source ports or connection slots. Add addresses to the pool's 'source', or \
+             raise cluster.max_connections"
+        }
+        "queue_timeouts" => {
+            "refused: all backends stayed full for the pool's 'queue_ms'. Raise 'max_connections', or add a backend"
+        }
+        "no_route" => {
+            "refused: no route matches the requested server name. Add a route, or give the service a default 'pool'"
+        }
+        "proxy_refused" => {
+            "refused: a proxy in 'proxy_from' sent no PROXY header, or the client in the header is denied. Configure \
+             the proxy to send the header, and check 'allow' and 'deny'"
+        }
+        other => return Some(other.replace('_', " ")),
+    };
+    Some(description.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+    use engine::pool::{PoolCounts, ReplayCounts};
+
+    use super::*;
+
+    fn parse(line: &str) -> BackendsArgs {
+        let command = BackendsArgs::augment_args(clap::Command::new("backends"));
+        let words = std::iter::once("backends").chain(line.split_whitespace());
+        BackendsArgs::from_arg_matches(&command.get_matches_from(words))
+            .expect("arguments are valid")
+    }
+
+    #[test]
+    fn arguments_build_a_command_or_report_an_error() {
+        let command_for = |line: &str| backend_command(&parse(line));
+        assert_eq!(command_for("").unwrap(), None);
+        let drained = command_for("drain db/pg1").unwrap().unwrap();
+        assert_eq!((&*drained.pool, &*drained.backend, drained.weight), ("db", "pg1", Some(0)));
+        assert!(!drained.reset && command_for("disable db/pg1").unwrap().unwrap().reset);
+        assert_eq!(command_for("enable db/pg1").unwrap().unwrap().weight, None);
+        assert_eq!(command_for("weight db/pg1 7").unwrap().unwrap().weight, Some(7));
+        for (line, part) in [
+            ("drain", "POOL/BACKEND"),
+            ("drain pg1", "postgres/pg1"),
+            ("weight db/pg1", "missing weight"),
+            ("drain db/pg1 7", "weight POOL/BACKEND"),
+            ("list db/pg1", "omit"),
+        ] {
+            let message = command_for(line).unwrap_err().to_string();
+            assert!(message.contains(part), "{line}: {message}");
+        }
+    }
+
+    #[test]
+    fn lists_backends_and_refused_clients() {
+        let mut pool = PoolStatus { name: "db".into(), ..PoolStatus::default() };
+        pool.backends.push(BackendStatus {
+            name: "pg1".into(),
+            address: "10.0.5.11:5432".into(),
+            weight: 1,
+            backup: true,
+            connections: 1200,
+            opened: 2000,
+            failed: 3,
+            bytes_to: 2048,
+            bytes_from: 5,
+            health: None,
+        });
+        let (state, reason) = ("down".into(), Some("HTTP 503".into()));
+        let health = Some(BackendHealth { state, reason, for_us: Some(3_000_000) });
+        pool.backends.push(BackendStatus {
+            name: "pg2".into(),
+            health,
+            ..BackendStatus::default()
+        });
+        let counts = [("no_backend", 7000), ("no_port", 0), ("opened", 9), ("no_such_thing", 3)];
+        pool.counters.extend(counts.map(|(name, count)| (name.to_owned(), count)));
+        let text = render(&[pool]);
+        let rows: Vec<Vec<_>> = text.lines().map(|row| row.split_whitespace().collect()).collect();
+        let expected = "db pg1 10.0.5.11:5432 1 backup - - 1,200 2,000 3 2.0 KiB 5 B";
+        assert_eq!(rows[1].join(" "), expected);
+        assert_eq!(rows[2].join(" "), "db pg2 0 down: HTTP 503 3.0 s 0 0 0 0 B 0 B");
+        let expected = [
+            "clients of db: 7,000 refused: no backend accepted the connection. See HEALTH and FAILED above",
+            "clients of db: 3 no such thing",
+        ];
+        assert_eq!(text.lines().skip(3).collect::<Vec<_>>(), expected);
+        assert!(render(&[]).starts_with("no pools"));
+    }
+
+    #[test]
+    fn replay_totals_are_shown_with_hint_for_divergence() {
+        let counts = ReplayCounts { covered: 4000, replayed: 3, uncovered: 2, diverged: 1 };
+        let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
+        let replay_causes = [("ETag".to_owned(), 1), ("POST".to_owned(), 2)].into();
+        let text = render(&[PoolStatus {
+            name: "web".into(),
+            counters,
+            replay_causes,
+            ..PoolStatus::default()
+        }]);
+        let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged; causes: 1 ETag, 2 POST\n";
+        assert!(text.contains(totals) && text.contains("clients of web: 1 reset"), "{text}");
+        assert_eq!(text.matches("clients of").count(), 1, "{text}");
+    }
+
+    #[test]
+    fn every_refusal_reason_is_shown() {
+        let counts =
+            PoolCounts { queue_timeouts: 1, no_route: 2, proxy_refused: 3, ..Default::default() };
+        let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
+        let pool = PoolStatus { name: "db".into(), counters, ..PoolStatus::default() };
+        let text = render(&[pool]);
+        for part in ["2 refused: no route", "3 refused: a proxy in", "1 refused: all backends"] {
+            assert!(text.contains(&format!("\nclients of db: {part}")), "{part}: {text}");
+        }
+    }
+}

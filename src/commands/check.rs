@@ -1,0 +1,274 @@
+//! `holdfast check`: validates a configuration and prints a summary.
+
+use std::{
+    collections::HashMap,
+    io::{self, Write},
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use anyhow::Context;
+use config::content_loader;
+use config::{
+    self, Encryption, IngressSettings, LinkSettings, NodeConfig, Register, content_manifest,
+    format_listeners,
+};
+use engine::{
+    config::{CommitRule, ServiceConfig, ServiceKind, StreamLength},
+    content::Content,
+};
+use serde::Serialize;
+
+use crate::{
+    cli::CheckArgs,
+    output::{text, warnings},
+};
+
+/// Loads the configuration and its content directories, and prints a summary.
+///
+/// # Errors
+/// Fails if the configuration is invalid, a content directory cannot be loaded, or writing the output fails.
+pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
+    let mut ignored = Vec::new();
+    let config = config::load_strict(&args.config, &mut ignored);
+    warnings::print(&ignored);
+    let config = config.context("invalid configuration")?;
+    let content = content_loader::load(&config.content_roots, |left_out| eprintln!("{left_out}"))?;
+    let text = if args.manifest {
+        format!("{}{}", config.manifest().text(), content_manifest(&content).text())
+    } else if args.json {
+        serde_json::to_string_pretty(&Plan::of(&config, &content))? + "\n"
+    } else {
+        render(&config, &content)
+    };
+    io::stdout().write_all(text.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The output of `--json`.
+#[derive(Serialize)]
+struct Plan<'a> {
+    cluster: &'a config::Cluster,
+    node: &'a config::Node,
+    peers: &'a [config::Peer],
+    admin_socket: &'a PathBuf,
+    profile: &'a str,
+    link_profiles: Vec<&'a str>,
+    content_roots: &'a [config::ContentRoot],
+    content_files: usize,
+    content_bytes: u64,
+    /// Digest of the shared configuration, which must be identical on all nodes.
+    manifest_digest: String,
+    /// IDs of the shared keys. The first key is used for encryption.
+    keys: Vec<String>,
+    content_digest: String,
+}
+
+impl<'a> Plan<'a> {
+    fn of(config: &'a NodeConfig, content: &Content) -> Self {
+        Self {
+            cluster: &config.cluster,
+            node: &config.node,
+            peers: &config.peers,
+            admin_socket: &config.admin_socket,
+            profile: &config.profiles.lan.name,
+            link_profiles: config.profiles.links.iter().map(|link| link.name.as_str()).collect(),
+            content_roots: &config.content_roots,
+            content_files: content.len(),
+            content_bytes: content.size(),
+            manifest_digest: hex(config.manifest().digest()),
+            keys: config.keys.ids().map(|key| key.to_string()).collect(),
+            content_digest: hex(content_manifest(content).digest()),
+        }
+    }
+}
+
+fn commit(cluster: &config::Cluster) -> String {
+    let commit = &cluster.commit;
+    let rule = match commit.rule {
+        config::Rule::Swmu | config::Rule::Quorum => "packets wait for all in-sync nodes",
+        config::Rule::None => {
+            "packets do NOT wait for confirmation, so a crash can lose acknowledged data"
+        }
+    };
+    let (bytes, delay_us) = (commit.confirm_bytes, commit.confirm_delay_us);
+    let with = |rule: CommitRule| {
+        let services = cluster.services.iter().filter(move |service| service.commit == rule);
+        services.map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    let exceptions = match (with(CommitRule::Early), with(CommitRule::Majority)) {
+        (early, majority) if early.is_empty() && majority.is_empty() => String::new(),
+        (early, majority) if majority.is_empty() => format!(", except the payload of {early}"),
+        (early, majority) if early.is_empty() => {
+            format!(", but packets of {majority} wait only for a majority")
+        }
+        (early, majority) => {
+            format!(
+                ", except the payload of {early}; packets of {majority} wait only for a majority"
+            )
+        }
+    };
+    format!(
+        "{rule}{exceptions}; backups confirm after {bytes} bytes or {delay_us} µs, or when idle"
+    )
+}
+
+fn register(register: &Register) -> String {
+    match register {
+        Register::Pair(None) => {
+            "pair without a fence: both nodes become primary if they lose contact".into()
+        }
+        Register::Pair(Some(fence)) => {
+            format!("pair; an unresponsive peer is fenced with: {}", fence.command.join(" "))
+        }
+        Register::Raft(raft) => {
+            let others: Vec<String> =
+                raft.others.iter().map(|(name, address)| format!("{name} at {address}")).collect();
+            let directory = raft.directory.display();
+            format!(
+                "Raft voter at {}, with {}; state in {directory}",
+                raft.address,
+                others.join(", ")
+            )
+        }
+        Register::Etcd(etcd) => {
+            let endpoints: Vec<String> = etcd.endpoints.iter().map(ToString::to_string).collect();
+            let user = etcd.login.as_ref().map(|login| format!(" as {}", login.user));
+            let user = user.unwrap_or_default();
+            format!("{} in etcd at {}{user}", etcd.key, endpoints.join(", "))
+        }
+    }
+}
+
+fn render(config: &NodeConfig, content: &Content) -> String {
+    let (cluster, node) = (&config.cluster, &config.node);
+    let (lan, profiles) = (&node.lan, &config.profiles);
+    let vips: Vec<String> = cluster.vips.iter().map(ToString::to_string).collect();
+    let cores: Vec<String> = node.cores.iter().map(ToString::to_string).collect();
+    let mut table = text::Table::default();
+    let mut line = |name: &str, value: String| table.row([name.into(), value]);
+    line("node", format!("{} of cluster {}, priority {}", node.name, cluster.name, node.priority));
+    for peer in &config.peers {
+        let links: Vec<String> = peer.links.iter().map(ToString::to_string).collect();
+        let links = links.join(", ");
+        line("peer", format!("{} at {} (LAN) and {links} (link)", peer.name, peer.lan));
+    }
+    let vmacs: Vec<String> = cluster.vmacs().map(|vmac| vmac.to_string()).collect();
+    line("serves", format!("{} from {}", vips.join(", "), vmacs.join(", ")));
+    for number in (0..cluster.groups).filter(|_| cluster.groups > 1) {
+        line(&format!("group {number}"), group(config, number));
+    }
+    cluster.copies.into_iter().for_each(|copies| line("copies", copies.to_string()));
+    line("ingress", ingress(cluster.ingress));
+    line("commit", commit(cluster));
+    let addresses: Vec<String> = lan.addresses.iter().map(ToString::to_string).collect();
+    let addresses = addresses.join(", ");
+    let vlan = |vlan: Option<u16>| vlan.map_or(String::new(), |vlan| format!("VLAN {vlan} of "));
+    let device = vlan(lan.vlan) + &lan.device;
+    line("lan", format!("{device} (profile {}), {addresses}", profiles.lan.name));
+    for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
+        let LinkSettings { device, address, mtu, .. } = link;
+        let device = vlan(link.vlan) + device;
+        line(
+            LinkSettings::name(index),
+            format!("{device} (profile {}), {address}, MTU {mtu}", profile.name),
+        );
+    }
+    let workers = format!("{} on core {}", node.cores.len(), cores.join(","));
+    let each = if cluster.groups > 1 { " in each group" } else { "" };
+    line("workers", format!("{workers}, {} shards{each}", cluster.shards));
+    line("connections", text::count(cluster.max_connections.into()));
+    line("buffers", text::bytes(u64::from(cluster.buffer_mib) << 20));
+    let timers = format!("after {} ms without a heartbeat", cluster.detection_timeout_ms);
+    line("takeover", format!("{timers}; heartbeat every {} ms", cluster.heartbeat_ms));
+    line("register", register(&config.register));
+    let keys: Vec<String> = config.keys.ids().map(|key| key.to_string()).collect();
+    let log = match cluster.encryption {
+        Encryption::Aes256Gcm => "log encrypted",
+        Encryption::None => "log NOT encrypted",
+    };
+    line("keys", format!("{} (the first key encrypts); {log}", keys.join(", ")));
+    line("admin", config.admin_socket.display().to_string());
+    let mut text = table.render(0) + "\n";
+    text.push_str(&services(config));
+    text.push_str(&format!(
+        "\nmanifest  {}\ncontent   {}  (files: {}, {})\n",
+        hex(config.manifest().digest()),
+        hex(content_manifest(content).digest()),
+        text::count(content.len() as u64),
+        text::bytes(content.size()),
+    ));
+    text.push_str("Both digests must be identical on all nodes.\n");
+    text
+}
+
+fn group(config: &NodeConfig, group: u8) -> String {
+    let cluster = &config.cluster;
+    let mut nodes: Vec<_> =
+        config.peers.iter().map(|peer| &peer.name).chain([&config.node.name]).collect();
+    nodes.sort();
+    let home = nodes[usize::from(group)];
+    if cluster.group_by == Some(config::GroupBy::Hash) {
+        return format!("home {home}, by flow hash");
+    }
+    let vips: Vec<String> = cluster.vips_of(group).map(|vip| vip.to_string()).collect();
+    format!("home {home}, {} from {}", vips.join(", "), cluster.vmac_of(group))
+}
+
+fn services(config: &NodeConfig) -> String {
+    let mut table = text::Table::with_headings(&["PORT", "SERVICE", "DESCRIPTION"]);
+    let roots = config.content_roots.iter().map(|root| (&*root.name, &*root.folder)).collect();
+    for service in &config.cluster.services {
+        let description = describe_service(service, config, &roots);
+        table.row([format_listeners(service), service.name.clone(), description]);
+    }
+    table.render(0)
+}
+
+fn ingress(ingress: IngressSettings) -> String {
+    match ingress {
+        IngressSettings::Switch => "learning switch".into(),
+        IngressSettings::Flood { keep_ms, keep_frames } => format!(
+            "flooding switch; the flood buffer holds the last {keep_ms} ms, up to {} frames per worker",
+            text::count(keep_frames.into())
+        ),
+    }
+}
+
+fn describe_service(
+    service: &ServiceConfig,
+    config: &NodeConfig,
+    roots: &HashMap<&str, &Path>,
+) -> String {
+    match &service.kind {
+        ServiceKind::Echo => "echoes received data".into(),
+        ServiceKind::Discard => "discards received data".into(),
+        ServiceKind::Stream { length, rate_bps, .. } => {
+            let length = match length {
+                StreamLength::Endless => "an endless pattern",
+                StreamLength::Requested => "the requested number of pattern bytes",
+            };
+            let pace = rate_bps.map(|rate| format!(" at {} bit/s", text::count(rate)));
+            format!("sends {length}{}", pace.unwrap_or_default())
+        }
+        ServiceKind::Http { root, .. } => {
+            let directory =
+                roots.get(&**root).map_or("?".into(), |path| path.display().to_string());
+            format!("serves {directory} over HTTP")
+        }
+        ServiceKind::External => "is handled by an external program".into(),
+        ServiceKind::Relay { pool } => {
+            let pool = config.cluster.pools.get(usize::from(*pool));
+            let name = pool.map_or("", |pool| &pool.name);
+            let unit =
+                if pool.is_some_and(|pool| pool.forward) { "packets" } else { "connections" };
+            let direct =
+                if pool.is_some_and(|pool| pool.direct) { " (direct server return)" } else { "" };
+            format!("forwards {unit} to the backends of pool {name}{direct}")
+        }
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,272 @@
+//! `holdfast conns`: lists the connections of a running node, like `ss`.
+
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    process::ExitCode,
+};
+
+use admin::{AdminClient, ConnPage, ConnRow, ConnStats, Coverage, Filter};
+
+use crate::{
+    cli::ConnsArgs,
+    commands::{node_socket, status},
+    exit::Failure,
+    output::text::{self, Table},
+};
+
+/// Default row limit for table output.
+const TABLE_ROWS: usize = 1000;
+/// Default row limit for JSON output, intended to include all connections.
+const ALL_ROWS: usize = 1_000_000;
+
+/// Lists the connections that match the filter.
+///
+/// # Errors
+/// Fails if the filter is invalid, the node is unreachable, or writing the output fails.
+pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
+    let expression = validate_filter(&args.filter)?;
+    let client = AdminClient::new(&node_socket::choose(&args.socket)?);
+    let limit = args.limit.unwrap_or(if args.json { ALL_ROWS } else { TABLE_ROWS });
+    let page = client.connections(&expression, limit).map_err(|error| status::failure(&error))?;
+    let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
+    io::stdout().write_all(text.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Joins and validates a filter from the command line, so that errors are reported without contacting a node.
+///
+/// # Errors
+/// Fails if the filter is invalid. The message marks the position of the error.
+pub fn validate_filter(words: &[String]) -> Result<String, Failure> {
+    let expression = words.join(" ");
+    match Filter::parse(&expression) {
+        Ok(_) => Ok(expression),
+        Err(error) => {
+            let marker = " ".repeat(error.column.saturating_sub(1));
+            let message = error.message;
+            Err(Failure::usage(format!("invalid filter: {message}\n  {expression}\n  {marker}^")))
+        }
+    }
+}
+
+fn render(page: &ConnPage) -> String {
+    // Omit the columns that apply to none of the rows.
+    let relayed = page.rows.iter().any(|row| row.backend.is_some());
+    let forwarded = page.rows.iter().any(|row| row.forwarded);
+    let terminated = page.rows.is_empty() || page.rows.iter().any(|row| !row.forwarded);
+    let grouped = page.rows.iter().any(|row| row.group.is_some());
+    let replays = page.rows.iter().any(|row| row.stats.replay.is_some());
+    let columns = [
+        "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
+        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY",
+    ];
+    let shown = |column: &&str| match *column {
+        "BACKEND" => relayed,
+        "GROUP" => grouped,
+        "REPLAY" => replays,
+        "IN" | "OUT" => forwarded,
+        "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => terminated,
+        _ => true,
+    };
+    let mut table = Table::with_headings(&columns.into_iter().filter(shown).collect::<Vec<_>>());
+    for row in &page.rows {
+        let backend = row.backend.as_deref();
+        // A forwarded connection has a single state, and the node cannot see the endpoints' queues.
+        let leg = backend.filter(|_| !row.forwarded);
+        let known = |text: String| if row.forwarded { "-".into() } else { text };
+        let cells = [
+            both(row.state, leg.map(|leg| leg.state)),
+            known(both(row.stats.recv_queue, leg.map(|leg| leg.stats.recv_queue))),
+            known(both(row.stats.send_queue, leg.map(|leg| leg.stats.send_queue))),
+            row.local.to_string(),
+            remote(row),
+            text::printable(&row.service),
+            backend.map_or("-".into(), |backend| text::printable(&backend.name)),
+            text::bytes(row.stats.bytes_in),
+            text::bytes(row.stats.bytes_out),
+            rtt(row),
+            known(text::bytes(row.stats.cwnd)),
+            known(row.stats.retransmissions.to_string()),
+            row.stats.idle_us.map_or("-".into(), text::duration_us),
+            row.group.unwrap_or(0).to_string(),
+            replay(&row.stats),
+        ];
+        let named = columns.iter().zip(cells);
+        table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
+    }
+    let shown = page.rows.len() as u64;
+    let more = page.matched.saturating_sub(shown);
+    let suffix = if more > 0 {
+        format!(" ({more} more match; raise --limit to show them)")
+    } else {
+        String::new()
+    };
+    format!("{}{shown} of {} connections{suffix}\n", table.render(0), page.total)
+}
+
+/// Formats the client's address, followed by that of its proxy, if any.
+fn remote(row: &ConnRow) -> String {
+    match row.client {
+        Some(client) => format!("{client} via {}", row.remote),
+        None => row.remote.to_string(),
+    }
+}
+
+/// Formats a value as `client/backend`, or just `client` if there is no backend leg.
+fn both(client: impl Display, backend: Option<impl Display>) -> String {
+    backend.map_or_else(|| client.to_string(), |backend| format!("{client}/{backend}"))
+}
+
+fn replay(stats: &ConnStats) -> String {
+    let state = stats.replay.map_or("-", coverage);
+    stats
+        .replay_cause
+        .as_ref()
+        .map_or_else(|| state.into(), |cause| format!("{state}:{}", text::printable(cause)))
+}
+
+fn coverage(coverage: Coverage) -> &'static str {
+    match coverage {
+        Coverage::Covered => "covered",
+        Coverage::Replayed => "replayed",
+        Coverage::Uncovered => "uncovered",
+        Coverage::Diverged => "diverged",
+    }
+}
+
+fn rtt(row: &ConnRow) -> String {
+    match (row.stats.rtt_us, row.stats.rtt_var_us) {
+        (Some(rtt_us), Some(var_us)) => format!("{rtt_us}/{var_us} us"),
+        (Some(rtt_us), None) => format!("{rtt_us} us"),
+        (None, _) => "-".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use admin::{BackendLeg, ConnStats, TcpState};
+
+    use super::*;
+
+    fn row() -> ConnRow {
+        ConnRow {
+            group: None,
+            shard: 0,
+            state: TcpState::Established,
+            local: ([10, 77, 0, 100], 5432).into(),
+            remote: ([10, 77, 0, 9], 40_000).into(),
+            service: "db".into(),
+            stats: ConnStats {
+                recv_queue: 1,
+                send_queue: 2,
+                rtt_us: Some(120),
+                rtt_var_us: Some(10),
+                rto_us: 200_000,
+                cwnd: 14_336,
+                mss: 1460,
+                retransmissions: 5,
+                bytes_in: 6,
+                bytes_out: 7,
+                idle_us: None,
+                replay: None,
+                replay_cause: None,
+            },
+            client: None,
+            backend: None,
+            forwarded: false,
+        }
+    }
+
+    fn relayed() -> ConnRow {
+        let backend = BackendLeg {
+            name: "pg1\x1b[2J".into(),
+            state: TcpState::SynSent,
+            local: ([10, 77, 0, 100], 2000).into(),
+            remote: ([10, 0, 5, 11], 5432).into(),
+            stats: ConnStats {
+                recv_queue: 3,
+                send_queue: 4,
+                rtt_us: None,
+                rtt_var_us: None,
+                rto_us: 1_000_000,
+                cwnd: 14_600,
+                mss: 1460,
+                retransmissions: 0,
+                bytes_in: 8,
+                bytes_out: 9,
+                idle_us: Some(1),
+                replay: None,
+                replay_cause: None,
+            },
+        };
+        ConnRow { backend: Some(Box::new(backend)), ..row() }
+    }
+
+    fn lines(rows: Vec<ConnRow>) -> Vec<String> {
+        let text = render(&ConnPage { matched: rows.len() as u64, total: 9, rows });
+        text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    }
+
+    #[test]
+    fn relayed_connection_is_one_row_with_its_backend() {
+        let lines = lines(vec![relayed(), row()]);
+        assert_eq!(
+            lines,
+            [
+                "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE BACKEND RTT CWND RETRANS IDLE",
+                "established/syn-sent 1/3 2/4 10.77.0.100:5432 10.77.0.9:40000 db pg1\\u{1b}[2J \
+                 120/10 us 14.0 KiB 5 -",
+                "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db - 120/10 us 14.0 KiB 5 -",
+                "2 of 9 connections",
+            ]
+        );
+    }
+
+    #[test]
+    fn forwarded_connection_has_bytes_instead_of_queues() {
+        let forwarded = || ConnRow { forwarded: true, ..relayed() };
+        let only_forwarded = lines(vec![forwarded()]);
+        assert_eq!(only_forwarded[0], "STATE LOCAL REMOTE SERVICE BACKEND IN OUT IDLE");
+        let row = "established 10.77.0.100:5432 10.77.0.9:40000 db pg1\\u{1b}[2J 6 B 7 B -";
+        assert_eq!(only_forwarded[1], row);
+        let mixed = lines(vec![forwarded(), self::row()]);
+        assert!(mixed[1].starts_with("established - - 10.77.0.100:5432"), "{mixed:?}");
+        assert!(mixed[2].starts_with("established 1 2 10.77.0.100:5432"), "{mixed:?}");
+    }
+
+    #[test]
+    fn backend_column_is_omitted_without_relays() {
+        let lines = lines(vec![row()]);
+        assert_eq!(lines[0], "STATE RECV-Q SEND-Q LOCAL REMOTE SERVICE RTT CWND RETRANS IDLE");
+        let row = "established 1 2 10.77.0.100:5432 10.77.0.9:40000 db 120/10 us 14.0 KiB 5 -";
+        assert_eq!(lines[1], row);
+    }
+
+    #[test]
+    fn replay_has_a_column_and_a_field() {
+        let mut replayed = relayed();
+        replayed.stats.replay = Some(Coverage::Replayed);
+        assert_eq!(serde_json::to_value(&replayed).unwrap()["replay"], "replayed");
+        let lines = lines(vec![replayed, row()]);
+        let last: Vec<_> = lines.iter().filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(last[..3], ["REPLAY", "replayed", "-"]);
+    }
+
+    /// External programs depend on these fields, which predate relays.
+    #[test]
+    fn connection_json_fields_are_stable() {
+        let json = serde_json::to_value(row()).unwrap();
+        let expected = serde_json::json!({
+            "shard": 0, "state": "established", "local": "10.77.0.100:5432",
+            "remote": "10.77.0.9:40000", "service": "db", "recv_queue": 1, "send_queue": 2,
+            "rtt_us": 120, "rtt_var_us": 10, "rto_us": 200_000, "cwnd": 14_336, "mss": 1460,
+            "retransmissions": 5, "bytes_in": 6, "bytes_out": 7, "idle_us": null,
+        });
+        assert_eq!(json, expected);
+        let mut relayed = serde_json::to_value(relayed()).unwrap();
+        let backend = relayed.as_object_mut().and_then(|row| row.remove("backend")).unwrap();
+        assert_eq!(relayed, expected, "the client's fields must stay at the top level");
+        assert_eq!(backend["remote"], "10.0.5.11:5432");
+    }
+}

@@ -1,0 +1,155 @@
+//! `holdfast doctor --fix`: applies the node's startup preparation now, and persists the settings needed at boot.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use anyhow::{anyhow, bail};
+
+use super::{finding::Report, process};
+use crate::machine::system::System;
+use crate::machine::{self, Outcome, nic::Nic, pages, persist};
+use config::NodeConfig;
+
+const AREA: &str = "fix";
+
+/// Prepares the machine and returns a description of each change. Failures are added to `report`.
+///
+/// # Errors
+/// Fails if an entry of `take` is not one of the node's NICs.
+pub fn fix(
+    file: &Path,
+    config: &NodeConfig,
+    take: &[String],
+    system: &System,
+    report: &mut Report,
+) -> anyhow::Result<Vec<String>> {
+    take.iter().try_for_each(|name| allow_taking(name, config, system))?;
+    let mut outcome = Outcome::default();
+    let mut persisted = Vec::new();
+    // A running node has already allocated its hugepages, so they do not show up as free.
+    if !process::is_running(config)
+        && let Some(count) = pages::reserve(config, system, &mut outcome)
+    {
+        persisted.push(persist::pages(count, system));
+    }
+    machine::prepare_ports(config, system, &mut outcome);
+    for nic in nics(config, system).filter(Nic::is_ready) {
+        // The kernel loads its native driver automatically when it detects the NIC.
+        if !nic.target_driver.is_empty() && !nic.target_driver.starts_with("mlx") {
+            persisted.push(persist::module(nic.target_driver, system));
+        }
+    }
+    persisted
+        .extend(process::key_files(file, config).iter().map(|(path, _)| restrict_to_owner(path)));
+    for result in persisted {
+        match result {
+            Ok(done) => outcome.done.extend(done),
+            Err(error) => outcome.warnings.push(error),
+        }
+    }
+    for (area, refusal) in outcome.refused {
+        report.error(area, refusal.message, refusal.fix);
+    }
+    outcome.warnings.into_iter().for_each(|warning| report.note(AREA, warning));
+    Ok(outcome.done)
+}
+
+fn nics<'a>(config: &'a NodeConfig, system: &'a System) -> impl Iterator<Item = Nic<'a>> {
+    machine::ports(config).filter_map(|port| Nic::find(port.device, port.profile, system))
+}
+
+/// Records that the node may take the NIC with this PCI address or interface name.
+fn allow_taking(name: &str, config: &NodeConfig, system: &System) -> anyhow::Result<()> {
+    let is_match =
+        |nic: &Nic<'_>| nic.address == name || nic.interfaces().iter().any(|own| own == name);
+    let Some(nic) = nics(config, system).find(is_match) else {
+        let own: Vec<String> = nics(config, system).map(|nic| nic.address).collect();
+        let own = if own.is_empty() { "none".to_owned() } else { own.join(", ") };
+        bail!("invalid --take {name}: expected one of this node's DPDK-driven NICs: {own}");
+    };
+    persist::take(&nic, system).map_err(|error| anyhow!("--take {name}: {error}"))
+}
+
+fn restrict_to_owner(path: &Path) -> Result<Option<String>, String> {
+    let shown = path.display();
+    // A later check reports missing files.
+    let Ok(data) = fs::metadata(path) else { return Ok(None) };
+    if data.permissions().mode() & 0o077 == 0 {
+        return Ok(None);
+    }
+    fs::set_permissions(path, Permissions::from_mode(0o600))
+        .map_err(|error| format!("{shown}: {error}"))?;
+    Ok(Some(format!("made {shown} accessible only to its owner")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::commands::doctor::finding::Severity;
+    use config::testing;
+
+    /// Creates a mock machine with NICs lan0 and link0, both bound to vfio-pci, and no free hugepages.
+    fn machine() -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        for name in ["lan0", "link0"] {
+            let nic = root.path().join("sys/bus/pci/devices").join(name);
+            fs::create_dir_all(nic.join("iommu_group")).unwrap();
+            symlink("../../drivers/vfio-pci", nic.join("driver")).unwrap();
+        }
+        write("sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", "0");
+        write("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "0");
+        write("proc/meminfo", "Hugepagesize:       2048 kB\n");
+        write("proc/mounts", "none /dev/hugepages hugetlbfs rw 0 0\n");
+        write("node.toml", "");
+        root
+    }
+
+    fn run(root: &Path, take: &[&str]) -> (anyhow::Result<Vec<String>>, Report) {
+        let mut config = testing::config_with_profile("ixgbe");
+        config.admin_socket = root.join("node.sock");
+        let take: Vec<String> = take.iter().map(|name| (*name).to_owned()).collect();
+        let mut report = Report::default();
+        let file = root.join("node.toml");
+        let done = fix(&file, &config, &take, &System::under(root), &mut report);
+        (done, report)
+    }
+
+    #[test]
+    fn prerequisites_persist_across_reboots() {
+        let root = machine();
+        fs::set_permissions(root.path().join("node.toml"), Permissions::from_mode(0o644)).unwrap();
+        let (done, report) = run(root.path(), &[]);
+        let done = done.unwrap();
+        assert_eq!(
+            done.len(),
+            4,
+            "expected hugepages, hugepages at boot, module and file mode: {done:?}"
+        );
+        assert_eq!(report.count(Severity::Error), 0);
+        let read = |path: &str| fs::read_to_string(root.path().join(path)).unwrap();
+        assert_eq!(read("etc/modules-load.d/holdfast.conf"), "vfio-pci\n");
+        let count = read("sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages");
+        assert_eq!(read("etc/sysctl.d/80-holdfast.conf"), format!("vm.nr_hugepages={count}\n"));
+        let mode = root.path().join("node.toml").metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn take_accepts_only_configured_nics() {
+        let root = machine();
+        let (done, _) = run(root.path(), &["eth7"]);
+        let error = done.unwrap_err().to_string();
+        assert!(error.ends_with("DPDK-driven NICs: lan0, link0"), "{error}");
+        assert!(run(root.path(), &["lan0"]).0.is_ok());
+    }
+}

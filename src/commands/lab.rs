@@ -1,0 +1,111 @@
+//! `holdfast lab` and `holdfast try`: run a cluster on one machine using embedded scripts, without a source tree.
+
+use std::{
+    env,
+    fs::{self, DirBuilder, Permissions},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+    thread,
+};
+
+use anyhow::Context;
+use rustix::process::{Pid, Signal, kill_process};
+use signal_hook::{
+    consts::{SIGINT, SIGTERM},
+    iterator::Signals,
+};
+
+use crate::cli::LabArgs;
+
+/// The embedded scripts and the files that they source.
+const SCRIPTS: [(&str, &str); 9] = [
+    ("lab", include_str!("../../scripts/lab")),
+    ("demo", include_str!("../../scripts/demo")),
+    ("lib.sh", include_str!("../../scripts/lib.sh")),
+    ("clients.sh", include_str!("../../scripts/clients.sh")),
+    ("servers.sh", include_str!("../../scripts/servers.sh")),
+    ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
+    ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),
+    ("replay-drill.d/demo.sh", include_str!("../../scripts/replay-drill.d/demo.sh")),
+    ("replay-drill.d/machines.sh", include_str!("../../scripts/replay-drill.d/machines.sh")),
+];
+
+/// Runs `holdfast lab`.
+///
+/// # Errors
+/// Fails if the scripts cannot be unpacked or started.
+pub fn lab(args: &LabArgs) -> anyhow::Result<ExitCode> {
+    run("lab", &args.arguments)
+}
+
+/// Runs `holdfast try`.
+///
+/// # Errors
+/// Fails if the scripts cannot be unpacked or started.
+pub fn demo(replay: bool) -> anyhow::Result<ExitCode> {
+    run("demo", replay.then(|| "--replay".to_owned()).as_slice())
+}
+
+/// Runs a script, pointing it at the binaries in the same directory as this executable.
+fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
+    let mut signals = Signals::new([SIGINT, SIGTERM]).context("cannot install signal handlers")?;
+    let executable = env::current_exe().context("cannot determine the path of this executable")?;
+    let programs = executable.parent().unwrap_or(Path::new("/"));
+    let scripts = Scripts::unpack()?;
+    let mut script = Command::new("bash")
+        .arg(scripts.0.join("scripts").join(name))
+        .args(arguments)
+        .env("HOLDFAST_BIN", programs)
+        .spawn()
+        .context("cannot run bash")?;
+    // The script cleans up and sets the exit code. It receives Ctrl-C directly from the terminal.
+    let process = Pid::from_child(&script);
+    thread::spawn(move || {
+        for _ in signals.forever().filter(|signal| *signal == SIGTERM) {
+            let _ended = kill_process(process, Signal::TERM);
+        }
+    });
+    let status = script.wait().context("cannot wait for bash")?;
+    Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
+}
+
+/// A temporary directory that holds the scripts and is removed on drop.
+struct Scripts(PathBuf);
+
+impl Scripts {
+    fn unpack() -> anyhow::Result<Scripts> {
+        // Some systems mount /tmp and /run with `noexec`.
+        let directory = PathBuf::from(format!("/var/tmp/holdfast-scripts-{}", std::process::id()));
+        let context = || format!("cannot write the lab scripts to {}", directory.display());
+        // Creation fails if the directory exists, and the mode prevents other users from writing to it.
+        DirBuilder::new().mode(0o700).create(&directory).with_context(context)?;
+        let scripts = Scripts(directory.clone());
+        for (name, text) in SCRIPTS {
+            let path = directory.join("scripts").join(name);
+            fs::create_dir_all(path.parent().unwrap_or(&directory)).with_context(context)?;
+            fs::write(&path, text).with_context(context)?;
+            fs::set_permissions(&path, Permissions::from_mode(0o700)).with_context(context)?;
+        }
+        Ok(scripts)
+    }
+}
+
+impl Drop for Scripts {
+    fn drop(&mut self) {
+        let _ignored = fs::remove_dir_all(&self.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SCRIPTS;
+
+    #[test]
+    fn every_file_that_a_script_sources_is_embedded() {
+        let lines = SCRIPTS.iter().flat_map(|(_, text)| text.lines()).map(str::trim);
+        for line in lines.filter(|line| line.starts_with(". ")) {
+            assert!(SCRIPTS.iter().any(|(name, _)| line.contains(name)), "{line}");
+        }
+    }
+}

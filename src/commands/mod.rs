@@ -1,0 +1,19 @@
+//! The subcommands other than `run`. Most of them are clients of a running node's admin socket.
+
+pub mod backends;
+pub mod capture;
+pub mod check;
+pub mod conns;
+pub mod docs;
+pub mod doctor;
+pub mod events;
+pub mod keys;
+pub mod lab;
+mod node_socket;
+pub mod profiles;
+pub mod reload;
+pub mod roles;
+pub mod status;
+pub mod top;
+pub mod upgrade_check;
+pub mod witness;

@@ -1,0 +1,130 @@
+//! Selects the admin socket that a command connects to.
+
+use std::{
+    fs,
+    os::unix::{fs::FileTypeExt, net::UnixStream},
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    cli::{NodeArgs, SocketArgs},
+    exit::{self, Failure},
+};
+
+/// The default directory for admin sockets.
+const DIRECTORY: &str = "/run/holdfast";
+
+/// Returns the socket given on the command line or in `HOLDFAST_SOCKET`, or else the only socket that exists.
+///
+/// # Errors
+/// Fails if no socket is specified and the default directory does not contain exactly one.
+pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
+    match &args.socket {
+        Some(socket) => Ok(socket.clone()),
+        None => find_single_socket(Path::new(DIRECTORY)),
+    }
+}
+
+/// Returns the socket of the node that a command is addressed to.
+///
+/// # Errors
+/// Fails like [`choose`], or if the socket path cannot be determined from the configuration file.
+pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
+    match &args.config {
+        Some(file) => configured(file),
+        None => choose(&args.socket),
+    }
+}
+
+/// Reads the socket path from a configuration file. Other errors in the file are ignored, because they must not prevent
+/// a switchover.
+fn configured(file: &Path) -> Result<PathBuf, Failure> {
+    let failure = |problem: String| {
+        let message = format!("{}: {problem}; specify the node's socket with -s", file.display());
+        Failure { code: exit::PROBLEM, message }
+    };
+    let text = strict_toml::read_text(file).map_err(|error| failure(error.to_string()))?;
+    let value = |table, key| {
+        let value = strict_toml::lookup(&text, "line", table, key);
+        value.map_err(|error| failure(format!("invalid TOML: {error}")))
+    };
+    if let Some(socket) = value("admin", "socket")? {
+        return Ok(file.parent().unwrap_or(Path::new("")).join(socket));
+    }
+    let name = value("node", "name")?.ok_or_else(|| failure("node.name is missing".into()))?;
+    Ok(Path::new(DIRECTORY).join(format!("{name}.sock")))
+}
+
+fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
+    let shown = directory.display();
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let is_socket = |path: &PathBuf| path.metadata().is_ok_and(|data| data.file_type().is_socket());
+    let mut sockets: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_socket).collect();
+    sockets.sort();
+    if sockets.len() > 1 {
+        // A killed node leaves a stale socket behind, so prefer sockets that accept connections.
+        let is_listening = |socket: &PathBuf| UnixStream::connect(socket).is_ok();
+        let alive: Vec<PathBuf> =
+            sockets.iter().filter(|path| is_listening(path)).cloned().collect();
+        if !alive.is_empty() {
+            sockets = alive;
+        }
+    }
+    match sockets.as_slice() {
+        [socket] => Ok(socket.clone()),
+        [] => Err(Failure::unreachable(format!(
+            "no running node found: {shown} contains no socket; start a node with `holdfast run`, or specify its \
+             socket with -s"
+        ))),
+        several => {
+            let names: Vec<String> =
+                several.iter().map(|socket| socket.display().to_string()).collect();
+            let names = names.join(", ");
+            Err(Failure::usage(format!("multiple nodes are running; select one with -s: {names}")))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use super::*;
+    use crate::exit::{UNREACHABLE, USAGE};
+
+    #[test]
+    fn finds_socket_despite_other_config_errors() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("node.toml");
+        let found = |text: &str| {
+            fs::write(&file, text).unwrap();
+            configured(&file).map_err(|failure| failure.message)
+        };
+        let named = "port = \"x\"\n[node]\nname = \"left\"\n";
+        assert_eq!(found(named).unwrap(), Path::new("/run/holdfast/left.sock"));
+        let relative = format!("{named}[admin]\nsocket = \"left.sock\"\n");
+        assert_eq!(found(&relative).unwrap(), directory.path().join("left.sock"));
+        let titled = format!("encryption none\n{named}");
+        assert_eq!(found(&titled).unwrap(), Path::new("/run/holdfast/left.sock"));
+        assert!(found("[node]\n").unwrap_err().contains("node.name"));
+        assert!(found("[node\n").unwrap_err().contains("invalid TOML: line:1: "));
+        fs::remove_file(&file).unwrap();
+        assert!(configured(&file).unwrap_err().message.contains("node.toml"));
+    }
+
+    #[test]
+    fn selects_single_socket_and_rejects_ambiguity() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(find_single_socket(directory.path()).unwrap_err().code, UNREACHABLE);
+        let a = directory.path().join("a.sock");
+        let _a = UnixListener::bind(&a).unwrap();
+        fs::write(directory.path().join("notes"), "no socket").unwrap();
+        assert_eq!(find_single_socket(directory.path()).unwrap(), a);
+        let b = UnixListener::bind(directory.path().join("b.sock")).unwrap();
+        let failure = find_single_socket(directory.path()).unwrap_err();
+        assert_eq!(failure.code, USAGE);
+        assert!(failure.message.contains("b.sock"), "{}", failure.message);
+        drop(b);
+        assert_eq!(find_single_socket(directory.path()).unwrap(), a, "the stale socket is ignored");
+    }
+}

@@ -1,0 +1,359 @@
+//! `holdfast switchover`, `drain` and `undrain`: operator commands that change the roles in a pair.
+
+use std::{
+    io::{self, Write},
+    process::ExitCode,
+    thread,
+    time::{Duration, Instant},
+};
+
+use admin::{AdminClient, AdminError, GroupStatus, RequestError, Status};
+use anyhow::{Context, bail};
+use controlplane::{
+    Accepted, MemberStatus, NodeName, NodeState, RoleCommand, RoleCommandError,
+    status::{PeerStatus, SwitchoverStatus},
+};
+
+use crate::{
+    cli::{DrainArgs, SwitchoverArgs, UndrainArgs, WaitArgs},
+    commands::{node_socket, status},
+    output::text,
+};
+
+/// Interval between status polls while waiting for a command to complete.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const SWITCHOVER_FAILED: &str = "the node could not switch over to a peer; see its log";
+/// Interval between retries of a rejected command.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay after a failed switchover, which may have paused client traffic.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
+/// Time allowed for a node that was drained for a restart to resume sending heartbeats.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Moves the service to another node.
+///
+/// # Errors
+/// Fails if the node does not respond or rejects the command, or if the switchover fails with `--wait`.
+pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
+    let timeout = args.wait.timeout()?;
+    let status = client.status().map_err(|error| status::failure(&error))?;
+    // Validate the group here, because a node running an older release would ignore it.
+    let count = status.members().count();
+    if let Some(group) = args.group.filter(|group| usize::from(*group) >= count) {
+        bail!(crate::exit::Failure::usage(RequestError::unknown_group(group, count).to_string()));
+    }
+    let is_selected = |entry: &&GroupStatus| {
+        args.group.map_or(entry.member.state == NodeState::Primary, |group| group == entry.group)
+    };
+    let groups: Vec<u8> =
+        status.groups.iter().filter(is_selected).map(|entry| entry.group).collect();
+    if groups.is_empty() {
+        return print_result(&switch(&client, None, args.to, timeout)?);
+    }
+    let started = Instant::now();
+    for group in groups {
+        let remaining = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
+        let outcome = switch(&client, Some(group), args.to, remaining)
+            .with_context(|| format!("group {group}"))?;
+        print_result(&format!("group {group}: {outcome}"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Switches over one group or the whole service. Returns a description of the outcome.
+fn switch(
+    client: &AdminClient,
+    group: Option<u8>,
+    to: Option<NodeName>,
+    timeout: Option<Duration>,
+) -> anyhow::Result<String> {
+    match send_with_retry(client, group, RoleCommand::Switchover { to }, timeout)? {
+        Accepted::Began { attempt } => {
+            let Some(timeout) = timeout else {
+                return Ok(
+                    "switchover started; use `holdfast status` to follow its progress".into()
+                );
+            };
+            let done = |status: &Status| {
+                let last = status.members().nth(group.unwrap_or(0).into())?.switchover.as_ref()?;
+                let finished = last.peer_serves_us.is_some() || last.failed.is_some();
+                (last.attempt == attempt && finished).then(|| last.clone())
+            };
+            report(&wait_until(client, timeout, "the other node to become primary", done)?)
+        }
+        Accepted::Done | Accepted::NothingToDo => {
+            Ok("the target node is already the primary".into())
+        }
+    }
+}
+
+fn report(switchover: &SwitchoverStatus) -> anyhow::Result<String> {
+    let to = &switchover.to;
+    if let Some(reason) = &switchover.failed {
+        bail!("switchover failed, so this node remains primary: {reason}");
+    }
+    let pause_us = switchover.steps()[3].1.unwrap_or(0);
+    Ok(format!("{to} is now primary; service was paused for {} us", text::count(pause_us)))
+}
+
+/// Removes a node from the pair.
+///
+/// # Errors
+/// Fails if the node does not respond or rejects the command, or does not leave in time with `--wait`.
+pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
+    leave(&client, args).map_err(|error| {
+        let partly =
+            |status: Status| !status.member.drained && status.members().any(|entry| entry.drained);
+        match client.status().is_ok_and(partly) {
+            true => error.context("only some groups were drained; run drain again, or undrain"),
+            false => error,
+        }
+    })
+}
+
+fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
+    let Some(timeout) = args.wait.timeout()? else {
+        return match send_command(client, None, RoleCommand::Drain)? {
+            Accepted::NothingToDo => print_result("the node is already drained"),
+            _ => print_result(
+                "the node is leaving the pair; use `holdfast status` to follow its progress",
+            ),
+        };
+    };
+    let deadline = Instant::now() + timeout;
+    let mut gave_up = false;
+    loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let accepted = match send_with_retry(client, None, RoleCommand::Drain, Some(remaining)) {
+            _ if gave_up && remaining.is_zero() => bail!(SWITCHOVER_FAILED),
+            Err(_) if gave_up => bail!(SWITCHOVER_FAILED),
+            accepted => accepted?,
+        };
+        if accepted == Accepted::NothingToDo {
+            return print_result("the node is already drained");
+        }
+        let done = |status: &Status| {
+            let gave_up = !status.member.drained;
+            (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
+        };
+        gave_up = wait_until(client, remaining, "the node to leave the pair", done)?;
+        if !gave_up {
+            return print_result("drained: the node can be stopped");
+        }
+        thread::sleep(FAILURE_BACKOFF);
+    }
+}
+
+/// Allows a drained node to rejoin the pair.
+///
+/// # Errors
+/// Fails if the node does not respond, or is not in sync in time with `--wait`.
+pub fn undrain(args: &UndrainArgs) -> anyhow::Result<ExitCode> {
+    let client = AdminClient::new(&node_socket::for_node(&args.node)?);
+    if send_command(&client, None, RoleCommand::Undrain)? == Accepted::NothingToDo {
+        return print_result("the node is not drained");
+    }
+    let Some(timeout) = args.wait.timeout()? else {
+        return print_result(
+            "the node may now rejoin; use `holdfast status` to see when it is in sync",
+        );
+    };
+    let done = |status: &Status| status::is_healthy(status).then_some(());
+    wait_until(&client, timeout, "the pair to be in sync", done)?;
+    print_result("the pair is in sync")
+}
+
+/// Sends a command, and retries until the timeout for as long as it is rejected for a transient reason.
+fn send_with_retry(
+    client: &AdminClient,
+    group: Option<u8>,
+    command: RoleCommand,
+    timeout: Option<Duration>,
+) -> anyhow::Result<Accepted> {
+    let started = Instant::now();
+    loop {
+        let refusal = match send_command(client, group, command) {
+            Err(refusal) if timeout.is_some_and(|timeout| started.elapsed() < timeout) => refusal,
+            outcome => return outcome,
+        };
+        let Ok(status) = client.status() else { return Err(refusal) };
+        let reason = refusal.to_string();
+        let should_retry = |member: &MemberStatus| {
+            let restarts =
+                command == RoleCommand::Drain && awaits_restart(&reason, member, started.elapsed());
+            member.state == NodeState::Primary && (restarts || is_transient(&reason, member))
+        };
+        if !status.members().any(should_retry) {
+            return Err(refusal);
+        }
+        thread::sleep(RETRY_INTERVAL);
+    }
+}
+
+/// Returns whether the rejection is due to a state transfer or another role change that is still in progress.
+fn is_transient(reason: &str, member: &MemberStatus) -> bool {
+    let joins = |peer| RoleCommandError::PeerNotInSync { peer };
+    member.peers.iter().any(|peer| is_rejection_for(reason, peer, joins))
+        || reason == RoleCommandError::Busy.to_string()
+}
+
+/// Returns whether a peer that could take over is restarting, for example because all nodes are restarted at once. Such
+/// a peer reports that it is drained, exits, and then reappears on one path after another. A peer that merely stopped
+/// responding may never return.
+fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool {
+    let restarts = |peer: &PeerStatus| {
+        let paths = [Some(&peer.link), peer.second_link.as_ref(), Some(&peer.lan)];
+        let paths = || paths.into_iter().flatten();
+        let ago =
+            paths().filter_map(|path| path.last_heard_us_ago).min().map(Duration::from_micros);
+        let concerned =
+            is_rejection_for(reason, peer, |peer| RoleCommandError::PeerUnreachable { peer })
+                || is_rejection_for(reason, peer, |peer| RoleCommandError::PeerDrained { peer });
+        let may_return = match (peer.drained, paths().any(|path| path.heard)) {
+            (true, true) => waited < RESTART_TIMEOUT,
+            (true, false) => ago.is_some_and(|ago| ago < RESTART_TIMEOUT),
+            (false, is_reachable) => is_reachable && waited < 2 * RESTART_TIMEOUT,
+        };
+        concerned && may_return
+    };
+    member.peers.iter().any(restarts)
+}
+
+/// Returns whether the rejection message equals `make_error` applied to this peer.
+fn is_rejection_for(
+    reason: &str,
+    peer: &PeerStatus,
+    make_error: impl Fn(NodeName) -> RoleCommandError,
+) -> bool {
+    peer.name.parse().is_ok_and(|name| make_error(name).to_string() == reason)
+}
+
+fn send_command(
+    client: &AdminClient,
+    group: Option<u8>,
+    command: RoleCommand,
+) -> anyhow::Result<Accepted> {
+    let response = match (group, command) {
+        (Some(group), RoleCommand::Switchover { to }) => client.switch_group(group, to),
+        _ => client.role_command(&command),
+    };
+    response.map_err(|error| match error {
+        AdminError::Refused { status: 409, message, .. } => anyhow::anyhow!(message),
+        other => status::failure(&other).into(),
+    })
+}
+
+/// Polls the node's status until `done` returns a value.
+pub fn wait_until<T>(
+    client: &AdminClient,
+    timeout: Duration,
+    goal: &str,
+    done: impl Fn(&Status) -> Option<T>,
+) -> anyhow::Result<T> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let status = client.status().map_err(|error| status::failure(&error))?;
+        if let Some(found) = done(&status) {
+            return Ok(found);
+        }
+        if Instant::now() > deadline {
+            bail!("timed out after {:.0} s waiting for {goal}", timeout.as_secs_f64());
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn print_result(text: &str) -> anyhow::Result<ExitCode> {
+    writeln!(io::stdout(), "{text}")?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl WaitArgs {
+    /// Returns how long to wait, or `None` if the command should not wait.
+    pub fn timeout(&self) -> anyhow::Result<Option<Duration>> {
+        let seconds = self.wait.map(|seconds| seconds.max(0.0));
+        let timeout = seconds.map(Duration::try_from_secs_f64).transpose();
+        timeout.map_err(|_| {
+            crate::exit::Failure::usage(
+                "invalid --wait: expected a number of seconds, e.g. --wait=30",
+            )
+            .into()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use controlplane::status::{LanState, PathStatus};
+
+    use super::*;
+    use crate::run::supervisor::tests::member;
+
+    /// Returns the status of a primary whose peer was last seen `ago_s` seconds ago.
+    fn with_peer(drained: bool, reachable: bool, ago_s: u64) -> MemberStatus {
+        let last_heard_us_ago = Some(ago_s * 1_000_000);
+        let path = PathStatus { heard: reachable, last_heard_us_ago, timeout_us: 50_000 };
+        let peer = PeerStatus {
+            name: "b".into(),
+            incarnation: None,
+            state: None,
+            in_sync: false,
+            drained,
+            versions: None,
+            keys: Vec::new(),
+            link: path,
+            second_link: None,
+            active_link: 1,
+            lan: path,
+            lan_state: LanState::Untested,
+        };
+        MemberStatus { peers: vec![peer], ..member("primary", None) }
+    }
+
+    #[test]
+    fn only_transient_rejections_are_retried() {
+        let peer = NodeName::new("b").unwrap();
+        let is_retried = |reason: RoleCommandError| {
+            is_transient(&reason.to_string(), &with_peer(false, true, 0))
+        };
+        assert!(
+            is_retried(RoleCommandError::PeerNotInSync { peer })
+                && is_retried(RoleCommandError::Busy)
+        );
+        assert!(!is_retried(RoleCommandError::PeerUnreachable { peer }));
+        assert!(!is_retried(RoleCommandError::PeerIncompatible { peer, differences: Vec::new() }));
+    }
+
+    #[test]
+    fn waits_for_restarting_peer_but_not_for_dead_peer() {
+        let peer = NodeName::new("b").unwrap();
+        let awaits = |reason: RoleCommandError, peer: &MemberStatus, waited_s| {
+            awaits_restart(&reason.to_string(), peer, Duration::from_secs(waited_s))
+        };
+        let unresponsive = || RoleCommandError::PeerUnreachable { peer };
+        assert!(
+            !awaits(unresponsive(), &with_peer(false, false, 0), 0),
+            "the peer stopped responding without being drained"
+        );
+        assert!(
+            awaits(unresponsive(), &with_peer(true, false, 1), 1),
+            "the peer was drained and has exited"
+        );
+        assert!(
+            !awaits(unresponsive(), &with_peer(true, false, 60), 0),
+            "the peer has been down for too long"
+        );
+        assert!(
+            awaits(unresponsive(), &with_peer(false, true, 0), 7),
+            "the peer is back on one path"
+        );
+        let drained = || RoleCommandError::PeerDrained { peer };
+        assert!(awaits(drained(), &with_peer(true, true, 0), 0), "the peer is about to exit");
+        assert!(
+            !awaits(drained(), &with_peer(true, true, 0), 6),
+            "the peer is drained for maintenance"
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! `holdfast status`: the status of a running node.
+
+pub mod groups;
+mod latency;
+pub mod ports;
+mod render;
+pub mod services;
+mod summary;
+#[cfg(test)]
+pub mod testing;
+
+use std::{
+    io::{self, IsTerminal, Write},
+    process::ExitCode,
+    thread,
+    time::Duration,
+};
+
+use admin::{AdminClient, AdminError, Status};
+
+use crate::{
+    cli::StatusArgs,
+    commands::node_socket,
+    exit::{Failure, PROBLEM},
+};
+pub use render::role;
+use summary::Summary;
+pub use summary::{is_healthy, is_serving};
+
+/// Moves the cursor home and clears the screen, as `watch` does between updates.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+/// Prints the status once, or repeatedly with `--watch`.
+///
+/// # Errors
+/// Fails if the node does not respond or writing to standard output fails.
+pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
+    let client = AdminClient::new(&node_socket::choose(&args.socket)?);
+    let mut previous: Option<Status> = None;
+    let mut output = || {
+        if args.latency { latencies(&client, args) } else { state(&client, args, &mut previous) }
+    };
+    let Some(seconds) = args.watch else {
+        print(&output()?)?;
+        let in_sync = previous.is_some_and(|status| is_healthy(&status));
+        let passes = in_sync || !args.check;
+        return Ok(if passes { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) });
+    };
+    let pause = Duration::try_from_secs_f64(seconds.max(0.1)).map_err(|_| {
+        Failure::usage(format!("invalid --watch={seconds}: expected a number of seconds, e.g. 1"))
+    })?;
+    loop {
+        let text = output()?;
+        if !args.json && io::stdout().is_terminal() {
+            io::stdout().write_all(CLEAR_SCREEN.as_bytes())?;
+        }
+        print(&text)?;
+        thread::sleep(pause);
+    }
+}
+
+/// Fetches and formats the node's status. Rates are computed from `previous`, which is then updated.
+fn state(
+    client: &AdminClient,
+    args: &StatusArgs,
+    previous: &mut Option<Status>,
+) -> anyhow::Result<String> {
+    let now = client.status().map_err(|error| failure(&error))?;
+    let text = if args.json {
+        serde_json::to_string(&Summary::new(&now))? + "\n"
+    } else {
+        render::render(&now, previous.as_ref())
+    };
+    *previous = Some(now);
+    Ok(text)
+}
+
+fn latencies(client: &AdminClient, args: &StatusArgs) -> anyhow::Result<String> {
+    let report = if args.reset { client.reset_latency() } else { client.latency() };
+    let report = report.map_err(|error| failure(&error))?;
+    Ok(if args.json {
+        serde_json::to_string(&report)? + "\n"
+    } else {
+        latency::render(&report, args.per_core)
+    })
+}
+
+fn print(text: &str) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(text.as_bytes())?;
+    stdout.flush()
+}
+
+/// Converts an admin API error into a failure with the appropriate exit code.
+pub fn failure(error: &AdminError) -> Failure {
+    match error {
+        AdminError::Refused { status: 400, message, column } => {
+            let position = column.map(|column| format!(" (column {column})")).unwrap_or_default();
+            Failure::usage(format!("{message}{position}"))
+        }
+        other => Failure::unreachable(other.to_string()),
+    }
+}

@@ -1,0 +1,360 @@
+//! Formats a node's status as human-readable text.
+
+use admin::{EtcdStatus, RegisterStatus, StateTransferStatus, Status, VoterStatus, VotingStatus};
+use controlplane::{
+    NodeState,
+    status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
+};
+
+use super::{groups, ports, services};
+use crate::output::text::{self, Table};
+
+/// Renders the status. `previous` is an earlier status of the same incarnation, used to compute rates.
+pub fn render(status: &Status, previous: Option<&Status>) -> String {
+    let mut table = Table::default();
+    let mut line = |name: &str, value: String| table.row([name.into(), value]);
+    let member = &status.member;
+    line(
+        "node",
+        format!("{} in cluster {}, version {}", member.node, status.cluster, status.version),
+    );
+    line("role", role(status));
+    if let Some(reason) = &member.reason {
+        line("", reason.clone());
+    }
+    line("in sync", in_sync(status));
+    if let Some(reload) = &status.member.reload {
+        line("reload", pending_reload(reload));
+    }
+    if status.groups.is_empty() {
+        line("epoch", epoch(status));
+    }
+    for vip in &status.vips {
+        let owner = if vip.owned { "owned by this node" } else { "not owned by this node" };
+        line("service", format!("{} at {}, {owner}", vip.address, vip.mac));
+        if let Some(mac) = &vip.conflict {
+            line("", format!("ADDRESS CONFLICT with {mac}; remove the address from that host"));
+        }
+    }
+    for (index, text) in ports::lines(&status.ports).into_iter().enumerate() {
+        line(if index == 0 { "ports" } else { "" }, text);
+    }
+    // A missing carrier is already reported on the ports line.
+    let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
+    if member.lan == LanState::Silent && carrier {
+        line(
+            "LAN",
+            "NO NEIGHBOR RESPONDS to this node: check the cable, the NIC and the switch port"
+                .into(),
+        );
+    }
+    for other in &member.peers {
+        line("peer", peer(other));
+        line("  link", link(other, 1, &other.link));
+        other.second_link.iter().for_each(|second| line("  link 2", link(other, 2, second)));
+        line("  LAN", format!("{}{}", path(&other.lan), lan(other.lan_state)));
+    }
+    if let Some(register) = &status.register {
+        line("register", self::register(register));
+    }
+    let counts = &status.connections;
+    let limit = text::count(counts.limit);
+    line(
+        "connections",
+        format!(
+            "{} open, {} of them half-open, limit {limit}",
+            text::count(counts.open),
+            text::count(counts.half_open)
+        ),
+    );
+    line("memory", memory(status));
+    line("gate", gate(status));
+    line("keys", keys(status));
+    line("traffic", traffic(status, previous));
+    line("log", log(status, previous));
+    state_transfers(status).into_iter().for_each(|text| line("transfers", text));
+    line("dropped", dropped(status));
+    line("uptime", text::duration_us(status.uptime_us));
+    let mut text = table.render(0);
+    text.push_str(&groups::render(status));
+    text.push_str(&services::render(status));
+    text.push_str(&takeover(status));
+    text.push_str(&switchover(status));
+    text.push_str(&refusals(status));
+    text
+}
+
+/// Describes the node's role and how long it has had that role.
+pub fn role(status: &Status) -> String {
+    let member = &status.member;
+    let name = match member.state {
+        NodeState::Starting => "starting",
+        NodeState::Forming => "forming a pair",
+        NodeState::Primary => "primary",
+        NodeState::Backup => "backup",
+        NodeState::Joining => "joining",
+        NodeState::Spare | NodeState::Withdrawn => "spare",
+    };
+    let since = text::duration_us(status.now_us.saturating_sub(member.since_us));
+    let silent = if member.silent { ", paused in post-stall quarantine" } else { "" };
+    let drained = if member.drained { ", drained" } else { "" };
+    format!("{name} for {since}{drained}{silent}")
+}
+
+/// Explains why a reloaded configuration is not in effect yet.
+fn pending_reload(reload: &ReloadStatus) -> String {
+    let ReloadStatus { waits_for, differs_from } = reload;
+    let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
+    match (waits_for.is_empty(), differs_from.is_empty()) {
+        (_, false) => {
+            format!(
+                "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
+            )
+        }
+        (false, true) => {
+            format!(
+                "waiting for {waits} to load the same configuration: run `holdfast reload` there"
+            )
+        }
+        (true, true) => "about to take effect".into(),
+    }
+}
+
+fn in_sync(status: &Status) -> String {
+    let member = &status.member;
+    match (member.pair_in_sync, member.state) {
+        (true, _) if !status.groups.is_empty() => "yes: all groups".into(),
+        (false, _) if !status.groups.is_empty() => "NO: see the groups below".into(),
+        (true, _) => format!("yes: {} hold the same state", member.in_sync.join(" and ")),
+        (false, NodeState::Primary) => {
+            "NO: all connections would be lost if this node failed".into()
+        }
+        (false, _) => "no".into(),
+    }
+}
+
+fn epoch(status: &Status) -> String {
+    let primary = status.member.primary.as_deref().unwrap_or("unassigned");
+    format!("{}, primary is {primary}", status.member.epoch)
+}
+
+fn peer(peer: &PeerStatus) -> String {
+    match &peer.state {
+        Some(state) => {
+            let drained = if peer.drained { ", drained" } else { "" };
+            format!("{}, last seen as {state}{drained}", peer.name)
+        }
+        None => format!("{}, never seen", peer.name),
+    }
+}
+
+/// Describes a link. If there are two, marks the one that is in use.
+fn link(peer: &PeerStatus, number: u8, status: &PathStatus) -> String {
+    let in_use = peer.second_link.is_some() && peer.active_link == number;
+    format!("{}{}", path(status), if in_use { "; carries the log" } else { "" })
+}
+
+fn path(path: &PathStatus) -> String {
+    let last_seen = match (path.heard, path.last_heard_us_ago) {
+        (true, Some(ago)) => format!("last seen {} ago", text::duration_us(ago)),
+        (false, Some(ago)) => format!("NO HEARTBEAT for {}", text::duration_us(ago)),
+        (_, None) => "never seen".into(),
+    };
+    format!("{last_seen}, timeout {}", text::duration_us(path.timeout_us))
+}
+
+/// Describes whether the peer can reach its neighbors on the service LAN.
+fn lan(state: LanState) -> &'static str {
+    match state {
+        LanState::Untested => "",
+        LanState::Answers => "; the peer reaches its neighbors",
+        LanState::Silent => "; PEER LOST THE LAN: no carrier, or no neighbor responds",
+    }
+}
+
+fn register(register: &RegisterStatus) -> String {
+    match register {
+        RegisterStatus::Raft(voting) => self::voting(voting),
+        RegisterStatus::Etcd(etcd) => self::etcd(etcd),
+    }
+}
+
+fn etcd(etcd: &EtcdStatus) -> String {
+    let EtcdStatus { key, endpoint, .. } = etcd;
+    let last_response = match etcd.answered_us_ago {
+        Some(ago) => format!("last response {} ago", text::duration_us(ago)),
+        None => "no response yet".into(),
+    };
+    match &etcd.problem {
+        Some(problem) => {
+            format!("ROLE CHANGES BLOCKED: {endpoint}: {problem}; {last_response}; {key}")
+        }
+        None => format!("etcd at {endpoint}, {last_response}; {key}"),
+    }
+}
+
+fn voting(voting: &VotingStatus) -> String {
+    let voter = |voter: &VoterStatus| {
+        let state = if voter.heard { "reachable" } else { "UNREACHABLE" };
+        format!("{} {state}", voter.name)
+    };
+    let others: Vec<String> = voting.others.iter().map(voter).collect();
+    let leader = match &voting.leader {
+        Some(leader) => format!("leader is {leader}"),
+        None => "NO LEADER: role changes are blocked".into(),
+    };
+    format!("Raft {}, {leader}; {}", voting.role, others.join(", "))
+}
+
+fn memory(status: &Status) -> String {
+    let memory = &status.memory;
+    let block = memory.block_bytes;
+    format!(
+        "{} B per idle connection; buffers {} of {}; engine {}",
+        memory.bytes_per_idle_connection,
+        text::bytes(memory.pool_blocks_used * block),
+        text::bytes(memory.pool_blocks * block),
+        text::bytes(memory.engine_bytes),
+    )
+}
+
+fn gate(status: &Status) -> String {
+    let rule = match status.member.gate {
+        Some(Gate::Confirmed) => "confirmed: packets wait for the backup",
+        Some(Gate::Open) => "open: no other node holds the state",
+        None => return "none".into(),
+    };
+    format!("{rule}; {} waiting", text::count(status.link.gate_waiting))
+}
+
+/// Describes the key that encrypts this node's messages, and the numbers of rejected messages.
+fn keys(status: &Status) -> String {
+    let member = &status.member;
+    let sealing = member.keys.first().map_or("none", String::as_str);
+    let more = member.keys.len().saturating_sub(1);
+    let more = if more > 0 { format!(", {more} more for decryption") } else { String::new() };
+    let counters = &member.counters;
+    let on_link = |name| status.link.counters.get(name).copied().unwrap_or(0);
+    let refused = [
+        ("with an unknown key", counters.unknown_key + on_link("rejected_unknown_key")),
+        ("forged or corrupted", counters.unauthentic + on_link("rejected_unauthentic")),
+        ("replayed", counters.replayed + on_link("rejected_replayed")),
+    ];
+    let refused: Vec<String> = refused
+        .into_iter()
+        .filter(|(_, count)| *count > 0)
+        .map(|(label, count)| format!("{} {label}", text::count(count)))
+        .collect();
+    let refused = if refused.is_empty() { "none".into() } else { refused.join(", ") };
+    format!("encrypting with {sealing}{more}; rejected messages: {refused}")
+}
+
+/// Returns the sum of a counter over all workers.
+fn total(status: &Status, name: &str) -> u64 {
+    status.workers.iter().filter_map(|worker| worker.counters.get(name)).sum()
+}
+
+fn rate(status: &Status, previous: Option<&Status>, count: impl Fn(&Status) -> u64) -> Option<f64> {
+    let previous = previous.filter(|previous| previous.now_us < status.now_us)?;
+    let seconds = (status.now_us - previous.now_us) as f64 / 1e6;
+    Some(count(status).saturating_sub(count(previous)) as f64 / seconds)
+}
+
+fn volume(status: &Status, previous: Option<&Status>, count: impl Fn(&Status) -> u64) -> String {
+    match rate(status, previous, &count) {
+        Some(bytes_per_s) => format!("{:.1} Mbit/s", bytes_per_s * 8.0 / 1e6),
+        None => text::bytes(count(status)),
+    }
+}
+
+fn traffic(status: &Status, previous: Option<&Status>) -> String {
+    let bytes_in = volume(status, previous, |status| total(status, "lan_rx_bytes"));
+    let bytes_out = volume(status, previous, |status| total(status, "lan_tx_bytes"));
+    format!("{bytes_in} in, {bytes_out} out")
+}
+
+fn log(status: &Status, previous: Option<&Status>) -> String {
+    let counter = |name: &'static str| {
+        move |status: &Status| status.link.counters.get(name).copied().unwrap_or(0)
+    };
+    let sent = volume(status, previous, counter("bytes_sent"));
+    let received = volume(status, previous, counter("bytes_received"));
+    let retransmitted = counter("frames_retransmitted")(status);
+    let link = &status.link;
+    format!(
+        "{sent} sent, {received} received, {} frames retransmitted; {} of {} sessions open",
+        text::count(retransmitted),
+        link.sessions_open,
+        link.sessions
+    )
+}
+
+/// Describes the state transfers, or returns `None` if there have been none.
+fn state_transfers(status: &Status) -> Option<String> {
+    let StateTransferStatus { shards_given, shards_taken, longest_pause_us } = status.handover;
+    (shards_given + shards_taken > 0).then(|| {
+        let pause = text::duration_us(longest_pause_us);
+        format!("{shards_given} shards sent, longest pause {pause}; {shards_taken} received")
+    })
+}
+
+fn dropped(status: &Status) -> String {
+    let names: std::collections::BTreeSet<&str> = status
+        .workers
+        .iter()
+        .flat_map(|worker| worker.counters.keys())
+        .filter_map(|name| name.strip_prefix("drop_"))
+        .collect();
+    let reasons: Vec<String> = names
+        .into_iter()
+        .map(|name| (name, total(status, &format!("drop_{name}"))))
+        .filter(|(_, count)| *count > 0)
+        .map(|(name, count)| format!("{} {}", text::count(count), name.replace('_', " ")))
+        .collect();
+    if reasons.is_empty() { "none".into() } else { reasons.join(", ") }
+}
+
+fn takeover(status: &Status) -> String {
+    let Some(timeline) = &status.member.takeover else { return String::new() };
+    let mut table = Table::default();
+    for (step, after_us) in timeline.steps() {
+        let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
+        table.row([step.into(), after]);
+    }
+    let kind = if timeline.planned { "switchover" } else { "takeover" };
+    format!(
+        "\n{kind} to epoch {}, timed from the old primary's last heartbeat:\n{}",
+        timeline.epoch,
+        table.render(2)
+    )
+}
+
+fn switchover(status: &Status) -> String {
+    let Some(switchover) = &status.member.switchover else { return String::new() };
+    let mut table = Table::default();
+    for (step, after_us) in switchover.steps() {
+        let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
+        table.row([step.into(), after]);
+    }
+    let outcome = match (&switchover.failed, switchover.epoch) {
+        (Some(reason), _) => format!("failed: {reason}"),
+        (None, Some(epoch)) => format!("epoch {epoch}"),
+        (None, None) => "in progress".into(),
+    };
+    format!(
+        "\nswitchover to {}, {outcome}; timeline on this node:\n{}",
+        switchover.to,
+        table.render(2)
+    )
+}
+
+fn refusals(status: &Status) -> String {
+    let refusal = |refusal: &controlplane::status::Refusal| {
+        format!(
+            "\nthis node and its peer differ in their {} (- this node only, + peer only):\n{}\n",
+            refusal.what,
+            refusal.diff.trim_end()
+        )
+    };
+    status.member.refusals.iter().map(refusal).collect()
+}

@@ -1,0 +1,53 @@
+//! `holdfast witness`: runs a tie-breaking third voter, which holds no connections and does not need DPDK.
+
+use std::{process::ExitCode, time::Duration};
+
+use anyhow::Context;
+use config::witness;
+use quorum::thread::Prepared;
+use tracing::{info, warn};
+
+use crate::{
+    cli::WitnessArgs,
+    output::warnings,
+    run::{Signals, incarnation, install_log, register, supervisor},
+};
+
+/// Interval between checks for whether the voter thread has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs a witness until SIGTERM or SIGINT.
+///
+/// # Errors
+/// Fails if the configuration is invalid, or the voter cannot start or fails later.
+pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
+    let mut ignored = Vec::new();
+    let config = witness::load(&args.config, &mut ignored)
+        .inspect_err(|_| warnings::print(&ignored))
+        .context("invalid configuration")?;
+    let mut signals = Signals::catch()?;
+    let log = install_log(&config.log, args.log_level.as_deref())?;
+    warnings::log(&ignored);
+    let cluster = (config.cluster.as_str(), &config.secret);
+    let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
+    let voter = Prepared::new(setup)?.start(Vec::new())?;
+    info!(
+        witness = config.raft.name,
+        cluster = config.cluster,
+        address = %config.raft.address,
+        "witness started"
+    );
+    supervisor::ready();
+    let reload = || {
+        let mut ignored = Vec::new();
+        match witness::load(&args.config, &mut ignored) {
+            Ok(config) => log.change_level(&config.log),
+            Err(error) => warn!("log level left unchanged: invalid configuration: {error}"),
+        }
+        warnings::log(&ignored);
+    };
+    while !voter.has_ended() && !signals.poll_exit(POLL_INTERVAL, reload) {}
+    voter.end()?;
+    info!("witness stopped");
+    Ok(ExitCode::SUCCESS)
+}
