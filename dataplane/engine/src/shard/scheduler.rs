@@ -135,7 +135,7 @@ impl Scheduler {
                 self.starved.push_back(id);
                 continue;
             }
-            slot.tcb.clear(TcbFlags(TcbFlags::WAITING.0 | TcbFlags::STARVED.0));
+            slot.tcb.clear(TcbFlags::WAITING | TcbFlags::STARVED);
             if slot.tcb.state.is_synchronized() && slot.tcb.state != State::TimeWait {
                 dispatch(Event::Writable, &mut slot.tcb, &mut slot.service, context, &[]);
             }

@@ -55,21 +55,21 @@ impl<'a> Expected<'a> {
 }
 
 /// Flags that rule out the fast path for input.
-const SLOW_INPUT_FLAGS: u32 = TcbFlags::FIN_AHEAD.0
-    | TcbFlags::SYN_UNACKED.0
-    | TcbFlags::FIN_SENT.0
-    | TcbFlags::AHEAD.0
-    | TcbFlags::URGENT.0
-    | TcbFlags::DSACK.0;
+const SLOW_INPUT_FLAGS: TcbFlags = TcbFlags::FIN_AHEAD
+    .union(TcbFlags::SYN_UNACKED)
+    .union(TcbFlags::FIN_SENT)
+    .union(TcbFlags::AHEAD)
+    .union(TcbFlags::URGENT)
+    .union(TcbFlags::DSACK);
 /// Flags that rule out the fast path for output.
-const SLOW_OUTPUT_FLAGS: u32 = SLOW_INPUT_FLAGS
-    | TcbFlags::KICK.0
-    | TcbFlags::RESET.0
-    | TcbFlags::PROBE.0
-    | TcbFlags::TAIL_PROBE.0
-    | TcbFlags::CLOSING.0
-    | TcbFlags::ECN_ECHO.0
-    | TcbFlags::ECN_REDUCED.0;
+const SLOW_OUTPUT_FLAGS: TcbFlags = SLOW_INPUT_FLAGS
+    .union(TcbFlags::KICK)
+    .union(TcbFlags::RESET)
+    .union(TcbFlags::PROBE)
+    .union(TcbFlags::TAIL_PROBE)
+    .union(TcbFlags::CLOSING)
+    .union(TcbFlags::ECN_ECHO)
+    .union(TcbFlags::ECN_REDUCED);
 
 /// Returns whether the connection is established, with no recovery, probe or reassembly in progress.
 #[inline(always)]
@@ -94,7 +94,7 @@ pub(crate) fn try_receive(
     segment: &Expected<'_>,
 ) -> bool {
     let &Expected { seq, ack, window, timestamps, payload } = segment;
-    if tcb.flags.0 & SLOW_INPUT_FLAGS != 0
+    if tcb.has(SLOW_INPUT_FLAGS)
         || !is_steady_state(tcb)
         || seq != tcb.rcv_nxt
         || payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt))
@@ -207,7 +207,7 @@ pub(crate) fn try_send<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
-    if tcb.flags.0 & SLOW_OUTPUT_FLAGS != 0
+    if tcb.has(SLOW_OUTPUT_FLAGS)
         || !is_steady_state(tcb)
         || tcb.pending_dup_acks != 0
         || *quota == 0
@@ -258,12 +258,9 @@ fn send_data<E: Egress>(
     let reply = Reply { seq, ack, flags: Flags::ACK | Flags::PSH, len, ect };
     emit(tcb, cx, egress, reply, Some(span));
     cx.shared.counters.bytes_out += u64::from(len);
-    tcb.clear(TcbFlags(
-        TcbFlags::ACK_NOW.0
-            | TcbFlags::CWND_LIMITED.0
-            | TcbFlags::RACK_TIMER.0
-            | TcbFlags::SWS_OVERRIDE.0,
-    ));
+    tcb.clear(
+        TcbFlags::ACK_NOW | TcbFlags::CWND_LIMITED | TcbFlags::RACK_TIMER | TcbFlags::SWS_OVERRIDE,
+    );
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = ack;
     tcb.sent.push(&mut cx.shared.sent, cx.now, seq, len, Controls::default());

@@ -31,83 +31,75 @@ const REOPEN_GAP: u32 = 1 << 17;
 /// The maximum number of duplicate ACKs sent in one step to a peer without SACK.
 pub(crate) const MAX_PENDING_DUP_ACKS: u8 = 8;
 
-/// A connection's state flags.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TcbFlags(pub u32);
-
-impl TcbFlags {
-    /// SACK is in use (RFC 2018 2).
-    pub const SACK: TcbFlags = TcbFlags(1);
-    /// Timestamps are in use (RFC 7323 3.2).
-    pub const TIMESTAMPS: TcbFlags = TcbFlags(1 << 1);
-    /// Window scaling is in use (RFC 7323 2.2).
-    pub const SCALED: TcbFlags = TcbFlags(1 << 2);
-    /// We opened the connection (active open).
-    pub const ACTIVE: TcbFlags = TcbFlags(1 << 3);
-    /// The service has accepted the connection.
-    pub const ACCEPTED: TcbFlags = TcbFlags(1 << 4);
-    /// The service has closed the connection. A FIN will follow the queued data.
-    pub const CLOSING: TcbFlags = TcbFlags(1 << 5);
-    /// Our FIN has been sent at least once. It occupies the sequence number just before SND.NXT.
-    pub const FIN_SENT: TcbFlags = TcbFlags(1 << 6);
-    /// The peer's FIN has been received in order.
-    pub const FIN_RECEIVED: TcbFlags = TcbFlags(1 << 7);
-    /// The peer's FIN arrived out of order, at `fin_at`.
-    pub const FIN_AHEAD: TcbFlags = TcbFlags(1 << 8);
-    /// An ACK must be sent in this step.
-    pub const ACK_NOW: TcbFlags = TcbFlags(1 << 9);
-    /// A RST must be sent.
-    pub const RESET: TcbFlags = TcbFlags(1 << 10);
-    /// A kick must be sent after a takeover.
-    pub const KICK: TcbFlags = TcbFlags(1 << 11);
-    /// A zero-window probe or keepalive must be sent, with sequence number SND.UNA - 1.
-    pub const PROBE: TcbFlags = TcbFlags(1 << 12);
-    /// A tail loss probe must be sent (RFC 8985 7.3).
-    pub const TAIL_PROBE: TcbFlags = TcbFlags(1 << 13);
-    /// The connection is in the run queue.
-    pub const QUEUED: TcbFlags = TcbFlags(1 << 14);
-    /// The connection is waiting for buffers or scoreboard entries.
-    pub const STARVED: TcbFlags = TcbFlags(1 << 15);
-    /// The last output was limited by the congestion window.
-    pub const CWND_LIMITED: TcbFlags = TcbFlags(1 << 16);
-    /// A write was only partly accepted because blocks or extents ran out.
-    pub const SHORT_WRITE: TcbFlags = TcbFlags(1 << 17);
-    /// The override timeout of SWS avoidance has expired, so a short segment may be sent.
-    pub const SWS_OVERRIDE: TcbFlags = TcbFlags(1 << 18);
-    /// `dsack` holds a range that was received twice (RFC 2883).
-    pub const DSACK: TcbFlags = TcbFlags(1 << 19);
-    /// The connection is counted as half-open.
-    pub const HALF_OPEN: TcbFlags = TcbFlags(1 << 20);
-    /// Our SYN has not been acknowledged.
-    pub const SYN_UNACKED: TcbFlags = TcbFlags(1 << 21);
-    /// The connection is in the TIME-WAIT list.
-    pub const IN_TIME_WAIT_LIST: TcbFlags = TcbFlags(1 << 22);
-    /// The connection is in the queue of connections waiting for memory.
-    pub const WAITING: TcbFlags = TcbFlags(1 << 23);
-    /// `deadlines.loss` is the RACK reordering timer rather than the tail loss probe timer.
-    pub const RACK_TIMER: TcbFlags = TcbFlags(1 << 24);
-    /// The outstanding tail loss probe was a retransmission.
-    pub const PROBE_RESENT: TcbFlags = TcbFlags(1 << 25);
-    /// The peer has acknowledged data from a previous primary up to `recovery.point`, which is beyond SND.NXT. Nothing
-    /// is in flight.
-    pub const AHEAD: TcbFlags = TcbFlags(1 << 30);
-    /// The connection counts toward the limits of its service and its source.
-    pub const COUNTED: TcbFlags = TcbFlags(1 << 31);
-    /// ECN is in use, or our SYN requests it (RFC 3168 6.1.1).
-    pub const ECN: TcbFlags = TcbFlags(1 << 26);
-    /// Send ECE until the peer sends CWR (RFC 3168 6.1.3).
-    pub const ECN_ECHO: TcbFlags = TcbFlags(1 << 27);
-    /// Send CWR with the next new data (RFC 3168 6.1.2).
-    pub const ECN_REDUCED: TcbFlags = TcbFlags(1 << 28);
-    /// The peer has urgent data that the service has not read (RFC 9293 3.8.5).
-    pub const URGENT: TcbFlags = TcbFlags(1 << 29);
-}
-
-impl TcbFlags {
-    /// Returns whether any of `flags` is set.
-    #[inline]
-    pub(crate) fn contains(self, flags: TcbFlags) -> bool {
-        self.0 & flags.0 != 0
+bitflags::bitflags! {
+    /// A connection's state flags. Their values are part of the snapshot format.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub(crate) struct TcbFlags: u32 {
+        /// SACK is in use (RFC 2018 2).
+        const SACK = 1;
+        /// Timestamps are in use (RFC 7323 3.2).
+        const TIMESTAMPS = 1 << 1;
+        /// Window scaling is in use (RFC 7323 2.2).
+        const SCALED = 1 << 2;
+        /// We opened the connection (active open).
+        const ACTIVE = 1 << 3;
+        /// The service has accepted the connection.
+        const ACCEPTED = 1 << 4;
+        /// The service has closed the connection. A FIN will follow the queued data.
+        const CLOSING = 1 << 5;
+        /// Our FIN has been sent at least once. It occupies the sequence number just before SND.NXT.
+        const FIN_SENT = 1 << 6;
+        /// The peer's FIN has been received in order.
+        const FIN_RECEIVED = 1 << 7;
+        /// The peer's FIN arrived out of order, at `fin_at`.
+        const FIN_AHEAD = 1 << 8;
+        /// An ACK must be sent in this step.
+        const ACK_NOW = 1 << 9;
+        /// A RST must be sent.
+        const RESET = 1 << 10;
+        /// A kick must be sent after a takeover.
+        const KICK = 1 << 11;
+        /// A zero-window probe or keepalive must be sent, with sequence number SND.UNA - 1.
+        const PROBE = 1 << 12;
+        /// A tail loss probe must be sent (RFC 8985 7.3).
+        const TAIL_PROBE = 1 << 13;
+        /// The connection is in the run queue.
+        const QUEUED = 1 << 14;
+        /// The connection is waiting for buffers or scoreboard entries.
+        const STARVED = 1 << 15;
+        /// The last output was limited by the congestion window.
+        const CWND_LIMITED = 1 << 16;
+        /// A write was only partly accepted because blocks or extents ran out.
+        const SHORT_WRITE = 1 << 17;
+        /// The override timeout of SWS avoidance has expired, so a short segment may be sent.
+        const SWS_OVERRIDE = 1 << 18;
+        /// `dsack` holds a range that was received twice (RFC 2883).
+        const DSACK = 1 << 19;
+        /// The connection is counted as half-open.
+        const HALF_OPEN = 1 << 20;
+        /// Our SYN has not been acknowledged.
+        const SYN_UNACKED = 1 << 21;
+        /// The connection is in the TIME-WAIT list.
+        const IN_TIME_WAIT_LIST = 1 << 22;
+        /// The connection is in the queue of connections waiting for memory.
+        const WAITING = 1 << 23;
+        /// `deadlines.loss` is the RACK reordering timer rather than the tail loss probe timer.
+        const RACK_TIMER = 1 << 24;
+        /// The outstanding tail loss probe was a retransmission.
+        const PROBE_RESENT = 1 << 25;
+        /// The peer has acknowledged data from a previous primary up to `recovery.point`, which is beyond SND.NXT.
+        /// Nothing is in flight.
+        const AHEAD = 1 << 30;
+        /// The connection counts toward the limits of its service and its source.
+        const COUNTED = 1 << 31;
+        /// ECN is in use, or our SYN requests it (RFC 3168 6.1.1).
+        const ECN = 1 << 26;
+        /// Send ECE until the peer sends CWR (RFC 3168 6.1.3).
+        const ECN_ECHO = 1 << 27;
+        /// Send CWR with the next new data (RFC 3168 6.1.2).
+        const ECN_REDUCED = 1 << 28;
+        /// The peer has urgent data that the service has not read (RFC 9293 3.8.5).
+        const URGENT = 1 << 29;
     }
 }
 
@@ -201,7 +193,7 @@ impl Tcb {
     /// Reads a few fields to pull their cache lines into the CPU cache. The return value is meaningless.
     #[inline]
     pub(crate) fn touch(&self) -> u32 {
-        self.flags.0
+        self.flags.bits()
             ^ self.congestion.cwnd
             ^ self.sent.count
             ^ self.deadlines.armed.as_micros() as u32
@@ -340,23 +332,23 @@ impl Tcb {
 
     #[inline]
     pub(crate) fn has(&self, flags: TcbFlags) -> bool {
-        self.flags.contains(flags)
+        self.flags.intersects(flags)
     }
 
     #[inline]
     pub(crate) fn set(&mut self, flags: TcbFlags) {
-        self.flags.0 |= flags.0;
+        self.flags.insert(flags);
     }
 
     #[inline]
     pub(crate) fn clear(&mut self, flags: TcbFlags) {
-        self.flags.0 &= !flags.0;
+        self.flags.remove(flags);
     }
 
     /// Sets `flags` if `on` is true, and clears them otherwise.
     #[inline]
     pub(crate) fn set_to(&mut self, flags: TcbFlags, on: bool) {
-        self.flags.0 = self.flags.0 & !flags.0 | if on { flags.0 } else { 0 };
+        self.flags.set(flags, on);
     }
 
     /// Returns the sequence number of the first byte in the send queue.

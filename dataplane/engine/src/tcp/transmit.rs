@@ -132,7 +132,7 @@ pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
 /// Updates the connection after it has sent an ACK.
 #[inline]
 fn on_ack_sent(tcb: &mut Tcb) {
-    tcb.clear(TcbFlags(TcbFlags::ACK_NOW.0 | TcbFlags::DSACK.0));
+    tcb.clear(TcbFlags::ACK_NOW | TcbFlags::DSACK);
     tcb.pending_dup_acks = tcb.pending_dup_acks.saturating_sub(1);
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = tcb.rcv_nxt;
