@@ -4,8 +4,9 @@ use std::time::{Duration, SystemTime};
 
 use arrayvec::ArrayVec;
 
-use super::request::{Method, Request, parse_number};
+use super::request::{Method, Request};
 use crate::content::FileInfo;
+use crate::wire::http::parse_number;
 
 /// The maximum number of ranges per request. To limit abuse, requests with more get the whole file (RFC 9110 17.15).
 pub const MAX_RANGES: usize = 32;

@@ -42,6 +42,7 @@ use super::{ByteStream, Context, Service};
 use crate::config::{CommitRule, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};
 use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::wire::http::head_end;
 
 /// The maximum length of a request head, including the empty line. Single sign-on cookies can be this large.
 pub const MAX_HEAD_BYTES: usize = 32_768;
@@ -192,11 +193,11 @@ impl Http {
         let from = usize::from(self.scanned).saturating_sub(2).min(limit);
         let first = stream.read_slice();
         let found = if first.len() >= limit {
-            request::head_end(&first[from..limit])
+            head_end(&first[from..limit])
         } else {
             let mut buffer = [0; MAX_HEAD_BYTES];
             let copied = stream.peek(from, &mut buffer[..limit - from]);
-            request::head_end(&buffer[..copied])
+            head_end(&buffer[..copied])
         };
         self.scanned = u16::try_from(limit).expect("request head is at most 32 KiB");
         found.map(|end| from + end)

@@ -2,6 +2,7 @@
 //! It is strict wherever leniency has enabled request smuggling.
 
 use super::response::Status;
+use crate::wire::http::{self, is_token, lines, parse_number, split_field, split_line};
 
 /// The maximum length of a request target.
 pub const MAX_TARGET_BYTES: usize = 4096;
@@ -49,21 +50,6 @@ pub struct Request<'a> {
     fields: &'a [u8],
 }
 
-/// Returns the length of the head at the front of `bytes`, including the empty line. Lines may end with a bare LF (RFC
-/// 9112 2.2).
-pub fn head_end(bytes: &[u8]) -> Option<usize> {
-    let mut at = 0;
-    while let Some(line) = bytes[at..].iter().position(|&byte| byte == b'\n') {
-        at += line + 1;
-        match &bytes[at..] {
-            [b'\n', ..] => return Some(at + 1),
-            [b'\r', b'\n', ..] => return Some(at + 2),
-            _ => {}
-        }
-    }
-    None
-}
-
 /// Returns whether a request may start with this byte.
 pub fn may_begin(byte: u8) -> bool {
     is_token(&[byte])
@@ -79,12 +65,7 @@ impl<'a> Line<'a> {
     }
 
     fn parse(line: &'a [u8]) -> Result<Line<'a>, Status> {
-        let mut parts = line.split(|&byte| byte == b' ');
-        let (Some(method), Some(target), version, None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
-        else {
-            return Err(Status::BadRequest);
-        };
+        let (method, target, version) = http::split_request_line(line).ok_or(Status::BadRequest)?;
         let method = parse_method(method)?;
         let minor_version = match version {
             Some(version) => Some(parse_version(version)?),
@@ -116,7 +97,9 @@ impl<'a> Request<'a> {
         let (line, fields) = split_line(head);
         let Line { method, target, minor_version } = Line::parse(line)?;
         let minor_version = minor_version.ok_or(Status::BadRequest)?;
-        check_fields(fields)?;
+        if !lines(fields).all(|line| http::parse_field(line).is_some()) {
+            return Err(Status::BadRequest);
+        }
         let mut request = Request { method, target, minor_version, body: Body::None, fields };
         request.body = request.announced_body()?;
         // RFC 9112 3.2: at most one Host field is allowed, and HTTP/1.1 requires it.
@@ -141,10 +124,7 @@ impl<'a> Request<'a> {
 
     /// Returns the members of a list field (RFC 9110 5.6.1) across all its lines.
     pub fn list(&self, name: &str) -> impl Iterator<Item = &'a [u8]> {
-        self.values(name)
-            .flat_map(|value| value.split(|&byte| byte == b','))
-            .map(<[u8]>::trim_ascii)
-            .filter(|member| !member.is_empty())
+        self.values(name).flat_map(http::list)
     }
 
     /// Determines the length of the request body (RFC 9112 6.3).
@@ -185,61 +165,10 @@ fn parse_version(version: &[u8]) -> Result<u8, Status> {
     }
 }
 
-/// Checks that each line is `name: value` with a token directly before the colon (RFC 9112 5.1), that no line is folded
-/// (5.2), and that there is no stray CR or NUL (RFC 9110 5.5).
-fn check_fields(fields: &[u8]) -> Result<(), Status> {
-    let is_valid = |line: &[u8]| {
-        split_field(line).is_some_and(|(name, value)| {
-            is_token(name) && !value.iter().any(|&byte| matches!(byte, b'\r' | b'\0'))
-        })
-    };
-    if lines(fields).all(is_valid) { Ok(()) } else { Err(Status::BadRequest) }
-}
-
-/// Returns the lines that precede the empty line.
-fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let (line, after) = split_line(rest);
-        rest = after;
-        (!line.is_empty()).then_some(line)
-    })
-}
-
-/// Returns the first line without its terminator, and the remaining bytes.
-fn split_line(bytes: &[u8]) -> (&[u8], &[u8]) {
-    match bytes.iter().position(|&byte| byte == b'\n') {
-        Some(at) => {
-            let line = &bytes[..at];
-            (line.strip_suffix(b"\r").unwrap_or(line), &bytes[at + 1..])
-        }
-        None => (bytes, &[]),
-    }
-}
-
-fn split_field(line: &[u8]) -> Option<(&[u8], &[u8])> {
-    let colon = line.iter().position(|&byte| byte == b':')?;
-    Some((&line[..colon], line[colon + 1..].trim_ascii()))
-}
-
-/// Parses a decimal number, saturating at `u64::MAX`.
-pub fn parse_number(digits: &[u8]) -> Option<u64> {
-    if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    Some(digits.iter().fold(0, |number: u64, digit| {
-        number.saturating_mul(10).saturating_add(u64::from(digit - b'0'))
-    }))
-}
-
-/// Returns whether `bytes` is a token (RFC 9110 5.6.2).
-fn is_token(bytes: &[u8]) -> bool {
-    let is_tchar = |&byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    !bytes.is_empty() && bytes.iter().all(is_tchar)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::http::head_end;
 
     fn status(head: &str) -> Result<Method, Status> {
         Request::parse(head.as_bytes()).map(|request| request.method)

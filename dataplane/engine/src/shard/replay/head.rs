@@ -1,9 +1,10 @@
-//! Parses HTTP/1 message heads (RFC 9112). Rejects messages that two parsers might frame differently.
+//! Interprets HTTP/1 message heads (RFC 9112). Rejects messages that two parsers might frame differently.
 
 use super::ReplayCause as Cause;
 use super::body::Body;
 use crate::buffer::{Chain, Pool};
 use crate::digest::Digest;
+use crate::wire::http;
 
 /// Maximum length of a head, in bytes.
 pub(super) const MAX_BYTES: usize = 16 * 1024;
@@ -84,10 +85,7 @@ impl Request {
     pub fn parse(head: &[u8]) -> Result<Request, Cause> {
         Request::check_method(head)?;
         let (line, fields) = Fields::parse(head).ok_or(Cause::BadRequest)?;
-        let mut words = line.split(|&byte| byte == b' ');
-        let (Some(method), Some(_), Some(version), None) =
-            (words.next(), words.next(), words.next(), words.next())
-        else {
+        let Some((method, _, Some(version))) = http::split_request_line(line) else {
             return Err(Cause::BadRequest);
         };
         let closes = fields.closes(version).ok_or(Cause::BadRequest)?;
@@ -167,20 +165,18 @@ pub(super) struct Fields<'a> {
 impl<'a> Fields<'a> {
     /// Parses a head into its start line and its header fields.
     fn parse(head: &'a [u8]) -> Option<(&'a [u8], Fields<'a>)> {
-        let lines = head.strip_suffix(b"\n\r\n")?.split(|&byte| byte == b'\n');
-        let mut lines =
-            lines.map(|line| line.strip_suffix(b"\r").filter(|line| !line.contains(&b'\r')));
-        let (first, mut fields) = (lines.next()??, Fields::default());
-        lines.try_for_each(|line| fields.add(line?))?;
-        Some((first, fields))
+        let (first, rest) = http::split_line(head);
+        let (mut fields, mut len) = (Fields::default(), first.len() + 2);
+        for line in http::lines(rest) {
+            fields.add(line)?;
+            len += line.len() + 2;
+        }
+        // Backends disagree about a bare CR or LF, so every line must end with exactly one CRLF.
+        (len + 2 == head.len() && !first.contains(&b'\r')).then_some((first, fields))
     }
 
     fn add(&mut self, line: &'a [u8]) -> Option<()> {
-        let colon = line.iter().position(|&byte| byte == b':')?;
-        let (name, value) = (&line[..colon], line[colon + 1..].trim_ascii());
-        if name.is_empty() || !name.iter().all(u8::is_ascii_graphic) {
-            return None;
-        }
+        let (name, value) = http::parse_field(line).filter(|_| !line.contains(&b'\r'))?;
         let class = if eq_ignore_case(name, "content-length") {
             if self.length.replace(parse_number(value)?).is_some() {
                 return None;
@@ -220,7 +216,7 @@ impl<'a> Fields<'a> {
 
     fn add_uncompared(&mut self, name: &[u8], value: &'a [u8]) {
         if eq_ignore_case(name, "connection") {
-            for option in value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii) {
+            for option in http::list(value) {
                 self.close |= eq_ignore_case(option, "close");
                 self.keep_alive |= eq_ignore_case(option, "keep-alive");
             }
@@ -264,6 +260,5 @@ pub(super) fn starts_with_ignore_case(bytes: &[u8], word: &str) -> bool {
 }
 
 pub(super) fn parse_number(digits: &[u8]) -> Option<u64> {
-    let valid = (1..=18).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
-    valid.then(|| digits.iter().fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0')))
+    http::parse_number(digits).filter(|_| digits.len() <= 18)
 }
