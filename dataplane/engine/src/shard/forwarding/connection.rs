@@ -182,7 +182,7 @@ impl Account {
     }
 
     pub fn restore(input: &mut Reader<'_>, now: Instant) -> Result<Account, SnapshotError> {
-        let opened_us = input.total("forwarded connection start time")?;
+        let opened_us = input.u64("forwarded connection start time")?;
         let bytes_in = input.total("forwarded connection byte count")?;
         let bytes_out = input.total("forwarded connection byte count")?;
         let waited_ms = input.u32("client wait time")?;
