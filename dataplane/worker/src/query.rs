@@ -127,6 +127,7 @@ pub struct ShardSummary {
     pub now_us: u64,
     /// The shard's counters.
     pub counters: ShardCounters,
+    pub extra_counters: engine::counters::ExtraCounters,
     /// The shard's memory usage.
     pub memory: MemoryUse,
     /// The shard's services, in configuration order.

@@ -337,7 +337,7 @@ impl Sources {
         };
         let mut counters = named(summary.counters.iter());
         for shard in shards() {
-            add(&mut counters, "tcp_", shard.counters.iter());
+            add(&mut counters, "tcp_", shard.counters.iter().chain(shard.extra_counters.iter()));
         }
         counters.insert("events_lost".into(), summary.events_lost);
         let gauges = named([("neighbours", summary.neighbors as u64)].into_iter());

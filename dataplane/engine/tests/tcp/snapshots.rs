@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engine::config::Config;
 use engine::hash::Division;
 use engine::shard::{Restoring, Shard};
+use engine::snapshot::{SnapshotError, Writer};
 use proptest::prelude::*;
 
 use crate::support::link::Quality;
@@ -104,6 +105,24 @@ fn timer_of_missing_connection_is_rejected() {
     assert_eq!(id, 0_u32.to_le_bytes(), "the only timer must belong to the only connection");
     id.copy_from_slice(&7_u32.to_le_bytes());
     assert!(Shard::restore(Arc::new(small()), content(), &bytes).is_err());
+}
+
+#[test]
+fn sections_of_a_later_release_are_skipped() {
+    let original = saved(&Shard::new(0, Arc::new(small()), content()));
+    let (mut counters, mut extended) = (Vec::new(), original.clone());
+    let mut body = Writer::new(&mut counters);
+    body.bytes(b"counter_of_a_later_release");
+    body.u64(3);
+    let mut out = Writer::new(&mut extended);
+    for (tag, body) in [(999, &b"unknown"[..]), (1, &counters)] {
+        out.u16(tag);
+        out.bytes(body);
+    }
+    assert_eq!(saved(&restored(small(), &extended, 1)), original);
+    extended.pop();
+    let truncated = Shard::restore(Arc::new(small()), content(), &extended);
+    assert!(matches!(truncated, Err(SnapshotError::Truncated { what: "section", .. })));
 }
 
 #[test]

@@ -79,6 +79,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             settings: slot.settings,
             now_us: slot.shard.now().as_micros(),
             counters: slot.shard.counters().clone(),
+            extra_counters: slot.shard.extra_counters().clone(),
             memory: slot.shard.memory(),
             services: services(slot),
             pools: slot.shard.pools().zip(slot.shard.backends().map(Iterator::collect)).collect(),

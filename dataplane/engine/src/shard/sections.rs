@@ -1,0 +1,76 @@
+//! Tagged sections at the end of a snapshot, which extend the format without a new version.
+//!
+//! A section is a 16-bit tag and a length-prefixed body. A reader skips sections with unknown tags, and uses defaults
+//! for missing ones. Sections therefore suit only state that does not affect which packets a shard sends. Empty
+//! sections are omitted, because releases up to 0.3.0 reject all sections.
+
+use super::Shard;
+use crate::snapshot::{Reader, SnapshotError, Writer};
+
+/// The section that holds the nonzero [`ExtraCounters`](crate::counters::ExtraCounters), by name.
+const COUNTERS: u16 = 1;
+
+impl Shard {
+    pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
+        save_counters(self.shared.extra_counters.iter(), out);
+    }
+
+    /// Reads sections up to the end of `input`.
+    pub(super) fn restore_sections(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let (tag, body) = (input.u16("section tag")?, input.bytes("section")?);
+            if tag == COUNTERS {
+                restore_counters(&mut self.shared.extra_counters.named_mut(), body)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn save_counters<'a>(counters: impl Iterator<Item = (&'a str, u64)>, out: &mut Writer<'_>) {
+    let mut body = Vec::new();
+    let mut writer = Writer::new(&mut body);
+    for (name, value) in counters.filter(|(_, value)| *value > 0) {
+        writer.bytes(name.as_bytes());
+        writer.u64(value);
+    }
+    if !body.is_empty() {
+        out.u16(COUNTERS);
+        out.bytes(&body);
+    }
+}
+
+fn restore_counters(counters: &mut [(&str, &mut u64)], body: &[u8]) -> Result<(), SnapshotError> {
+    let input = &mut Reader::new(body);
+    while input.remaining() > 0 {
+        let (name, value) = (input.bytes("counter name")?, input.total("counter")?);
+        if let Some((_, counter)) = counters.iter_mut().find(|(own, _)| own.as_bytes() == name) {
+            **counter = value;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_are_matched_by_name_between_releases() {
+        let mut bytes = Vec::new();
+        save_counters([("newer", 5), ("shared", 7)].into_iter(), &mut Writer::new(&mut bytes));
+        let input = &mut Reader::new(&bytes);
+        assert_eq!(input.u16("tag"), Ok(COUNTERS));
+        let (mut shared, mut older) = (0, 0);
+        let counters = &mut [("shared", &mut shared), ("older", &mut older)];
+        restore_counters(counters, input.bytes("body").unwrap()).unwrap();
+        assert_eq!((shared, older, input.remaining()), (7, 0, 0));
+    }
+
+    #[test]
+    fn section_without_nonzero_counters_is_omitted() {
+        let mut bytes = Vec::new();
+        save_counters([("unused", 0)].into_iter(), &mut Writer::new(&mut bytes));
+        assert_eq!(bytes, []);
+    }
+}
