@@ -47,7 +47,8 @@ fn sealed(bytes: &[u8]) -> Vec<u8> {
     }
     let (keys, length) = (keys(), (datagram.len() + TAG_BYTES) as u16);
     let (clear, text) = datagram.split_at_mut(CLEAR_BYTES);
-    clear[..5].copy_from_slice(b"HFCP\x03");
+    clear[..4].copy_from_slice(b"HFCP");
+    clear[4] = controlplane::message::VERSION;
     clear[6..8].copy_from_slice(&length.to_le_bytes());
     clear[8..12].copy_from_slice(&keys.sealing_id().0.to_le_bytes());
     let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|i| clear[at + i]));
