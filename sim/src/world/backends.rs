@@ -230,6 +230,12 @@ impl World {
     /// Returns whether node faults may have left a connection without any reachable backend.
     fn may_have_no_backend(&self, job: &Job) -> bool {
         let (start_ns, checked_ns) = self.times_of(job);
+        self.may_seem_down(start_ns, checked_ns)
+    }
+
+    /// Returns whether node faults may have made healthy backends fail a connection since `start_ns`, or a health check
+    /// since `checked_ns`.
+    fn may_seem_down(&self, start_ns: u64, checked_ns: u64) -> bool {
         self.backends.unreachable_until_ns > start_ns
             || self.plan.has_health_checks() && self.record.has_disturbed_checks(checked_ns)
     }

@@ -119,11 +119,12 @@ impl World {
                 return Err(format!("POST received twice: {request:?}"));
             }
         }
+        // A node cannot distinguish a backend that it cannot reach from one that has failed.
+        let may_repeat = self.backends.has_failed(&pool, 0) || self.may_seem_down(0, 0);
         let mut responded = BTreeSet::new();
         for (_, served) in self.backends.served(&pool) {
             for request in &served.requests[..served.responded] {
-                if !responded.insert(request.exchange.number) && !self.backends.has_failed(&pool, 0)
-                {
+                if !responded.insert(request.exchange.number) && !may_repeat {
                     return Err(format!(
                         "request served twice although no backend failed: {request:?}"
                     ));
