@@ -2,6 +2,7 @@
 //! settings survives a reboot, so the node applies them at each start.
 
 pub mod interface;
+pub mod netdev;
 pub mod nic;
 pub mod pages;
 pub mod persist;

@@ -180,7 +180,7 @@ impl<'a> Nic<'a> {
         if self.is_ready() && interfaces.is_empty() || persist::is_taken(self, self.system) {
             return None;
         }
-        let reason = usage::in_use_reason(&interfaces, self.system)?;
+        let Refusal { message: reason, fix } = usage::in_use_reason(&interfaces, self.system)?;
         let address = &self.address;
         let message = match self.is_ready() {
             true => format!("cannot share {address} with the host: {reason}"),
@@ -191,8 +191,7 @@ impl<'a> Nic<'a> {
         Some(Refusal {
             message,
             fix: format!(
-                "choose another NIC, or remove this one from the host's network configuration\nif the host is also \
-                 reachable through another interface: {FIX_COMMAND} --take {address}"
+                "{fix}\nif the host is also reachable through another interface: {FIX_COMMAND} --take {address}"
             ),
         })
     }
@@ -297,13 +296,17 @@ mod tests {
         })
     }
 
-    fn no_addresses(program: &str, _: &[&str]) -> Result<String, String> {
-        if program == "ip" { Ok(String::new()) } else { Err(format!("unexpected: {program}")) }
+    fn no_addresses(program: &str, args: &[&str]) -> Result<String, String> {
+        match (program, args) {
+            ("ip", ["-j", "address", ..]) => Ok(r#"[{"ifname":"eth1","addr_info":[]}]"#.into()),
+            ("ip", ["-j", "route", ..]) => Ok("[]".into()),
+            _ => Err(format!("unexpected: {program}")),
+        }
     }
 
-    fn default_route(_: &str, args: &[&str]) -> Result<String, String> {
-        let text = if args.contains(&"route") { "default via 192.0.2.1 dev eth1" } else { "" };
-        Ok(text.to_owned())
+    fn default_route(program: &str, args: &[&str]) -> Result<String, String> {
+        let route = r#"[{"dst":"default","dev":"eth1"}]"#;
+        if args.contains(&"route") { Ok(route.into()) } else { no_addresses(program, args) }
     }
 
     #[test]

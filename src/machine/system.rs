@@ -100,11 +100,6 @@ impl System {
     }
 }
 
-/// Returns the output of a tool, or `None` if the tool is missing or fails.
-pub fn output_of(program: &str, args: &[&str]) -> Option<String> {
-    run(program, args).ok()
-}
-
 fn run(program: &str, args: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(args).output().map_err(|error| match error.kind() {
         ErrorKind::NotFound => format!("{program} is not installed"),

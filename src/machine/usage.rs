@@ -2,40 +2,70 @@
 
 use std::{collections::BTreeSet, env, net::IpAddr};
 
+use serde::Deserialize;
+
+use super::{Refusal, netdev::query};
 use crate::machine::system::System;
 
-/// Returns the reason the host needs the NIC with these interfaces, or `None` if the NIC is unused.
-pub fn in_use_reason(interfaces: &[String], system: &System) -> Option<String> {
+/// An entry in the output of `ip -j address show`.
+#[derive(Deserialize)]
+struct Interface {
+    ifname: String,
+    #[serde(rename = "address")]
+    mac: Option<String>,
+    addr_info: Vec<Address>,
+}
+
+#[derive(Deserialize)]
+struct Address {
+    local: IpAddr,
+}
+
+/// An entry in the output of `ip -j route show`, or one next hop of a multipath route.
+#[derive(Deserialize)]
+struct Route {
+    dev: Option<String>,
+    #[serde(default)]
+    nexthops: Vec<Route>,
+}
+
+/// Returns the reason the host needs or may need the NIC with these interfaces, or `None` if the NIC is unused.
+pub fn in_use_reason(interfaces: &[String], system: &System) -> Option<Refusal> {
+    let (message, fix) = match find_use(interfaces, system) {
+        Ok(reason) => (
+            reason?,
+            "choose another NIC, or remove this one from the host's network configuration",
+        ),
+        Err(error) => (
+            format!("cannot determine whether the host uses it: {error}"),
+            "install iproute2, and check that `ip -j address` and `ip -j route` work",
+        ),
+    };
+    Some(Refusal { message, fix: fix.to_owned() })
+}
+
+fn find_use(interfaces: &[String], system: &System) -> Result<Option<String>, String> {
     const NOT_VISIBLE: &str =
         "its interface is not visible and may be in another network namespace";
     if interfaces.is_empty() {
-        return Some(NOT_VISIBLE.to_owned());
+        return Ok(Some(NOT_VISIBLE.to_owned()));
     }
-    let addresses = match system.run("ip", &["-o", "address", "show"]) {
-        Ok(addresses) => addresses,
-        Err(error) => {
-            return Some(format!("cannot determine whether the host uses it: {error}"));
-        }
-    };
-    if !interfaces.iter().all(|name| is_visible(name, system)) {
-        return Some(NOT_VISIBLE.to_owned());
+    let host: Vec<Interface> = query(system, None, &["ip", "-j", "address", "show"])?;
+    if !interfaces.iter().all(|name| is_visible(name, &host, system)) {
+        return Ok(Some(NOT_VISIBLE.to_owned()));
     }
-    let routes = system.run("ip", &["-o", "route", "show", "table", "all", "default"]);
+    let routes: Vec<Route> =
+        query(system, None, &["ip", "-j", "route", "show", "table", "all", "default"])?;
     let ssh_connection = env::var("SSH_CONNECTION").ok();
-    reason(
-        &with_uppers(interfaces, system),
-        &addresses,
-        &routes.unwrap_or_default(),
-        ssh_connection.as_deref(),
-    )
+    Ok(reason(&with_uppers(interfaces, system), &host, &routes, ssh_connection.as_deref()))
 }
 
 /// Returns whether `ip` sees the same interface as /sys, which may belong to another network namespace that has a
 /// different interface with the same name.
-fn is_visible(name: &str, system: &System) -> bool {
-    let Ok(link) = system.run("ip", &["-o", "link", "show", "dev", name]) else { return false };
-    let address = system.read(&format!("/sys/class/net/{name}/address"));
-    address.is_none_or(|address| !link.contains("link/") || link.contains(&address))
+fn is_visible(name: &str, host: &[Interface], system: &System) -> bool {
+    let mac = system.read(&format!("/sys/class/net/{name}/address"));
+    let found = host.iter().find(|interface| interface.ifname == name);
+    found.is_some_and(|found| mac.zip(found.mac.as_ref()).is_none_or(|(sys, ip)| sys == *ip))
 }
 
 /// Returns these interfaces and all devices stacked on them: VLANs, bonds and bridges.
@@ -52,34 +82,26 @@ fn with_uppers(interfaces: &[String], system: &System) -> BTreeSet<String> {
     found
 }
 
-/// Finds a use of `interfaces` in the output of `ip -o` or in `SSH_CONNECTION` (client, port, server, port).
+/// Finds a use of `interfaces` in the host's addresses and default routes, or in `SSH_CONNECTION` (client, port, server, port).
 fn reason(
     interfaces: &BTreeSet<String>,
-    addresses: &str,
-    routes: &str,
+    host: &[Interface],
+    routes: &[Route],
     ssh_connection: Option<&str>,
 ) -> Option<String> {
-    let address_of = |text: &str| text.split(['/', '%']).next()?.parse::<IpAddr>().ok();
-    let owned: Vec<(&str, IpAddr)> = addresses
-        .lines()
-        .filter_map(|line| {
-            let mut words = line.split_whitespace().skip(1);
-            let (name, _family, address) = (words.next()?, words.next()?, words.next()?);
-            let name = name.split('@').next()?;
-            interfaces.contains(name).then_some((name, address_of(address)?))
-        })
+    let address_of = |text: &str| text.split('%').next()?.parse::<IpAddr>().ok();
+    let owned: Vec<(&str, IpAddr)> = host
+        .iter()
+        .filter(|entry| interfaces.contains(&entry.ifname))
+        .flat_map(|entry| entry.addr_info.iter().map(|address| (&*entry.ifname, address.local)))
         .collect();
     let ssh_connection =
         ssh_connection.and_then(|ssh_connection| address_of(ssh_connection.split(' ').nth(2)?));
     if let Some((name, _)) = owned.iter().find(|(_, address)| Some(*address) == ssh_connection) {
         return Some(format!("your SSH session uses {name}"));
     }
-    let has_default = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let device = words.windows(2).find(|pair| pair[0] == "dev")?[1];
-        interfaces.get(device)
-    };
-    if let Some(name) = routes.lines().find_map(has_default) {
+    let mut hops = routes.iter().chain(routes.iter().flat_map(|route| &route.nexthops));
+    if let Some(name) = hops.find_map(|hop| interfaces.get(hop.dev.as_ref()?)) {
         return Some(format!("the host's default route uses {name}"));
     }
     // Ignore link-local addresses, which the kernel assigns automatically to every interface that is up.
@@ -93,22 +115,26 @@ fn reason(
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, path::Path};
 
     use super::*;
 
-    const ADDRESSES: &str = "\
-1: lo    inet 127.0.0.1/8 scope host lo\\       valid_lft forever preferred_lft forever
-2: eth0    inet 192.0.2.2/24 brd 192.0.2.255 scope global eth0\\       valid_lft forever
-2: eth0    inet6 fe80::1/64 scope link \\       valid_lft forever preferred_lft forever
-3: eth1    inet6 fe80::2/64 scope link \\       valid_lft forever preferred_lft forever
-4: eth2    inet6 fd00::2/64 scope global nodad \\       valid_lft forever preferred_lft forever
-";
-    const ROUTES: &str =
-        "default via 192.0.2.1 dev eth0 \ndefault via fd00::1 dev br0 metric 1024\n";
+    const ADDRESSES: &str = r#"[
+        {"ifname":"eth0","addr_info":[{"local":"192.0.2.2"},{"local":"fe80::1"}]},
+        {"ifname":"eth1","address":"52:54:00:00:00:01","addr_info":[{"local":"fe80::2"}]},
+        {"ifname":"eth2","addr_info":[{"local":"fd00::2"}]},
+        {"ifname":"eth3","addr_info":[]}]"#;
+    const ROUTES: &str = r#"[{"type":"blackhole","dst":"default"},{"dst":"default","dev":"eth0"},
+        {"dst":"default","nexthops":[{"dev":"eth9"},{"dev":"br0"}]}]"#;
+
+    fn ip(_: &str, args: &[&str]) -> Result<String, String> {
+        Ok(if args.contains(&"route") { ROUTES } else { ADDRESSES }.to_owned())
+    }
 
     fn reason_for(name: &str, ssh_connection: Option<&str>) -> Option<String> {
-        reason(&BTreeSet::from([name.to_owned()]), ADDRESSES, ROUTES, ssh_connection)
+        let host: Vec<Interface> = serde_json::from_str(ADDRESSES).unwrap();
+        let routes: Vec<Route> = serde_json::from_str(ROUTES).unwrap();
+        reason(&BTreeSet::from([name.to_owned()]), &host, &routes, ssh_connection)
     }
 
     #[test]
@@ -130,10 +156,8 @@ mod tests {
         for upper in ["eth3/upper_bond0", "bond0/upper_br0", "br0/upper_eth3"] {
             fs::create_dir_all(root.path().join("sys/class/net").join(upper)).unwrap();
         }
-        let system = System::with_tools(root.path(), |_, args| {
-            Ok(if args.contains(&"route") { ROUTES.to_owned() } else { String::new() })
-        });
-        let reason = in_use_reason(&["eth3".to_owned()], &system).unwrap();
+        let system = System::with_tools(root.path(), ip);
+        let reason = in_use_reason(&["eth3".to_owned()], &system).unwrap().message;
         assert_eq!(reason, "the host's default route uses br0");
     }
 
@@ -142,12 +166,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("sys/class/net/eth1");
         fs::create_dir_all(&directory).unwrap();
-        let system = System::with_tools(root.path(), |_, args| {
-            let link =
-                "3: eth1: <UP> mtu 1500\\    link/ether 52:54:00:00:00:01 brd ff:ff:ff:ff:ff:ff";
-            Ok(if args.contains(&"link") { link.to_owned() } else { String::new() })
-        });
-        let reason = || in_use_reason(&["eth1".to_owned()], &system);
+        let system = System::with_tools(root.path(), ip);
+        let reason = || find_use(&["eth1".to_owned()], &system).unwrap();
         fs::write(directory.join("address"), "52:54:00:00:00:01\n").unwrap();
         assert_eq!(reason(), None);
         fs::write(directory.join("address"), "52:54:00:00:00:02\n").unwrap();
@@ -156,12 +176,29 @@ mod tests {
 
     #[test]
     fn invisible_interface_counts_as_in_use() {
-        let system = System::under(std::path::Path::new("/nowhere"));
-        assert!(in_use_reason(&[], &system).unwrap().contains("not visible"));
-        assert!(
-            in_use_reason(&["eth0".to_owned()], &system)
-                .unwrap()
-                .contains("whether the host uses it: ip is not")
+        let system = System::with_tools(Path::new("/nowhere"), ip);
+        for interfaces in [&[][..], &["eth7".to_owned()]] {
+            assert!(in_use_reason(interfaces, &system).unwrap().message.contains("not visible"));
+        }
+    }
+
+    #[test]
+    fn failed_or_unparsable_query_counts_as_in_use() {
+        let check = |tools: fn(&str, &[&str]) -> Result<String, String>, cause: &str| {
+            let system = System::with_tools(Path::new("/nowhere"), tools);
+            let Refusal { message, fix } = in_use_reason(&["eth1".to_owned()], &system).unwrap();
+            assert!(message.contains(cause) && fix.contains("iproute2"), "{message}; {fix}");
+        };
+        check(|_, _| Err("ip is not installed".into()), "ip is not installed");
+        check(|_, _| Ok(String::new()), "cannot parse the output of `ip -j address");
+        check(|_, _| Ok(r#"[{"ifname":"eth1"}]"#.into()), "missing field `addr_info`");
+        check(
+            |_, args| if args.contains(&"route") { Err("no dump".into()) } else { ip("", args) },
+            "cannot determine whether the host uses it: no dump",
+        );
+        check(
+            |_, args| if args.contains(&"route") { Ok("default".into()) } else { ip("", args) },
+            "cannot parse the output of `ip -j route",
         );
     }
 }

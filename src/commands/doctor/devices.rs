@@ -130,12 +130,9 @@ fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
             report.ok(area, format!("{device} is bound to {required_driver}"));
         }
         Some(nic) => match usage::in_use_reason(&nic.interfaces, system) {
-            Some(reason) => {
-                report.error(
-                    area,
-                    format!("{device} is in use: {reason}"),
-                    "choose another adapter",
-                );
+            Some(refusal) => {
+                let message = format!("cannot use {device}: {}", refusal.message);
+                report.error(area, message, refusal.fix);
             }
             None => {
                 let message = format!("{device} is not bound to {required_driver}");
@@ -410,16 +407,16 @@ mod tests {
             report.findings.remove(0)
         };
         let in_use =
-            finding(|_, _| Ok("2: lan0    inet 192.0.2.2/24 scope global lan0".to_owned()));
+            finding(|_, _| Ok(r#"[{"ifname":"lan0","addr_info":[{"local":"192.0.2.2"}]}]"#.into()));
         assert_eq!(in_use.severity, Severity::Error);
         assert!(in_use.message.contains("the host has address 192.0.2.2"), "{in_use:?}");
-        let free = finding(|_, _| Ok(String::new()));
+        let free = finding(|_, _| Ok(r#"[{"ifname":"lan0","addr_info":[]}]"#.into()));
         assert_eq!(
             free.message,
             "lan0 requires the kernel module uio_pci_generic, which is not loaded"
         );
         fs::create_dir_all(root.path().join("sys/bus/pci/drivers/uio_pci_generic")).unwrap();
-        let free = finding(|_, _| Ok(String::new()));
+        let free = finding(|_, _| Ok(r#"[{"ifname":"lan0","addr_info":[]}]"#.into()));
         assert_eq!(free.severity, Severity::Note);
         assert!(free.message.ends_with("will bind it to uio_pci_generic at startup"), "{free:?}");
     }

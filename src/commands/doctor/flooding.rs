@@ -1,11 +1,13 @@
 //! Checks that the switch floods the service's frames, as `ingress = "flood"` requires. This can only be verified if
 //! the switch is a bridge on this machine.
 
+use serde::Deserialize;
+
 use super::{
     finding::Report,
     offloads::{VethPeer, veth_peer},
 };
-use crate::machine::system::{System, output_of};
+use crate::machine::{netdev, system::System};
 use config::{IngressSettings, MacAddress, NodeConfig};
 
 const AREA: &str = "flooding";
@@ -26,7 +28,13 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let device = &config.node.lan.device;
     let is_interface = config.profiles.lan.device.is_interface();
     match veth_peer(device, system).filter(|_| is_interface) {
-        Some(end) => config.cluster.vmacs().for_each(|vmac| bridge_port(&end, vmac, report)),
+        Some(end) => {
+            for vmac in config.cluster.vmacs() {
+                if let Err(error) = bridge_port(&end, vmac, system, report) {
+                    report.note(AREA, format!("cannot check {}: {error}", end.name));
+                }
+            }
+        }
         None => report.note(
             AREA,
             "cannot check the switch from this machine; a backup logs `not_flooded` if it does not receive the client \
@@ -35,19 +43,25 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     }
 }
 
-fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
-    let name = &end.name;
-    let netns_option = end.namespace.as_ref().map_or(String::new(), |space| format!(" -n {space}"));
-    let run = |command: &str| {
-        let words: Vec<&str> = command.split_whitespace().collect();
-        output_of(words[0], &words[1..])
-    };
-    let Some(details) = run(&format!("ip{netns_option} -d link show dev {name}")) else {
-        report.note(AREA, format!("cannot check {name}"));
-        return;
-    };
-    let kind = if vmac.is_multicast() { "mcast_flood" } else { "flood" };
-    match port_floods(&details, kind) {
+/// An entry in the output of `bridge -j fdb show`.
+#[derive(Deserialize)]
+struct FdbEntry {
+    mac: String,
+    ifname: String,
+}
+
+fn bridge_port(
+    end: &VethPeer,
+    vmac: MacAddress,
+    system: &System,
+    report: &mut Report,
+) -> Result<(), String> {
+    let (name, namespace) = (&end.name, end.namespace.as_deref());
+    let netns_option = namespace.map_or(String::new(), |space| format!(" -n {space}"));
+    let port = netdev::link(system, namespace, name)?.info.port;
+    let (kind, floods) =
+        if vmac.is_multicast() { ("mcast_flood", port.mcast_flood) } else { ("flood", port.flood) };
+    match floods {
         Some(true) => report.ok(AREA, format!("the bridge floods to {name}")),
         Some(false) => {
             let message = format!(
@@ -62,8 +76,9 @@ fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
         }
         None => report.note(AREA, format!("{name} is not a bridge port")),
     }
-    let table = run(&format!("bridge{netns_option} fdb show")).unwrap_or_default();
-    if let Some(port) = learned(&table, vmac) {
+    let table: Vec<FdbEntry> = netdev::query(system, namespace, &["bridge", "-j", "fdb", "show"])?;
+    let mac = vmac.to_string();
+    if let Some(FdbEntry { ifname: port, .. }) = table.iter().find(|entry| entry.mac == mac) {
         let message =
             format!("the bridge has learned {vmac} on {port} and no longer floods frames for it");
         report.error(
@@ -72,45 +87,36 @@ fn bridge_port(end: &VethPeer, vmac: MacAddress, report: &mut Report) {
             format!("bridge{netns_option} fdb del {vmac} dev {port} master"),
         );
     }
-}
-
-/// Returns whether this kind of flooding is enabled in the output of `ip -d link show`, or `None` if the interface is
-/// not a bridge port.
-fn port_floods(details: &str, kind: &str) -> Option<bool> {
-    let (_, port) = details.split_once("bridge_slave ")?;
-    let words: Vec<&str> = port.split_whitespace().collect();
-    words.windows(2).find(|pair| pair[0] == kind).map(|pair| pair[1] == "on")
-}
-
-/// Returns the port on which the bridge has learned `vmac`, given the output of `bridge fdb show`.
-fn learned(table: &str, vmac: MacAddress) -> Option<String> {
-    let vmac = vmac.to_string();
-    table.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [mac, "dev", port, ..] = words[..] else { return None };
-        (mac == vmac).then(|| port.to_owned())
-    })
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn parses_bridge_port_flood_flags() {
-        let port = "5: lan-a@if2: <UP> mtu 1500 master lan\n    veth\n    bridge_slave state forwarding \
-                    learning on flood off mcast_flood on bcast_flood on vlan_tunnel off";
-        assert_eq!(port_floods(port, "flood"), Some(false));
-        assert_eq!(port_floods(port, "mcast_flood"), Some(true));
-        assert_eq!(port_floods("5: eth0: <UP> mtu 1500 flood off", "flood"), None);
+    fn tools(program: &str, args: &[&str]) -> Result<String, String> {
+        let text = match (program, args) {
+            ("ip", [.., "lan-a"]) => {
+                r#"[{"flags":[],"mtu":1500,"linkinfo":{"info_slave_data":{"flood":false,"mcast_flood":true}}}]"#
+            }
+            ("ip", _) => r#"[{"flags":[],"mtu":1500}]"#,
+            _ => r#"[{"mac":"02:48:46:4d:00:64","ifname":"lan-b","master":"lan"}]"#,
+        };
+        Ok(text.to_owned())
     }
 
     #[test]
-    fn finds_a_learned_address() {
-        let vmac: MacAddress = "02:48:46:4d:00:64".parse().unwrap();
-        let table =
-            "33:33:00:00:00:01 dev lan self permanent\n02:48:46:4d:00:64 dev lan-a master lan\n";
-        assert_eq!(learned(table, vmac).as_deref(), Some("lan-a"));
-        assert_eq!(learned("02:48:46:4d:00:65 dev lan-a master lan\n", vmac), None);
+    fn flood_flags_and_learned_addresses_are_reported() {
+        let system = System::with_tools("/nowhere".as_ref(), tools);
+        let last_message = |name: &str, vmac: &str| {
+            let (end, mut report) =
+                (VethPeer { name: name.into(), namespace: None }, Report::default());
+            bridge_port(&end, vmac.parse().unwrap(), &system, &mut report).unwrap();
+            report.findings.pop().unwrap().message
+        };
+        assert!(last_message("lan-a", "02:48:46:4d:00:65").contains("does not flood to lan-a"));
+        assert_eq!(last_message("lan-a", "03:48:46:4d:00:64"), "the bridge floods to lan-a");
+        assert_eq!(last_message("eth0", "02:48:46:4d:00:65"), "eth0 is not a bridge port");
+        assert!(last_message("lan-a", "02:48:46:4d:00:64").contains("00:64 on lan-b"));
     }
 }

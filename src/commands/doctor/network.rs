@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use hw_profiles::Profile;
 
 use super::finding::Report;
-use crate::machine::system::{System, output_of};
+use crate::machine::system::System;
 use config::{LinkSettings, NodeConfig};
 
 const ADDRESSES: &str = "addresses";
@@ -122,7 +122,7 @@ pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
         };
         if !reachable {
             skipped.push(format!("{address} ({path})"));
-        } else if output_of("ping", &["-c1", "-W1", &address.to_string()]).is_some() {
+        } else if system.run("ping", &["-c1", "-W1", &address.to_string()]).is_ok() {
             report.ok(PEER, format!("{address} ({path}) responds to ping"));
         } else {
             let message = format!("{address} ({path}) does not respond to ping");

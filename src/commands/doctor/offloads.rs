@@ -4,9 +4,12 @@
 //! frame that is too large for the ring. Our packet socket accepts both. DPDK's driver needs these offloads disabled on
 //! the *sending* side. On a physical interface, it is the local receive offload that coalesces frames.
 
+use serde::Deserialize;
+
 use super::{finding::Report, process::report_fixed_at_startup};
 use crate::machine::interface;
-use crate::machine::system::{System, output_of};
+use crate::machine::netdev;
+use crate::machine::system::System;
 use config::NodeConfig;
 
 const AREA: &str = "offloads";
@@ -26,22 +29,19 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     {
         return;
     }
-    if output_of("ethtool", &["--version"]).is_none() {
+    if system.run("ethtool", &["--version"]).is_err() {
         let message = "cannot check offloads: ethtool is not installed";
         report.warn(AREA, message, "apt-get install ethtool");
         return;
     }
-    check_local(config, report);
+    check_local(config, system, report);
     if config.profiles.lan.takes_kernel_offloads()
         || system.exists(&format!("/sys/class/net/{device}/device"))
     {
         return;
     }
     match veth_peer(device, system) {
-        Some(VethPeer { name, namespace }) => {
-            let prefix = namespace.map(|name| format!("ip netns exec {name} "));
-            check_peer(&name, &prefix.unwrap_or_default(), report);
-        }
+        Some(peer) => check_peer(&peer, system, report),
         None => {
             let index = system.number(&format!("/sys/class/net/{device}/iflink")).unwrap_or(0);
             report.note(
@@ -56,11 +56,11 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
 }
 
 /// Checks receive coalescing on the local interface, which the node disables itself at startup.
-fn check_local(config: &NodeConfig, report: &mut Report) {
+fn check_local(config: &NodeConfig, system: &System, report: &mut Report) {
     let device = &config.node.lan.device;
-    let Some(features) = output_of("ethtool", &["-k", device]) else {
-        report.note(AREA, format!("cannot read the offload settings: ethtool -k {device} failed"));
-        return;
+    let features = match netdev::features(system, None, device) {
+        Ok(features) => features,
+        Err(error) => return report.note(AREA, format!("cannot check offloads: {error}")),
     };
     match &interface::offloads_to_disable(&features, config.profiles.lan.takes_kernel_offloads())[..]
     {
@@ -74,15 +74,17 @@ fn check_local(config: &NodeConfig, report: &mut Report) {
     }
 }
 
-/// Checks the offloads of a veth peer. `prefix` is prepended to commands that must run in another namespace.
-fn check_peer(interface: &str, prefix: &str, report: &mut Report) {
-    let command = format!("{prefix}ethtool -k {interface}");
-    let words: Vec<&str> = command.split_whitespace().collect();
-    let Some(features) = output_of(words[0], &words[1..]) else {
-        report.note(AREA, format!("cannot read the offload settings: {command} failed"));
-        return;
+/// Checks the offloads of a veth peer.
+fn check_peer(peer: &VethPeer, system: &System, report: &mut Report) {
+    let (interface, namespace) = (&peer.name, peer.namespace.as_deref());
+    let features = match netdev::features(system, namespace, interface) {
+        Ok(features) => features,
+        Err(error) => return report.note(AREA, format!("cannot check offloads: {error}")),
     };
-    let on = enabled_features(&features, &SENDER_OFFLOADS);
+    let is_on = |name: &str| features.get(name).is_some_and(|feature| feature.active);
+    let on: Vec<&str> =
+        SENDER_OFFLOADS.iter().filter(|(_, name)| is_on(name)).map(|(switch, _)| *switch).collect();
+    let prefix = namespace.map_or(String::new(), |name| format!("ip netns exec {name} "));
     let location = if prefix.is_empty() { "" } else { " (in its namespace)" };
     if on.is_empty() {
         report.ok(AREA, format!("{interface}{location} has offloads disabled"));
@@ -95,17 +97,6 @@ fn check_peer(interface: &str, prefix: &str, report: &mut Report) {
     let switches: Vec<String> = on.iter().map(|name| format!("{name} off")).collect();
     let command = format!("{prefix}ethtool -K {interface} {}", switches.join(" "));
     report.error(AREA, message, format!("{command}    # repeat whenever the veth is recreated"));
-}
-
-fn enabled_features<'a>(features: &str, wanted_off: &[(&'a str, &str)]) -> Vec<&'a str> {
-    let is_on = |name: &str| {
-        features.lines().any(|line| {
-            line.strip_prefix(name)
-                .and_then(|rest| rest.strip_prefix(": "))
-                .is_some_and(|state| state.starts_with("on"))
-        })
-    };
-    wanted_off.iter().filter(|(_, name)| is_on(name)).map(|(switch, _)| *switch).collect()
 }
 
 /// The peer interface of a veth pair.
@@ -126,43 +117,55 @@ pub(super) fn veth_peer(device: &str, system: &System) -> Option<VethPeer> {
             return Some(VethPeer { name, namespace: None });
         }
     }
-    let in_namespace = |namespace: &String| {
-        let links = output_of("ip", &["-n", namespace, "-o", "link", "show"])?;
-        links.lines().find_map(|line| veth_end(line, other, own))
-    };
     system.names("/run/netns").into_iter().find_map(|namespace| {
-        let name = in_namespace(&namespace)?;
-        Some(VethPeer { name, namespace: Some(namespace) })
+        let links: Vec<LinkIndices> =
+            netdev::query(system, Some(&namespace), &["ip", "-j", "link", "show"]).ok()?;
+        let peer =
+            links.into_iter().find(|link| link.ifindex == other && link.link_index == Some(own))?;
+        Some(VethPeer { name: peer.ifname, namespace: Some(namespace) })
     })
 }
 
-/// Returns the name from a line such as `5: lan-a@if4: <…` if both interface indices match.
-fn veth_end(line: &str, index: u64, link: u64) -> Option<String> {
-    let (number, rest) = line.split_once(": ")?;
-    let (name, rest) = rest.split_once("@if")?;
-    let (other, _) = rest.split_once(':')?;
-    let is_match = number.parse() == Ok(index) && other.parse() == Ok(link);
-    is_match.then(|| name.to_owned())
+/// An entry in the output of `ip -j link show`.
+#[derive(Deserialize)]
+struct LinkIndices {
+    ifname: String,
+    ifindex: u64,
+    /// The index of the peer, if it is in another namespace.
+    link_index: Option<u64>,
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
-    fn parses_ethtool_features() {
-        let features = "Features for lan-a:\nrx-checksumming: on\ntx-checksumming: off\n\
-                        \ttx-checksum-ip-generic: on\ntcp-segmentation-offload: on\n\
-                        generic-segmentation-offload: off [requested on]\n\
-                        generic-receive-offload: on [fixed]\n";
-        assert_eq!(enabled_features(features, &SENDER_OFFLOADS), ["tso", "gro"]);
-    }
-
-    #[test]
-    fn finds_veth_peer_by_ifindex() {
-        let line = "5: lan-a@if4: <BROADCAST,UP> mtu 1500 qdisc noqueue state UP";
-        assert_eq!(veth_end(line, 5, 4).as_deref(), Some("lan-a"));
-        assert_eq!(veth_end(line, 5, 3), None);
-        assert_eq!(veth_end("1: lo: <LOOPBACK>", 1, 1), None);
+    fn offloads_of_a_peer_in_another_namespace_are_reported() {
+        let root = tempfile::tempdir().unwrap();
+        let system = System::with_tools(root.path(), |_, args| {
+            let text = match args {
+                ["netns", "exec", "lan", "ip", "-j", "link", "show"] => {
+                    r#"[{"ifindex":1,"ifname":"lo"},{"ifindex":5,"link_index":4,"ifname":"lan-a"}]"#
+                }
+                ["netns", "exec", "lan", "ethtool", "--json", "-k", "lan-a"] => {
+                    r#"[{"ifname":"lan-a","tcp-segmentation-offload":{"active":true,"fixed":null},
+                    "generic-segmentation-offload":{"active":false,"fixed":false,"requested":true},
+                    "generic-receive-offload":{"active":true,"fixed":true}}]"#
+                }
+                _ => "",
+            };
+            Ok(text.to_owned())
+        });
+        fs::create_dir_all(system.path("/run/netns/lan")).unwrap();
+        system.write_durably("/sys/class/net/lan0/iflink", "5").unwrap();
+        system.write_durably("/sys/class/net/lan0/ifindex", "3").unwrap();
+        assert!(veth_peer("lan0", &system).is_none(), "both indices must match");
+        system.write("/sys/class/net/lan0/ifindex", "4").unwrap();
+        let mut report = Report::default();
+        check_peer(&veth_peer("lan0", &system).unwrap(), &system, &mut report);
+        let fix = report.findings.remove(0).fix.unwrap();
+        assert!(fix.starts_with("ip netns exec lan ethtool -K lan-a tso off gro off  "), "{fix}");
     }
 }

@@ -81,6 +81,7 @@ fn ports(system: &System) -> Vec<Port> {
             // A NIC without a driver cannot be in use.
             let is_free = nic.kernel_driver.is_none_or(|own| KERNEL_DRIVERS.contains(&&*own));
             let used = if is_free { None } else { usage::in_use_reason(&[], system) };
+            let used = used.map(|refusal| refusal.message);
             if on_nic.is_some() {
                 ports.push(Port { interface: None, nic: on_nic, carrier: None, used });
             }
@@ -118,6 +119,7 @@ impl Port {
         let entries = system.names(&format!("{NET}/{name}"));
         let upper = entries.iter().find_map(|entry| entry.strip_prefix("upper_"));
         let used = usage::in_use_reason(std::slice::from_ref(&name), system)
+            .map(|refusal| refusal.message)
             .or_else(|| Some(format!("it is used by {}", upper?.escape_debug())));
         Self { interface: Some(name), nic, carrier, used }
     }
@@ -186,7 +188,11 @@ fn toml(lan: &Port, link: &Port, system: &System) -> String {
         ("name", quoted("left"), "\"right\" on the other machine"),
         ("profile", quoted(profile), kernel),
         ("cores", format!("[{}]", core(lan, &online, system)), ""),
-        ("claim", claim.to_owned(), "in a cloud: command that moves the VIP here; see clusters.md"),
+        (
+            "claim",
+            claim.to_owned(),
+            "in a cloud: command that moves the VIP here; see high-availability.md",
+        ),
         ("\n[node.lan]", String::new(), ""),
         ("device", quoted(lan_device), &alternative(lan_interface)),
         ("address", quoted("192.0.2.11/24"), "an unused address in your network"),

@@ -9,6 +9,7 @@ const VIRTIO: &str = "1af4:1041";
 const I350: &str = "8086:1521";
 const X710: &str = "8086:1572";
 const GVE: &str = "1ae0:0042";
+const ODD_NAME: &str = "e\"'\\\u{1b}#";
 
 /// A mock machine with the given cores, a kernel with `uio_pci_generic`, and no IOMMU.
 struct Machine(tempfile::TempDir);
@@ -67,11 +68,13 @@ impl Machine {
 }
 
 fn default_route_via_eth0(_: &str, args: &[&str]) -> Result<String, String> {
-    let text = match args.contains(&"route") {
-        true => "default via 192.0.2.1 dev eth0",
-        false => "2: eth0    inet 192.0.2.2/24 scope global eth0",
-    };
-    Ok(text.to_owned())
+    if args.contains(&"route") {
+        return Ok(r#"[{"dst":"default","dev":"eth0"}]"#.into());
+    }
+    let names =
+        "eth0 eth1 eth2 eno2 eno3 eno4 ens1f0 ens1f1 enx0 lan0".split(' ').chain([ODD_NAME]);
+    let interfaces = names.map(|name| serde_json::json!({ "ifname": name, "addr_info": [] }));
+    Ok(interfaces.collect::<serde_json::Value>().to_string())
 }
 
 /// Pastes `lines` into the example configuration and asserts that the result passes `holdfast check`.
@@ -189,12 +192,11 @@ fn only_wired_interfaces_count_as_ports() {
 #[test]
 fn interface_names_are_escaped() {
     let machine = Machine::new("0-1");
-    let name = "e\"'\\\u{1b}#";
-    machine.nic("0000:00:04.0", "10ec:8168", "r8169", name, "1");
+    machine.nic("0000:00:04.0", "10ec:8168", "r8169", ODD_NAME, "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     let (messages, lines) = machine.check();
     assert_eq!(messages, [r#"available for a node: e\"\'\\\u{1b}#, eth2"#]);
-    assert_eq!(paste(&lines.unwrap()).node.lan.device, name);
+    assert_eq!(paste(&lines.unwrap()).node.lan.device, ODD_NAME);
 }
 
 #[test]
