@@ -33,7 +33,7 @@ pub enum RunError {
 /// The reason that an HTTP response could not be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HttpError {
-    /// The response does not start with a status line.
+    /// The response does not start with a valid status line and header section.
     NoStatus,
     /// The header section exceeds the size limit.
     HeadTooLong,

@@ -1,9 +1,15 @@
 //! A minimal HTTP/1.1 (RFC 9112) client that fetches one path repeatedly.
 
+use std::mem::MaybeUninit;
+
+use httparse::{ParserConfig, Response, Status};
+
 use crate::load::errors::{HttpError, RunError};
 
 /// Maximum size of a response's header section, in bytes.
 const MAX_HEAD: usize = 16 << 10;
+/// Maximum number of header fields in a response.
+const MAX_HEADERS: usize = 512;
 
 /// A GET request and the state needed to verify its responses.
 #[derive(Debug)]
@@ -122,52 +128,41 @@ fn consume_head<'a>(
     incoming: &mut Incoming,
     bytes: &'a [u8],
 ) -> Result<Option<&'a [u8]>, RunError> {
-    let too_long = RunError::Http(HttpError::HeadTooLong);
-    let (len, remainder) = if incoming.head.is_empty() {
-        let Some(end) = end_of_head(bytes) else {
-            incoming.head.extend_from_slice(bytes);
-            return if bytes.len() > MAX_HEAD { Err(too_long) } else { Ok(None) };
-        };
-        (content_length(&bytes[..end])?, &bytes[end..])
-    } else {
-        let before = incoming.head.len();
+    let buffered = incoming.head.len();
+    if buffered > 0 {
         incoming.head.extend_from_slice(&bytes[..bytes.len().min(MAX_HEAD)]);
-        let Some(end) = end_of_head(&incoming.head) else {
-            return if incoming.head.len() > MAX_HEAD { Err(too_long) } else { Ok(None) };
-        };
-        let len = content_length(&incoming.head[..end])?;
-        incoming.head.clear();
-        (len, &bytes[end - before..])
-    };
-    incoming.body = Some(Pending { len, left: len, hasher: crc32fast::Hasher::new() });
-    Ok(Some(remainder))
-}
-
-/// Returns the length of the header section, including the terminating empty line.
-fn end_of_head(bytes: &[u8]) -> Option<usize> {
-    bytes.windows(4).position(|window| window == b"\r\n\r\n").map(|at| at + 4)
-}
-
-/// Checks the status line and returns the body length.
-fn content_length(head: &[u8]) -> Result<u64, RunError> {
-    let mut lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let status_line = lines.next().unwrap_or_default();
-    let no_status = RunError::Http(HttpError::NoStatus);
-    let version = status_line.strip_prefix(b"HTTP/1.").ok_or(no_status)?;
-    match number(version.get(2..5).unwrap_or_default()) {
-        Some(200) => {}
-        Some(status) => return Err(RunError::Status(u16::try_from(status).unwrap_or(u16::MAX))),
-        None => return Err(no_status),
     }
-    lines
-        .filter_map(|line| line.split_at_checked(line.iter().position(|byte| *byte == b':')?))
-        .find(|(name, _)| name.eq_ignore_ascii_case(b"content-length"))
-        .and_then(|(_, value)| number(value[1..].trim_ascii()))
-        .ok_or(RunError::Http(HttpError::NoLength))
+    let Some((end, len)) = parse_head(if buffered > 0 { &incoming.head } else { bytes })? else {
+        if buffered == 0 {
+            incoming.head.extend_from_slice(bytes);
+        }
+        let too_long = incoming.head.len() > MAX_HEAD;
+        return if too_long { Err(RunError::Http(HttpError::HeadTooLong)) } else { Ok(None) };
+    };
+    incoming.head.clear();
+    incoming.body = Some(Pending { len, left: len, hasher: crc32fast::Hasher::new() });
+    Ok(Some(&bytes[end - buffered..]))
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
-    std::str::from_utf8(digits).ok()?.parse().ok()
+/// Checks the status and returns the lengths of the header section and the body, or `None` if more data is needed.
+fn parse_head(bytes: &[u8]) -> Result<Option<(usize, u64)>, RunError> {
+    let mut headers = [const { MaybeUninit::uninit() }; MAX_HEADERS];
+    let mut response = Response::new(&mut []);
+    let parsed = ParserConfig::default()
+        .ignore_invalid_headers_in_responses(true)
+        .parse_response_with_uninit_headers(&mut response, bytes, &mut headers);
+    let end = match (parsed, response.code) {
+        (Ok(Status::Partial), _) => return Ok(None),
+        (_, Some(status)) if status != 200 => return Err(RunError::Status(status)),
+        (Ok(Status::Complete(end)), _) => end,
+        (Err(httparse::Error::TooManyHeaders), _) => {
+            return Err(RunError::Http(HttpError::HeadTooLong));
+        }
+        (Err(_), _) => return Err(RunError::Http(HttpError::NoStatus)),
+    };
+    let header = response.headers.iter().find(|h| h.name.eq_ignore_ascii_case("content-length"));
+    let len = header.and_then(|header| std::str::from_utf8(header.value).ok()?.parse().ok());
+    Ok(Some((end, len.ok_or(RunError::Http(HttpError::NoLength))?)))
 }
 
 #[cfg(test)]
@@ -201,6 +196,14 @@ mod tests {
     }
 
     #[test]
+    fn missing_reason_phrase_and_invalid_headers_are_accepted() {
+        let response = b"HTTP/1.1 200\r\nno colon\r\nA: b\r\n c\r\nContent-Length: 1 \r\n\r\nx";
+        for chunk_size in 1..=response.len() {
+            assert_eq!(verify_in_chunks(response, chunk_size), Ok(1), "chunk size {chunk_size}");
+        }
+    }
+
+    #[test]
     fn headers_may_differ_if_bodies_match() {
         let later: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nDate: later\r\n\r\nhello";
         let all = [RESPONSE, RESPONSE, later, RESPONSE, later, later].concat();
@@ -221,8 +224,10 @@ mod tests {
         assert_eq!(verify_in_chunks(no_length, 5), Err(RunError::Http(HttpError::NoLength)));
         let echo = b"GET / HTTP/1.1\r\n\r\n";
         assert_eq!(verify_in_chunks(echo, 100), Err(RunError::Http(HttpError::NoStatus)));
-        let endless = vec![b'a'; MAX_HEAD * 2];
-        assert_eq!(verify_in_chunks(&endless, 100), Err(RunError::Http(HttpError::HeadTooLong)));
+        for headers in ["a".repeat(MAX_HEAD), "A: b\r\n".repeat(MAX_HEADERS + 1)] {
+            let result = verify_in_chunks(format!("HTTP/1.1 200 OK\r\n{headers}").as_bytes(), 100);
+            assert_eq!(result, Err(RunError::Http(HttpError::HeadTooLong)));
+        }
     }
 
     #[test]

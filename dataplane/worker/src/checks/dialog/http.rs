@@ -16,19 +16,13 @@ const SWITCHING_PROTOCOLS: u16 = 101;
 
 /// Evaluates the status line (RFC 9112 4), such as `HTTP/1.1 200`. Interim responses are skipped.
 pub fn validate(mut bytes: &[u8], accepted: &[(u16, u16)]) -> Verdict {
-    const PATTERN: &[u8] = b"HTTP/1.d ddd";
-    let fits = |(byte, pattern): (&u8, &u8)| match pattern {
-        b'd' => byte.is_ascii_digit(),
-        _ => byte == pattern,
-    };
     loop {
-        if !bytes.iter().zip(PATTERN).all(fits) {
-            return Verdict::unexpected(bytes);
-        }
-        let Some(digits) = bytes.get(PATTERN.len() - 3..PATTERN.len()) else {
-            return Verdict::Wait;
+        // Only the status code matters, so errors after it are ignored and no headers are stored.
+        let mut response = httparse::Response::new(&mut []);
+        let parsed = response.parse(bytes);
+        let Some(status) = response.code else {
+            return if parsed.is_ok() { Verdict::Wait } else { Verdict::unexpected(bytes) };
         };
-        let status = digits.iter().fold(0, |sum, digit| sum * 10 + u16::from(digit - b'0'));
         if accepted.iter().any(|(first, last)| (*first..=*last).contains(&status)) {
             return Verdict::Done(Ok(()), b"");
         }
@@ -74,6 +68,16 @@ mod tests {
             Verdict::unexpected(b"SSH-2.0-x")
         );
         assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.1 20"), Verdict::Wait);
+    }
+
+    #[test]
+    fn reason_phrase_and_headers_are_not_validated() {
+        let kind = http(None, &[(200, 200)]);
+        for rest in ["", "\n", "OK", " \0", " OK\r\nA: b\r\nC: d", " OK\r\nno colon"] {
+            let response = format!("HTTP/1.1 103{rest}\r\n\r\nHTTP/1.1 200{rest}");
+            let verdict = validate_incrementally(&kind, 0, response.as_bytes());
+            assert_eq!(verdict, Verdict::Done(Ok(()), b""), "{response:?}");
+        }
     }
 
     #[test]
