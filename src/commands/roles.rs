@@ -196,7 +196,7 @@ fn send_with_retry(
 fn is_transient(reason: &str, member: &MemberStatus) -> bool {
     let joins = |peer| RoleCommandError::PeerNotInSync { peer };
     member.peers.iter().any(|peer| is_rejection_for(reason, peer, joins))
-        || reason == RoleCommandError::Busy.to_string()
+        || is_rejection(reason, &RoleCommandError::Busy)
 }
 
 /// Returns whether a peer that could take over is restarting, for example because all nodes are restarted at once. Such
@@ -221,13 +221,36 @@ fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool
     member.peers.iter().any(restarts)
 }
 
-/// Returns whether the rejection message equals `make_error` applied to this peer.
+/// Returns whether the rejection message describes `make_error` applied to this peer.
 fn is_rejection_for(
     reason: &str,
     peer: &PeerStatus,
     make_error: impl Fn(NodeName) -> RoleCommandError,
 ) -> bool {
-    peer.name.parse().is_ok_and(|name| make_error(name).to_string() == reason)
+    peer.name.parse().is_ok_and(|name| is_rejection(reason, &make_error(name)))
+}
+
+/// Returns whether the rejection message describes `error`, in the wording of this release or of the previous one,
+/// which the node still runs during an upgrade.
+fn is_rejection(reason: &str, error: &RoleCommandError) -> bool {
+    let previous = match error {
+        RoleCommandError::Busy => {
+            "a change of roles is under way; look at `holdfast status` and order again after it"
+                .into()
+        }
+        RoleCommandError::PeerUnreachable { peer } => format!(
+            "{peer} is not heard well on both link and service LAN, so it cannot be given the service; check both paths"
+        ),
+        RoleCommandError::PeerNotInSync { peer } => format!(
+            "{peer} does not hold the state, so it cannot be given the service; order again when `holdfast status` \
+             says `in sync`"
+        ),
+        RoleCommandError::PeerDrained { peer } => {
+            format!("{peer} is drained; run `holdfast undrain` there first")
+        }
+        _ => error.to_string(),
+    };
+    reason == error.to_string() || reason == previous
 }
 
 fn send_command(
@@ -324,6 +347,24 @@ mod tests {
         );
         assert!(!is_retried(RoleCommandError::PeerUnreachable { peer }));
         assert!(!is_retried(RoleCommandError::PeerIncompatible { peer, differences: Vec::new() }));
+    }
+
+    #[test]
+    fn rejections_from_the_previous_release_are_recognized() {
+        let member = with_peer(true, true, 0);
+        let busy =
+            "a change of roles is under way; look at `holdfast status` and order again after it";
+        let not_in_sync = "b does not hold the state, so it cannot be given the service; order again when \
+                           `holdfast status` says `in sync`";
+        let unreachable = "b is not heard well on both link and service LAN, so it cannot be given the service; \
+                           check both paths";
+        let drained = "b is drained; run `holdfast undrain` there first";
+        let classify = |reason| {
+            (is_transient(reason, &member), awaits_restart(reason, &member, Duration::ZERO))
+        };
+        assert_eq!([busy, not_in_sync].map(classify), [(true, false); 2]);
+        assert_eq!([unreachable, drained].map(classify), [(false, true); 2]);
+        assert_eq!(classify("c is drained; run `holdfast undrain` there first"), (false, false));
     }
 
     #[test]
