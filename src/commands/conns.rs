@@ -17,21 +17,31 @@ use crate::{
 
 /// Default row limit for table output.
 const TABLE_ROWS: usize = 1000;
-/// Default row limit for JSON output, intended to include all connections.
-const ALL_ROWS: usize = 1_000_000;
 
 /// Lists the connections that match the filter.
 ///
 /// # Errors
-/// Fails if the filter is invalid, the node is unreachable, or writing the output fails.
+/// Fails if the filter is invalid, the node is unreachable or truncates the list, or writing the output fails.
 pub fn conns(args: &ConnsArgs) -> anyhow::Result<ExitCode> {
     let expression = validate_filter(&args.filter)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
-    let limit = args.limit.unwrap_or(if args.json { ALL_ROWS } else { TABLE_ROWS });
+    let limit = args.limit.unwrap_or(if args.json { usize::MAX } else { TABLE_ROWS });
     let page = client.connections(&expression, limit).map_err(|error| status::failure(&error))?;
     let text = if args.json { serde_json::to_string(&page.rows)? + "\n" } else { render(&page) };
     io::stdout().write_all(text.as_bytes())?;
+    check_complete(&page, limit)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the node's own row limit, rather than the requested `limit`, truncated the list.
+fn check_complete(page: &ConnPage, limit: usize) -> anyhow::Result<()> {
+    let (rows, matched) = (page.rows.len(), page.matched);
+    anyhow::ensure!(
+        rows >= limit || rows as u64 >= matched,
+        "the list is truncated: {matched} connections match, but the node returns at most {rows}; use a filter to \
+         list them in parts"
+    );
+    Ok(())
 }
 
 /// Joins and validates a filter from the command line, so that errors are reported without contacting a node.
@@ -233,6 +243,15 @@ mod tests {
         let mixed = lines(vec![forwarded(), self::row()]);
         assert!(mixed[1].starts_with("established - - 10.77.0.100:5432"), "{mixed:?}");
         assert!(mixed[2].starts_with("established 1 2 10.77.0.100:5432"), "{mixed:?}");
+    }
+
+    #[test]
+    fn truncation_by_the_node_is_an_error() {
+        let page = |matched| ConnPage { matched, total: 9, rows: vec![row(), row()] };
+        assert!(check_complete(&page(2), usize::MAX).is_ok());
+        assert!(check_complete(&page(3), 2).is_ok(), "the user requested this limit");
+        let error = check_complete(&page(3), usize::MAX).unwrap_err().to_string();
+        assert!(error.contains("3 connections match, but the node returns at most 2"), "{error}");
     }
 
     #[test]
