@@ -12,13 +12,13 @@ pub enum Fault {
     #[error("refused")]
     Refused,
     /// The backend did not respond before the timeout.
-    #[error("no answer")]
+    #[error("timed out")]
     NoResponse,
     /// The backend reset the connection.
     #[error("connection reset")]
     Reset,
     /// The backend closed the connection without responding.
-    #[error("closed without an answer")]
+    #[error("closed without a response")]
     Closed,
     /// The backend returned an HTTP status code that is not accepted.
     #[error("HTTP {0}")]
@@ -30,10 +30,10 @@ pub enum Fault {
     #[error("TLS: {0}")]
     Tls(Excerpt),
     /// The backend rejected the request with this error message.
-    #[error("it says \"{0}\"")]
+    #[error("error response \"{0}\"")]
     Rejected(Excerpt),
     /// The backend sent an unexpected response that starts with these bytes.
-    #[error("unexpected answer \"{0}\"")]
+    #[error("unexpected response \"{0}\"")]
     Unexpected(Excerpt),
 }
 
@@ -98,7 +98,7 @@ mod tests {
         assert_eq!(text(&[b'x'; 5000]).len(), EXCERPT);
         assert_eq!(
             Fault::Unexpected(Excerpt::new(b"SSH-2.0")).to_string(),
-            "unexpected answer \"SSH-2.0\""
+            "unexpected response \"SSH-2.0\""
         );
     }
 }

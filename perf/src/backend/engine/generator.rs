@@ -1,12 +1,12 @@
 //! The poll loop and its `Transport` implementation.
 
 use std::fmt;
-use std::time::{Duration, Instant as Moment};
+use std::time::{Duration, Instant as StdInstant};
 
 use arrayvec::ArrayVec;
 use engine::addr::Endpoint;
 use engine::service::ByteStream;
-use engine::service::external::Events as Happened;
+use engine::service::external::Events as ShardEvents;
 use engine::shard::{ConnectError, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
@@ -39,7 +39,7 @@ pub struct Generator<N: Nic> {
     neighbor: Neighbor,
     target: Endpoint,
     backoff: IdleBackoff,
-    started: Moment,
+    started: StdInstant,
     now_ns: u64,
     name: String,
     dropped: Dropped,
@@ -71,7 +71,7 @@ impl<N: Nic> Generator<N> {
             neighbor,
             target,
             backoff,
-            started: Moment::now(),
+            started: StdInstant::now(),
             now_ns: 0,
             name,
             dropped: Dropped::default(),
@@ -86,19 +86,19 @@ impl<N: Nic> Generator<N> {
 
     /// Resolves the MAC address of the next hop. Returns false on timeout.
     pub(super) fn resolve_next_hop(&mut self, timeout: Duration) -> bool {
-        let start = Moment::now();
+        let start = StdInstant::now();
         let mut last_request = None;
         while self.neighbor.mac.is_none() {
             if start.elapsed() >= timeout {
                 return false;
             }
             // While the link is down, the previous request is still queued, so do not add another.
-            let due = last_request.is_none_or(|at: Moment| at.elapsed() >= RESOLVE_INTERVAL);
+            let due = last_request.is_none_or(|at: StdInstant| at.elapsed() >= RESOLVE_INTERVAL);
             if due && self.wire.is_empty() {
                 let mac = self.wire.nic.mac();
                 let query = self.neighbor.query(mac);
                 self.wire.send_neighbor_message(&query);
-                last_request = Some(Moment::now());
+                last_request = Some(StdInstant::now());
             }
             self.wire.transmit();
             self.receive(&mut Vec::new());
@@ -215,21 +215,21 @@ impl<N: Nic> Generator<N> {
         let Some((_, entry)) = self.connections.entry(index) else { return };
         let mut events = Events::NONE;
         for (shard_event, event) in [
-            (Happened::OPENED, Events::OPENED),
-            (Happened::READABLE, Events::READABLE),
-            (Happened::PEER_CLOSED, Events::PEER_CLOSED),
+            (ShardEvents::OPENED, Events::OPENED),
+            (ShardEvents::READABLE, Events::READABLE),
+            (ShardEvents::PEER_CLOSED, Events::PEER_CLOSED),
         ] {
             if ready.events.has(shard_event) {
                 events = events.and(event);
             }
         }
-        if entry.blocked && ready.events.has(Happened::WRITABLE) {
+        if entry.blocked && ready.events.has(ShardEvents::WRITABLE) {
             entry.blocked = false;
             events = events.and(Events::WRITABLE);
         }
         let mut failure = None;
         match ready.end {
-            Some(End::Closed) if ready.events.has(Happened::READABLE) => {
+            Some(End::Closed) if ready.events.has(ShardEvents::READABLE) => {
                 self.connections.closed.push(index)
             }
             Some(end) => {

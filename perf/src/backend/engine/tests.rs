@@ -369,6 +369,6 @@ fn unreachable_error_names_the_next_hop() {
         let hop = IpAddr::from([10, 0, 0, hop]);
         Unreachable { hop, target: SERVER.into(), device: "eth0".to_owned() }.to_string()
     };
-    assert!(unreachable(100).starts_with("the target 10.0.0.100 did not answer ARP"));
-    assert!(unreachable(1).starts_with("the gateway 10.0.0.1 did not answer ARP"));
+    assert!(unreachable(100).starts_with("the target 10.0.0.100 did not respond to ARP"));
+    assert!(unreachable(1).starts_with("the gateway 10.0.0.1 did not respond to ARP"));
 }

@@ -141,7 +141,7 @@ fn unresponsive_node_is_flagged_until_it_responds() {
     screen.update(gone());
     let first = render(&mut screen, 80, 5).join(" ");
     assert!(
-        first.starts_with("the node is not responding: nobody answers on /run/a.sock"),
+        first.starts_with("the node is not responding: cannot connect to /run/a.sock"),
         "{first}"
     );
     screen.update(Ok(response_at(1)));

@@ -137,7 +137,7 @@ mod tests {
             Verdict::Wait,
             "the expected string may still arrive"
         );
-        assert_eq!(truncated(b"-NOAUTH").to_string(), "unexpected answer \"-NOAUTH\"");
+        assert_eq!(truncated(b"-NOAUTH").to_string(), "unexpected response \"-NOAUTH\"");
         assert_eq!(truncated(b""), Fault::Closed);
         let long = [b'x'; MAX_RESPONSE_LEN];
         assert_eq!(validate(&redis, 0, &long), Verdict::unexpected(&long));
