@@ -1,7 +1,7 @@
 //! The schema of `node.toml`: key names and types, before validation.
 //!
 //! Strings are not parsed here, so that [`super::validate`] can report all invalid values together, each with its key.
-//! Units are part of the key names.
+//! `docs/configuration.md` is generated from the doc comments. Each key's comment ends with `Default: ` or `Required`.
 
 mod pool;
 mod service;
@@ -37,59 +37,57 @@ pub struct NodeFile {
     pub metrics: MetricsSection,
 }
 
-/// `[cluster]`: settings that must be identical on all nodes. Nodes compare them and reject a peer that differs.
+/// `[cluster]`: settings that must be identical on all nodes, including subtables and defaults. Nodes compare them and
+/// reject a peer that differs.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ClusterSection {
+    /// Cluster name. Required.
     pub name: String,
-    /// Shared secret of 64 hexadecimal digits. It keys TCP initial sequence numbers and, unless `node.key_file` is set,
-    /// the traffic between nodes. Make the file readable only by root.
+    /// Shared secret of 64 hexadecimal digits, which keys TCP sequence numbers and the traffic between nodes. Required.
     pub secret: String,
-    /// Encryption of the replication log: `aes-256-gcm` (default), or `none` (checksum only, for benchmarks).
+    /// Replication log encryption: `aes-256-gcm`, or `none` (checksum only, for benchmarks). Default: `aes-256-gcm`.
     #[serde(default = "default::encryption")]
     pub encryption: String,
-    /// Virtual IP addresses (VIPs) that clients connect to, each with a prefix length. Up to 16, IPv4 or IPv6.
+    /// Up to 16 virtual IPv4 or IPv6 addresses (VIPs), with prefix lengths. Required.
     pub vip: Vec<String>,
-    /// Virtual MAC address that moves with the VIPs. By default, it is derived from `name` and `vip`.
+    /// Virtual MAC address of the VIPs. It may be multicast in flood mode. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
-    /// How client frames reach the primary: `switch` (default) if the switch learns the virtual MAC address, or `flood`
-    /// if it floods those frames to all nodes.
+    /// `switch` if the switch learns the virtual MAC, or [`flood`](high-availability.md#flood-mode). Default: `switch`.
     #[serde(default = "default::ingress")]
     pub ingress: String,
-    /// How long a backup buffers client frames for use after a takeover, in milliseconds. At least two detection
-    /// timeouts; the default is four. Applies to `ingress = "flood"` only.
+    /// How long a backup buffers flooded frames, from two detection timeouts to 240000 ms. Default: four detection
+    /// timeouts.
     pub flood_keep_ms: Option<u32>,
-    /// Maximum number of client frames buffered per worker, 64 to 1048576 (default 8192). Each takes about 2.3 KB,
-    /// allocated at startup. Applies to `ingress = "flood"` only.
+    /// Flood buffer size per worker, 64 to 1048576 frames, each preallocated at about 2.3 KB. Default: 8192.
     pub flood_keep_frames: Option<u32>,
-    /// Number of groups, each with its own primary and a share of the connections. From 1 (default) to the number of
-    /// nodes.
+    /// Number of [groups](high-availability.md#groups), from 1 to the number of nodes. Default: 1.
     pub groups: Option<u8>,
-    /// How connections are assigned to groups: by VIP (`address`) or by flow hash (`hash`). The default is `address` if
-    /// each IP version in `vip` has an address for every group, and `hash` otherwise.
+    /// Assigns connections to groups by `address` or by flow `hash`. Default: `address` if each IP version has a VIP
+    /// per group.
     pub group_by: Option<String>,
-    /// Number of nodes that hold each group's state, including its primary. At least 2; the default is all nodes.
+    /// Nodes that hold each group, including its primary. At least 2. Default: all.
     pub copies: Option<u8>,
+    /// Partitions of each group's connections: at least one per core, and at most 4096 in all groups. Default: 4.
     #[serde(default = "default::shards")]
     pub shards: u16,
-    /// Maximum number of concurrent connections across all shards (default 20000). A relayed connection counts twice.
+    /// Total concurrent connections, 1 to 16000000. A relayed connection counts twice. Default: 20000.
     #[serde(default = "default::max_connections")]
     pub max_connections: u32,
-    /// Total memory for send and receive buffers across all shards, in MiB (default 256).
+    /// Total send and receive buffer memory, 1 to 1048576 MiB (32 KiB to 128 GiB per shard). Default: 256.
     #[serde(default = "default::buffer_mib")]
     pub buffer_mib: u32,
-    /// Time without a heartbeat on any path after which a peer is considered dead, in milliseconds, 5 to 60000. The
-    /// default comes from the hardware profile.
+    /// Time without heartbeats on any path until a peer is considered dead, 5 to 60000 ms. Irregular heartbeats can
+    /// double it. Default: 20 or 50, by profile.
     pub detection_timeout_ms: Option<u32>,
-    /// Interval between heartbeats in milliseconds, at most a quarter of `detection_timeout_ms`. The default comes from
-    /// the hardware profile.
+    /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile.
     pub heartbeat_ms: Option<u32>,
-    /// Whether a primary that loses its service LAN switches over to a node whose LAN works (default true).
+    /// Whether a primary that loses its service LAN switches over. Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
-    /// UDP port for heartbeats (default 7400). The replication log uses the ports that follow it.
+    /// UDP port for heartbeats, 1 to 65000. The replication log uses the following ports. Default: 7400.
     #[serde(default = "default::control_port")]
     pub control_port: u16,
-    /// MTU of the service LAN in bytes, 576 to 9216 (default 1500). At least 1280 with an IPv6 VIP.
+    /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.
     #[serde(default = "default::mtu")]
     pub mtu: u16,
     #[serde(default)]
@@ -104,77 +102,81 @@ pub struct ClusterSection {
     pub pools: Vec<PoolSection>,
 }
 
-/// `[cluster.tcp]`: TCP settings that apply to all connections.
+/// `[cluster.tcp]`: TCP settings for all connections.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct TcpSection {
+    /// Minimum margin of the retransmission timeout over the round-trip time, 1 to 10000 ms. Default: 200.
     pub min_rto_ms: Option<u32>,
+    /// Maximum ACK delay, 0 to 499 ms. Default: 40.
     pub delayed_ack_ms: Option<u32>,
-    /// Maximum segment lifetime in milliseconds (default 1000). TIME-WAIT lasts twice as long.
+    /// Maximum segment lifetime, 1 to 240000 ms. TIME-WAIT lasts twice as long. Default: 1000.
     pub msl_ms: Option<u32>,
-    /// Whether to use Explicit Congestion Notification with clients that request it (default true).
+    /// Whether clients can negotiate Explicit Congestion Notification. Default: true.
     pub ecn: Option<bool>,
-    /// IP time to live (hop limit) of outgoing packets, 1 to 255 (default 64).
+    /// TTL or hop limit of outgoing packets, 1 to 255. Default: 64.
     pub ttl: Option<u8>,
 }
 
-/// `[cluster.commit]`: when outgoing packets are released, and how often backups confirm the log.
+/// `[cluster.commit]`: when packets are released. An idle backup confirms the log immediately.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct CommitSection {
-    /// Default commit rule. Packets wait for confirmation from all in-sync nodes (`swmu`, the default), from a majority
-    /// of them (`quorum`), or not at all (`none`). With `none` a crash loses data, so use it only for benchmarks.
+    /// Default [commit rule](high-availability.md#commit-rules): `all` (alias `swmu`), `majority` (`quorum`), or
+    /// `none`, which loses data in a crash and is only for benchmarks. Default: `all`.
     pub rule: Option<String>,
-    /// Maximum amount of log that a busy backup receives before it confirms, in bytes, 1 to 1048576 (default 65536).
+    /// Amount of log after which a busy backup confirms, 1 to 1048576 bytes. Default: 65536.
     pub confirm_bytes: Option<u32>,
-    /// Maximum time that a busy backup delays a confirmation, in microseconds, 1 to 10000 (default 200).
+    /// Time after which a busy backup confirms, 1 to 10000 µs. Default: 200.
     pub confirm_delay_us: Option<u32>,
 }
 
-/// `[cluster.per_source]`: limits for each client address or prefix, across all services. By default there are none.
+/// `[cluster.per_source]`: limits for each client address or prefix, across all services.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct PerSourceSection {
-    /// Length of the IPv4 prefix that counts as one source, in bits, 1 to 32 (default 32).
+    /// IPv4 prefix length that counts as one source, 1 to 32 bits. Default: 32.
     pub ipv4_prefix: Option<u8>,
+    /// IPv6 prefix length that counts as one source, 1 to 128 bits. Default: 64.
     pub ipv6_prefix: Option<u8>,
-    /// Maximum number of concurrent connections per source, excluding TIME-WAIT. Unlimited by default.
+    /// Concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,
-    /// Maximum number of new connections per second from each source. Unlimited by default.
+    /// New connections per second, 1 to 1000000. Default: unlimited.
     pub connections_per_s: Option<u32>,
-    /// Maximum burst of new connections from each source. Defaults to `connections_per_s`.
+    /// Burst of new connections, 1 to 16777216. Default: `connections_per_s`.
     pub connections_burst: Option<u32>,
 }
 
-/// `[node]`: settings of this node, which may differ between nodes.
+/// `[node]`: settings of this node.
 #[derive(Debug, Clone, Deserialize)]
 pub struct NodeSection {
+    /// Node name, unique in the cluster. Required.
     pub name: String,
-    /// Priority, 0 to 65535 (default 100). When the nodes start together, the one with the highest becomes primary.
+    /// 0 to 65535. When nodes start together, the one with the highest value becomes primary. Default: 100.
     #[serde(default = "default::priority")]
     pub priority: u16,
-    /// How long a starting node waits for a peer before it becomes primary without a backup, in milliseconds (default
-    /// 10000). At least ten detection timeouts.
+    /// How long a starting node waits for a peer before it serves, 100 to 3600000 ms and at least ten detection
+    /// timeouts. Default: 10000.
     #[serde(default = "default::lone_start_ms")]
     pub lone_start_ms: u32,
-    /// Maximum link bandwidth for state transfer to a joining node, in Mbit/s (default 800). Groups share it equally.
+    /// Rate limit for state transfer, shared equally by the groups, 1 to 1000000 Mbit/s. Default: 800.
     #[serde(default = "default::handover_mbit")]
     pub handover_mbit: u32,
-    /// How long a group's home node must be in sync before this node switches the group back to it, in seconds, up to
-    /// 86400 (default 60). 0 disables this.
+    /// How long a group's home node must be in sync before the group returns, 0 (never) to 86400 s. Default: 60.
     pub home_after_s: Option<u32>,
-    /// How long packets wait for an unresponsive backup, in milliseconds. At least two heartbeat intervals, and less
-    /// than the detection timeout, which applies by default. Requires a `raft` or `etcd` register.
+    /// How long packets wait for an unresponsive backup, in ms: at least two heartbeats, and below the detection
+    /// timeout. Needs `raft` or `etcd`. Default: off.
     pub backup_timeout_ms: Option<u32>,
-    /// Name of the built-in hardware profile for the node's ports. `holdfast profiles` lists them.
+    /// [Hardware profile](nics.md) of the ports. Required.
     pub profile: String,
-    /// Path of a TOML file that overrides individual keys of the profile.
+    /// TOML file that overrides keys of the profile. Default: none.
     pub profile_file: Option<String>,
-    /// Path of a file with one to four keys that encrypt the traffic between nodes, each 64 hexadecimal digits on its
-    /// own line. By default, `cluster.secret` is used.
+    /// File with one to four [link keys](security.md#rotating-the-link-key), one per line, each 64 hexadecimal digits.
+    /// `#` starts a comment. Default: uses `cluster.secret`.
     pub key_file: Option<String>,
-    /// Command that makes the network route the VIPs to this node, as needed in a cloud: an absolute program path and
-    /// its arguments. It runs when the node claims the VIPs.
+    /// Absolute path and arguments of a [command that routes the VIPs to this node](high-availability.md#clouds).
+    /// Default: none.
     #[serde(default)]
     pub claim: Vec<String>,
-    /// CPU cores to use, with one worker thread on each (default `[0]`). There must be no more cores than shards.
+    /// CPU cores, with one worker each. Unless their count is a power of two, RSS delivers many frames to the wrong
+    /// worker. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,
     pub lan: LanSection,
@@ -182,46 +184,52 @@ pub struct NodeSection {
     pub link: OneOrMore<LinkSection>,
 }
 
-/// `[node.lan]`: the port on the service LAN, which carries client traffic.
+/// `[node.lan]`: the port on the service LAN.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LanSection {
-    /// Interface name, PCI address or socket path of the port, depending on the profile.
+    /// Interface name, PCI address or socket path, depending on the profile. Required.
     pub device: String,
-    /// VLAN ID, 1 to 4094, if the port is a trunk. By default, frames are untagged.
+    /// VLAN ID, 1 to 4094. Other frames are dropped (`drop_vlan`), and captures omit the tag. Default: untagged.
     pub vlan: Option<u16>,
-    /// The node's own address with prefix length, one for each IP version in `cluster.vip`. Do not configure it in the
-    /// kernel.
+    /// The node's address with prefix length, one per IP version in `cluster.vip`. Required.
     pub address: OneOrMore<String>,
-    /// Router for clients and backends in other networks, at most one per IP version.
+    /// Router, one per IP version; may be link-local. Without one, replies go to the sender's MAC address, which a new
+    /// primary does not know. Default: none.
     #[serde(default)]
     pub gateway: OneOrMore<String>,
 }
 
-/// `[node.link]`: the port of a dedicated replication link.
+/// `[node.link]`: the replication link. For [two links](high-availability.md#two-links), write `[[node.link]]` twice.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LinkSection {
-    /// Hardware profile of this port. Defaults to `node.profile` with its override file.
+    /// Hardware profile of this port. Default: the node's, with its overrides.
     pub profile: Option<String>,
-    /// Path of a TOML file that overrides individual keys of this port's profile.
+    /// TOML file that overrides keys of this port's profile. Default: none.
     pub profile_file: Option<String>,
+    /// Interface name, PCI address or socket path of a separate port. Required.
     pub device: String,
-    /// VLAN ID, 1 to 4094, if the port is a trunk. By default, frames are untagged.
+    /// VLAN ID, 1 to 4094. Default: untagged.
     pub vlan: Option<u16>,
+    /// The node's address with prefix length, in a dedicated network. Required.
     pub address: String,
+    /// MTU, 1280 to 9600 bytes, equal on all nodes. 9000 reduces CPU load. Default: 1500.
     #[serde(default = "default::mtu")]
     pub mtu: u16,
 }
 
-/// `[peer]`: the name and addresses of another node.
+/// `[peer]`: another node. With three or four nodes, write one `[[peer]]` for each.
 #[derive(Debug, Clone, Deserialize)]
 pub struct PeerSection {
+    /// The peer's `node.name`. Required.
     pub name: String,
+    /// The peer's LAN address, which also selects the IP version for LAN heartbeats. Required.
     pub lan: String,
-    /// The peer's IP address on each replication link, in the order of `node.link`.
+    /// The peer's address on each link, in the order of `node.link`. Required.
     pub link: OneOrMore<String>,
 }
 
-/// The contents of `witness.toml`. Its `[cluster]` and `[register]` keys are the same as in `node.toml`.
+/// The `[register]` and `[log]` tables of a [witness](high-availability.md#witness) are the same as in `node.toml`, and
+/// `register.kind` must be `raft`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct WitnessFile {
     pub cluster: WitnessClusterSection,
@@ -231,61 +239,63 @@ pub struct WitnessFile {
     pub log: LogSection,
 }
 
-/// `[cluster]` in `witness.toml`: the cluster's name and secret, which must match those of the nodes.
+/// `[cluster]` in `witness.toml`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct WitnessClusterSection {
+    /// The nodes' `cluster.name`. Required.
     pub name: String,
+    /// The nodes' `cluster.secret`. Required.
     pub secret: String,
 }
 
 /// `[witness]`: settings of the witness itself.
 #[derive(Debug, Clone, Deserialize)]
 pub struct WitnessSection {
-    /// Name of the witness, as listed in `register.voters`.
+    /// The witness's name in `register.voters`. Required.
     pub name: String,
 }
 
-/// `[register]`: how the cluster decides which node is primary. All nodes must use the same kind.
+/// `[register]`: [how the primary is chosen](high-availability.md#preventing-split-brain). All nodes need the same
+/// `kind`, voters and `prefix`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RegisterSection {
-    /// Type of register: `pair` (default) for two nodes that decide between themselves, `raft` for a majority vote
-    /// among the nodes and any witness, or `etcd` for a key in an existing etcd cluster.
+    /// `pair`, `raft` or `etcd`. Default: `pair`.
     #[serde(default = "default::register")]
     pub kind: String,
-    /// Name, IP address and UDP port of each of the three or five voters: all nodes, plus a witness if the number of
-    /// nodes is even. Applies to `raft` only.
+    /// Table of three or five voter names, each with a UDP `address:port`: all nodes, plus a witness if their number is
+    /// even. Required for `raft`.
     #[serde(default)]
     pub voters: BTreeMap<String, String>,
-    /// Directory for this voter's persistent state (default `/var/lib/holdfast/<name>`). Applies to `raft` only.
+    /// Directory for the Raft voter's state. Default: `/var/lib/holdfast/<name>`.
     pub folder: Option<String>,
-    /// URLs of the etcd members, tried in turn. Either all use `https` or all use `http`. Applies to `etcd` only.
+    /// URLs of the etcd members, tried in turn; all `https` or all `http`. Required for `etcd`.
     #[serde(default)]
     pub endpoints: Vec<String>,
-    /// Key prefix (default `/holdfast`). The cluster's key is `<prefix>/<cluster.name>/view`. Applies to `etcd` only.
+    /// Prefix of the etcd key `<prefix>/<cluster.name>/view`. Default: `/holdfast`.
     pub prefix: Option<String>,
-    /// User name, if etcd requires authentication. The password is read from `password_file`. Applies to `etcd` only.
+    /// etcd user name. Default: none.
     pub user: Option<String>,
+    /// File that contains only the etcd password. Required with `user`.
     pub password_file: Option<String>,
-    /// PEM file with the CA certificate for etcd, required with `https`. If etcd requires a client certificate, also
-    /// set `cert_file` and `key_file`. Applies to `etcd` only.
+    /// PEM file with etcd's CA certificate. The system's CAs are not used. Required with `https`.
     pub ca_file: Option<String>,
+    /// PEM file with a client certificate for etcd. Default: none.
     pub cert_file: Option<String>,
+    /// PEM file with that certificate's private key. Required with `cert_file`.
     pub key_file: Option<String>,
-    /// Request timeout before the next endpoint is tried, in milliseconds, 50 to 60000 (default 1000). Applies to
-    /// `etcd` only.
+    /// Request timeout per etcd endpoint, 50 to 60000 ms. Default: 1000.
     pub timeout_ms: Option<u32>,
-    /// Command that powers off an unresponsive peer before this node continues without it: an absolute program path and
-    /// its arguments. Exit code 0 must mean that the peer is off. Applies to `pair` only.
+    /// For a `pair`, the absolute path and arguments of a [command](high-availability.md#fence) that powers off the
+    /// peer named in `HOLDFAST_FENCE_NODE`. Default: none.
     #[serde(default)]
     pub fence: Vec<String>,
-    /// Timeout for the fence command, in milliseconds, 100 to 600000 (default 10000).
+    /// Timeout for the fence command, 100 to 600000 ms. Default: 10000.
     #[serde(default = "default::fence_timeout_ms")]
     pub fence_timeout_ms: u32,
-    /// Delay before the fence command runs, in milliseconds, 0 to 600000. The default is 0 on the higher-ranked node
-    /// (by priority, then name) and 2000 on the other, so that the nodes do not fence each other.
+    /// Delay before fencing, 0 to 600000 ms. A peer that responds meanwhile is not fenced. Default: 0; 2000 on the node
+    /// that ranks lower by priority, then name.
     pub fence_delay_ms: Option<u32>,
-    /// Time after startup during which this node does not fence a peer that it has not yet seen, so that the peer can
-    /// finish booting. In milliseconds, 0 (default) to 3600000.
+    /// Time after startup in which a peer that has not yet been seen is not fenced, 0 to 3600000 ms. Default: 0.
     #[serde(default)]
     pub fence_boot_ms: u32,
 }
@@ -312,27 +322,27 @@ impl Default for RegisterSection {
     }
 }
 
-/// `[admin]`: the admin socket used by `holdfast status` and other commands.
+/// `[admin]`: the [admin API](admin-api.md).
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct AdminSection {
-    /// Path of the Unix socket, which is created with mode 0600 (default `/run/holdfast/<node name>.sock`).
+    /// Path of the Unix socket. Default: `/run/holdfast/<name>.sock`.
     pub socket: Option<String>,
 }
 
-/// `[metrics]`: the HTTP endpoint for monitoring.
+/// `[metrics]`: [Prometheus metrics](metrics.md) and the status page.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct MetricsSection {
-    /// Address and port for Prometheus metrics and the status page, such as `127.0.0.1:9464`. Disabled by default.
+    /// Address and port, such as `127.0.0.1:9464`. Binding is retried every 5 s. Default: off.
     pub listen: Option<String>,
 }
 
-/// `[log]`: settings of the log, which is written to standard error.
+/// `[log]`: logging to standard error. If the reader blocks, lines beyond 10,000 are dropped and counted.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LogSection {
-    /// Log level, from `error` to `trace` (default `info`), or filter directives such as `info,worker=debug`.
+    /// `error` to `trace`, or directives such as `info,worker=debug`. Default: `info`.
     #[serde(default = "default::log_level")]
     pub level: String,
-    /// Log format: `text` (default) or `json`.
+    /// `text` or `json`. Default: `text`.
     #[serde(default = "default::log_format")]
     pub format: String,
 }

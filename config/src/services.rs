@@ -249,15 +249,18 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
     const DAY_S: u32 = 86_400;
     if let Some(word) = &section.commit {
         let choices = [
+            ("all", CommitRule::All),
+            ("majority", CommitRule::Majority),
+            ("early", CommitRule::Early),
             ("swmu", CommitRule::All),
-            ("swfr", CommitRule::Early),
             ("quorum", CommitRule::Majority),
+            ("swfr", CommitRule::Early),
         ];
         config.commit = check.choice(&format!("{key}.commit"), word, &choices).unwrap_or_default();
         let relays_early =
             config.commit == CommitRule::Early && matches!(config.kind, ServiceKind::Relay { .. });
         let message = "a relay's output does not depend only on the client's bytes";
-        let hint = "expected \"swmu\" or \"quorum\"";
+        let hint = "expected \"all\" or \"majority\"";
         check.require(!relays_early, &format!("{key}.commit"), message, hint);
     }
     if matches!(config.kind, ServiceKind::Relay { .. }) {

@@ -1,5 +1,6 @@
 mod checks;
 mod direct;
+mod examples;
 mod groups;
 mod manual;
 mod names;
@@ -178,7 +179,7 @@ fn commit_rule_and_limits_are_validated() {
         worker::ConfirmLimits { waits: false, confirm_every_bytes: 1000, confirm_delay_us: 7 };
     assert_eq!(worker(with(keys).unwrap()), expected);
     for (keys, key) in [
-        ("rule = \"all\"", "cluster.commit.rule"),
+        ("rule = \"some\"", "cluster.commit.rule"),
         ("confirm_bytes = 0", "cluster.commit.confirm_bytes"),
         ("confirm_delay_us = 10001", "cluster.commit.confirm_delay_us"),
     ] {
@@ -195,7 +196,32 @@ fn service_may_use_the_early_commit_rule() {
     assert_eq!(commit("").unwrap(), engine::config::CommitRule::All);
     assert_eq!(commit("commit = \"swfr\"").unwrap(), engine::config::CommitRule::Early);
     let message = commit("commit = \"none\"").unwrap_err().to_string();
-    assert_contains(&message, &["cluster.service[0].commit", "swmu", "swfr", "quorum"]);
+    assert_contains(
+        &message,
+        &["cluster.service[0].commit", r#"expected "all", "majority", "early""#],
+    );
+}
+
+#[test]
+fn both_spellings_of_a_commit_rule_give_the_released_manifest() {
+    let service = |word: &str| with("port = 7", &format!("port = 7\ncommit = \"{word}\""));
+    let cluster = |word: &str| read(&format!("{GOOD}[cluster.commit]\nrule = \"{word}\"\n"));
+    let assert_same = |new: NodeConfig, released: NodeConfig, line: String| {
+        assert_eq!(new.manifest().digest(), released.manifest().digest(), "{line}");
+        assert_contains(new.manifest().text(), &[&line]);
+    };
+    for (new, released) in [("all", "swmu"), ("majority", "quorum"), ("early", "swfr")] {
+        let line = format!("cluster.service[echo].commit = \"{released}\"");
+        assert_same(service(new).unwrap(), service(released).unwrap(), line);
+    }
+    for (new, released) in [("all", "swmu"), ("majority", "quorum")] {
+        let line = format!("cluster.commit.rule = \"{released}\"");
+        assert_same(cluster(new).unwrap(), cluster(released).unwrap(), line);
+    }
+    for word in ["early", "swfr"] {
+        let message = cluster(word).unwrap_err().to_string();
+        assert_contains(&message, &[r#"expected "all", "majority", "none""#]);
+    }
 }
 
 #[test]

@@ -412,9 +412,10 @@ fn links(
 
 fn commit(section: &CommitSection, check: &mut Checker) -> Option<CommitSettings> {
     let defaults = worker::ConfirmLimits::default();
-    let rules = [("swmu", Rule::Swmu), ("quorum", Rule::Quorum), ("none", Rule::None)];
-    let word = section.rule.as_deref().unwrap_or("swmu");
-    let rule = check.choice("cluster.commit.rule", word, &rules);
+    let rules = [("all", Rule::Swmu), ("majority", Rule::Quorum), ("none", Rule::None)];
+    let aliases = [("swmu", Rule::Swmu), ("quorum", Rule::Quorum)];
+    let word = section.rule.as_deref().unwrap_or("all");
+    let rule = check.choice("cluster.commit.rule", word, &[&rules[..], &aliases].concat());
     let confirm_bytes = section.confirm_bytes.unwrap_or(defaults.confirm_every_bytes as u32);
     let confirm_delay_us = section.confirm_delay_us.unwrap_or(defaults.confirm_delay_us as u32);
     Some(CommitSettings {

@@ -24,163 +24,109 @@ pub enum Severity {
     Error,
 }
 
+/// `docs/events.md` is generated from these doc comments. Warnings and errors need a sentence that starts with `Action:`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    PeerDiscovered {
-        peer: NodeId,
-    },
-    PeerRestarted {
-        peer: NodeId,
-    },
-    PathUp {
-        path: Path,
-        peer: NodeName,
-    },
-    PathDown {
-        path: Path,
-        peer: NodeName,
-        for_us: u64,
-        other_link_up: bool,
-    },
-    CannotPair {
-        peer: NodeName,
-        link_up: bool,
-        lan_up: bool,
-    },
-    Forming {
-        epoch: Epoch,
-        peer: NodeName,
-    },
-    AdmissionBegan {
-        epoch: Epoch,
-        peer: NodeName,
-    },
-    AdmissionAbandoned {
-        peer: NodeName,
-        reason: AbortReason,
-    },
-    Joining {
-        epoch: Epoch,
-        primary: NodeName,
-    },
-    PairFormed {
-        epoch: Epoch,
-        backup: NodeName,
-    },
-    BecameBackup {
-        epoch: Epoch,
-        primary: NodeName,
-    },
-    LoneStart {
-        epoch: Epoch,
-        unpaired_peer: Option<NodeName>,
-    },
-    BecameSpare {
-        epoch: Epoch,
-        reason: SpareReason,
-    },
-    SwitchoverBegan {
-        to: NodeName,
-        by: SwitchoverBy,
-    },
-    SwitchoverFailed {
-        to: NodeName,
-        reason: &'static str,
-    },
-    LanLost {
-        reason: LanLoss,
-    },
+    /// A peer was seen for the first time.
+    PeerDiscovered { peer: NodeId },
+    /// A peer restarted and holds no state. Action: None; it rejoins automatically.
+    PeerRestarted { peer: NodeId },
+    /// A peer became reachable on a link or the service LAN.
+    PathUp { path: Path, peer: NodeName },
+    /// Heartbeats from a peer stopped on one path. Action: Check that path's cable, switch and MTU.
+    PathDown { path: Path, peer: NodeName, for_us: u64, other_link_up: bool },
+    /// A peer is reachable on only the link or only the LAN. Action: Fix the other path; both are required.
+    CannotPair { peer: NodeName, link_up: bool, lan_up: bool },
+    /// This node proposed a new pair, with itself as primary.
+    Forming { epoch: Epoch, peer: NodeName },
+    /// A state transfer to a joining node started.
+    AdmissionBegan { epoch: Epoch, peer: NodeName },
+    /// A state transfer was aborted, and will be retried. Action: If it recurs, check the link's capacity and
+    /// `node.handover_mbit`.
+    AdmissionAbandoned { peer: NodeName, reason: AbortReason },
+    /// This node started receiving the state from the primary.
+    Joining { epoch: Epoch, primary: NodeName },
+    /// A backup is now in sync with this primary.
+    PairFormed { epoch: Epoch, backup: NodeName },
+    /// This node became an in-sync backup.
+    BecameBackup { epoch: Epoch, primary: NodeName },
+    /// No pair formed within `node.lone_start_ms`, so this node serves without a backup. Action: Start the peer. If it
+    /// is running, fix the logged errors, then restart the peer first and this node second.
+    LoneStart { epoch: Epoch, unpaired_peer: Option<NodeName> },
+    /// This node holds no state and serves no traffic. Action: None for a warning. For an error, fix the logged cause.
+    BecameSpare { epoch: Epoch, reason: SpareReason },
+    /// A switchover to another node started.
+    SwitchoverBegan { to: NodeName, by: SwitchoverBy },
+    /// A switchover failed, and this node remains primary. Action: Fix the logged cause and retry.
+    SwitchoverFailed { to: NodeName, reason: &'static str },
+    /// The service LAN has no carrier, or no neighbor responds. Action: Check the cable, NIC and switch port. If all
+    /// nodes report it, check the switch.
+    LanLost { reason: LanLoss },
+    /// This node's service LAN works again.
     LanRegained,
-    LanSwitchover {
-        to: NodeName,
-    },
-    ReturningHome {
-        to: NodeName,
-    },
-    HandedOver {
-        epoch: Epoch,
-        to: NodeName,
-    },
-    SwitchedOver {
-        epoch: Epoch,
-        from: NodeName,
-    },
+    /// This primary is switching over because it lost its service LAN. Action: See `lan_lost`.
+    LanSwitchover { to: NodeName },
+    /// A group is switching back to its home node.
+    ReturningHome { to: NodeName },
+    /// This node completed a switchover and is no longer primary.
+    HandedOver { epoch: Epoch, to: NodeName },
+    /// This node became primary through a switchover.
+    SwitchedOver { epoch: Epoch, from: NodeName },
+    /// An operator drained this node. Action: Run `holdfast undrain` after the maintenance.
     Drained,
+    /// An operator allowed this node to rejoin.
     Undrained,
-    Frozen {
-        primary: NodeName,
-        suspicion: Suspicion,
-    },
-    AwaitingTails {
-        needed: usize,
-    },
-    TookOver {
-        epoch: Epoch,
-        suspicion: Suspicion,
-        silent_us: u64,
-    },
-    TakeoverDone {
-        timeline: Timeline,
-    },
-    BackupRemoved {
-        epoch: Epoch,
-        backup: NodeName,
-        removal: Removal,
-    },
-    GateOpened {
-        epoch: Epoch,
-        waited_us: u64,
-    },
-    LocalStall {
-        for_us: u64,
-        quarantined: bool,
-    },
-    QuarantineLifted {
-        after_us: u64,
-    },
-    QuarantineExpired {
-        stalled_us: u64,
-    },
-    Stranded {
-        stalled_us: u64,
-    },
-    Refused {
-        what: Difference,
-        diff: String,
-    },
-    /// The reloaded services, pools and limits have taken effect.
+    /// This backup lost its primary, and is exchanging log tails with the other backups. Action: None.
+    Frozen { primary: NodeName, suspicion: Suspicion },
+    /// A takeover under the `majority` rule needs the logs of more backups. Action: Make sure that the other backups
+    /// are running and reachable on the link.
+    AwaitingTails { needed: usize },
+    /// This node became primary because the previous one failed. Action: Find the cause and restart that node. Until a
+    /// backup is in sync, another failure loses the connections.
+    TookOver { epoch: Epoch, suspicion: Suspicion, silent_us: u64 },
+    /// A takeover completed. The message has the time of each step.
+    TakeoverDone { timeline: Timeline },
+    /// A backup was removed from the in-sync set. Action: Fix the logged cause, and start the backup if it is down.
+    BackupRemoved { epoch: Epoch, backup: NodeName, removal: Removal },
+    /// This primary has no backup left, and sends packets without waiting.
+    GateOpened { epoch: Epoch, waited_us: u64 },
+    /// The poll loop stalled for too long. Action: Give the workers [dedicated cores](operations.md#sizing), and avoid
+    /// pausing the virtual machine.
+    LocalStall { for_us: u64, quarantined: bool },
+    /// The peer responded after a stall, and this node resumed.
+    QuarantineLifted { after_us: u64 },
+    /// The peer did not respond after a short stall, and is treated as failed. Action: Check the peer.
+    QuarantineExpired { stalled_us: u64 },
+    /// The peer did not respond after a stall, so this node may be stale and does not serve. Action: Restore the paths
+    /// to the peer. If it is permanently lost, restart this node.
+    Stranded { stalled_us: u64 },
+    /// The nodes' configurations, files or protocol versions differ. Action: Remove the logged difference, then reload
+    /// or restart.
+    Refused { what: Difference, diff: String },
+    /// The reloaded services, pools and limits took effect.
     Reloaded,
-    Diverged {
-        mismatch: Mismatch,
-    },
+    /// This backup's state differed from the primary's, so it rejoins. Action: Report this bug with both nodes' logs.
+    Diverged { mismatch: Mismatch },
+    /// This backup could not apply part of the log, so it rejoins. Action: Check that all nodes run the same release.
+    /// If they do, report this bug with both nodes' logs.
     LogRefused,
-    TwoPrimaries {
-        epoch: Epoch,
-        peer: NodeName,
-        we_stay: bool,
-    },
-    Intrusion {
-        path: Path,
-        key: Option<KeyId>,
-        refused: u64,
-    },
-    RegisterDelayed {
-        what: &'static str,
-        for_us: u64,
-    },
-    AwaitingHolder {
-        holder: NodeId,
-    },
-    FreshStart {
-        epoch: Epoch,
-    },
-    Fencing {
-        peer: NodeName,
-        what: &'static str,
-    },
-    FenceFailed {
-        peer: NodeName,
-    },
+    /// Both nodes served during a partition. One steps down and loses its connections. Action: Find out why all paths
+    /// failed, and add a [witness or fence](high-availability.md#preventing-split-brain).
+    TwoPrimaries { epoch: Epoch, peer: NodeName, we_stay: bool },
+    /// Control messages had an unknown key or failed authentication. Action: Compare `holdfast keys` on all nodes. If
+    /// they match, look for another sender on that network.
+    Intrusion { path: Path, key: Option<KeyId>, refused: u64 },
+    /// A role change is waiting for the register. Action: Restore a majority of the voters, or etcd.
+    RegisterDelayed { what: &'static str, for_us: u64 },
+    /// This node is waiting for an unreachable node that may hold the connections. Action: Start that node. If it is
+    /// permanently lost, restart this one with `--assume-ended`.
+    AwaitingHolder { holder: NodeId },
+    /// No node holds the previous connections, so their clients are reset. Action: Find out why all nodes stopped.
+    FreshStart { epoch: Epoch },
+    /// The peer is unresponsive on all paths, and is being fenced. Action: Find the cause, then power the peer on.
+    Fencing { peer: NodeName, what: &'static str },
+    /// The fence command failed, and will be retried. Action: Power off the peer manually, then fix the command.
+    FenceFailed { peer: NodeName },
 }
 
 /// Implements `name`, `severity` and `Display` from rows of `pattern => name, severity, format, arguments;`.
@@ -270,8 +216,8 @@ table! {
             Suspicion::SteppedDown => "has stopped serving",
         };
     AwaitingTails { needed } => "awaits_others", Error,
-        "cannot take over yet: this node may lack input that clients already depend on (commit rule quorum) and needs \
-         the log tails of {needed} more of the in-sync backups; make sure they are running and reachable on the link";
+        "cannot take over yet: this node may lack input that clients already depend on (commit rule majority) and \
+         needs the log tails of {needed} more of the in-sync backups; make sure they are running and reachable on the link";
     TookOver { epoch, suspicion, silent_us } => "took_over", Warning,
         "took over as primary in epoch {epoch}: {}, last seen {} ago",
         match suspicion {

@@ -7,96 +7,95 @@ use super::super::checks::{Payload, StatusSpec};
 use super::super::direct::Forward;
 use super::super::replay::ReplaySetting;
 
-/// `[[cluster.pool]]`: a set of backends to which `relay` services send connections.
+/// `[[cluster.pool]]`: the backends of `relay` services.
 #[derive(Debug, Clone, Deserialize)]
 pub struct PoolSection {
+    /// Pool name. Required.
     pub name: String,
-    /// Additional VIPs to use as the source of backend connections when the client's VIP has no free port or a
-    /// different IP version. Defaults to all of `cluster.vip`, or to none with `forward = "direct"`.
+    /// Source VIPs for backend connections when the client's VIP has no free port or the wrong IP version. Default:
+    /// all; none for direct pools.
     #[serde(default)]
     pub source: Vec<String>,
-    /// Load balancing algorithm: `round_robin` (default), `least` (fewest connections relative to weight) or `source`
-    /// (hash of the client address).
+    /// `round_robin`, `least` (fewest connections per weight) or `source` (client address hash; pool changes move few
+    /// clients). Default: `round_robin`.
     pub balance: Option<String>,
-    /// Version of the PROXY protocol header that passes the client address to the backend: `none` (default), `v1` or
-    /// `v2`.
+    /// PROXY protocol header for backends that expect one: `none`, `v1` or `v2`. Default: `none`.
     pub proxy_header: Option<String>,
-    /// Whether to forward individual packets to the backends instead of terminating connections (default false). With
-    /// `"direct"`, the backends also reply directly to clients (direct server return).
+    /// [Mode](load-balancing.md#modes): `false` (TCP proxy), `true` (NAT) or `"direct"` (direct server return).
+    /// Default: false.
     #[serde(default)]
     pub forward: Forward,
-    /// Whether another backend continues a connection whose backend fails (default false). `true` or `"http"` resends
-    /// safe HTTP requests, and `"plain"` resends all client data. The backends must return identical responses.
+    /// [Backend failover](backend-failover.md): `false`, `true` (or `"http"`) or `"plain"`. Default: false.
     #[serde(default)]
     pub replay: ReplaySetting,
-    /// Maximum size of the outstanding requests kept for replay per connection, in KiB, 1 to 1024 (default 64).
+    /// Pending requests kept for replay per connection, 1 to 1024 KiB. Default: 64.
     pub replay_kib: Option<u32>,
-    /// Whether a replayed response must have the same `ETag` or `Last-Modified` as the original (default true).
+    /// Whether a replayed response's `ETag` or `Last-Modified` must match. Default: true.
     pub replay_validators: Option<bool>,
-    /// Maximum time for the next backend to resend the data that the client already has, in milliseconds, 1000 to
-    /// 3600000 (default 5000).
+    /// Time for the next backend to resend what the client already has, 1000 to 3600000 ms. Default: 5000.
     pub replay_pause_ms: Option<u32>,
-    /// Timeout for connecting to a backend before the next one is tried, in milliseconds, 100 to 600000 (default 5000).
+    /// Connect timeout per backend, 100 to 600000 ms. Default: 5000.
     pub connect_timeout_ms: Option<u32>,
-    /// Maximum number of concurrent connections per backend. Further clients are queued. Unlimited by default.
+    /// Concurrent connections per backend, from one per shard to 16777216. Further clients are queued. Default:
+    /// unlimited.
     pub max_connections: Option<u32>,
-    /// Maximum time that a client is queued, in milliseconds, up to 600000 (default 10000). 0 refuses clients
-    /// immediately.
+    /// Maximum time in the queue, 0 (refuse immediately) to 600000 ms. Default: 10000.
     pub queue_ms: Option<u32>,
-    /// Time during which a recovered backend receives a reduced share of connections, in seconds, 0 (default) to 3600.
+    /// How long a recovered backend gets a reduced share, 0 to 3600 s. Default: 0.
     pub slow_start_s: Option<u32>,
     #[serde(default, rename = "backend")]
     pub backends: Vec<BackendSection>,
-    /// Health check that a backend must pass to receive connections: `connect`, `http`, `https`, `tls`, `expect`,
-    /// `mysql`, `postgres`, `redis`, `smtp` or `ldap`. By default, backends are not checked.
+    /// [Health check](load-balancing.md#health-checks): `connect`, `http`, `https`, `tls`, `expect`, `mysql`,
+    /// `postgres`, `redis`, `smtp` or `ldap`. A backend's first result applies immediately. Default: none.
     pub check: Option<String>,
-    /// TCP port for health checks. Defaults to the backend's port, and is required if a backend has none.
+    /// TCP port to check. It must be set if a backend has no port. Default: the backend's.
     pub check_port: Option<u32>,
-    /// Interval between health checks of a backend, in milliseconds, 100 to 600000 (default 2000).
+    /// Check interval, 100 to 600000 ms. Default: 2000.
     pub check_every_ms: Option<u32>,
+    /// Check timeout, from 50 ms to the interval. Default: the interval, at most 5000.
     pub check_timeout_ms: Option<u32>,
-    /// Number of consecutive successful checks that mark a backend up, 1 to 100 (default 2).
+    /// Consecutive successes that mark a backend up, 1 to 100. Default: 2.
     pub check_rise: Option<u32>,
-    /// Number of consecutive failed checks that mark a backend down, 1 to 100 (default 3).
+    /// Consecutive failures that mark a backend down, 1 to 100. Default: 3.
     pub check_fall: Option<u32>,
-    /// HTTP request method (default `GET`). Applies to `http` and `https` checks only.
+    /// HTTP request method. Default: `GET`.
     pub check_method: Option<String>,
+    /// HTTP request path. Default: `/`.
     pub check_path: Option<String>,
-    /// Value of the `Host` header in `http` and `https` checks, and the TLS server name in `https` and `tls` checks.
+    /// HTTP `Host` header and TLS server name. Default: the backend's address; no server name.
     pub check_host: Option<String>,
-    /// Accepted status codes: a code, a range or a list of these (default `"200-399"`). Applies to `http` and `https`
-    /// only.
+    /// Accepted HTTP status codes, such as `[200, "300-399"]`. Default: `"200-399"`.
     #[serde(default)]
     pub check_status: OneOrMore<StatusSpec>,
-    /// Data that an `expect` check sends: a string or a list of up to 1024 bytes. The response must contain
-    /// `check_expect`.
+    /// Up to 1024 bytes that `expect` sends: a UTF-8 string, or a list such as `[0x30, 0x80]`. Default: none.
     pub check_send: Option<Payload>,
+    /// 1 to 1024 bytes that the response must contain, in the same format. Required for `expect`.
     pub check_expect: Option<Payload>,
-    /// User name with which the check logs in. Required for `mysql` and `postgres` checks.
+    /// Database user name. Required for `mysql` and `postgres`.
     pub check_user: Option<String>,
-    /// PEM file with the CA certificates that an `https` check trusts. By default, any certificate is accepted.
+    /// PEM file with the CAs that `https` trusts. Default: any certificate passes.
     pub check_ca_file: Option<String>,
-    /// Whether to `keep` (default) or `reset` a backend's connections when it goes down.
+    /// Whether to `keep` or `reset` a backend's connections when it goes down. Default: `keep`.
     pub when_down: Option<String>,
-    /// Whether to keep (`keep`, the default) or reset (`reset_backups`) the connections to `backup` backends when a
-    /// regular backend comes back up.
+    /// `keep`, or `reset_backups` to reset the connections of `backup` backends when a regular one recovers. Default:
+    /// `keep`.
     pub when_up: Option<String>,
 }
 
-/// `[[cluster.pool.backend]]`: a backend in the pool.
+/// `[[cluster.pool.backend]]`: a backend on the service LAN or behind its gateway.
 #[derive(Debug, Clone, Deserialize)]
 pub struct BackendSection {
+    /// Backend name. Required.
     pub name: String,
-    /// IP address or host name, with an optional port. Without a port, the port that the client connected to is used.
+    /// IP address or DNS name, and port. Without a port, the client's destination port is used. Required.
     pub address: String,
-    /// Share of new connections relative to the other backends, 0 to 256 (default 1). With 0, the backend receives
-    /// none.
+    /// Relative share of new connections, 0 (none) to 256. Default: 1.
     pub weight: Option<i64>,
-    /// Whether this backend is used only when the others have failed (default false).
+    /// Whether the backend is used only when the others have failed. Default: false.
     #[serde(default)]
     pub backup: bool,
-    /// Maximum number of concurrent connections to this backend. Defaults to the pool's `max_connections`.
+    /// Concurrent connections, from one per shard to 16777216. Default: the pool's.
     pub max_connections: Option<u32>,
-    /// Maximum number of a host name's addresses to use, each as a separate backend, 1 (default) to 64.
+    /// Number of a DNS name's addresses to use as separate backends, 1 to 64. Default: 1.
     pub servers: Option<u32>,
 }

@@ -6,72 +6,78 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use strict_toml::OneOrMore;
 
-/// `[[cluster.service]]`: a service and the ports and addresses on which it listens.
+/// `[[cluster.service]]`: a service that clients connect to.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ServiceSection {
+    /// Service name. Required.
     pub name: String,
-    /// Type of service: `relay` (to a pool of backends), or the built-in `http`, `echo`, `discard` or `stream`.
+    /// [`relay`](load-balancing.md), or the built-in `http`, `echo`, `discard` or `stream`. Required.
     pub kind: String,
+    /// TCP port, range or list, such as `[21, "50000-50100"]`. Required.
     pub port: OneOrMore<Ports>,
-    /// Addresses from `cluster.vip` to listen on, without prefix length. Defaults to all of them.
+    /// VIPs to listen on, without prefix lengths. Services on different VIPs can share a port. Default: all.
     #[serde(default)]
     pub vip: OneOrMore<String>,
-    /// Directory to serve. It is read at startup and on reload. Required for `http`.
+    /// Directory to serve, read at startup and on reload. Names that no URL can express, and links that are broken or
+    /// leave the directory, are skipped with a warning. Required for `http`.
     pub root: Option<String>,
-    /// Stream length: `endless` (default), or `requested` if the client sends a byte count and a newline. Applies to
-    /// `stream` only.
+    /// Length of a `stream`: `endless`, or `requested` if the client sends a byte count and a newline. Default:
+    /// `endless`.
     pub length: Option<String>,
-    /// Send rate in bit/s. Unlimited by default. Applies to `stream` only.
+    /// Send rate of a `stream`, 1000 to 10^12 bit/s. Default: unlimited.
     pub rate_bps: Option<u64>,
-    /// Byte offset in the pattern at which the stream starts (default 0). Applies to `stream` only.
+    /// Offset at which a `stream` starts. Byte `i` of the pattern is the low byte of `(i * 2654435761) >> 16`, in
+    /// wrapping 64-bit arithmetic. Default: 0.
     pub seed: Option<u64>,
-    /// Whether to serve a listing for a directory without `index.html` (default false). Applies to `http` only.
+    /// Whether `http` lists directories without `index.html`. Default: false.
     pub directory_index: Option<bool>,
-    /// Whether to serve files whose names begin with a dot (default false). `/.well-known/` is always served. Applies
-    /// to `http` only.
+    /// Whether `http` serves and lists dotfiles. `/.well-known/` is always served. Default: false.
     pub dotfiles: Option<bool>,
-    /// Name of the pool for clients that match no route. Required for a `relay` without routes.
+    /// Pool for clients that match no route. Required for a `relay` without routes.
     pub pool: Option<String>,
-    /// Commit rule for this service. Packets wait for all in-sync nodes (`swmu`) or a majority of them (`quorum`). With
-    /// `swfr`, which relays cannot use, payload is sent without waiting. Defaults to `cluster.commit.rule`.
+    /// Commit rule: `all` (alias `swmu`), `majority` (`quorum`) or, except for relays, `early` (`swfr`). Default:
+    /// `cluster.commit.rule`.
     pub commit: Option<String>,
-    /// Whether to delay small segments while data is in flight (Nagle's algorithm, RFC 9293 3.7.4; default false).
+    /// Whether to use Nagle's algorithm. Default: false.
     pub nagle: Option<bool>,
-    /// Differentiated Services codepoint of outgoing packets, 0 (default) to 63.
+    /// DSCP of outgoing packets, 0 to 63. Default: 0.
     pub dscp: Option<u8>,
-    /// Congestion control algorithm: `cubic` (default) or `newreno`.
+    /// Congestion control: `cubic` or `newreno`. Default: `cubic`.
     pub congestion: Option<String>,
-    /// Idle time before the first TCP keepalive probe, in seconds. The default is 300 for `relay`, and off otherwise.
+    /// Idle time before keepalive probes, 1 to 86400 s. Default: 300 for `relay`, otherwise off.
     pub keepalive_s: Option<u32>,
-    /// Time without progress after which a connection is closed, in seconds. 0 disables the timeout. The default is 75
-    /// for `http`, and 0 otherwise.
+    /// Time without progress until a connection is closed, 0 (never) to 2592000 s. Default: 75 for `http`, otherwise 0.
     pub idle_timeout_s: Option<u32>,
+    /// Send buffer per connection, excluding served files, 4 to 1048576 KiB. Default: 256.
     pub send_buffer_kib: Option<u32>,
+    /// Maximum receive window, 4 (16 for `http`) to 1048576 KiB. Default: 1024.
     pub recv_buffer_kib: Option<u32>,
-    /// Maximum number of half-open connections (default 4096). Beyond that, each new one evicts the oldest.
+    /// Half-open connections, 1 to 16777216. Beyond that, the oldest is evicted. Default: 4096.
     pub backlog: Option<u32>,
-    /// Number of half-open connections at which SYN cookies are enabled: 0 for always, `backlog` or more for never. The
-    /// default is 1024 or a quarter of `backlog`, whichever is less.
+    /// Half-open connections at which SYN cookies start, from 0 (always) to `backlog` (never). Default: a quarter of
+    /// `backlog`, at most 1024.
     pub syn_cookies_above: Option<u32>,
-    /// Maximum number of concurrent connections, excluding TIME-WAIT. Unlimited by default.
+    /// Concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,
-    /// Maximum total memory for the service's send and receive buffers, in MiB. Unlimited by default.
+    /// Total send and receive buffer memory, 1 to 131072 MiB. Default: unlimited.
     pub max_buffer_mib: Option<u32>,
-    /// Maximum number of new connections per second. Unlimited by default.
+    /// New connections per second, 1 to 1000000. Default: unlimited.
     pub connections_per_s: Option<u32>,
-    /// Maximum burst of new connections. Defaults to `connections_per_s`.
+    /// Burst of new connections, 1 to 16777216. Default: `connections_per_s`.
     pub connections_burst: Option<u32>,
-    /// Action for a client that exceeds a limit or is denied: `drop` (default) ignores it, and `reset` sends a RST.
+    /// Whether to `drop` or `reset` clients that are denied or exceed a limit. Default: `drop`.
     pub at_limit: Option<String>,
+    /// Whether to [log connections](load-balancing.md#connection-log). `"with_bytes"` omits clients that close without
+    /// exchanging data. Default: false.
     #[serde(default)]
     pub log_connections: LogConnections,
-    /// Addresses and networks from which clients may connect. By default, all are allowed.
+    /// Addresses and networks that may connect. Default: all.
     #[serde(default)]
     pub allow: OneOrMore<String>,
-    /// Addresses and networks from which clients may not connect. Takes precedence over `allow`.
+    /// Addresses and networks that may not connect. Overrides `allow`. Default: none.
     #[serde(default)]
     pub deny: OneOrMore<String>,
-    /// Addresses and networks of downstream proxies, which must send a PROXY protocol header. Applies to `relay` only.
+    /// Addresses and networks of proxies that must send a PROXY header to this `relay`. Default: none.
     #[serde(default)]
     pub proxy_from: OneOrMore<String>,
     /// Routes that select a pool by TLS server name (SNI). Applies to `relay` only.
@@ -79,10 +85,13 @@ pub struct ServiceSection {
     pub routes: Vec<RouteSection>,
 }
 
-/// `[[cluster.service.route]]`: sends TLS clients that request one of the given server names to a pool.
+/// `[[cluster.service.route]]`: selects a relay's pool by [TLS server
+/// name](load-balancing.md#routing-by-tls-server-name).
 #[derive(Debug, Clone, Deserialize)]
 pub struct RouteSection {
+    /// Server names, each with an optional leading `*.`. Required.
     pub server_name: OneOrMore<String>,
+    /// Pool for these names. Required.
     pub pool: String,
 }
 

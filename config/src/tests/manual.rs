@@ -1,14 +1,13 @@
-//! Checks that the manual documents every key in the appropriate section.
+//! Checks that `docs/configuration.md` has exactly the keys that serde accepts. `tests/docs` generates that page from
+//! the text of the schema, so it cannot check this itself.
+
+use std::collections::BTreeSet;
 
 use serde::de::value::Error;
 use serde::de::{Deserialize, Deserializer, Error as _, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::super::schema::{
-    AdminSection, BackendSection, ClusterSection, CommitSection, LanSection, LinkSection,
-    LogSection, MetricsSection, NodeSection, PeerSection, PerSourceSection, PoolSection,
-    RegisterSection, RouteSection, ServiceSection, TcpSection,
-};
+use crate::schema::*;
 
 /// A deserializer that returns a struct's field names as its error message.
 struct Fields;
@@ -35,46 +34,52 @@ impl<'de> Deserializer<'de> for Fields {
     }
 }
 
-/// Returns the keys of section `T` that `text` does not mention, either alone or prefixed with a table name.
-fn missing<'de, T: Deserialize<'de>>(text: &str) -> Vec<String> {
-    let fields =
-        T::deserialize(Fields).err().expect("`Fields` always returns an error").to_string();
-    let names =
-        |key: &str| ["`", "."].iter().any(|before| text.contains(&format!("{before}{key}`")));
-    fields.split(' ').filter(|key| !names(key)).map(str::to_owned).collect()
+/// Returns the keys and subtables of `T`, each with `prefix`.
+fn keys<'de, T: Deserialize<'de>>(prefix: &str) -> Vec<String> {
+    let fields = T::deserialize(Fields).err().expect("`Fields` always returns an error");
+    fields.to_string().split(' ').map(|key| format!("{prefix}{key}")).collect()
 }
 
 #[test]
 fn manual_has_every_key() {
-    let configuration = include_str!("../../../docs/configuration.md");
-    let relays = include_str!("../../../docs/load-balancing.md");
-    let section = |heading: &str| {
-        let begin = configuration.find(&format!("\n{heading}\n")).expect(heading) + 1;
-        let rest = &configuration[begin + heading.len()..];
-        &rest[..rest.find("\n#").unwrap_or(rest.len())]
-    };
-    let tables = ["tcp", "commit", "per_source", "service", "pool"];
-    let cluster = missing::<ClusterSection>(section("## [cluster]"));
-    assert_eq!(cluster, tables, "these tables have their own sections");
-    let ports = section("### [node.lan], [node.link]");
-    let node = missing::<NodeSection>(section("## [node]"));
-    assert_eq!(node, ["lan", "link"]);
-    for (table, missing) in [
-        ("tcp", missing::<TcpSection>(section("### [cluster.tcp]"))),
-        ("commit", missing::<CommitSection>(section("### [cluster.commit]"))),
-        ("per_source", missing::<PerSourceSection>(section("### [cluster.per_source]"))),
-        ("service", missing::<ServiceSection>(section("## [[cluster.service]]"))),
-        ("route", missing::<RouteSection>(&relays.replace("server_name =", "`server_name`"))),
-        ("pool", missing::<PoolSection>(&relays.replace("backend.name", "`backend`"))),
-        ("backend", missing::<BackendSection>(relays)),
-        ("lan", missing::<LanSection>(ports)),
-        ("link", missing::<LinkSection>(ports)),
-        ("peer", missing::<PeerSection>(section("## [peer]"))),
-        ("register", missing::<RegisterSection>(section("## [register]"))),
-        ("admin", missing::<AdminSection>(section("## [admin], [log], [metrics]"))),
-        ("metrics", missing::<MetricsSection>(section("## [admin], [log], [metrics]"))),
-        ("log", missing::<LogSection>(section("## [admin], [log], [metrics]"))),
-    ] {
-        assert!(missing.is_empty(), "keys {missing:?} of [{table}] are not documented in docs/");
+    let known = [
+        keys::<NodeFile>(""),
+        keys::<ClusterSection>("cluster."),
+        keys::<TcpSection>("cluster.tcp."),
+        keys::<CommitSection>("cluster.commit."),
+        keys::<PerSourceSection>("cluster.per_source."),
+        keys::<ServiceSection>("cluster.service."),
+        keys::<RouteSection>("cluster.service.route."),
+        keys::<PoolSection>("cluster.pool."),
+        keys::<BackendSection>("cluster.pool.backend."),
+        keys::<NodeSection>("node."),
+        keys::<LanSection>("node.lan."),
+        keys::<LinkSection>("node.link."),
+        keys::<PeerSection>("peer."),
+        keys::<RegisterSection>("register."),
+        keys::<AdminSection>("admin."),
+        keys::<LogSection>("log."),
+        keys::<MetricsSection>("metrics."),
+        vec!["witness.toml".to_owned()],
+        keys::<WitnessClusterSection>("witness.toml.cluster."),
+        keys::<WitnessSection>("witness.toml.witness."),
+    ];
+    assert_eq!(keys::<WitnessFile>(""), ["cluster", "register", "witness", "log"]);
+    let known: BTreeSet<_> = known.into_iter().flatten().collect();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+    let page = std::fs::read_to_string(path).unwrap();
+    let (mut documented, mut table) = (BTreeSet::new(), "");
+    for line in page.lines() {
+        let Some(name) = line.split('`').nth(1) else { continue };
+        if line.starts_with("##") {
+            table = name.trim_matches(['[', ']']);
+            documented.insert(table.to_owned());
+        } else if line.starts_with("| `") {
+            documented.insert(format!("{table}.{name}"));
+        }
     }
+    let missing: Vec<_> = known.difference(&documented).collect();
+    assert!(missing.is_empty(), "docs/configuration.md lacks {missing:?}; see tests/docs/main.rs");
+    let unknown: Vec<_> = documented.difference(&known).collect();
+    assert!(unknown.is_empty(), "docs/configuration.md has the unknown keys {unknown:?}");
 }

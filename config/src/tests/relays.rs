@@ -34,7 +34,7 @@ fn relay_names_a_pool_of_backends() {
         (
             named + "commit = \"swfr\"\n",
             pool.to_owned() + &backend("10.0.5.11:1"),
-            ["commit", "quorum"],
+            ["commit", "expected \"all\" or \"majority\""],
         ),
     ] {
         assert_contains(&read(&relay, &pool).unwrap_err().to_string(), &words);

@@ -2,22 +2,8 @@
 //!
 //! This crate is internal to Holdfast: its Rust API may change in any release.
 //!
-//! | request | response |
-//! |---|---|
-//! | `GET /v1/status` | [`Status`] |
-//! | `GET /v1/conns?filter=EXPRESSION&limit=N` | [`ConnPage`] |
-//! | `GET /v1/events?after=SEQ&limit=N` | a list of [`EventRecord`] |
-//! | `GET /v1/latency` | [`LatencyReport`] |
-//! | `GET /v1/capture?filter=EXPRESSION&…` | captured packets, streamed as a pcapng file; see [`CaptureRequest`] |
-//! | `POST /v1/switchover?to=NODE&group=N`, `/v1/drain`, `/v1/undrain` | [`Accepted`](controlplane::Accepted) |
-//! | `POST /v1/latency/reset` | the [`LatencyReport`] so far; recording restarts |
-//! | `POST /v1/backends?pool=NAME&backend=NAME&weight=N&reset=BOOL` | the [`BackendCommand`] applied to all shards |
-//! | `POST /v1/keys/reload?force=BOOL` | the [`KeyNames`] of the keys that are now in use |
-//! | `POST /v1/reload` | [`ReloadReport`] |
-//!
-//! Errors are returned as an [`ApiError`] with status 400 (invalid request), 404 (unknown path), 409 (the command
-//! cannot be executed now) or 503 (the poll loops are unresponsive). The process that embeds the server supplies the
-//! data by implementing [`AdminSource`].
+//! `docs/admin-api.md` lists the routes, and is generated from the doc comments on the handlers in [`server`]. The
+//! process that embeds the server supplies the data by implementing [`AdminSource`].
 
 pub mod capture;
 pub mod client;

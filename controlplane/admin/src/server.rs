@@ -218,16 +218,19 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
 
 async fn not_found() -> Response {
     let error =
-        "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/switchover, /v1/drain, \
-         /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload or /v1/reload"
+        "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/latency/reset, /v1/switchover, \
+         /v1/drain, /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload or /v1/reload"
             .to_owned();
     (StatusCode::NOT_FOUND, Json(ApiError { error, column: None })).into_response()
 }
 
+/// Returns the node's status, which `holdfast status --json` prints as `details`.
 async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.status()).await
 }
 
+/// Returns the matching connections in `rows`, and the counts `matched` and `total`. Parameters: `filter` (an
+/// expression as for `holdfast conns`), `limit` (default 1000, at most 1000000).
 async fn connections<S: AdminSource>(
     State(source): State<Arc<S>>,
     query: Result<Query<ConnsQuery>, axum::extract::rejection::QueryRejection>,
@@ -244,6 +247,8 @@ async fn connections<S: AdminSource>(
     respond(move || source.connections(&filter, limit)).await
 }
 
+/// Returns a list of recent [events](events.md), oldest first, with `seq`, `unix_ms`, `severity`, `name`, `text` and,
+/// if there are several groups, `group`. Parameters: `after` (a `seq`, default 0), `limit` (default 1000).
 async fn events<S: AdminSource>(
     State(source): State<Arc<S>>,
     query: Result<Query<EventsQuery>, axum::extract::rejection::QueryRejection>,
@@ -256,10 +261,14 @@ async fn events<S: AdminSource>(
     respond(move || Ok::<_, Unavailable>(source.events(query.after, limit))).await
 }
 
+/// Returns the [latency histograms](operations.md#latency-histograms), combined in `all` and separately in `workers`.
 async fn latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.latency(false)).await
 }
 
+/// Streams a packet capture as pcapng. Out-of-range parameters are clamped. Parameters: `filter` (without `state`),
+/// `seconds` (default 60, at most 86400), `max_bytes` (default 100 MiB, 4 KiB to 1 TiB), `max_packets`, `snaplen` (74
+/// to 65535, the default).
 async fn capture<S: AdminSource>(
     State(source): State<Arc<S>>,
     query: Result<Query<CaptureRequest>, axum::extract::rejection::QueryRejection>,
@@ -280,10 +289,13 @@ async fn capture<S: AdminSource>(
     }
 }
 
+/// Returns the latency histograms, and clears them.
 async fn reset_latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.latency(true)).await
 }
 
+/// Starts a switchover on the primary. Returns `accepted`: `began` (with an `attempt` number), `done` or
+/// `nothing_to_do`. Parameters: `to` (a node; optional), `group` (default: all that this node serves).
 async fn switchover<S: AdminSource>(
     State(source): State<Arc<S>>,
     query: Result<Query<SwitchoverQuery>, axum::extract::rejection::QueryRejection>,
@@ -299,6 +311,8 @@ async fn switchover<S: AdminSource>(
     }
 }
 
+/// Rereads the key file. Returns the key IDs in `keys`, starting with the encryption key. Parameters: `force` (`true`
+/// skips the check that the peers can still communicate with this node).
 async fn reload_keys<S: AdminSource>(
     State(source): State<Arc<S>>,
     query: Result<Query<ReloadQuery>, axum::extract::rejection::QueryRejection>,
@@ -309,10 +323,15 @@ async fn reload_keys<S: AdminSource>(
     }
 }
 
+/// Rereads the configuration. Returns `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
+/// have not reloaded), `differs` (nodes that loaded something else) and any `warnings`.
 async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.reload()).await
 }
 
+/// Sets a backend's weight. Returns the command with the effective weight, and any unreached groups in `elsewhere`.
+/// Parameters: `pool` and `backend` (required), `weight` (0 to 256; default: as configured), `reset` (`true` resets its
+/// connections).
 async fn backend_command<S: AdminSource>(
     State(source): State<Arc<S>>,
     query: Result<Query<BackendCommand>, axum::extract::rejection::QueryRejection>,
@@ -323,10 +342,12 @@ async fn backend_command<S: AdminSource>(
     }
 }
 
+/// Takes the node out of the cluster, after a switchover if it is primary. Returns `accepted`.
 async fn drain<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     role_command(source, RoleCommand::Drain).await
 }
 
+/// Lets a drained node rejoin. Returns `accepted`.
 async fn undrain<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     role_command(source, RoleCommand::Undrain).await
 }

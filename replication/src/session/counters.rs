@@ -43,11 +43,11 @@ pub enum Rejected {
 }
 
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($(#[doc = $doc:literal] $name:ident,)*) => {
         /// A session's counters, accumulated over all epochs since its creation.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         pub struct SessionCounters {
-            $($(#[$doc])* pub $name: u64,)*
+            $(#[doc = $doc] pub $name: u64,)*
         }
 
         impl SessionCounters {
@@ -55,48 +55,83 @@ macro_rules! counters {
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
                 [$((stringify!($name), self.$name),)*].into_iter()
             }
+
+            /// Returns the description of the counter `name`.
+            #[must_use]
+            pub fn describe(name: &str) -> Option<&'static str> {
+                match name {
+                    $(stringify!($name) => Some($doc.trim_ascii()),)*
+                    _ => None,
+                }
+            }
         }
     };
 }
 
 counters! {
-    /// Data frames sent, excluding retransmissions. `bytes_sent` counts their payload bytes.
+    /// Log frames sent, excluding retransmissions.
     frames_sent,
+    /// Payload bytes of the log frames sent, excluding retransmissions.
     bytes_sent,
-    /// Data frames retransmitted. `timeouts` counts expirations of the retransmission timer.
+    /// Log frames retransmitted.
     frames_retransmitted,
+    /// Expirations of the log's retransmission timer.
     timeouts,
+    /// Log batches completed for sending.
     batches_closed,
+    /// Log batches confirmed by a peer.
     batches_confirmed,
-    /// Records that could not be appended because the window was full.
+    /// Log records that could not be appended because the send window was full.
     window_full,
-    /// Peak number of unconfirmed frames.
+    /// Peak number of unconfirmed log frames of each session.
     window_high_water,
+    /// Log confirmations sent.
     confirms_sent,
+    /// Log confirmations received.
     confirms_received,
-    /// Data frames accepted. The next two counters are their payload bytes and the number that arrived out of order.
+    /// Log frames accepted.
     frames_received,
+    /// Payload bytes of the log frames accepted.
     bytes_received,
+    /// Log frames accepted out of order.
     frames_out_of_order,
+    /// Log batches received completely.
     batches_received,
-    /// Rejected datagrams. This counter and those that follow correspond to the variants of [`Rejected`].
+    /// Datagrams rejected because the session was not open.
     rejected_closed,
+    /// Datagrams rejected as malformed or truncated.
     rejected_malformed,
+    /// Datagrams rejected because of a different link protocol version.
     rejected_version,
+    /// Datagrams rejected because they belong to another channel.
     rejected_channel,
+    /// Datagrams rejected because they belong to an earlier epoch.
     rejected_stale_epoch,
+    /// Datagrams rejected because they belong to a later epoch.
     rejected_future_epoch,
+    /// Datagrams rejected because they belong to another incarnation of either node.
     rejected_incarnation,
+    /// Datagrams rejected because they were encrypted with an unknown key.
     rejected_unknown_key,
+    /// Datagrams rejected because authentication failed.
     rejected_unauthentic,
+    /// Datagrams rejected by replay protection.
     rejected_replayed,
+    /// Unencrypted datagrams rejected because of an invalid checksum.
     rejected_checksum,
+    /// Log frames rejected as too long, because the nodes have different link MTUs.
     rejected_frame_too_long,
+    /// Log frames rejected as duplicates.
     rejected_duplicate,
+    /// Log frames rejected because they were beyond the receive window.
     rejected_beyond_window,
+    /// Log frames rejected because the buffer of unapplied batches was full.
     rejected_no_room,
+    /// Confirmations rejected because they covered frames that were never sent.
     rejected_confirms_unsent,
+    /// Log batches rejected as too long or malformed, which leaves the node out of sync.
     rejected_batch,
+    /// Datagrams rejected because an earlier batch of the epoch was rejected.
     rejected_out_of_sync,
 }
 

@@ -1,8 +1,11 @@
 //! Read-only monitoring over HTTP: Prometheus metrics and a status page. No commands are accepted here.
 
+mod help;
 #[cfg(test)]
 mod monitoring;
 mod prometheus;
+#[cfg(test)]
+mod reference;
 mod served;
 
 use std::{

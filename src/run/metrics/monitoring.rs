@@ -2,13 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use admin::{RegisterStatus, WorkerStatus};
-use engine::pool::ReplayCounts;
 use serde_json::Value;
-use worker::{Counters, latency::Latency, query::LatencySummary};
 
-use super::prometheus;
-use crate::{commands::status::testing, run::api::latency};
+use super::reference::all_metrics;
 
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
 const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");
@@ -42,16 +38,7 @@ fn dashboard_uses_rate_interval_and_tests_aggregations() {
 
 #[test]
 fn dashboard_and_alerts_use_only_existing_metrics() {
-    let mut status = testing::two_groups();
-    status.register = Some(RegisterStatus::Etcd(Default::default()));
-    let replays = ReplayCounts::default();
-    status.pools[0].counters.extend(replays.iter().map(|(name, count)| (name.to_owned(), count)));
-    let counters = Counters::default();
-    let counters = counters.iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    status.workers.push(WorkerStatus { counters, ..WorkerStatus::default() });
-    let latency = LatencySummary { worker: 0, since_us: 0, latency: Latency::default() };
-    let text = prometheus::text(&status, &latency::report(&[latency], &[0], 0));
-
+    let text = all_metrics();
     let queries = panels().join("\n") + ALERTS;
     let words = queries.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let names: BTreeSet<&str> = words.filter(|word| word.starts_with("holdfast_")).collect();

@@ -6,6 +6,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use admin::{Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status};
 use controlplane::{NodeState, status::PathStatus};
 
+use super::help::describe;
+
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Upper bounds of the histogram buckets, in the unit of the recorded values.
@@ -70,54 +72,45 @@ impl Metrics {
     /// Adds a metric for each gauge, a deprecated alias under its old counter name, and the remaining counters.
     fn gauges_and_counters(
         &mut self,
-        (prefix, component): (&str, &str),
+        prefix: &str,
         labels: Labels<'_>,
         gauges: &Counters,
         counters: &Counters,
     ) {
         for (name, &value) in gauges {
-            let help = format!("Current value of the {component} gauge {name}.");
+            let help = describe(prefix, name);
             let name = format!("{prefix}_{name}");
-            self.gauge(&name, &help, labels, value as f64);
+            self.gauge(&name, help, labels, value as f64);
             let help = format!("Deprecated: use holdfast_{name}.");
             self.gauge(&format!("{name}_total"), &help, labels, value as f64);
         }
         let counters = counters.iter().filter(|(name, _)| !gauges.contains_key(*name));
-        self.counters((prefix, component), labels, counters);
+        self.counters(prefix, labels, counters);
     }
 
     /// Adds a metric for each counter, except that refusals share one metric with a `reason` label.
     fn counters<'a>(
         &mut self,
-        (prefix, component): (&str, &str),
+        prefix: &str,
         labels: Labels<'_>,
         counters: impl IntoIterator<Item = (&'a String, &'a u64)>,
     ) {
         for (name, &value) in counters {
-            if let Some(reason) = name.strip_prefix("refused_") {
-                let labels = [labels, &[("reason", reason)]].concat();
-                let help =
-                    format!("Connections refused, by the {component} limit that was exceeded.");
-                self.add(
-                    "counter",
-                    &format!("{prefix}_refused_total"),
-                    &help,
-                    &labels,
-                    value as f64,
-                );
-                continue;
-            }
-            let help = format!("Total of the {component} counter {name}.");
-            self.add("counter", &format!("{prefix}_{name}_total"), &help, labels, value as f64);
+            let (name, labels) = match name.strip_prefix("refused_") {
+                Some(reason) => ("refused", [labels, &[("reason", reason)]].concat()),
+                None => (name.as_str(), labels.to_vec()),
+            };
+            let help = describe(prefix, name);
+            self.add("counter", &format!("{prefix}_{name}_total"), help, &labels, value as f64);
         }
     }
 
     fn histogram(&mut self, name: &str, distribution: &Distribution) {
+        let help = describe("latency", name);
         let (name, unit, bounds) = match name.strip_suffix("_ns") {
             Some(name) => (format!("{name}_seconds"), 1e9, &NANOSECONDS[..]),
             None => (name.to_owned(), 1.0, &SEGMENTS[..]),
         };
-        let help = "Poll loop histogram; see docs/operations.md for what it measures.";
         let mut add = |suffix: &str, labels: Labels<'_>, value: f64| {
             self.sample("histogram", (&name, suffix), help, labels, value);
         };
@@ -168,12 +161,11 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
         &[],
         link.gate_waiting as f64,
     );
-    metrics.gauges_and_counters(("link", "replication link"), &[], &link.gauges, &link.counters);
+    metrics.gauges_and_counters("link", &[], &link.gauges, &link.counters);
     for worker in &status.workers {
         let index = worker.index.to_string();
         let labels = [("worker", &*index)];
-        let component = ("worker", "poll loop");
-        metrics.gauges_and_counters(component, &labels, &worker.gauges, &worker.counters);
+        metrics.gauges_and_counters("worker", &labels, &worker.gauges, &worker.counters);
     }
     latency.all.iter().for_each(|(name, distribution)| metrics.histogram(name, distribution));
     let family = |(name, (kind, help, samples)): (&String, &(&str, String, String))| {
@@ -389,13 +381,13 @@ fn services(status: &Status, metrics: &mut Metrics) {
             &labels,
             bytes,
         );
-        metrics.counters(("service", "service"), &labels, &service.counters);
+        metrics.counters("service", &labels, &service.counters);
     }
 }
 
 fn pools(status: &Status, metrics: &mut Metrics) {
     for pool in &status.pools {
-        metrics.counters(("pool", "pool"), &[("pool", &pool.name)], &pool.counters);
+        metrics.counters("pool", &[("pool", &pool.name)], &pool.counters);
         for backend in &pool.backends {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
             if let Some(health) = &backend.health {

@@ -1,0 +1,78 @@
+//! Checks the help texts of all metrics, and generates `docs/metrics.md` from them.
+
+#[path = "../../../tests/docs/page.rs"]
+mod page;
+
+use std::collections::BTreeMap;
+
+use admin::{Counters, RegisterStatus, WorkerStatus};
+use engine::{guard::GuardCounters, pool::PoolCounts};
+use replication::SessionCounters;
+use worker::{latency::Latency, query::LatencySummary};
+
+use super::prometheus;
+use crate::{commands::status::testing, run::api::latency};
+
+fn named<'a>(prefix: &str, counters: impl IntoIterator<Item = (&'a str, u64)>) -> Counters {
+    counters.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)).collect()
+}
+
+/// Renders a status that has every metric. The literal names are those that `api::sources` adds.
+pub fn all_metrics() -> String {
+    let mut status = testing::two_groups();
+    status.register = Some(RegisterStatus::Etcd(Default::default()));
+    status.services[0].counters = GuardCounters::default().iter().collect();
+    let pool = PoolCounts::default();
+    status.pools[0].counters = named("", pool.iter().chain(pool.replay.iter()));
+    status.link.counters = named("", SessionCounters::default().iter());
+    let gate = ["held", "released", "discarded", "refused"].map(|name| (name, 0));
+    status.link.counters.extend(named("gate_", gate));
+    status.link.gauges = named("", [("window_high_water", 0)]);
+    let mut counters = named("", worker::Counters::default().iter().chain([("events_lost", 0)]));
+    counters.extend(named("tcp_", engine::counters::Counters::default().iter()));
+    counters.extend(named("tcp_", engine::counters::ExtraCounters::default().iter()));
+    let gauges = named("", [("neighbours", 0)]);
+    status.workers.push(WorkerStatus { counters, gauges, ..WorkerStatus::default() });
+    let latency = LatencySummary { worker: 0, since_us: 0, latency: Latency::default() };
+    prometheus::text(&status, &latency::report(&[latency], &[0], 0))
+}
+
+/// Returns the name, type, labels and help text of each metric.
+fn families() -> Vec<[String; 4]> {
+    let family = |text: &str| {
+        let lines: Vec<_> = text.lines().collect();
+        let (name, help) = lines[0].split_once(' ').expect(text);
+        let kind = lines[1].rsplit(' ').next().expect(text);
+        let labels = lines[2].split(['{', ',']).filter_map(|label| label.split_once("=\""));
+        let labels: Vec<_> = labels.map(|(key, _)| key).filter(|key| *key != "le").collect();
+        [name, kind, &labels.join(", "), help].map(String::from)
+    };
+    all_metrics().split("# HELP ").skip(1).map(family).collect()
+}
+
+#[test]
+fn every_metric_has_its_own_description() {
+    let mut seen = BTreeMap::new();
+    for [name, _, labels, help] in families() {
+        let is_sentence = help.ends_with('.') && help.contains(' ');
+        assert!(is_sentence, "{name} has no description: {help:?}");
+        // A text that comes from a template repeats the name, or is shared by several metrics.
+        let mut words = help.trim_end_matches('.').split(' ');
+        let is_template = words.any(|word| {
+            ["counter", "gauge", "histogram"].contains(&word.to_lowercase().as_str())
+                || (word.contains('_') && name.contains(word) && !help.starts_with("Deprecated"))
+        });
+        assert!(!is_template, "{name} has a generic description: {help:?}");
+        let other = seen.insert((labels, help), name.clone());
+        assert_eq!(other, None, "{name} has the same description as another metric");
+    }
+}
+
+#[test]
+fn metrics_page_is_current() {
+    let mut text = page::header(&["name", "type", "labels", "help"]);
+    for [name, kind, labels, help] in families() {
+        text += &page::row(&[&format!("`{name}`"), &kind, &labels, &help]);
+    }
+    page::check("docs/metrics.md", &text);
+}

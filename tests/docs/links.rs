@@ -1,0 +1,64 @@
+//! Checks the references between the pages of the manual.
+
+use std::path::Path;
+
+use crate::page::read;
+use crate::source::files;
+
+/// Returns the lines of a page that are outside its code blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    let mut in_code = false;
+    page.lines().filter(move |line| {
+        let is_fence = line.trim_start().starts_with("```");
+        in_code ^= is_fence;
+        !in_code && !is_fence
+    })
+}
+
+/// Returns the anchors that GitHub derives from the headings of a page.
+fn anchors(page: &str) -> Vec<String> {
+    let mut anchors = Vec::new();
+    for heading in prose(page).filter(|line| line.starts_with('#')) {
+        let mut base = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        base.retain(|letter| letter.is_alphanumeric() || "-_".contains(letter));
+        let mut names = [base.clone()].into_iter().chain((1..).map(|n| format!("{base}-{n}")));
+        anchors.extend(names.find(|name| !anchors.contains(name)));
+    }
+    anchors
+}
+
+/// Returns whether `link` on the page at `path` leads to an existing file, and to an existing heading if it has an anchor.
+fn resolves(path: &str, link: &str) -> bool {
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let page = Path::new(path);
+    let target = if file.is_empty() { page.into() } else { page.with_file_name(file) };
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(&target).exists()
+        && (anchor.is_empty() || anchors(&read(&target.to_string_lossy())).contains(&anchor.into()))
+}
+
+#[test]
+fn relative_links_resolve() {
+    let mut pages = files("docs", ".md");
+    pages.extend(["README.md", "CONTRIBUTING.md"].map(String::from));
+    let mut broken = Vec::new();
+    for path in pages {
+        // Every second part is a code span.
+        let text = prose(&read(&path)).collect::<Vec<_>>().join("\n");
+        let text: String = text.split('`').step_by(2).collect();
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', ' ']).next());
+        let links = links.filter(|link| !link.contains(':') && !resolves(&path, link));
+        broken.extend(links.map(|link| format!("{path}: {link}")));
+    }
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn every_alert_has_a_runbook_entry() {
+    let (rules, runbook) = (read("docs/monitoring/alerts.yml"), read("docs/troubleshooting.md"));
+    let alerts: Vec<_> = rules.lines().filter_map(|line| line.split_once("- alert: ")).collect();
+    assert!(!alerts.is_empty(), "found no alerts in docs/monitoring/alerts.yml");
+    for (_, alert) in alerts {
+        let row = format!("\n| `{alert}` |");
+        assert!(runbook.contains(&row), "docs/troubleshooting.md has no row for the alert {alert}");
+    }
+}
