@@ -318,7 +318,7 @@ pub struct ConnsArgs {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
-    /// Maximum number of rows [default: 1000, or all with --json]
+    /// Maximum number of rows [default: 1000, or 1000000 with --json]
     #[arg(short = 'n', long, value_name = "ROWS")]
     pub limit: Option<usize>,
     /// Filter expression; see below

@@ -4,7 +4,6 @@ use std::{io, process::ExitCode};
 
 /// General failure. The details are printed to standard error.
 pub const PROBLEM: u8 = 1;
-/// The command line is invalid.
 pub const USAGE: u8 = 2;
 /// No node responds on the admin socket.
 pub const UNREACHABLE: u8 = 3;
@@ -18,12 +17,10 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates the error for a node that does not respond.
     pub fn unreachable(message: impl Into<String>) -> Self {
         Self { code: UNREACHABLE, message: message.into() }
     }
 
-    /// Creates the error for an invalid command line.
     pub fn usage(message: impl Into<String>) -> Self {
         Self { code: USAGE, message: message.into() }
     }

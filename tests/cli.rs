@@ -142,7 +142,7 @@ fn check_reports_errors_and_exits_with_1() {
     assert!(text.contains("did you mean `vip`?"), "{text}");
     let output = check(&NODE.replace("root = \"www\"", "root = \"nowhere\""), &[]);
     assert_code(&output, 1);
-    assert!(stderr(&output).contains("is not a folder"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("is not a directory"), "{}", stderr(&output));
     assert_code(&holdfast(&["check", "-c", "/no/such/file.toml"]), 1);
 }
 

@@ -10,7 +10,6 @@ use super::{Cidr, Node, NodeConfig, Peer, addresses::is_host_address, clients::i
 const EXPECTED: &str = "expected an address or host name, and a port, e.g. \"10.0.5.11:5432\", \"[2001:db8::11]:5432\" or \
      \"db.example.org:5432\"; without a port, the port that the client connected to is used";
 
-/// The parsed `address` of a backend.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BackendAddress {
     /// The host name without a trailing dot, or empty for a literal IP address.
@@ -108,12 +107,10 @@ fn url_hint(scheme: &str, rest: &str) -> String {
     format!("a relay is protocol-agnostic, so write only the host and port: \"{host}\"")
 }
 
-/// A reason why an address cannot belong to a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidBackend {
     /// The address is not a unicast host address, such as loopback or multicast.
     Unreachable,
-    /// The address is a VIP.
     Vip,
     /// The cluster has no VIP of the same IP version to use as the source address.
     OtherVersion,
@@ -137,7 +134,6 @@ impl InvalidBackend {
         }
     }
 
-    /// Returns the error message for `address`.
     pub fn message(self, address: &str) -> String {
         match self {
             InvalidBackend::Unreachable => {
@@ -153,7 +149,6 @@ impl InvalidBackend {
         }
     }
 
-    /// Returns the remedy.
     pub fn hint(self) -> &'static str {
         match self {
             InvalidBackend::Unreachable => {

@@ -14,7 +14,6 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Records a problem with `key`.
     pub fn fail(&mut self, key: &str, message: impl Into<String>, hint: impl Into<String>) {
         push(&mut self.problems, Problem::new(key, message, hint));
     }
@@ -35,7 +34,6 @@ impl Checker {
         self.problems
     }
 
-    /// Records a problem unless `condition` is true.
     pub fn require(&mut self, condition: bool, key: &str, message: impl Into<String>, hint: &str) {
         if !condition {
             self.fail(key, message, hint);

@@ -99,7 +99,8 @@ pub fn checks(
     (0..).zip(sections.iter().zip(pools)).filter_map(check_for_pool).collect()
 }
 
-/// Requires `check_port` if a backend has no port. Clients keep their destination port, but a check has none.
+/// Requires `check_port` if a backend has no port. Such a backend is reached on the port that the client connected to,
+/// but a health check has no client.
 fn require_check_port(pool: &PoolConfig, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
     let portless = pool.backends.iter().find(|backend| backend.endpoint.port == 0);
     if let Some(backend) = portless.filter(|_| pool_check.port.is_none()) {
@@ -173,7 +174,6 @@ fn pool_check(
     })
 }
 
-/// Quotes each word and joins the results with `separator`.
 fn quoted(words: &[&str], separator: &str) -> String {
     words.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(separator)
 }

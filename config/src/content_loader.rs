@@ -20,10 +20,8 @@ use crate::ContentRoot;
 /// Maximum number of files across all roots, since all are held in memory.
 const MAX_FILES: usize = 1 << 20;
 
-/// An error loading a content directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// An I/O error.
     #[error("cannot read {}: {source}; make it readable, or remove it from the content directory", path.display())]
     Read { path: PathBuf, source: io::Error },
     /// Another process modified a file while it was being read.
@@ -32,7 +30,6 @@ pub enum LoadError {
         path.display()
     )]
     Changed { path: PathBuf },
-    /// The roots contain too many files.
     #[error("{} and the preceding roots contain more than {MAX_FILES} files; serve a smaller directory", path.display())]
     TooMany {
         /// The root directory in which the limit was exceeded.
@@ -66,7 +63,6 @@ pub enum Skipped {
         path: PathBuf,
         /// The resolved target of the link.
         target: PathBuf,
-        /// The root directory.
         root: PathBuf,
     },
     /// A symbolic link that points to itself or to one of its parent directories.
@@ -119,8 +115,8 @@ pub fn load(
     Ok(Content::new(files)?)
 }
 
-/// Returns the directory listings for `root`. The previous release also lists hidden files, so its pages are kept,
-/// hidden, to preserve their numbers.
+/// Returns the directory listings for `root`. The previous release includes hidden files in its listings, so those
+/// listings are kept as hidden files to preserve the file IDs.
 fn directory_listings(root: &str, files: &[&SourceFile]) -> Vec<SourceFile> {
     let files = || files.iter().copied();
     let all = listings(root, files());

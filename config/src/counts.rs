@@ -8,8 +8,8 @@ use super::{checker::Checker, error::Problem, pools, schema::NodeFile};
 
 /// The engine indexes services and pools with 16 bits.
 const MAX_INDEXED: usize = u16::MAX as usize;
-/// Maximum number of backends in all pools. The file size limit does not bound this, since `servers` multiplies an
-/// entry.
+/// Maximum number of backends in all pools. The file size limit does not bound this number, because `servers` expands
+/// one entry into many backends.
 const MAX_BACKENDS: usize = 1 << 17;
 
 /// Checks the lengths of the lists in `file`.

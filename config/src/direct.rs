@@ -48,7 +48,6 @@ impl<'de> Deserialize<'de> for Forward {
     }
 }
 
-/// Returns the service's pool if it is a direct pool.
 fn direct_pool<'p>(service: &ServiceConfig, pools: &'p [PoolConfig]) -> Option<&'p PoolConfig> {
     let ServiceKind::Relay { pool } = service.kind else { return None };
     pools.get(usize::from(pool)).filter(|pool| pool.direct)

@@ -14,7 +14,6 @@ pub struct Problem {
     pub line: usize,
     /// Dotted path of the key, e.g. `cluster.service[2].port`.
     pub key: String,
-    /// Description of the problem.
     pub message: String,
     /// The expected value or a remedy.
     pub hint: String,
@@ -40,7 +39,6 @@ impl fmt::Display for Problem {
     }
 }
 
-/// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read {}: {source}; specify a node.toml with -c FILE", path.display())]

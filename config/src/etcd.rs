@@ -16,14 +16,12 @@ const PREFIX: &str = "/holdfast";
 /// The default request timeout, in milliseconds.
 const TIMEOUT_MS: u32 = 1_000;
 
-/// The settings that a node uses to access the register in etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Etcd {
     pub endpoints: Vec<Endpoint>,
     /// The etcd key that holds this cluster's view.
     pub key: String,
     pub login: Option<Login>,
-    /// The file from which the login password was read.
     pub password_file: Option<PathBuf>,
     pub tls: Option<Tls>,
     pub timeout: Duration,
@@ -55,7 +53,6 @@ pub fn reject_keys(section: &RegisterSection, check: &mut Checker) {
     }
 }
 
-/// Validates the etcd settings.
 pub fn etcd(
     section: &RegisterSection,
     cluster: &str,

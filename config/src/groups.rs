@@ -18,7 +18,6 @@ pub const HOME_AFTER_S: u32 = 60;
 /// Maximum number of shards across all groups.
 const MAX_SHARDS: u16 = 4096;
 
-/// How connections are assigned to groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GroupBy {
@@ -106,7 +105,6 @@ impl Cluster {
     }
 }
 
-/// Returns the indices of the pools that a service uses.
 fn pools_of(service: &ServiceConfig) -> Vec<u16> {
     let ServiceKind::Relay { pool } = service.kind else { return Vec::new() };
     let routed = service.clients.routes.iter().map(|route| route.pool);

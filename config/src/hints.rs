@@ -24,7 +24,7 @@ type Hints = &'static [(&'static [&'static str], &'static str)];
 
 /// Hints for top-level keys, which also cover lines pasted from a `haproxy.cfg`.
 const FILE: Hints = &[
-    (&["cluster", "node", "peer"], "see install.md in the manual for a complete example"),
+    (&["cluster", "node", "peer"], "see getting-started.md in the manual for a complete example"),
     (&["service", "frontend", "listen"], "write [[cluster.service]]"),
     (&["pool", "backend", "upstream"], "write [[cluster.pool]]"),
     (&["server"], "write [[cluster.pool.backend]] with name and address"),
@@ -34,7 +34,7 @@ const FILE: Hints = &[
     (&["lan", "link"], "write [node.lan] and [node.link]"),
     (
         &["global", "defaults", "mode", "option", "timeout", "balance", "maxconn", "stats"],
-        "see relays.md in the manual for the equivalents of haproxy.cfg settings",
+        "see haproxy.md in the manual for the equivalents of haproxy.cfg settings",
     ),
 ];
 

@@ -48,7 +48,6 @@ impl KeySource {
         self.parse_ring(&text, path)
     }
 
-    /// Parses the contents of a key file.
     fn parse_ring(&self, text: &str, path: &Path) -> Result<KeyRing, KeyError> {
         let secrets = secrets(text, path)?;
         let secrets: Vec<&[u8]> = secrets.iter().map(<[u8; 32]>::as_slice).collect();
@@ -108,7 +107,7 @@ mod tests {
         assert!(message.contains("line 2") && message.contains("openssl"), "{message}");
         assert!(!message.contains("not-hex"), "{message}");
         let twice = format!("{0}\n{0}\n", "cd".repeat(32));
-        assert!(parse_file(&twice).unwrap_err().to_string().contains("twice"));
+        assert!(parse_file(&twice).unwrap_err().to_string().contains("duplicate"));
         assert!(parse_file("# nothing\n").unwrap_err().to_string().contains("no key"));
         let missing = source(Some("/nowhere/link.keys".into())).read().unwrap_err();
         assert!(missing.to_string().contains("/nowhere/link.keys"));

@@ -126,7 +126,6 @@ pub struct Cluster {
     /// Options by pool name, only for pools with non-default options.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pool_options: BTreeMap<String, engine::config::PoolOptions>,
-    /// The health checks of the pools that have one.
     #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<PoolCheck>,
     /// Names of the `http` services that serve dotfiles.
@@ -173,19 +172,15 @@ pub enum IngressSettings {
     },
 }
 
-/// The directory that an `http` service serves.
 #[derive(Debug, Clone, Serialize)]
 pub struct ContentRoot {
     /// The service name, which also identifies this root in the engine's configuration.
     pub name: String,
     pub folder: PathBuf,
-    /// Whether directory listings are served.
     pub directory_index: bool,
-    /// Whether files whose names begin with a dot are served.
     pub dotfiles: bool,
 }
 
-/// The settings of the local node.
 #[derive(Debug, Clone, Serialize)]
 pub struct Node {
     pub name: String,
@@ -225,7 +220,6 @@ pub struct Lan {
     pub gateways: Vec<IpAddr>,
 }
 
-/// The settings of a replication link's port.
 #[derive(Debug, Clone, Serialize)]
 pub struct LinkSettings {
     pub device: String,
@@ -237,13 +231,11 @@ pub struct LinkSettings {
 }
 
 impl LinkSettings {
-    /// Returns the display name of the link at `index` in [`Node::links`].
     pub fn name(index: usize) -> &'static str {
         if index == 0 { "link" } else { "second link" }
     }
 }
 
-/// The name and addresses of another node.
 #[derive(Debug, Clone, Serialize)]
 pub struct Peer {
     pub name: String,
@@ -253,7 +245,6 @@ pub struct Peer {
     pub links: Vec<IpAddr>,
 }
 
-/// Logging settings.
 #[derive(Debug, Clone)]
 pub struct Log {
     /// A log level or filter directives, in the syntax of [`tracing_subscriber::filter::Targets`].
@@ -261,7 +252,6 @@ pub struct Log {
     pub format: LogFormat,
 }
 
-/// The output format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
     Text,

@@ -10,7 +10,6 @@ use super::{
     schema::{PerSourceSection, ServiceSection},
 };
 
-/// Upper bound for any connection limit.
 const MAX_CONNECTIONS: u32 = bounds::CONNECTIONS.max;
 const MAX_PER_S: u32 = bounds::RATE.max;
 const BLOCKS_PER_MIB: u32 = (1 << 20) / BLOCK_BYTES as u32;

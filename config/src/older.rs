@@ -7,7 +7,6 @@ use super::schema::ClusterSection;
 /// The log version of the releases with these defaults.
 pub const LOG_VERSION: u16 = 3;
 
-/// Default values, keyed by manifest path.
 #[derive(Debug, Clone, Default)]
 pub struct Defaults(Vec<(String, &'static str)>);
 

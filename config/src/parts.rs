@@ -25,7 +25,6 @@ struct Compared<'a> {
 }
 
 impl Cluster {
-    /// Returns whether any service uses the *majority* commit rule.
     pub fn waits_for_majority(&self) -> bool {
         self.services.iter().any(|service| service.commit == engine::config::CommitRule::Majority)
     }
@@ -145,7 +144,6 @@ impl NodeConfig {
         })
     }
 
-    /// Returns the worker configuration.
     pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::WorkerConfig {
         let checks = Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools));
         let group = |group| worker::GroupConfig {
@@ -165,7 +163,7 @@ impl NodeConfig {
                 Encryption::Aes256Gcm => Protection::Sealed(self.keys.clone()),
                 Encryption::None => Protection::Checksum,
             },
-            detection_timeout_us: self.member().self_quarantine_us(),
+            detection_timeout_us: self.member().stall_threshold_us(),
             idle: self.profiles.lan.idle,
             pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
             transfer_bytes_per_second: self.handover_bytes_per_second(),
@@ -182,7 +180,6 @@ impl NodeConfig {
         u64::from(self.node.handover_mbit) * 1_000_000 / 8 / shares
     }
 
-    /// Returns the network configuration of the service LAN port.
     fn lan_port(&self) -> NetworkConfig {
         let lan = &self.node.lan;
         let gateway_for = |address: &Cidr| {

@@ -24,7 +24,6 @@ const MAX_PER_NAME: u32 = 64;
 /// Maximum number of pool names listed in an error message.
 const MAX_LISTED: usize = 10;
 
-/// Looks up pools by name.
 #[derive(Debug)]
 pub struct PoolIndex<'a> {
     pools: &'a [PoolConfig],

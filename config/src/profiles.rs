@@ -10,7 +10,6 @@ use super::{
     schema::{LinkSection, NodeSection},
 };
 
-/// The hardware profile of each port.
 #[derive(Debug, Clone)]
 pub struct Profiles {
     pub lan: Profile,
@@ -43,7 +42,6 @@ impl Profiles {
         Ok(Self { lan, links })
     }
 
-    /// Returns the profiles of all ports.
     pub fn iter(&self) -> impl Iterator<Item = &Profile> {
         [&self.lan].into_iter().chain(&self.links)
     }

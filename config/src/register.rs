@@ -17,14 +17,12 @@ use super::{
 /// The default parent directory for a voter's persistent state.
 const DIRECTORY: &str = "/var/lib/holdfast";
 
-/// The register that a node uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Register {
     /// Two nodes without a third vote, optionally with fencing.
     Pair(Option<Fence>),
     /// A majority vote among all nodes, plus a witness if the number of nodes is even.
     Raft(Raft),
-    /// A key in etcd.
     Etcd(Etcd),
 }
 
@@ -42,7 +40,6 @@ pub struct Raft {
 /// A command that powers off the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
-    /// The program and its arguments.
     pub command: Vec<String>,
     pub timeout: Duration,
     /// Delay before running the command. If `None`, it depends on the nodes' ranks.
@@ -85,15 +82,12 @@ enum Kind {
     Etcd,
 }
 
-/// The names of the cluster and its nodes.
 pub struct Nodes<'a> {
     pub cluster: &'a str,
-    /// The name of the local node.
     pub me: &'a str,
     pub others: &'a [&'a str],
 }
 
-/// Validates a node's register settings.
 pub fn for_node(
     section: &RegisterSection,
     nodes: &Nodes<'_>,

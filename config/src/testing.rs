@@ -54,5 +54,6 @@ pub fn with(old: &str, new: &str) -> Result<NodeConfig, ConfigError> {
 
 /// Returns the base configuration with another hardware profile.
 pub fn config_with_profile(profile: &str) -> NodeConfig {
-    with("profile = \"af_packet\"", &format!("profile = \"{profile}\"")).expect("the profile is valid")
+    with("profile = \"af_packet\"", &format!("profile = \"{profile}\""))
+        .expect("the profile is valid")
 }

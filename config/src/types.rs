@@ -4,7 +4,6 @@ use std::{fmt, net::IpAddr, str::FromStr};
 
 use serde::Serialize;
 
-/// An IP address with the prefix length of its network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
     pub address: IpAddr,
@@ -13,7 +12,6 @@ pub struct Cidr {
 }
 
 impl Cidr {
-    /// Returns whether `other` is in this address's network.
     pub fn contains(&self, other: IpAddr) -> bool {
         let prefix = u32::from(self.prefix);
         match (self.address, other) {
@@ -27,7 +25,6 @@ impl Cidr {
         }
     }
 
-    /// Returns whether the two networks share any address.
     pub fn overlaps(&self, other: &Self) -> bool {
         let wider = if self.prefix <= other.prefix { self } else { other };
         let narrower = if self.prefix <= other.prefix { other } else { self };
@@ -107,7 +104,6 @@ pub enum Encryption {
 }
 
 impl Encryption {
-    /// The accepted configuration values.
     pub const CHOICES: [(&str, Encryption); 2] =
         [("aes-256-gcm", Encryption::Aes256Gcm), ("none", Encryption::None)];
 }

@@ -13,7 +13,6 @@ const LOG_VERSION: u16 = match option_env!("HOLDFAST_LOG_VERSION") {
     },
 };
 
-/// Returns the format versions of this binary.
 pub fn own() -> Versions {
     Versions {
         control: controlplane::message::VERSION.into(),

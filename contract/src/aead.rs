@@ -9,7 +9,6 @@ pub const TAG_BYTES: usize = 16;
 /// Length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// An initialized AES-256-GCM key.
 pub struct Aead(LessSafeKey);
 
 impl Aead {

@@ -13,7 +13,6 @@ pub enum GateMode {
     Open,
 }
 
-/// This node's role in the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Holds no valid state, applies no log and sends no service traffic.
@@ -32,7 +31,6 @@ pub struct PeerLog {
     /// The epoch in which the log started. Together with both incarnations, it identifies the log and keys its
     /// sessions.
     pub epoch: Epoch,
-    /// The peer's incarnation.
     pub incarnation: Incarnation,
     /// Number of workers on the peer.
     pub workers: u16,
@@ -58,7 +56,6 @@ pub struct Votes {
 }
 
 impl Votes {
-    /// Membership in neither set.
     pub const NONE: Votes = Votes { now: false, next: false };
 
     /// Returns the votes when no change is pending: membership in both sets or in neither.
@@ -114,7 +111,7 @@ pub struct Directive {
     /// The service LAN may have failed, so probe its neighbors and report whether any respond.
     pub probe_lan: bool,
     pub majority: Majority,
-    /// The number of the settings in effect; 0 until the first reload.
+    /// The number that identifies the configuration in effect, or 0 until the first reload.
     pub settings: u64,
     /// The peer that serves this group. Set only if there are several groups.
     pub primary: Option<PeerIndex>,
@@ -205,7 +202,6 @@ pub struct Report {
     pub log_rejected: bool,
     /// Whether the entire received log has been applied.
     pub log_applied: bool,
-    /// The progress of the state transfer on this node.
     pub transfer: Transfer,
     /// Whether the worker has stopped stepping, the whole log is confirmed, and all packets have been sent.
     pub quiesced: bool,

@@ -7,13 +7,11 @@ use std::fmt;
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// Returns the epoch of the next view.
     #[must_use]
     pub fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
     }
 
-    /// Returns the epoch of the previous view.
     #[must_use]
     pub fn previous(self) -> Epoch {
         Epoch(self.0.saturating_sub(1))
@@ -46,7 +44,6 @@ impl BatchNumber {
     /// The position before the first batch.
     pub const START: BatchNumber = BatchNumber(0);
 
-    /// Returns the number of the next batch.
     #[must_use]
     pub fn next(self) -> BatchNumber {
         BatchNumber(self.0 + 1)
@@ -67,14 +64,11 @@ pub enum Link {
     Second,
 }
 
-/// Maximum number of links per node.
 pub const MAX_LINKS: usize = Link::ALL.len();
 
 impl Link {
-    /// All possible links.
     pub const ALL: [Link; 2] = [Link::First, Link::Second];
 
-    /// Returns the position of this link in [`Self::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         self as usize
@@ -94,15 +88,12 @@ impl Link {
 pub enum Path {
     /// A dedicated replication link.
     Link(Link),
-    /// The service LAN.
     Lan,
 }
 
 impl Path {
-    /// All possible paths.
     pub const ALL: [Path; 3] = [Path::Link(Link::First), Path::Link(Link::Second), Path::Lan];
 
-    /// Returns the position of this path in [`Self::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         match self {
@@ -112,7 +103,6 @@ impl Path {
     }
 }
 
-/// Maximum number of peers per node.
 pub const MAX_PEERS: usize = 3;
 
 /// Identifies a peer by its position in this node's configured peer list.
@@ -120,7 +110,6 @@ pub const MAX_PEERS: usize = 3;
 pub struct PeerIndex(pub u8);
 
 impl PeerIndex {
-    /// Returns all possible peer indices.
     pub fn all() -> impl Iterator<Item = PeerIndex> {
         (0..MAX_PEERS as u8).map(PeerIndex)
     }
@@ -148,7 +137,6 @@ impl Address {
     }
 }
 
-/// Returns the size of the smallest majority among `nodes` nodes.
 #[must_use]
 pub fn majority_of(nodes: usize) -> usize {
     nodes / 2 + 1

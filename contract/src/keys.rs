@@ -40,7 +40,6 @@ impl fmt::Debug for KeyId {
     }
 }
 
-/// The reason why a list of secrets does not form a valid [`KeyRing`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyRingError {
     #[error("no key given: expected 1 to {MAX_KEYS}")]
@@ -79,7 +78,6 @@ impl KeyRing {
         if keys.is_empty() { Err(KeyRingError::Empty) } else { Ok(KeyRing(keys)) }
     }
 
-    /// Creates a key ring from a single secret.
     #[must_use]
     pub fn single(cluster: &str, secret: &[u8]) -> KeyRing {
         KeyRing(ArrayVec::from_iter([derive_shared_key(cluster, secret)]))
@@ -96,13 +94,13 @@ impl KeyRing {
         self.0.iter().map(|key| key.id)
     }
 
-    /// Returns the cipher for the control messages of `sender`, or `Empty` if the key is unknown.
+    /// Returns the cipher for the control messages of `sender`, or `None` if the key is unknown.
     #[must_use]
     pub fn control(&self, id: KeyId, sender: Incarnation) -> Option<Aead> {
         self.derive(id, &[CONTROL, &sender.0.to_le_bytes()])
     }
 
-    /// Returns the cipher for the datagrams of a log, or `Empty` if the key is unknown.
+    /// Returns the cipher for the datagrams of a log, or `None` if the key is unknown.
     #[must_use]
     pub fn log(&self, id: KeyId, address: &Address, generation: u64) -> Option<Aead> {
         let Address { channel, epoch, sender, receiver } = address;

@@ -60,7 +60,6 @@ impl Default for MemberConfig {
     }
 }
 
-/// An invalid control plane setting.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ConfigError {
     #[error(
@@ -128,7 +127,7 @@ impl MemberConfig {
     /// The peer's timeout starts at this node's last heartbeat, which may have been sent one interval before the stall
     /// began and delayed by another interval.
     #[must_use]
-    pub fn self_quarantine_us(&self) -> u64 {
+    pub fn stall_threshold_us(&self) -> u64 {
         self.detection_timeout_us - 2 * self.heartbeat_us
     }
 }

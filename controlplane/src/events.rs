@@ -196,7 +196,7 @@ table! {
     LanLost { reason: LanLoss::NoCarrier } => "lan_lost", Warning,
         "the service LAN NIC has no carrier; check the cable and the switch port";
     LanLost { reason: LanLoss::Unanswered { neighbors } } => "lan_lost", Warning,
-        "none of {neighbors} neighbors on the service LAN responded to probes; check this node's cable, NIC and \
+        "none of the {neighbors} neighbors on the service LAN responded to probes; check this node's cable, NIC and \
          switch port";
     LanRegained => "lan_regained", Info, "service LAN connectivity was restored on this node";
     LanSwitchover { to } => "leaves_lan", Warning,

@@ -10,7 +10,6 @@ use thiserror::Error;
 
 use crate::manifest::Manifest;
 
-/// Maximum length of a node name, in bytes.
 pub const MAX_NAME_BYTES: usize = 32;
 
 /// A node's name: 1 to 32 bytes of ASCII letters, digits, `-`, `_` and `.`.
@@ -18,7 +17,6 @@ pub const MAX_NAME_BYTES: usize = 32;
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(ArrayString<MAX_NAME_BYTES>);
 
-/// The error returned for an invalid node name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
     "invalid node name {0:?}: expected 1 to 32 ASCII letters, digits, '-', '_' or '.', for example \"a\" or \
@@ -102,7 +100,6 @@ pub struct Identity {
     pub keys: KeyRing,
     /// The replicated configuration, without secrets, because a peer may fetch it to report a mismatch.
     pub config: Manifest,
-    /// The manifest of the files that the services serve.
     pub content: Manifest,
     /// Version of the input log that this binary writes and applies.
     pub log_version: u16,

@@ -33,7 +33,6 @@ use crate::register::{MAX_IN_SYNC, View};
 use crate::status::LanState;
 
 const MAGIC: [u8; 4] = *b"HFCP";
-/// Version of the control message format.
 pub const VERSION: u8 = 8;
 const LENGTH_OFFSET: usize = 6;
 const HEADER_BYTES: usize = 28;
@@ -43,7 +42,6 @@ pub const MAX_DATAGRAM: usize = 1400;
 /// Maximum size of a manifest chunk or a command, in bytes.
 pub const CHUNK_BYTES: usize = 1200;
 
-/// A datagram under construction or ready to send.
 pub type Datagram = ArrayVec<u8, MAX_DATAGRAM>;
 
 /// The reason why a datagram was rejected. Each reason has a counter.
@@ -88,7 +86,6 @@ const SECOND_LINK_LAGGING: u16 = 1024;
 const LAN_RESPONDING: u16 = 2048;
 const LAN_SILENT: u16 = 4096;
 const FROZEN: u16 = 8192;
-/// Mask of all defined flags.
 const FLAGS: u16 = 2 * FROZEN - 1;
 
 /// The sender's state, addressed to one receiver. Sent on every path in each heartbeat interval.
@@ -140,7 +137,6 @@ pub struct Heartbeat {
     pub offered: Option<[[u8; 32]; 2]>,
 }
 
-/// Identifies the requested manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ManifestKind {
     Config = 1,

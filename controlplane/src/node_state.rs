@@ -22,7 +22,6 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    /// Returns the state with discriminant `byte`, if any.
     pub(crate) fn from_byte(byte: u8) -> Option<NodeState> {
         use NodeState::{Backup, Forming, Joining, Primary, Spare, Starting, Withdrawn};
         [Starting, Forming, Primary, Backup, Spare, Withdrawn, Joining]

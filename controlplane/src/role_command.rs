@@ -28,13 +28,11 @@ pub enum Accepted {
         /// The sequence number of the switchover within this incarnation, starting at 1.
         attempt: u32,
     },
-    /// The command took effect.
     Done,
     /// The node was already in the requested state.
     NothingToDo,
 }
 
-/// The reason why a command was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RoleCommandError {
     #[error("unknown node {node}: expected one of the two nodes of this pair, or no name")]

@@ -44,7 +44,6 @@ pub struct MemberStatus {
     /// The state of this node's connection to the service LAN.
     #[serde(default)]
     pub lan: LanState,
-    /// The epoch of the current view.
     pub epoch: u64,
     pub primary: Option<String>,
     /// The nodes in the in-sync set, starting with the primary.
@@ -60,7 +59,6 @@ pub struct MemberStatus {
     pub takeover: Option<Timeline>,
     /// The last switchover started on this node.
     pub switchover: Option<SwitchoverStatus>,
-    /// Whether an operator has drained this node.
     pub drained: bool,
     /// A configuration that this node has read but not yet adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -127,16 +125,13 @@ pub enum SwitchoverBy {
     Snapshot,
 }
 
-/// The versions of the formats exchanged between nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
     /// Version of heartbeats and other control messages.
     pub control: u16,
-    /// Version of the link datagrams.
     pub link: u16,
     /// Version of the log, which defines the effect of each record on a shard.
     pub log: u16,
-    /// Version of the shard snapshots.
     pub snapshot: u16,
 }
 
@@ -147,7 +142,7 @@ pub struct SwitchoverStatus {
     pub attempt: u32,
     pub to: String,
     pub by: SwitchoverBy,
-    /// When the node stopped stepping. Until then, this is when the switchover was requested.
+    /// When the node stopped stepping, or when the switchover was requested if the node has not stopped yet.
     pub began_us: u64,
     /// When the whole log was confirmed and all packets had been sent.
     pub quiet_us: Option<u64>,
@@ -225,7 +220,6 @@ pub struct MemberCounters {
     pub own_reflected: u64,
     pub own_stalls: u64,
     pub longest_stall_us: u64,
-    /// Number of times that the active link to a peer has changed.
     #[serde(default)]
     pub link_changes: u64,
     pub events_dropped: u64,

@@ -42,7 +42,6 @@ impl Timeline {
         ]
     }
 
-    /// Returns whether all steps have happened.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.log_applied_us.is_some()

@@ -95,8 +95,8 @@ fn bind(cflags: &[String]) {
 /// Links dynamically, so that the EAL automatically loads every driver in its plugin directory.
 fn link(libs: &[String]) {
     for flag in libs {
-        if let Some(folder) = flag.strip_prefix("-L") {
-            println!("cargo:rustc-link-search=native={folder}");
+        if let Some(directory) = flag.strip_prefix("-L") {
+            println!("cargo:rustc-link-search=native={directory}");
         } else if let Some(library) = flag.strip_prefix("-l") {
             println!("cargo:rustc-link-lib=dylib={library}");
         }

@@ -1,5 +1,5 @@
 //! Fuzzes a worker with two in-memory NICs, using arbitrary frames, directives and timing. The worker must not panic,
-//! must send only well-formed frames, and must send for the service only when its role allows it.
+//! must send only well-formed frames, and must send service traffic only when its role allows it.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};

@@ -59,7 +59,7 @@ fn mutate(corpus: &[Vec<u8>], rng: &mut Rng) -> Vec<u8> {
     input
 }
 
-fn try_out(target: &str, run: fn(&[u8]), mutations: usize) {
+fn run_corpus(target: &str, run: fn(&[u8]), mutations: usize) {
     let corpus = corpus(target);
     assert!(!corpus.is_empty(), "target {target} has no corpus");
     let mut rng = Rng::with_seed(SEED);
@@ -71,21 +71,21 @@ fn try_out(target: &str, run: fn(&[u8]), mutations: usize) {
 }
 
 macro_rules! targets {
-    ($($target:ident $changed:literal)*) => {
+    ($($target:ident $mutations:literal)*) => {
         $(#[test]
         fn $target() {
-            try_out(stringify!($target), fuzz::$target::run, $changed);
+            run_corpus(stringify!($target), fuzz::$target::run, $mutations);
         })*
 
         #[test]
-        fn no_target_is_forgotten() {
-            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz_targets");
-            let mut there: Vec<_> = fs::read_dir(folder)
+        fn every_target_is_tested() {
+            let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz_targets");
+            let mut targets: Vec<_> = fs::read_dir(directory)
                 .unwrap()
                 .map(|entry| entry.unwrap().path().file_stem().unwrap().to_owned())
                 .collect();
-            there.sort();
-            assert_eq!(there, [$(stringify!($target)),*]);
+            targets.sort();
+            assert_eq!(targets, [$(stringify!($target)),*]);
         }
     };
 }

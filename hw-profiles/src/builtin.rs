@@ -35,7 +35,6 @@ const BUILTIN: &[(&str, &str)] = &[
     ("gve", include_str!("../profiles/gve.toml")),
 ];
 
-/// An error loading a profile.
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileError {
     #[error(

@@ -11,7 +11,7 @@ mod builtin;
 mod pci;
 mod profile;
 
-/// The former location of the TOML reader.
+/// The previous location of the TOML reader.
 #[deprecated(since = "0.4.0", note = "moved to the crate `strict-toml`")]
 pub mod strict {
     pub use strict_toml::*;

@@ -13,7 +13,6 @@ pub struct PciId {
     pub device: u16,
 }
 
-/// An error parsing a [`PciId`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid PCI ID {0:?}: expected vendor and device in hex, e.g. \"8086:100e\"")]
 pub struct NotAPciId(String);

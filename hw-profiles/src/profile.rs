@@ -53,7 +53,6 @@ pub enum Attach {
     Pci,
 }
 
-/// The device and its driver.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Device {
@@ -84,7 +83,6 @@ fn yes() -> bool {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Frames {
-    /// The largest MTU that these settings support, in bytes.
     pub mtu: u16,
     /// Size of an mbuf's data buffer in bytes, including 128 bytes of headroom.
     pub data_room: u16,
@@ -93,7 +91,6 @@ pub struct Frames {
     pub options: BTreeMap<String, String>,
 }
 
-/// Queues and descriptors of a port.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Queues {
@@ -141,7 +138,6 @@ impl Profile {
     }
 }
 
-/// The mbuf pool of a port.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mempool {
@@ -151,7 +147,6 @@ pub struct Mempool {
     pub cache: u32,
 }
 
-/// The behavior of an idle poll loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum IdleStrategy {
@@ -172,7 +167,6 @@ pub struct Idle {
     pub spin_polls: u32,
     /// Number of yielding polls before the first sleep.
     pub yield_polls: u32,
-    /// Duration of each sleep, in microseconds.
     pub sleep_us: u32,
     /// Delay before the next poll after a partial burst of two or more frames, in microseconds. This produces fewer,
     /// larger bursts on devices where each burst costs a system call and an interrupt. A single packet is not delayed.
@@ -184,14 +178,12 @@ pub struct Idle {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timers {
-    /// Interval between heartbeats, in milliseconds.
     pub heartbeat_ms: u32,
     /// Time without a heartbeat after which a peer is suspected to have failed, in milliseconds.
     pub detection_timeout_ms: u32,
 }
 
 impl Device {
-    /// Returns whether the device is an interface that the kernel also uses.
     pub fn is_interface(&self) -> bool {
         [PACKET_SOCKET, "net_af_packet"].contains(&self.driver.as_str())
     }

@@ -80,7 +80,6 @@ pub struct Frame<'a> {
     pub data: Option<Data<'a>>,
 }
 
-/// An error parsing a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("truncated datagram: got {length} bytes, expected at least {needed}")]

@@ -21,25 +21,20 @@ pub enum GateQueue {
 impl GateQueue {
     pub const ALL: [GateQueue; 2] = [GateQueue::All, GateQueue::Majority];
 
-    /// Returns this queue's index in [`Self::ALL`].
     #[must_use]
     pub fn index(self) -> usize {
         self as usize
     }
 }
 
-/// Cumulative packet counters of a gate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GateCounters {
     /// Packets added to the gate.
     pub held: u64,
-    /// Packets released for transmission.
     pub released: u64,
-    /// Packets dropped by [`Gate::discard`].
     pub discarded: u64,
     /// Packets rejected because the gate was full.
     pub refused: u64,
-    /// Peak number of packets waiting in the gate.
     pub high_water: usize,
 }
 
@@ -47,7 +42,6 @@ pub struct GateCounters {
 #[derive(Debug)]
 struct Queue<P> {
     waiting: VecDeque<(Lsn, P)>,
-    /// The LSN of the last packet released.
     last_released: Lsn,
 }
 
@@ -124,13 +118,11 @@ impl<P> Gate<P> {
         released
     }
 
-    /// Returns the LSN of the last packet released from `queue`.
     #[must_use]
     pub fn last_released(&self, queue: GateQueue) -> Lsn {
         self.queues[queue.index()].last_released
     }
 
-    /// Returns whether packets wait for confirmation.
     #[must_use]
     pub fn waits(&self) -> bool {
         self.waits
@@ -155,13 +147,11 @@ impl<P> Gate<P> {
         dropped
     }
 
-    /// Returns the number of waiting packets.
     #[must_use]
     pub fn len(&self) -> usize {
         self.queues.iter().map(|queue| queue.waiting.len()).sum()
     }
 
-    /// Returns the number of packets waiting in `queue`.
     #[must_use]
     pub fn len_of(&self, queue: GateQueue) -> usize {
         self.queues[queue.index()].waiting.len()
@@ -172,7 +162,6 @@ impl<P> Gate<P> {
         self.queues.iter().all(|queue| queue.waiting.is_empty())
     }
 
-    /// Returns the number of additional packets that the gate can hold.
     #[must_use]
     pub fn free_slots(&self) -> usize {
         self.capacity - self.len()

@@ -17,7 +17,6 @@ use contract::{BatchNumber, MAX_PEERS};
 pub struct Lsn(pub u64);
 
 impl Lsn {
-    /// The LSN before anything has been logged.
     pub const START: Lsn = Lsn(0);
 
     #[must_use]
@@ -41,13 +40,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Sizes the tracker for `window_frames` unconfirmed batches, the maximum since each uses at least one frame.
+    /// Creates a tracker for up to `window_frames` unconfirmed batches. There cannot be more, because each batch uses
+    /// at least one frame.
     #[must_use]
     pub fn new(window_frames: usize) -> Progress {
         Progress { waiting: VecDeque::with_capacity(window_frames), closed: Lsn::START }
     }
 
-    /// Starts a new log.
     pub fn reset(&mut self) {
         self.waiting.clear();
         self.closed = Lsn::START;

@@ -10,7 +10,6 @@ use contract::BatchNumber;
 /// Length of the prefix stored before each batch: the batch number (u64) and length (u32).
 pub(crate) const PREFIX_BYTES: usize = 12;
 
-/// An error staging or committing a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StageError {
     NoSpace,
@@ -145,7 +144,6 @@ impl ReceivedLog {
         }
     }
 
-    /// Returns the peak number of buffered bytes.
     #[must_use]
     pub fn high_water(&self) -> usize {
         self.high_water

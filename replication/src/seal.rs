@@ -30,7 +30,6 @@ use crate::frame::{CLEAR_BYTES, KEY_ID_BYTES, NUMBER_BYTES, SEAL_BYTES};
 use window::Window;
 
 const CHECKSUM_BYTES: usize = 4;
-/// The number of datagrams sealed with each key generation.
 const DATAGRAMS_PER_KEY: u64 = 1 << 24;
 /// The number of keys that a receiver caches. During a rotation, datagrams arrive under both old and new keys.
 const MAX_CACHED_KEYS: usize = 3;
@@ -44,7 +43,6 @@ pub enum Protection {
     Checksum,
 }
 
-/// An error opening a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     #[error("datagram of {length} bytes is too short to contain a trailer")]
@@ -74,7 +72,6 @@ impl Nonces {
 /// The seal or checksum that follows a frame on the wire.
 pub type Trailer = ArrayVec<u8, SEAL_BYTES>;
 
-/// Seals the outgoing datagrams of one session.
 #[derive(Debug)]
 pub struct Sealer {
     address: Address,
@@ -84,13 +81,11 @@ pub struct Sealer {
 }
 
 impl Sealer {
-    /// Creates a sealer for frames with the given address.
     #[must_use]
     pub fn new(address: Address, protection: &Protection) -> Sealer {
         Sealer { address, protection: protection.clone(), cached: None }
     }
 
-    /// Replaces the keys.
     pub fn set_protection(&mut self, protection: &Protection) {
         self.protection = protection.clone();
         self.cached = None;
@@ -127,7 +122,6 @@ impl Sealer {
     }
 }
 
-/// A derived key in the receiver's cache.
 #[derive(Debug)]
 struct CachedKey {
     id: KeyId,
@@ -135,7 +129,6 @@ struct CachedKey {
     key: Aead,
 }
 
-/// Opens the incoming datagrams of one session.
 #[derive(Debug)]
 pub struct Opener {
     address: Address,
@@ -145,7 +138,6 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// Creates an opener for frames with the given address.
     #[must_use]
     pub fn new(address: Address, protection: &Protection) -> Opener {
         let (cached, window) = (ArrayVec::new(), Window::default());

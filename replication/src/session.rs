@@ -177,13 +177,13 @@ impl Session {
         self.sender.confirmed()
     }
 
-    /// Returns whether the peer has confirmed every closed batch.
     #[must_use]
     pub fn all_confirmed(&self) -> bool {
         self.confirmed().next() == self.position()
     }
 
-    /// Returns when the oldest unconfirmed frame first became due, even if a full NIC or peer kept it from being sent.
+    /// Returns when the oldest unconfirmed frame first became due, even if back-pressure from the NIC or the peer
+    /// delayed its transmission.
     #[must_use]
     pub fn unconfirmed_since_us(&self) -> Option<u64> {
         self.sender.unconfirmed_since_us()
@@ -195,7 +195,6 @@ impl Session {
         self.last_received_us
     }
 
-    /// Returns the smoothed time between sending a frame and receiving its confirmation.
     #[must_use]
     pub fn rtt_us(&self) -> Option<u64> {
         self.sender.rtt_us()

@@ -12,12 +12,9 @@ use std::mem;
 
 /// The maximum number of snapshot bytes per chunk. It is small so that chunks do not delay other log records.
 pub const CHUNK_BYTES: usize = 16 << 10;
-/// The size of the offset that precedes a chunk's data, in bytes.
 pub const OFFSET_BYTES: usize = 8;
-/// The size of the end record's body, in bytes.
 pub const END_BYTES: usize = 8 + blake3::OUT_LEN;
 
-/// The reason a received snapshot was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotRejected {
     #[error("truncated snapshot chunk")]
@@ -72,7 +69,6 @@ impl SnapshotChunker {
         body
     }
 
-    /// Returns the size of the current snapshot in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -84,7 +80,6 @@ impl SnapshotChunker {
     }
 }
 
-/// Reassembles an incoming snapshot from its chunks.
 #[derive(Debug, Default)]
 pub struct SnapshotAssembler {
     bytes: Vec<u8>,

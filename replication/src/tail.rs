@@ -59,7 +59,6 @@ impl Tail {
         }
     }
 
-    /// Returns whether the tail is disabled, that is, has no capacity.
     #[must_use]
     pub fn is_disabled(&self) -> bool {
         self.bytes.is_empty()
@@ -80,7 +79,6 @@ impl Tail {
         self.next
     }
 
-    /// Returns the number of bytes stored.
     #[must_use]
     pub fn len(&self) -> usize {
         (self.end - self.start) as usize
@@ -219,7 +217,6 @@ impl TailSender {
     }
 }
 
-/// Receives another node's tail.
 #[derive(Debug, Default)]
 pub struct TailReceiver {
     /// The log position of the next incoming step.
@@ -230,7 +227,8 @@ pub struct TailReceiver {
 }
 
 impl TailReceiver {
-    /// Processes `record`. Returns whether the shard must apply it, which is the case for the first step `own` lacks.
+    /// Processes `record`. Returns whether the shard must apply it, which is the case if it is the next step that `own`
+    /// is missing.
     pub fn receive(&mut self, own: &mut Tail, record: &Record<'_>) -> bool {
         match record.kind {
             RecordKind::Watermark => {

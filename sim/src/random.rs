@@ -28,7 +28,6 @@ impl Random {
         self.bits() % bound
     }
 
-    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }

@@ -10,7 +10,7 @@ fn health_checks_do_not_disturb_clients_under_faults() {
     for seed in seeds {
         let report = World::new(Plan::at(Level::Checked, seed), false).run();
         assert!(report.failure.is_none(), "seed {seed}: {:?}", report.failure);
-        found_down += report.coverage.get("servers", "found down");
+        found_down += report.coverage.get("backends", "found down");
     }
     assert!(found_down > 0, "no world detected a failed backend");
 }

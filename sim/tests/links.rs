@@ -10,7 +10,7 @@ fn pair_stays_in_sync_when_one_link_fails_at_a_time() {
         let report = World::new(Plan::alternating_link_failures(seed), false).run();
         assert!(report.failure.is_none(), "seed {seed}: {:?}", report.failure);
         let coverage = report.coverage;
-        for decision in ["link silent", "log unconfirmed", "all paths silent", "its run ended"] {
+        for decision in ["link silent", "log unconfirmed", "all paths silent", "process exited"] {
             let name = format!("backup removed: {decision}");
             assert_eq!(coverage.get("decisions", &name), 0, "seed {seed}: {name}");
         }

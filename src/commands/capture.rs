@@ -93,7 +93,6 @@ struct BlockWriter<'a> {
     path: &'a Path,
     /// The output, which is opened once the node has accepted the capture.
     out: Option<Box<dyn Write>>,
-    /// Buffered bytes of an incomplete block.
     partial: Vec<u8>,
     bytes: u64,
     contents: Contents,

@@ -96,18 +96,14 @@ fn commit(cluster: &config::Cluster) -> String {
         let services = cluster.services.iter().filter(move |service| service.commit == rule);
         services.map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ")
     };
-    let exceptions = match (with(CommitRule::Early), with(CommitRule::Majority)) {
-        (early, majority) if early.is_empty() && majority.is_empty() => String::new(),
-        (early, majority) if majority.is_empty() => format!(", except the payload of {early}"),
-        (early, majority) if early.is_empty() => {
-            format!(", but packets of {majority} wait only for a majority")
-        }
-        (early, majority) => {
-            format!(
-                ", except the payload of {early}; packets of {majority} wait only for a majority"
-            )
-        }
-    };
+    let exceptions: String = [
+        (CommitRule::Early, "payload is sent early"),
+        (CommitRule::Majority, "a majority suffices"),
+    ]
+    .into_iter()
+    .filter(|(rule, _)| !with(*rule).is_empty())
+    .map(|(rule, effect)| format!("; {effect} for {}", with(rule)))
+    .collect();
     format!(
         "{rule}{exceptions}; backups confirm after {bytes} bytes or {delay_us} µs, or when idle"
     )

@@ -15,7 +15,6 @@ use crate::{
     output::text::{self, Table},
 };
 
-/// Default row limit for table output.
 const TABLE_ROWS: usize = 1000;
 
 /// Lists the connections that match the filter.

@@ -11,7 +11,6 @@ use crate::{
     exit::{self, Failure},
 };
 
-/// The default directory for admin sockets.
 const DIRECTORY: &str = "/run/holdfast";
 
 /// Returns the socket given on the command line or in `HOLDFAST_SOCKET`, or else the only socket that exists.

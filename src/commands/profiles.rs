@@ -12,7 +12,6 @@ use serde::Serialize;
 
 use crate::{cli::ProfilesArgs, exit::Failure, output::text::Table};
 
-/// A NIC in this machine.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Nic {
     /// The NIC's interfaces in this network namespace. Empty while the NIC is bound for DPDK.

@@ -20,10 +20,8 @@ use crate::{
     output::text,
 };
 
-/// Interval between status polls while waiting for a command to complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SWITCHOVER_FAILED: &str = "the node could not switch over to a peer; see its log";
-/// Interval between retries of a rejected command.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a failed switchover, which may have paused client traffic.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
@@ -221,7 +219,7 @@ fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool
     member.peers.iter().any(restarts)
 }
 
-/// Returns whether the rejection message describes `make_error` applied to this peer.
+/// Returns whether the rejection message matches the error that `make_error` creates for this peer.
 fn is_rejection_for(
     reason: &str,
     peer: &PeerStatus,
@@ -268,7 +266,6 @@ fn send_command(
     })
 }
 
-/// Polls the node's status until `done` returns a value.
 pub fn wait_until<T>(
     client: &AdminClient,
     timeout: Duration,

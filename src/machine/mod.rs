@@ -28,7 +28,6 @@ pub fn with_config_path(text: &str, file: &Path) -> String {
     text.replace("doctor -c FILE", &format!("doctor -c {}", file.display()))
 }
 
-/// The result of preparing the machine.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Descriptions of the changes made.
@@ -73,7 +72,6 @@ pub struct Port<'a> {
     /// The name of the port's table under `node` in the configuration.
     pub area: &'static str,
     pub device: &'a str,
-    /// The MTU in bytes.
     pub mtu: u16,
     pub profile: &'a Profile,
 }

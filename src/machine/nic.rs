@@ -35,7 +35,6 @@ fn interfaces(directory: &str, system: &System) -> Vec<String> {
     directories.flat_map(|directory| system.names(&format!("{directory}/net"))).collect()
 }
 
-/// Returns the PCI address of the NIC that `interface` belongs to.
 pub fn address_of(interface: &str, system: &System) -> Option<String> {
     let has_interface = |address: &String| {
         interfaces(&format!("{DEVICES}/{address}"), system).iter().any(|name| name == interface)
@@ -78,7 +77,6 @@ impl<'a> Nic<'a> {
         Some(Self { address, target_driver, directory, system })
     }
 
-    /// Returns the kernel driver that the NIC is currently bound to.
     pub fn driver(&self) -> Option<String> {
         self.system.link_name(&format!("{}/driver", self.directory))
     }
@@ -157,7 +155,6 @@ impl<'a> Nic<'a> {
         group.into_iter().filter(must_unbind).collect()
     }
 
-    /// Returns the kernel interfaces of this NIC.
     pub fn interfaces(&self) -> Vec<String> {
         interfaces(&self.directory, self.system)
     }

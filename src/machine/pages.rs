@@ -18,7 +18,6 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Reads the current counts from the kernel.
     pub fn read(system: &System) -> Self {
         let mut pages = Self { total: 0, free_mib: 0 };
         for name in system.names(DIRECTORY) {

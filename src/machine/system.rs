@@ -24,19 +24,16 @@ impl Default for System {
 }
 
 impl System {
-    /// Creates a mock system rooted at `root`, with no tools installed.
     #[cfg(test)]
     pub fn under(root: &Path) -> Self {
         Self::with_tools(root, |program, _| Err(format!("{program} is not installed")))
     }
 
-    /// Creates a mock system rooted at `root`, whose tools are simulated by `tools`.
     #[cfg(test)]
     pub fn with_tools(root: &Path, tools: Tools) -> Self {
         Self { root: root.into(), tools }
     }
 
-    /// Runs an external tool and returns its output or an error message.
     pub fn run(&self, program: &str, args: &[&str]) -> Result<String, String> {
         (self.tools)(program, args)
     }
@@ -69,7 +66,6 @@ impl System {
         self.root.join(path.trim_start_matches('/'))
     }
 
-    /// Returns whether `path` exists.
     pub fn exists(&self, path: &str) -> bool {
         self.path(path).exists()
     }
@@ -79,7 +75,6 @@ impl System {
         fs::read_to_string(self.path(path)).ok().map(|text| text.trim().to_owned())
     }
 
-    /// Reads a file that contains a single number.
     pub fn number(&self, path: &str) -> Option<u64> {
         self.read(path)?.parse().ok()
     }
@@ -125,7 +120,6 @@ pub fn number_list(text: &str) -> Vec<u16> {
     numbers
 }
 
-/// Returns whether this process can write to a directory.
 pub fn is_writable(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
 }

@@ -9,7 +9,6 @@ use std::{
 use admin::{Distribution, LatencyReport, Status};
 use serde::Serialize;
 
-/// Maximum number of samples retained.
 pub const SAMPLES: usize = 300;
 
 /// Measurements for the interval since the previous sample.

@@ -22,13 +22,11 @@ const TIME_RESOLUTION: u16 = 9;
 const PACKET_FLAGS: u16 = 2;
 const PACKETS_LOST: u16 = 5;
 
-/// A captured packet to write to the file.
 #[derive(Debug)]
 pub struct Packet<'a> {
     /// The capture time, relative to the Unix epoch.
     pub time: Duration,
     pub outbound: bool,
-    /// The original length on the wire, in bytes.
     pub wire_len: u32,
     pub bytes: &'a [u8],
     pub comment: Option<String>,
@@ -56,7 +54,6 @@ pub fn header(out: &mut Vec<u8>, interface: &str, description: &str, snaplen: u3
     });
 }
 
-/// Appends a packet.
 pub fn packet(out: &mut Vec<u8>, packet: &Packet<'_>) {
     block(out, PACKET, |out| {
         out.extend([0; 4]);
@@ -114,7 +111,6 @@ fn padded(out: &mut Vec<u8>, bytes: &[u8]) {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     pub packets: u64,
-    /// The number of packets that the capture lost.
     pub lost: u64,
 }
 

@@ -14,12 +14,10 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates a table with a heading row.
     pub fn with_headings(headings: &[&str]) -> Self {
         Self { rows: vec![headings.iter().map(ToString::to_string).collect()] }
     }
 
-    /// Appends a row.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.rows.push(cells.into_iter().collect());
     }

@@ -12,7 +12,6 @@ pub fn print(warnings: &[String]) {
     }
 }
 
-/// Writes warnings to the log of a node or witness.
 pub fn log(warnings: &[String]) {
     warnings.iter().for_each(|warning| warn!("{warning}"));
 }

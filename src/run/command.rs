@@ -13,7 +13,6 @@ use rustix::process::{Pid, Signal, kill_process_group};
 /// Interval between checks for whether a command has exited.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How a command ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
     Exited(ExitStatus),

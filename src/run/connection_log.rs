@@ -35,7 +35,6 @@ pub fn start(
     thread::Builder::new().name("connections".into()).spawn(log)
 }
 
-/// The names of the services and backends.
 struct Names {
     services: Vec<String>,
     backends: Vec<Vec<String>>,

@@ -139,7 +139,7 @@ fn worker_event(
             history.push(group, Severity::Warning, "no_backend", text);
         }
         Event::BackendUp { pool, backend } => health!(Info "backend_up":
-            "{} is up and receives new clients", backend_name(pool, backend)),
+            "{} is up and accepting new connections", backend_name(pool, backend)),
         Event::BackendDown { pool, backend, fault } => health!(Warning "backend_down":
             "{} is down: {fault}; new clients go to other backends", backend_name(pool, backend)),
         Event::PoolDown { pool } => health!(Error "pool_down":

@@ -20,7 +20,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long other groups may reuse a result. Their detectors fire slightly apart, and no machine boots this fast.
 const RESULT_TTL: Duration = Duration::from_millis(250);
 
-/// The result of one execution of the fence command.
 struct FenceResult {
     is_off: bool,
     incarnation: Option<Incarnation>,

@@ -14,7 +14,6 @@ use std::{
 use crossbeam::channel::{self, Receiver, Sender};
 use tracing::warn;
 
-/// Maximum number of queued lines.
 const QUEUE_CAPACITY: usize = 10_000;
 /// Time allowed at shutdown for the reader to consume the remaining lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

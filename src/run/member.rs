@@ -10,7 +10,6 @@ use worker::ControlPlane;
 
 /// Capacity of the event queue to the logging thread. When it is full, the member buffers events itself.
 const EVENTS: usize = 256;
-/// Capacity of the query queue to the member.
 const QUERIES: usize = 16;
 
 /// An event with its group and the node's time in microseconds.
@@ -40,13 +39,11 @@ pub struct PeerCommand {
 /// A request from another thread to the member, usually with a reply channel.
 #[derive(Debug)]
 pub enum MemberQuery {
-    /// Requests the member's status.
     Status(Sender<MemberStatus>),
     /// Submits an operator command. The reply indicates whether it was accepted.
     RoleCommand(RoleCommand, Sender<Result<Accepted, RoleCommandError>>),
     /// Reports the carrier state of the service LAN NIC. There is no reply.
     Carrier(bool),
-    /// Replaces the shared keys.
     Keys(KeyRing, Sender<()>),
     /// Offers a configuration that this node has reloaded.
     Offer(Offer, Sender<()>),
@@ -61,7 +58,6 @@ pub enum MemberQuery {
 /// The channel endpoints through which other threads communicate with the [`LocalMember`]s.
 #[derive(Debug)]
 pub struct MemberChannels {
-    /// The events of all members.
     pub events: Receiver<Stamped>,
     /// The query channel of each group's member.
     pub queries: Vec<Sender<MemberQuery>>,

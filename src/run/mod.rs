@@ -119,7 +119,6 @@ struct Core {
     socket: AdminSocket,
 }
 
-/// The threads of a running node.
 struct Node {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<Worker<DpdkNic, LocalMember>>>,

@@ -35,7 +35,6 @@ pub struct NicMonitor {
     thread: JoinHandle<()>,
 }
 
-/// The most recently read status of all ports.
 #[derive(Debug, Clone, Default)]
 pub struct NicStatus(Arc<Mutex<Vec<PortStatus>>>);
 

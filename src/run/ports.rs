@@ -12,7 +12,6 @@ use tracing::info;
 
 use crate::{machine::nic::is_cloud_nic, machine::system::System};
 
-/// All ports, opened and started.
 #[derive(Debug)]
 pub struct Ports {
     pub lan: OpenPort,
@@ -117,7 +116,6 @@ fn keeps_own_address(config: &NodeConfig) -> bool {
     config.node.claim.is_some() && in_cloud
 }
 
-/// A port's settings.
 struct PortSpec<'a> {
     profile: &'a Profile,
     device: &'a str,
@@ -127,7 +125,6 @@ struct PortSpec<'a> {
     /// The port's name in log messages and pool names.
     name: &'static str,
     workers: u16,
-    /// The MTU in bytes.
     mtu: u16,
     /// Number of frames that each worker may hold in addition to those the profile accounts for.
     extra_frames: u32,

@@ -15,7 +15,6 @@ use super::fence;
 use config::{Etcd, Fence, NodeConfig, Raft, Register, Secret};
 pub use health::Health;
 
-/// The thread of a Raft or etcd register.
 #[derive(Debug)]
 pub enum RegisterThread {
     Raft(quorum::thread::RegisterThread),

@@ -43,9 +43,7 @@ pub struct ConfigStore {
     path: PathBuf,
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
-    /// The number of the active configuration.
     current: AtomicU64,
-    /// Serializes reloads.
     reload_lock: Mutex<()>,
     /// Whether a thread that frees old files is running.
     is_sweeping: AtomicBool,
@@ -94,7 +92,6 @@ impl ConfigStore {
         Arc::clone(found.expect("the active configuration is always retained"))
     }
 
-    /// Returns the active configuration.
     pub fn current(&self) -> Arc<LoadedConfig> {
         self.get(self.current.load(Ordering::Relaxed))
     }

@@ -21,7 +21,6 @@ use controlplane::{MemberStatus, NodeState, events::SpareReason};
 use sd_notify::NotifyState;
 use tracing::warn;
 
-/// Status polling interval before the node is ready.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Status polling interval once the node is ready, unless the watchdog requires a shorter one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -40,7 +39,6 @@ pub struct Notifier {
     _stop: Sender<()>,
 }
 
-/// Notifies the supervisor that the process is ready.
 pub fn ready() {
     notify(&[NotifyState::Ready]);
 }

@@ -51,5 +51,5 @@ fn doctor_changes_an_interface_only_with_fix() {
     assert!(report["done"].is_null() && gro_enabled());
     assert!(report["findings"].to_string().contains("a.toml --fix"), "{report}");
     let done = doctor(&["--fix"])["done"].to_string();
-    assert!(done.contains("switched gro of lan0 off") && !gro_enabled(), "{done}");
+    assert!(done.contains("disabled gro on lan0") && !gro_enabled(), "{done}");
 }

@@ -63,24 +63,27 @@ fn reloading_services_and_files_keeps_all_connections() {
     std::fs::write(&file, vec![b'n'; LEN]).unwrap();
     append_config(&lab, "a", SERVICE);
     let (code, text) = reload(&lab, "a");
-    assert!(code == Some(0) && text.contains("as soon as b has read the same"), "{text}");
+    assert!(
+        code == Some(0) && text.contains("waiting for b to load the same configuration"),
+        "{text}"
+    );
     // Give node b a configuration with a mistyped port, and then an invalid one.
     append_config(&lab, "b", &SERVICE.replace("8007", "8008"));
     let (code, text) = reload(&lab, "b");
-    assert!(code == Some(1) && text.contains("a has read something else"), "{text}");
+    assert!(code == Some(1) && text.contains("a has loaded a different configuration"), "{text}");
     assert!(
         text.contains("- cluster.service[late].port = 8008\n+ cluster.service[late].port = 8007")
     );
     append_config(&lab, "b", "[cluster.commit]\nrule = \"quorum\"");
     let (code, text) = reload(&lab, "b");
-    assert!(code == Some(1) && text.contains("[cluster.commit] is there twice"), "{text}");
+    assert!(code == Some(1) && text.contains("duplicate table [cluster.commit]"), "{text}");
     let path = lab.www().with_file_name("b.toml");
     let invalid = std::fs::read_to_string(&path).unwrap();
     let (valid, _) = invalid.split_once("[[cluster.service]]\nname = \"late\"").unwrap();
     std::fs::write(&path, valid.to_owned() + SERVICE).unwrap();
     let (code, text) = reload(&lab, "b");
     assert!(
-        code == Some(0) && text.ends_with("this holds from now on, for new connections\n"),
+        code == Some(0) && text.ends_with("the changes now apply to new connections\n"),
         "{text}"
     );
     let late = format!("{VIP}:8007");

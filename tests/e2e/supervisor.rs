@@ -83,7 +83,7 @@ fn node_is_ready_when_serving_and_then_pings_the_watchdog() {
     let unit = Unit::new(&lab, "a");
     let messages = unit.start(&[("LAB_LONE_START_MS", "5000")]);
     assert!(messages.contains(&"EXTEND_TIMEOUT_USEC=60000000".to_owned()), "{messages:?}");
-    assert!(messages.contains(&"STATUS=starting: listens for its peer".to_owned()), "{messages:?}");
+    assert!(messages.contains(&"STATUS=starting: waiting for its peer".to_owned()), "{messages:?}");
     assert_eq!(lab.primary(), "a");
     let messages = [unit.next(), unit.next()];
     assert_eq!(messages, ["WATCHDOG=1", "WATCHDOG=1"]);

@@ -79,13 +79,13 @@ const SYNTAX: &[Case] = &[
         "check = \"expect\"\ncheck_send = \"info\\ x\\r\\n\"\ncheck_expect = \"x\"",
         Rejected(&["backslash"]),
     ),
-    (BASE, "", Rejected(&[":1: `cluster` is missing", "install.md"])),
+    (BASE, "", Rejected(&[":1: `cluster` is missing", "getting-started.md"])),
     (
         BASE,
         "frontend db\n  bind 10.77.0.100:5432\n  default_backend pg\n",
         Rejected(&[":2: ", "write port in [[cluster.service]]", ":3: ", "write pool"]),
     ),
-    (BASE, "global\n  maxconn 100\n", Rejected(&["relays.md"])),
+    (BASE, "global\n  maxconn 100\n", Rejected(&["haproxy.md"])),
     ("#service", "allow = [\"10.0.0.0/8\",\t\"192.168.0.0/16\",]", Accepted),
     ("#node", "\n\n", Accepted),
 ];

@@ -65,7 +65,6 @@ pub(super) fn clean_with(text: &str, mut on_ignored: impl FnMut(usize, Ignored<'
     Cleaned { text: clean, items }
 }
 
-/// The line that is being cleaned.
 struct Line {
     number: usize,
     start: usize,
@@ -107,7 +106,6 @@ fn is_blank_or_markup(line: &str) -> bool {
     line.is_empty() || line.starts_with('#') || is_fence(line)
 }
 
-/// Returns whether the line is a Markdown code fence.
 fn is_fence(line: &str) -> bool {
     ["```", "~~~"].iter().any(|fence| line.trim_start().starts_with(fence))
 }

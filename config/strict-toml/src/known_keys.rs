@@ -10,7 +10,6 @@ use super::one_or_more;
 /// Maximum nesting depth to probe, so that recursive types terminate.
 const MAX_DEPTH: usize = 6;
 
-/// The type of a key's value.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Kind {
     Table(&'static [&'static str]),
@@ -30,7 +29,6 @@ pub(super) struct Shape {
 }
 
 pub(super) struct Key {
-    /// The dotted path, such as `cluster.pool.name`.
     pub path: String,
     pub shape: Shape,
     /// The header of the enclosing table, such as `[[cluster.pool]]`. `None` at the top level.

@@ -1,6 +1,5 @@
 //! Maps byte offsets to lines without rescanning the text.
 
-/// A text and the offsets at which its lines start.
 pub(super) struct LineIndex<'t> {
     text: &'t str,
     starts: Vec<usize>,

@@ -59,7 +59,6 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// Records an error for this value.
     fn reject(&self, message: &str) {
         self.problems.value(&self.path, self.value.span().start, message);
     }
@@ -127,7 +126,6 @@ impl<'a, 't> Node<'a, 't> {
         }
     }
 
-    /// Returns the error for a value that should be a table.
     fn expected_table(&self) -> Error {
         let message = match self.value.get_ref() {
             DeValue::Array(list) if list.iter().all(|value| value.get_ref().is_table()) => {

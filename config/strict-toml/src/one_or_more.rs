@@ -8,7 +8,6 @@ use serde::de::{Deserialize, Deserializer, SeqAccess, Visitor};
 /// A newtype name that makes the deserializer wrap a single value in a list.
 pub(super) const NAME: &str = "one or more";
 
-/// One value, or a list of values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OneOrMore<T>(pub Vec<T>);
 

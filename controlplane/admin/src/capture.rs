@@ -8,9 +8,7 @@ use hyper::body::{Body, Bytes, Frame};
 use serde::Deserialize;
 use tokio::sync::mpsc::Receiver;
 
-/// Maximum duration of a capture, in seconds.
 pub const MAX_SECONDS: u64 = 24 * 3600;
-/// Lower bound on the file size limit, in bytes.
 pub const MIN_BYTES: u64 = 4096;
 pub const MAX_BYTES: u64 = 1 << 40;
 /// Minimum snapshot length in bytes: the Ethernet, IPv6 and TCP headers. The maximum fits the largest IP packet.
@@ -23,11 +21,8 @@ pub const MAX_SNAPLEN: u32 = 65_535;
 pub struct CaptureRequest {
     /// A [`Filter`](super::Filter) expression, which must not use `state`.
     pub filter: String,
-    /// Maximum duration of the capture, in seconds.
     pub seconds: u64,
-    /// Maximum size of the file, in bytes.
     pub max_bytes: u64,
-    /// Maximum number of packets to capture.
     pub max_packets: Option<u64>,
     /// Maximum number of bytes to capture from each packet.
     pub snaplen: u32,
@@ -41,7 +36,6 @@ impl Default for CaptureRequest {
 }
 
 impl CaptureRequest {
-    /// Returns the request with all values clamped to their valid ranges.
     #[must_use]
     pub fn clamped(self) -> Self {
         Self {

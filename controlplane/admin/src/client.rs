@@ -23,7 +23,6 @@ use super::types::{
     ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
 };
 
-/// Timeout for a response from the node.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a reload, during which the node reads all of its files.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -31,7 +30,6 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const CAPTURE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RESPONSE_BYTES: usize = 1 << 30;
 
-/// An error from an admin API request.
 #[derive(Debug, Error)]
 pub enum AdminError {
     #[error(

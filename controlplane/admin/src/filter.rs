@@ -33,7 +33,6 @@ const MAX_DEPTH: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Filter(Option<Expression>);
 
-/// A syntax error in a filter expression.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("column {column}: {message}")]
 pub struct FilterError {
@@ -42,7 +41,6 @@ pub struct FilterError {
     pub message: String,
 }
 
-/// The syntax tree of a filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expression {
     Any(Vec<Expression>),
@@ -61,14 +59,12 @@ pub enum Side {
     Remote,
 }
 
-/// An IP prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
     pub address: IpAddr,
     pub prefix: u8,
 }
 
-/// A comparison operator for ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compare {
     Equal,
@@ -95,9 +91,7 @@ impl Filter {
         let expression = parser.any(0)?;
         match parser.peek() {
             None => Ok(Filter(Some(expression))),
-            Some("unmatched closing parenthesis") => {
-                Err(parser.error("there is no open parenthesis to close"))
-            }
+            Some(")") => Err(parser.error("unmatched closing parenthesis")),
             Some(token) => Err(parser.error(&format!("unexpected {token:?}"))),
         }
     }
@@ -199,7 +193,6 @@ impl Compare {
     }
 }
 
-/// A token of the expression and its column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Token {
     text: String,
@@ -254,7 +247,6 @@ impl Class {
 struct Parser {
     tokens: Vec<Token>,
     next: usize,
-    /// The column after the last character.
     end_column: usize,
 }
 
@@ -282,7 +274,6 @@ impl Parser {
         FilterError { column, message: message.to_owned() }
     }
 
-    /// Returns an error located at the most recently consumed token.
     fn error_at_previous(&mut self, message: &str) -> FilterError {
         self.next = self.next.saturating_sub(1);
         self.error(message)

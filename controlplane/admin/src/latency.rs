@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 /// Distributions by name. Each name ends with the unit of its values. Any release may add new ones.
 pub type Distributions = BTreeMap<String, Distribution>;
 
-/// The latencies recorded by a node's poll loops.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LatencyReport {
     /// Current time on the node's monotonic clock.
@@ -19,7 +18,6 @@ pub struct LatencyReport {
     pub workers: Vec<WorkerLatency>,
 }
 
-/// The latencies recorded by one poll loop.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLatency {
     pub index: u16,

@@ -13,7 +13,6 @@ use thiserror::Error;
 
 const BACKLOG: i32 = 64;
 
-/// An error from binding the admin socket.
 #[derive(Debug, Error)]
 pub enum BindError {
     #[error(

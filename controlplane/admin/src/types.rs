@@ -14,7 +14,6 @@ pub type Counters = BTreeMap<String, u64>;
 /// The complete status of a node at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The Holdfast release version.
     pub version: String,
     /// The protocol and format versions that this node supports.
     #[serde(default)]
@@ -58,7 +57,6 @@ impl Status {
     }
 }
 
-/// A node's status in one of several groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupStatus {
     pub group: u8,
@@ -87,7 +85,6 @@ pub struct UnreachedGroup {
     pub primary: Option<String>,
 }
 
-/// The status of a virtual IP address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipStatus {
     pub address: String,
@@ -103,7 +100,6 @@ pub struct VipStatus {
 pub struct ConnectionCounts {
     /// Connections that have an entry in the connection table.
     pub open: u64,
-    /// Open connections that have not completed the handshake.
     pub half_open: u64,
     pub limit: u64,
 }
@@ -132,7 +128,6 @@ pub struct ServiceStatus {
     pub connections: u64,
     /// Open connections that have not completed the handshake.
     pub half_open: u64,
-    /// Buffer memory used by the service's connections.
     pub buffer_bytes: u64,
     /// Whether at least one shard is currently sending SYN cookies.
     pub syn_cookies: bool,
@@ -140,7 +135,6 @@ pub struct ServiceStatus {
     pub counters: Counters,
 }
 
-/// The status of a backend pool.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolStatus {
     pub name: String,
@@ -235,7 +229,6 @@ pub enum RegisterStatus {
     Etcd(EtcdStatus),
 }
 
-/// The status of a register stored in etcd.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdStatus {
     pub key: String,
@@ -259,7 +252,6 @@ pub struct EtcdStatus {
 pub struct VotingStatus {
     /// `leader`, `follower` or `candidate`.
     pub role: String,
-    /// The current Raft leader, if known.
     pub leader: Option<String>,
     pub term: u64,
     pub others: Vec<VoterStatus>,
@@ -278,9 +270,7 @@ pub struct VoterStatus {
 pub struct PortStatus {
     /// `lan`, `link` or `link2`.
     pub name: String,
-    /// The device name from the configuration.
     pub device: String,
-    /// Whether the link is up.
     pub carrier: bool,
     /// Link speed in Mbit/s, or `None` if unknown.
     pub speed_mbit: Option<u32>,
@@ -406,7 +396,6 @@ pub struct BackendLeg {
     pub stats: ConnStats,
 }
 
-/// Queues, timers and counters of one TCP connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnStats {
     /// Bytes received in order that the service has not consumed yet.
@@ -458,7 +447,6 @@ pub struct ConnPage {
     pub total: u64,
 }
 
-/// A logged event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventRecord {
     /// Sequence number, which increases by one with each event of an incarnation.
@@ -473,7 +461,6 @@ pub struct EventRecord {
     pub text: String,
 }
 
-/// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadReport {
     /// Whether the loaded configuration is in effect.
@@ -503,7 +490,6 @@ pub struct KeyNames {
     pub keys: Vec<String>,
 }
 
-/// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiError {
     pub error: String,

@@ -26,7 +26,6 @@ use crate::tls::{Tls, TlsError};
 /// Maximum size of a response body. A view takes only a few hundred bytes.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 
-/// Credentials for etcd.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     pub user: String,
@@ -39,7 +38,6 @@ impl fmt::Debug for Login {
     }
 }
 
-/// Settings shared by all of a node's connections to etcd.
 #[derive(Debug)]
 pub(crate) struct ConnectionConfig {
     /// The members of the etcd cluster. Must not be empty.

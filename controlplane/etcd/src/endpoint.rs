@@ -6,7 +6,6 @@ use std::str::FromStr;
 use hyper::Uri;
 use thiserror::Error;
 
-/// Host and port of one member of an etcd cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     secure: bool,
@@ -14,7 +13,6 @@ pub struct Endpoint {
     port: u16,
 }
 
-/// The error returned when an endpoint cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(
     "invalid endpoint: expected https:// or http://, a host and a port, e.g. \"https://10.0.0.5:2379\""
@@ -22,7 +20,6 @@ pub struct Endpoint {
 pub struct EndpointError;
 
 impl Endpoint {
-    /// Returns whether the endpoint uses TLS.
     #[must_use]
     pub fn is_secure(&self) -> bool {
         self.secure

@@ -47,12 +47,10 @@ pub fn request(key: &str, operation: &Operation) -> (&'static str, String) {
     ("/v3/kv/txn", body.to_string())
 }
 
-/// Returns the path and body of a request to watch `key`.
 pub fn watch(key: &str) -> (&'static str, String) {
     ("/v3/watch", json!({ "create_request": { "key": STANDARD.encode(key) } }).to_string())
 }
 
-/// Returns the path and body of an authentication request.
 pub fn login(user: &str, password: &str) -> (&'static str, String) {
     ("/v3/auth/authenticate", json!({ "name": user, "password": password }).to_string())
 }
@@ -100,7 +98,6 @@ fn parse_range(range: Range) -> Result<Reply, ResponseError> {
     Ok(Reply::Value(value))
 }
 
-/// Extracts the token from the response to a [`login`] request.
 pub fn token(body: &[u8]) -> Result<String, ResponseError> {
     #[derive(Deserialize)]
     struct Token {

@@ -25,10 +25,8 @@ pub enum Operation {
     Swap { expected: Vec<u8>, next: View },
 }
 
-/// The result of an [`Operation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The write succeeded.
     Written,
     /// The current value of the key. In response to a write, this means that the write failed.
     Value(Option<Vec<u8>>),
@@ -42,19 +40,19 @@ pub enum KeyError {
     )]
     Missing,
     #[error(
-        "the key was deleted; restore the view of epoch {0} as described in docs/clusters.md#a-register-in-etcd"
+        "the key was deleted; restore the view of epoch {0} as described in docs/high-availability.md#etcd"
     )]
     Deleted(Epoch),
     #[error("{0}; the value was not written by Holdfast, so restore the cluster's view")]
     Foreign(#[from] ViewError),
     #[error(
         "the key holds the view of epoch {found}, but epoch {known} was already decided: etcd was restored from an \
-         old backup, or the key was modified manually; see docs/clusters.md#a-register-in-etcd"
+         old backup, or the key was modified manually; see docs/high-availability.md#etcd"
     )]
     RolledBack { found: Epoch, known: Epoch },
     #[error(
         "the key differs from the decided view of epoch {0}: it was modified manually; see \
-         docs/clusters.md#a-register-in-etcd"
+         docs/high-availability.md#etcd"
     )]
     Rewritten(Epoch),
 }
@@ -115,7 +113,6 @@ impl Proposer {
         self.settle();
     }
 
-    /// Schedules a read because the key may have changed.
     pub fn schedule_read(&mut self) {
         self.needs_read = true;
     }
@@ -130,7 +127,6 @@ impl Proposer {
         self.needs_read.then_some(Operation::Read)
     }
 
-    /// Handles the reply to `operation`.
     pub fn handle_reply(&mut self, operation: &Operation, response: Reply) {
         self.needs_read = false;
         match (operation, response) {

@@ -28,7 +28,6 @@ const UNREACHABLE: &str = "silent";
 /// Timeout for creating the key of a new cluster.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The settings of the etcd client.
 #[derive(Debug, Clone)]
 pub struct Setup {
     /// The members of the etcd cluster. Must not be empty.
@@ -42,7 +41,6 @@ pub struct Setup {
     pub timeout: Duration,
 }
 
-/// An error from setting up the register.
 #[derive(Debug, Error)]
 pub enum RegisterError {
     #[error(transparent)]
@@ -56,7 +54,6 @@ pub enum RegisterError {
     Exists { key: String },
 }
 
-/// The register's status, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub key: String,
@@ -66,7 +63,6 @@ pub struct Status {
     pub problem: Option<String>,
     /// Time of the last response from etcd.
     pub last_response: Option<Instant>,
-    /// Whether the watch is active.
     pub watching: bool,
     /// The latest known view, which the key holds or should hold.
     pub view: View,
@@ -75,7 +71,6 @@ pub struct Status {
     pub failures: u64,
 }
 
-/// The result of probing one endpoint for the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProbeResult {
     pub endpoint: Endpoint,
@@ -163,7 +158,6 @@ fn is_new(value: Option<&[u8]>) -> bool {
 }
 
 impl Setup {
-    /// Returns these settings with the key of the given group.
     #[must_use]
     pub fn for_group(&self, group: u8) -> Setup {
         match group {

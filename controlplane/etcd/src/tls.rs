@@ -23,7 +23,6 @@ pub struct Tls {
     pub identity: Option<Identity>,
 }
 
-/// A client certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The certificate chain.
@@ -31,7 +30,6 @@ pub struct Identity {
     pub key: PathBuf,
 }
 
-/// An error from loading the TLS files.
 #[derive(Debug, Error)]
 pub enum TlsError {
     #[error("{}: {error}", .path.display())]

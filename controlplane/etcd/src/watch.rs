@@ -13,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use crate::client::{Client, ClientError};
 use crate::gateway;
 
-/// Delay before a lost watch is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 /// A watch is restarted after being idle for this long, because its connection may be dead.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

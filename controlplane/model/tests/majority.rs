@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use controlplane_model::{Majority, MajorityMutant as Plant};
+use controlplane_model::{Majority, MajorityMutant as Mutant};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const THREE: Majority =
@@ -16,15 +16,15 @@ const BOUNDS: [Majority; 5] =
     [THREE, Majority { crashes: 1, inputs: 1, ..THREE }, JOINING, ALONE, GROWING];
 
 /// Each mutant, with bounds that expose it.
-const MUTANTS: [(Plant, Majority); 8] = [
-    (Plant::AsksNobody, THREE),
-    (Plant::ConfirmsSealed, THREE),
-    (Plant::LeavesOutTooEarly, THREE),
-    (Plant::PartsByTheOldRule, THREE),
-    (Plant::PartsByTheNewRule, THREE),
-    (Plant::CountsInTooEarly, ALONE),
-    (Plant::AdmitsByTheOldRule, Majority { epochs: 3, ..GROWING }),
-    (Plant::AdmitsByTheNewRule, JOINING),
+const MUTANTS: [(Mutant, Majority); 8] = [
+    (Mutant::AsksNobody, THREE),
+    (Mutant::ConfirmsSealed, THREE),
+    (Mutant::LeavesOutTooEarly, THREE),
+    (Mutant::PartsByTheOldRule, THREE),
+    (Mutant::PartsByTheNewRule, THREE),
+    (Mutant::CountsInTooEarly, ALONE),
+    (Mutant::AdmitsByTheOldRule, Majority { epochs: 3, ..GROWING }),
+    (Mutant::AdmitsByTheNewRule, JOINING),
 ];
 
 /// Returns the safety properties that were violated and the reachability properties that were reached.

@@ -22,7 +22,6 @@ const TAG_BYTES: usize = 16;
 /// Number of ended incarnations to remember for each voter, since their datagrams may still be in flight.
 const MAX_STALE_INCARNATIONS: usize = 16;
 
-/// The reason why a datagram was dropped and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DatagramError {
     #[error("invalid register datagram: malformed or truncated")]

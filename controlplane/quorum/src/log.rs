@@ -28,7 +28,6 @@ pub struct Voters {
     witness: Option<NodeName>,
 }
 
-/// An error from loading a voter's saved state.
 #[derive(Debug, ThisError)]
 pub enum LogError {
     #[error("the state is truncated or inconsistent")]

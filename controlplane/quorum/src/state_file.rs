@@ -21,7 +21,6 @@ const HEADER_BYTES: usize = 8 + 8 + 4;
 const HASH_BYTES: usize = 32;
 const MAX_STATE_BYTES: usize = SLOT_BYTES - HEADER_BYTES - HASH_BYTES;
 
-/// An error from creating or opening the state file.
 #[derive(Debug, Error)]
 pub enum StateError {
     #[error(

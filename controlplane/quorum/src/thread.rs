@@ -27,7 +27,6 @@ const HELLO_TICKS: u64 = 25;
 const UNREACHABLE_TICKS: u64 = 100;
 const MAX_DATAGRAM_BYTES: usize = 16 * 1024;
 
-/// The settings of a voter.
 #[derive(Debug, Clone)]
 pub struct Setup {
     pub cluster: String,
@@ -46,7 +45,6 @@ pub struct Setup {
     pub incarnation: u64,
 }
 
-/// An error that prevents a voter from running.
 #[derive(Debug, Error)]
 pub enum RegisterError {
     #[error(transparent)]
@@ -59,7 +57,6 @@ pub enum RegisterError {
     Thread(#[from] ThreadError),
 }
 
-/// The register's status, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub raft_status: RaftStatus,

@@ -24,7 +24,6 @@ use thiserror::Error;
 
 use crate::log::{Log, LogError, Voters, entry_data};
 
-/// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 10;
 /// The base election timeout. Each voter adds a different offset, so that split votes do not repeat.
 const ELECTION_TICKS: usize = 50;
@@ -53,7 +52,6 @@ pub trait Disk {
     fn save(&mut self, data: &[u8]) -> std::io::Result<()>;
 }
 
-/// An error that prevents a voter from starting or continuing.
 #[derive(Debug, Error)]
 pub enum VoterError {
     #[error("cannot load the register state: {0}")]
@@ -64,7 +62,6 @@ pub enum VoterError {
     Raft(#[from] raft::Error),
 }
 
-/// A voter's role in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Follower,
@@ -72,13 +69,11 @@ pub enum Role {
     Leader,
 }
 
-/// The Raft status of one voter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     pub role: Role,
     pub leader: Option<NodeName>,
     pub term: u64,
-    /// The commit index.
     pub commit: u64,
 }
 
@@ -150,7 +145,6 @@ impl Voter {
         })
     }
 
-    /// Returns the voter's state in its saved form.
     #[must_use]
     pub fn encode_state(&self) -> Vec<u8> {
         self.raft.store().encode()

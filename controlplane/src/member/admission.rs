@@ -59,7 +59,6 @@ impl Joins {
     }
 }
 
-/// Backoff state for the join attempts of one peer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Retry {
     not_before_us: u64,

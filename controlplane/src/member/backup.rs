@@ -18,7 +18,6 @@ use super::{Member, Partner, Phase, Serving};
 /// A takeover that has no packets to send is considered complete after this time.
 const QUIET_TAKEOVER_US: u64 = 1_000_000;
 
-/// This node's last takeover.
 #[derive(Debug, Default)]
 pub(super) struct Takeover {
     timeline: Option<Timeline>,

@@ -51,7 +51,6 @@ pub(super) enum Intent {
     FinishSwitchover(Partner),
     /// Remain primary after a failed switchover.
     RevertSwitchover,
-    /// Start a switchover by snapshot.
     StartSnapshotSwitchover(Partner),
     /// Remain primary after winning against another primary in the same epoch.
     WinTie,
@@ -243,7 +242,6 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Sets the primary's current activity.
     pub(super) fn set_activity(&mut self, now_us: u64, activity: Activity) {
         if let Phase::Primary(serving) = self.phase {
             self.enter(now_us, Phase::Primary(Serving { activity, ..serving }));

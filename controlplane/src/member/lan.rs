@@ -28,7 +28,8 @@ use crate::status::{LanState, SwitchoverBy};
 
 use super::{Member, Partner, Phase, Serving};
 
-/// Detection timeouts without a response until the LAN is considered lost. After one, it no longer counts as working.
+/// Number of detection timeouts without a response after which the LAN is considered lost. It stops counting as working
+/// after the first timeout.
 const LOST_TIMEOUTS: u64 = 2;
 /// Minimum debounce delay for loss of carrier; half a detection timeout is used if that is longer. A backup polls its
 /// NIC and reports the result well within this time.
@@ -39,7 +40,6 @@ const MAX_BACKOFF_US: u64 = 60_000_000;
 /// Time after a switchover during which the new primary keeps the service, even if its LAN fails.
 const HOLD_DOWN_US: u64 = 10_000_000;
 
-/// The state of this node's own connection to the service LAN.
 #[derive(Debug, Default)]
 pub(super) struct Lan {
     pub state: LanState,
@@ -101,7 +101,6 @@ impl<R: Register> Member<R> {
         self.carrier_lost_us().filter(|_| !self.lan.no_carrier).unwrap_or(u64::MAX)
     }
 
-    /// Returns the LAN state to report in this node's heartbeats.
     pub(super) fn local_lan_state(&self) -> LanState {
         if self.carrier_lost_us().is_some() { LanState::Silent } else { self.lan.state }
     }
@@ -162,7 +161,6 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Returns the LAN state reported in the peer's last heartbeat.
     pub(super) fn peer_lan_state(&self, index: PeerIndex) -> LanState {
         self.peers[index].heartbeat().map_or(LanState::Untested, |beat| beat.lan)
     }

@@ -58,7 +58,6 @@ struct Frozen {
 pub(super) struct MajorityState {
     frozen: Option<Frozen>,
     removal: Option<RemovalPlan>,
-    /// Number of removal plans made so far.
     plans: u32,
 }
 
@@ -121,7 +120,6 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::Frozen { primary: primary.id.name, suspicion });
     }
 
-    /// Returns the other backups in the in-sync set.
     fn other_backups(&self, primary: Partner) -> ArrayVec<NodeId, MAX_PEERS> {
         let view = self.register.view();
         let others = view.in_sync.iter().filter(|node| **node != self.me && **node != primary.id);

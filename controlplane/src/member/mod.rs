@@ -131,7 +131,6 @@ enum Phase {
     Spare(SpareReason),
 }
 
-/// The state of the `Primary` phase.
 #[derive(Debug, Clone, Copy, Default)]
 struct Serving {
     /// The backups in the register's in-sync set.
@@ -313,7 +312,7 @@ impl<R: Register> Member<R> {
         let current = Report { stalled_for_us: 0, unconfirmed_since_us: nothing, ..*report };
         let same = current == self.last_poll.report;
         self.last_poll.report = current;
-        let stalled = gap_us > self.config.self_quarantine_us();
+        let stalled = gap_us > self.config.stall_threshold_us();
         same && !overdue && !stalled && !self.dirty && now_us < self.last_poll.wake_us
     }
 

@@ -35,7 +35,6 @@ impl Partner {
     }
 }
 
-/// A set of partners, indexed by peer index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Partners([Option<Partner>; MAX_PEERS]);
 
@@ -99,7 +98,6 @@ impl LostBackups {
         self.iter().any(|(lost, _)| lost.index == partner.index)
     }
 
-    /// Returns the name of the first lost backup.
     pub fn first(self) -> Option<NodeName> {
         self.iter().next().map(|(partner, _)| partner.id.name)
     }

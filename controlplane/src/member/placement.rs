@@ -72,8 +72,8 @@ impl<R: Register> Member<R> {
         self.config.copies.map_or(MAX_PEERS, |copies| usize::from(copies).saturating_sub(1))
     }
 
-    /// Returns whether `copies` lets the peer join. The home node always may, as the switchover to it removes other
-    /// backups.
+    /// Returns whether the `copies` limit allows the peer to join. With failback enabled, the home node can always
+    /// join, because the switchover to it removes the other backups.
     pub(super) fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
         let is_home =
             self.config.home_after_us.is_some() && self.home() == Some(self.peers[index].name);

@@ -38,7 +38,7 @@ pub(super) struct Quarantine {
 
 impl<R: Register> Member<R> {
     pub(super) fn note_stall(&mut self, now_us: u64, gap_us: u64) {
-        if gap_us <= self.config.self_quarantine_us() {
+        if gap_us <= self.config.stall_threshold_us() {
             return;
         }
         let began_us = now_us.saturating_sub(gap_us);

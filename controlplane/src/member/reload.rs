@@ -96,7 +96,6 @@ pub struct ReloadView {
     pub differs: Vec<OfferMismatch>,
 }
 
-/// A peer's offer that differs from this node's.
 #[derive(Debug, Clone)]
 pub struct OfferMismatch {
     pub node: NodeName,
@@ -239,7 +238,6 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Returns the progress of the current reload.
     #[must_use]
     pub fn reload_view(&self) -> ReloadView {
         let mut view = ReloadView { current: self.reloads.current, ..ReloadView::default() };

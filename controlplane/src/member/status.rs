@@ -13,7 +13,6 @@ use crate::status::{Gate, MemberCounters, MemberStatus, PathStatus, PeerStatus, 
 use super::{Activity, Member, Phase, Serving};
 
 impl<R: Register> Member<R> {
-    /// Returns the status of this node and its peers.
     #[must_use]
     pub fn status(&self, now_us: u64) -> MemberStatus {
         let view = self.register.view();

@@ -48,7 +48,6 @@ const SNAPSHOT_TIMEOUT_US: u64 = 10_000_000;
 /// How long the old primary forwards segments that the network still delivers to it.
 const FORWARDING_US: u64 = 1_000_000;
 
-/// The primary's state for a switchover in progress.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ActiveSwitchover {
     pub partner: Partner,
@@ -66,7 +65,6 @@ impl ActiveSwitchover {
     }
 }
 
-/// The stage of a switchover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// Still serving, until the partner has applied the received log.

@@ -7,12 +7,10 @@ use contract::{MAX_PEERS, PeerIndex};
 
 use crate::message::Body;
 
-/// Retransmission interval for a command.
 const RETRANSMIT_US: u64 = 50_000;
 /// A command fails if no outcome arrives within this time. The receiver may still have executed it.
 const TIMEOUT_US: u64 = 1_000_000;
 
-/// Identifies a peer's command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandId {
     from: PeerIndex,
@@ -23,7 +21,6 @@ pub struct CommandId {
 
 #[derive(Debug, Default)]
 pub struct Commands {
-    /// The number of this node's last command.
     number: u64,
     pending: Option<Pending>,
     outcome: Option<bool>,
@@ -96,7 +93,6 @@ impl Commands {
         }
     }
 
-    /// Calls `send` for each message that is due.
     pub(super) fn poll(&mut self, now_us: u64, mut send: impl FnMut(PeerIndex, Body<'_>)) {
         if self.pending.take_if(|pending| now_us >= pending.until_us).is_some() {
             self.outcome = Some(false);

@@ -59,7 +59,6 @@ impl Detector {
         *self = Detector::new(self.mean_scaled >> MEAN_SHIFT, self.floor_us, self.ceiling_us);
     }
 
-    /// Returns the current timeout.
     #[must_use]
     pub fn timeout_us(&self) -> u64 {
         let mean_us = self.mean_scaled >> MEAN_SHIFT;

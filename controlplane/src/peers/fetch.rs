@@ -14,7 +14,6 @@ use crate::status::Refusal;
 
 use super::Peers;
 
-/// Retransmission interval for an unanswered request.
 const RETRANSMIT_US: u64 = 20_000;
 /// Maximum number of requests for one chunk.
 const MAX_REQUESTS: u32 = 100;
@@ -80,14 +79,12 @@ impl ManifestFetch {
         }
     }
 
-    /// Creates a fetch for the `wanted` manifests.
     pub fn new(
         wanted: impl Iterator<Item = (Difference, ManifestKind, [u8; 32])>,
     ) -> ManifestFetch {
         ManifestFetch { started: true, wanted: wanted.collect(), ..ManifestFetch::default() }
     }
 
-    /// Returns whether all manifests have been fetched.
     pub fn is_done(&self) -> bool {
         self.wanted.is_empty()
     }

@@ -166,7 +166,6 @@ impl Peers {
         }
     }
 
-    /// Sends the commands and outcomes that are due.
     pub fn send_commands(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
         let mut commands = std::mem::take(&mut self.commands);
         commands

@@ -82,7 +82,6 @@ impl Peers {
         }
     }
 
-    /// Returns this node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -120,7 +119,6 @@ impl Peers {
         self.peers.iter_mut().for_each(|peer| peer.restart_windows(now_us));
     }
 
-    /// Returns when this node's last stall ended.
     pub fn stall_end_us(&self) -> u64 {
         self.stall_end_us
     }
@@ -147,7 +145,6 @@ impl Peers {
         silences.map(|at_us| at_us + 1).fold(self.next_heartbeat_us, u64::min)
     }
 
-    /// Returns the indices of all peers.
     pub fn indices(&self) -> impl Iterator<Item = PeerIndex> + use<> {
         PeerIndex::all().take(self.peers.len())
     }

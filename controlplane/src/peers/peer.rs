@@ -43,7 +43,6 @@ struct Introduced {
 #[derive(Debug)]
 struct Verified {
     incarnation: Incarnation,
-    /// When this incarnation was verified.
     since_us: u64,
     heartbeat: Option<Heartbeat>,
     /// The sequence number of the newest heartbeat.
@@ -63,15 +62,15 @@ struct PathState {
     seen_at_report_us: Option<u64>,
 }
 
-/// Classifies the sender of an accepted datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SenderKind {
     /// The sender does not know this node's incarnation yet, so the datagram only shows that some peer is alive.
     Introduction,
-    /// The sender is the current incarnation.
     KnownIncarnation,
     /// The sender is a new incarnation. `replaces` is set if an earlier incarnation was known.
-    NewIncarnation { replaces: bool },
+    NewIncarnation {
+        replaces: bool,
+    },
 }
 
 impl Peer {
@@ -239,7 +238,6 @@ impl Peer {
         timeouts.max().unwrap_or(u64::MAX)
     }
 
-    /// Returns this node's links.
     pub fn links(&self) -> impl Iterator<Item = Link> + use<> {
         Link::ALL.into_iter().take(self.links)
     }

@@ -21,7 +21,6 @@ pub struct FencePriority {
     pub incarnation: Option<Incarnation>,
 }
 
-/// A request to power off the peer.
 #[derive(Debug)]
 pub struct FenceRequest {
     pub group: u8,
@@ -32,7 +31,6 @@ pub struct FenceRequest {
 }
 
 impl FenceRequest {
-    /// Returns whether the request was canceled.
     #[must_use]
     pub fn is_canceled(&self) -> bool {
         self.settled.load(Ordering::Acquire)

@@ -19,7 +19,6 @@ pub use pair::PairRegister;
 pub use quorum::{Change, QuorumChannels, QuorumRegister};
 pub use view::{MAX_IN_SYNC, View, ViewError};
 
-/// The outcome of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proposal {
     /// The register accepted the proposed view.
@@ -31,14 +30,12 @@ pub enum Proposal {
     Lost,
 }
 
-/// The progress of fencing an unresponsive peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceStatus {
     /// The peer is powered off, or there is no fence and the caller proceeds without that guarantee.
     Cleared,
     /// The fence command is running. Poll again later.
     Pending,
-    /// The peer could not be powered off.
     Failed,
 }
 

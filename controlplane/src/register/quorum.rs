@@ -24,7 +24,6 @@ pub struct QuorumRegister {
     view: View,
     views: watch::Receiver<View>,
     changes: mpsc::Sender<Change>,
-    /// The most recently sent proposal.
     sent: Option<View>,
 }
 

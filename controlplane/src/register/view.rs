@@ -25,7 +25,6 @@ pub struct View {
     pub in_sync: ArrayVec<NodeId, MAX_IN_SYNC>,
 }
 
-/// The error returned for an invalid stored view.
 #[derive(Debug, Error)]
 pub enum ViewError {
     #[error("invalid view in the register: {0}")]

@@ -59,7 +59,6 @@ impl Queue {
 }
 
 impl Log {
-    /// Creates a log with the given protection.
     #[must_use]
     pub fn new(protection: &Protection) -> Log {
         let config = SessionConfig::for_datagrams(0, usize::from(LINK_MTU) - HEADER_BYTES);

@@ -8,7 +8,6 @@ use dpdk_sys as sys;
 use crate::error::EalError;
 use crate::{log, system};
 
-/// The parameters for initializing EAL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EalConfig {
     /// Distinguishes DPDK processes on one machine. Two processes with the same prefix cannot run concurrently.
@@ -33,7 +32,6 @@ pub struct Eal {
 static STARTED: AtomicBool = AtomicBool::new(false);
 
 impl EalConfig {
-    /// Creates the configuration from a hardware profile, a file prefix and a list of PCI devices.
     pub fn from_profile(profile: &hw_profiles::Eal, file_prefix: &str, pci: Vec<String>) -> Self {
         Self {
             file_prefix: file_prefix.to_owned(),

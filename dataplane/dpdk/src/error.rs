@@ -1,6 +1,5 @@
 //! Error types. Each message states what went wrong and how to fix it.
 
-/// An error that prevented EAL from starting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EalError {
     #[error("cannot start EAL: it can be started only once per process")]
@@ -37,7 +36,6 @@ pub enum EalError {
     Unknown { reason: String, log: String },
 }
 
-/// An error that prevented the creation of a mempool.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MempoolError {
     #[error("invalid mempool name `{name}`: expected 1 to 25 bytes without NUL")]
@@ -49,14 +47,12 @@ pub enum MempoolError {
     Refused { name: String, mbufs: u32, mib: u64, reason: String },
 }
 
-/// An error that prevented a thread from registering with DPDK.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ThreadError {
     #[error("cannot register the thread with DPDK: {reason}; DPDK supports at most 128 threads")]
     Refused { reason: String },
 }
 
-/// An error while opening or reconfiguring a port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PortError {
     #[error(

@@ -36,7 +36,6 @@ pub(crate) fn store_startup_warnings(warnings: Vec<String>, has_nics: bool) {
     *STARTUP_WARNINGS.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = warnings;
 }
 
-/// Returns the warnings stored by [`store_startup_warnings`], joined into one string.
 pub(crate) fn startup_warnings() -> String {
     STARTUP_WARNINGS.lock().unwrap_or_else(std::sync::PoisonError::into_inner).join("; ")
 }

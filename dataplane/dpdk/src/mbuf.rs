@@ -18,7 +18,6 @@ pub struct Mbuf(NonNull<sys::rte_mbuf>);
 // multi-producer, multi-consumer rings, so any thread may use and free it.
 unsafe impl Send for Mbuf {}
 
-/// The result of the device's checksum verification for a received frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ChecksumStatus {
     /// The device did not verify the checksum, so software must.
@@ -34,9 +33,7 @@ pub enum ChecksumStatus {
 /// or UDP header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TxChecksum {
-    /// Length of the Ethernet header in bytes.
     pub l2_len: u8,
-    /// Length of the IP header in bytes.
     pub l3_len: u8,
     /// Whether the packet is IPv6, which has no header checksum. Mutually exclusive with `ipv4`.
     pub is_ipv6: bool,
@@ -84,7 +81,6 @@ impl Mbuf {
         }
     }
 
-    /// Returns the frame's bytes for modification in place.
     #[inline]
     pub fn data_mut(&mut self) -> &mut [u8] {
         let raw = self.raw_mut();
@@ -97,7 +93,6 @@ impl Mbuf {
         }
     }
 
-    /// Returns the length of the frame in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         usize::from(self.raw().data_len)
@@ -108,13 +103,11 @@ impl Mbuf {
         self.raw().data_len == 0
     }
 
-    /// Returns the number of free bytes before the frame.
     #[inline]
     pub fn headroom(&self) -> usize {
         usize::from(self.raw().data_off)
     }
 
-    /// Returns the number of free bytes after the frame.
     #[inline]
     pub fn tailroom(&self) -> usize {
         let raw = self.raw();
@@ -183,13 +176,11 @@ impl Mbuf {
         raw.data_len = len as u16;
     }
 
-    /// Returns the status of a received frame's IPv4 header checksum, as reported by the device.
     #[inline]
     pub fn rx_ipv4_checksum(&self) -> ChecksumStatus {
         status(self.raw().ol_flags, sys::RTE_MBUF_F_RX_IP_CKSUM_BAD, IP_GOOD)
     }
 
-    /// Returns the status of a received frame's TCP or UDP checksum, as reported by the device.
     #[inline]
     pub fn rx_l4_checksum(&self) -> ChecksumStatus {
         status(self.raw().ol_flags, sys::RTE_MBUF_F_RX_L4_CKSUM_BAD, L4_GOOD)
@@ -258,7 +249,6 @@ impl Mbuf {
         self.raw_mut().ol_flags &= sys::RTE_MBUF_F_EXTERNAL | sys::RTE_MBUF_F_INDIRECT;
     }
 
-    /// Returns the number of segments in the mbuf chain.
     pub(crate) fn segments(&self) -> u16 {
         self.raw().nb_segs
     }
@@ -270,7 +260,6 @@ impl Mbuf {
     }
 }
 
-/// Mask of the `l2_len` field in `tx_offload`.
 const L2_LEN: u64 = 0x7f;
 const IP_GOOD: u32 = sys::RTE_MBUF_F_RX_IP_CKSUM_GOOD;
 const L4_GOOD: u32 = sys::RTE_MBUF_F_RX_L4_CKSUM_GOOD;
@@ -330,7 +319,6 @@ impl fmt::Debug for Mbuf {
     }
 }
 
-/// Returns a burst of frames to their pools in a single call.
 #[inline]
 pub fn free_burst<const N: usize>(frames: &mut ArrayVec<Mbuf, N>) {
     let count = frames.len();

@@ -11,7 +11,6 @@ use crate::error::MempoolError;
 use crate::mbuf::Mbuf;
 use crate::system;
 
-/// The dimensions of a mempool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MempoolConfig {
     /// Number of mbufs. A value of 2^n - 1 uses memory most efficiently.
@@ -23,7 +22,6 @@ pub struct MempoolConfig {
 }
 
 impl MempoolConfig {
-    /// Returns the memory that the pool occupies, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         u64::from(self.mbufs) * (u64::from(self.data_room) + MBUF_OVERHEAD)

@@ -13,7 +13,6 @@ use dpdk_sys as sys;
 pub const KERNEL_DRIVERS: [&str; 5] =
     ["vfio-pci", "uio_pci_generic", "igb_uio", "mlx4_core", "mlx5_core"];
 
-/// Returns the calling thread's DPDK error number.
 pub(crate) fn rte_errno() -> i32 {
     // SAFETY: the call only reads a thread-local integer.
     unsafe { sys::shim_errno() }
@@ -32,7 +31,8 @@ pub(crate) fn result_text(result: i32) -> String {
     if result == -1 { "no reason given".into() } else { errno_text(result) }
 }
 
-/// Returns the number of reserved hugepages of all sizes. Used ones count, as EAL reuses those of an earlier run.
+/// Returns the number of reserved hugepages of all sizes. This includes pages in use, because EAL reuses the pages of
+/// an earlier process.
 pub(crate) fn reserved_hugepages() -> u64 {
     let Ok(sizes) = std::fs::read_dir("/sys/kernel/mm/hugepages") else { return 0 };
     sizes
@@ -117,7 +117,8 @@ pub(crate) fn remove_stale_socket(path: &Path) {
     }
 }
 
-/// Returns the kernel driver of a PCI device. The name is empty if it is unbound, and `None` if it does not exist.
+/// Returns the name of a PCI device's kernel driver, an empty string if the device is unbound, or `None` if the device
+/// does not exist.
 pub(crate) fn pci_driver(address: &str) -> Option<String> {
     let device = Path::new("/sys/bus/pci/devices").join(address);
     device.exists().then(|| {

@@ -71,19 +71,16 @@ impl SourceFile {
         SourceFile { appended: true, ..self }
     }
 
-    /// Returns whether the file is unreachable by URL.
     #[must_use]
     pub fn is_hidden(&self) -> bool {
         self.hidden
     }
 
-    /// Returns the size in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// Returns the name of the file's content root.
     #[must_use]
     pub fn root(&self) -> &str {
         &self.root
@@ -100,46 +97,30 @@ impl SourceFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u32);
 
-/// An error from building a [`Content`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
     /// Two files have the same URL.
     #[error("duplicate path {path} in content root \"{root}\": remove one of the files")]
-    Duplicate {
-        /// Content root.
-        root: String,
-        /// URL path.
-        path: String,
-    },
+    Duplicate { root: String, path: String },
     /// A path is not valid in a URL, or would break the line-based manifest format.
     #[error(
         "invalid path {path:?} in content root \"{root}\": expected a leading '/' and no control characters; rename \
          the file"
     )]
-    BadPath {
-        /// Content root.
-        root: String,
-        /// URL path.
-        path: String,
-    },
+    BadPath { root: String, path: String },
     /// There are more files than a [`FileId`] can identify.
     #[error("cannot serve {count} files: the limit is 2^32 - 1; try a smaller directory")]
-    TooMany {
-        /// Number of files.
-        count: usize,
-    },
+    TooMany { count: usize },
 }
 
 /// The preformatted HTTP metadata of a file.
 #[derive(Debug, Clone)]
 pub struct FileInfo {
-    /// Size in bytes.
     pub size: u64,
     /// The strong entity tag, including quotes (RFC 9110 8.8.3). It contains the first half of the file's hash.
     pub etag: ArrayString<{ 2 * TAG_BYTES + 2 }>,
     /// The modification time as an IMF-fixdate (RFC 9110 5.6.7).
     pub last_modified: ArrayString<29>,
-    /// The modification time in Unix seconds.
     pub modified_unix_s: u64,
 }
 
@@ -212,7 +193,6 @@ impl Content {
         Ok(content)
     }
 
-    /// Returns the number of files.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -299,7 +279,6 @@ impl Content {
         Content { prepared: Vec::new(), ..self }
     }
 
-    /// Returns the total size of all files in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.entries.iter().map(|entry| entry.source.size()).sum()

@@ -25,7 +25,6 @@ impl Network {
         Some(Network { first: addr, bits })
     }
 
-    /// Returns whether the network contains `addr`.
     #[must_use]
     pub fn contains(&self, addr: Addr) -> bool {
         let number = |addr: Addr| u128::from_be_bytes(addr.octets());

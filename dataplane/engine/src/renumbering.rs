@@ -15,7 +15,6 @@ pub(crate) fn match_services(from: &Config, to: &Config) -> Vec<Option<u16>> {
 /// Maps the pool and backend indices of one configuration to those of another.
 pub(crate) struct PoolMap(Vec<Option<PoolMatch>>);
 
-/// The counterpart of a pool in the other configuration.
 pub(crate) struct PoolMatch {
     /// The index of the first pool with the same name.
     pub index: usize,

@@ -17,37 +17,31 @@ impl SeqNumber {
         self.0.wrapping_sub(other.0) as i32
     }
 
-    /// Returns whether `self` comes before `other`.
     #[inline]
     pub const fn lt(self, other: SeqNumber) -> bool {
         self.distance(other) < 0
     }
 
-    /// Returns whether `self` equals or comes before `other`.
     #[inline]
     pub const fn le(self, other: SeqNumber) -> bool {
         self.distance(other) <= 0
     }
 
-    /// Returns whether `self` comes after `other`.
     #[inline]
     pub const fn gt(self, other: SeqNumber) -> bool {
         self.distance(other) > 0
     }
 
-    /// Returns whether `self` equals or comes after `other`.
     #[inline]
     pub const fn ge(self, other: SeqNumber) -> bool {
         self.distance(other) >= 0
     }
 
-    /// Returns the later of the two sequence numbers.
     #[inline]
     pub const fn max(self, other: SeqNumber) -> SeqNumber {
         if self.ge(other) { self } else { other }
     }
 
-    /// Returns the earlier of the two sequence numbers.
     #[inline]
     pub const fn min(self, other: SeqNumber) -> SeqNumber {
         if self.le(other) { self } else { other }

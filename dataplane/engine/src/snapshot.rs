@@ -12,75 +12,46 @@ const MAX_TOTAL: u64 = 1 << 63;
 
 /// State that can be serialized and restored without loss.
 pub trait Snapshot: Sized {
-    /// Appends the serialized state to `out`.
     fn save(&self, out: &mut Writer<'_>);
 
-    /// Restores the state written by [`Snapshot::save`].
     fn restore(input: &mut Reader<'_>) -> Result<Self, SnapshotError>;
 }
 
-/// An error decoding a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum SnapshotError {
-    /// The input ended prematurely.
     #[error("snapshot truncated at byte {at}: expected {wanted} more bytes for {what}")]
-    Truncated {
-        /// The reader's byte offset.
-        at: usize,
-        /// The number of missing bytes.
-        wanted: usize,
-        /// The name of the field being read.
-        what: &'static str,
-    },
-    /// A field has an invalid value.
+    Truncated { at: usize, wanted: usize, what: &'static str },
     #[error("invalid {what} in snapshot before byte {at}: {value}")]
     Invalid {
         /// The reader's byte offset, just past the value.
         at: usize,
-        /// The name of the field.
         what: &'static str,
-        /// The invalid value.
         value: u64,
     },
     /// The snapshot uses an unsupported format version.
     #[error(
         "unsupported snapshot version {found}: expected {expected}; run the same release on both nodes"
     )]
-    Version {
-        /// The format version of the snapshot.
-        found: u16,
-        /// The format version that this build supports.
-        expected: u16,
-    },
-    /// The input continues past the end of the snapshot.
+    Version { found: u16, expected: u16 },
     #[error("snapshot has {extra} trailing bytes")]
-    Trailing {
-        /// The number of trailing bytes.
-        extra: usize,
-    },
+    Trailing { extra: usize },
     /// The snapshot exceeds a configured capacity.
     #[error(
         "snapshot needs more {what} than this node is configured for; compare the configurations of both nodes"
     )]
-    Capacity {
-        /// The name of the exhausted resource.
-        what: &'static str,
-    },
+    Capacity { what: &'static str },
 }
 
-/// Appends values to a byte vector.
 #[derive(Debug)]
 pub struct Writer<'a> {
     out: &'a mut Vec<u8>,
 }
 
 impl<'a> Writer<'a> {
-    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>) -> Writer<'a> {
         Writer { out }
     }
 
-    /// Appends one byte.
     pub fn u8(&mut self, value: u8) {
         self.out.push(value);
     }
@@ -149,7 +120,6 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Creates a reader positioned at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, at: 0 }
     }
@@ -159,7 +129,6 @@ impl<'a> Reader<'a> {
         Reader { bytes, at: at.min(bytes.len()) }
     }
 
-    /// Returns the number of bytes read so far.
     pub fn position(&self) -> usize {
         self.at
     }
@@ -174,14 +143,12 @@ impl<'a> Reader<'a> {
         Ok(field)
     }
 
-    /// Reads exactly `N` bytes.
     pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], SnapshotError> {
         let mut array = [0; N];
         array.copy_from_slice(self.raw(N, what)?);
         Ok(array)
     }
 
-    /// Reads one byte.
     pub fn u8(&mut self, what: &'static str) -> Result<u8, SnapshotError> {
         Ok(self.array::<1>(what)?[0])
     }
@@ -218,7 +185,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a value written by [`Writer::option_u64`].
     pub fn option_u64(&mut self, what: &'static str) -> Result<Option<u64>, SnapshotError> {
         Ok(if self.bool(what)? { Some(self.u64(what)?) } else { None })
     }
@@ -243,7 +209,6 @@ impl<'a> Reader<'a> {
         SnapshotError::Invalid { at: self.at, what, value }
     }
 
-    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.bytes.len() - self.at
     }

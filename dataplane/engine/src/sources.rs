@@ -18,24 +18,20 @@ struct Bucket {
 const FREE: Bucket = Bucket { source: 0, connections: 0 };
 
 impl SourceCounts {
-    /// Creates an empty table for at most `connections` connections.
     pub fn with_capacity(connections: usize) -> SourceCounts {
         SourceCounts { buckets: vec![FREE; connections + connections.div_ceil(2)] }
     }
 
-    /// Returns the number of connections from `source`.
     pub fn count(&self, source: u64) -> u32 {
         self.buckets[self.bucket(source)].connections
     }
 
-    /// Increments the count for `source`.
     pub fn add(&mut self, source: u64) {
         let at = self.bucket(source);
         let connections = self.buckets[at].connections + 1;
         self.buckets[at] = Bucket { source, connections };
     }
 
-    /// Decrements the count for `source`.
     pub fn remove(&mut self, source: u64) {
         let at = self.bucket(source);
         match self.buckets[at].connections {
@@ -45,7 +41,6 @@ impl SourceCounts {
         }
     }
 
-    /// Returns the memory used by the table, in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of_val(&self.buckets[..])
     }

@@ -20,7 +20,6 @@ impl Default for Instant {
 }
 
 impl Instant {
-    /// The origin of shard time.
     pub const ZERO: Instant = Instant::from_micros(0);
 
     /// Returns the instant `micros` microseconds after the origin. `u64::MAX` is clamped to `u64::MAX - 1`.
@@ -29,7 +28,6 @@ impl Instant {
         Instant(NonZeroU64::MIN.saturating_add(micros))
     }
 
-    /// Returns the number of microseconds since the origin.
     #[inline]
     pub const fn as_micros(self) -> u64 {
         self.0.get() - 1

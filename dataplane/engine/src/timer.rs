@@ -66,17 +66,14 @@ impl TimerWheel {
         self.now <= now.as_micros() / TICK_US
     }
 
-    /// Returns the number of scheduled timers.
     pub fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// Returns whether no timers are scheduled.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Returns the memory used by the wheel, in bytes.
     pub fn memory_bytes(&self) -> usize {
         size_of::<TimerWheel>() + self.entries.capacity() * size_of::<Entry>()
     }

@@ -37,13 +37,11 @@ use crate::worker::Worker;
 /// Transmit queue capacity in frames, on top of the frames that the gate may release at once.
 const QUEUE_FRAMES: usize = 1024;
 
-/// Display names of the replication links, by link index.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "second link"];
 
 /// One worker's share of each port.
 #[derive(Debug)]
 pub struct Shares<N> {
-    /// The share of the service LAN port.
     pub lan: N,
     /// The shares of the replication link ports, in the order of [`WorkerConfig::links`].
     pub links: ArrayVec<N, MAX_LINKS>,
@@ -56,13 +54,11 @@ pub struct Workers<N: Nic, S: ControlPlane> {
     pub workers: Vec<Worker<N, S>>,
     /// One query channel per group and worker, ordered by group and then by worker.
     pub queries: Vec<Sender<Query>>,
-    /// Events emitted by the workers.
     pub events: Receiver<Stamped>,
     /// Records of closed connections, for services that have connection logging enabled.
     pub ends: Receiver<EndRecord>,
 }
 
-/// An error returned by [`build`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
     /// The number of workers is out of range.
@@ -81,10 +77,7 @@ pub enum BuildError {
     },
     /// The main worker has no queue on one of the ports.
     #[error("worker 0 has no queue on the {port}: assign the first queue pair to the first worker")]
-    NoQueue {
-        /// The name of the port.
-        port: &'static str,
-    },
+    NoQueue { port: &'static str },
     /// The number of VIPs is out of range.
     #[error("invalid number of service addresses {vips}: expected 1 to {MAX_VIPS}")]
     Vips {
@@ -98,7 +91,6 @@ pub enum BuildError {
     Version {
         /// The VIP or the peer's address.
         address: Addr,
-        /// The name of the port.
         port: &'static str,
     },
 }

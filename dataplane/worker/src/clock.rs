@@ -8,7 +8,6 @@ pub trait Clock {
     /// Returns the current time in nanoseconds. The value never decreases.
     fn now_ns(&mut self) -> u64;
 
-    /// Returns the current time in microseconds.
     fn now_us(&mut self) -> u64 {
         self.now_ns() / NS_PER_US
     }
@@ -23,7 +22,6 @@ pub struct MonotonicClock {
 }
 
 impl MonotonicClock {
-    /// Creates a clock that measures time from `origin`.
     #[must_use]
     pub fn since(origin: Instant) -> MonotonicClock {
         MonotonicClock { origin }

@@ -29,9 +29,7 @@ pub struct NetworkConfig {
 /// An address of this node, with its prefix length and gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AddressConfig {
-    /// The node's own address.
     pub address: Addr,
-    /// The prefix length in bits: up to 32 for IPv4, or 128 for IPv6.
     pub prefix_len: u8,
     /// The default gateway. Without a gateway, all destinations are treated as on-link.
     pub gateway: Option<Addr>,
@@ -51,7 +49,6 @@ impl NetworkConfig {
         NetworkConfig { addresses: ArrayVec::from_iter([address]), peers }
     }
 
-    /// Returns whether `address` belongs to a peer.
     #[must_use]
     pub fn is_peer(&self, address: Addr) -> bool {
         self.peers.contains(&address)
@@ -63,13 +60,11 @@ impl NetworkConfig {
         self.addresses.iter().find(|own| own.address.is_same_version(&address))
     }
 
-    /// Returns whether `address` is reachable without a gateway.
     #[must_use]
     pub fn on_link(&self, address: Addr) -> bool {
         self.own_address_for(address).is_some_and(|own| own.on_link(address))
     }
 
-    /// Returns the next hop for packets to `destination`.
     #[must_use]
     pub fn next_hop(&self, destination: Addr) -> Addr {
         match self.own_address_for(destination) {
@@ -96,13 +91,11 @@ impl AddressConfig {
     }
 }
 
-/// Length of the prefix of an IPv4-mapped IPv6 address, in bits.
 const MAPPED_PREFIX_LEN: u32 = 96;
 
 /// The configuration common to all workers of a node.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// The incarnation of this process.
     pub incarnation: Incarnation,
     /// How client frames reach the primary.
     pub ingress: Ingress,
@@ -118,7 +111,6 @@ pub struct WorkerConfig {
     pub protection: Protection,
     /// The failure detection timeout. A longer gap between iterations of the poll loop counts as a stall.
     pub detection_timeout_us: u64,
-    /// The behavior of the poll loop when idle.
     pub idle: Idle,
     /// Maximum number of received log bytes waiting to be applied, per session channel.
     pub pending_log_bytes: usize,
@@ -138,11 +130,9 @@ pub struct WorkerConfig {
 /// The settings of a group, which is a subset of the connections with its own primary and log.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// The configuration of the group's shards.
     pub shard: Arc<ShardConfig>,
     /// Additional settings of the group's pools.
     pub pool_options: Arc<[engine::config::PoolOptions]>,
-    /// The files that the services serve.
     pub content: Arc<Content>,
     /// The health checks of the pools and their results, shared by all workers.
     pub checks: Arc<Findings>,
@@ -176,7 +166,6 @@ pub enum Ingress {
     Flood(FloodLimits),
 }
 
-/// Limits of the flood buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FloodLimits {
     /// How long each frame is buffered, in microseconds. Must exceed the duration of a takeover.
@@ -186,7 +175,6 @@ pub struct FloodLimits {
 }
 
 impl Ingress {
-    /// Returns the limits of the flood buffer, or `None` if frames are not flooded.
     #[must_use]
     pub fn flood_limits(self) -> Option<FloodLimits> {
         match self {
@@ -197,7 +185,6 @@ impl Ingress {
 }
 
 impl WorkerConfig {
-    /// Returns the UDP port for a group's control messages.
     pub(crate) fn control_port_of(&self, group: u8) -> u16 {
         self.control_port.wrapping_add(u16::from(group) * PORTS_PER_GROUP)
     }
@@ -211,7 +198,6 @@ impl WorkerConfig {
 }
 
 impl GroupConfig {
-    /// Returns whether any service uses the majority commit rule.
     pub(crate) fn waits_for_majority(&self) -> bool {
         let majority = engine::config::CommitRule::Majority;
         self.shard.services.iter().any(|service| service.commit == majority)

@@ -41,7 +41,7 @@ pub enum Event {
         /// The epoch of the claim.
         epoch: Epoch,
     },
-    /// The first service packet after the VIP claim was sent.
+    /// This node sent its first packet to a client since it claimed the VIP.
     FirstPacket {
         /// Time since the claim.
         after_us: u64,

@@ -16,7 +16,6 @@ pub(crate) struct Idler {
     empty_polls: u32,
 }
 
-/// The action to take before the next iteration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdleAction {
     Spin,
@@ -26,7 +25,6 @@ pub(crate) enum IdleAction {
     Sleep(Duration),
 }
 
-/// The amount of work in an iteration of the poll loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
     Nothing,

@@ -49,7 +49,6 @@ impl Latency {
         ]
     }
 
-    /// Adds another worker's samples.
     pub fn add(&mut self, other: &Latency) {
         for (sum, (_, more)) in self.all_mut().into_iter().zip(other.named()) {
             sum.add(more).expect("all workers' histograms have the same bounds");

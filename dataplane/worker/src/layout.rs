@@ -49,7 +49,6 @@ impl Layout {
         (shard * u32::from(self.groups) / u32::from(self.shards)) as u8
     }
 
-    /// Returns the range of shards that belong to `group`.
     #[must_use]
     pub fn shards_of(self, group: u8) -> Range<u16> {
         let (per_group, group) = (self.shards / u16::from(self.groups), u16::from(group));

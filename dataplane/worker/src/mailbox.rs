@@ -19,7 +19,6 @@ const BY_RANGE: u16 = 1 << 15;
 pub(crate) struct Mailbox {
     worker: u16,
     shared: Arc<Shared>,
-    /// The most recent report of this worker.
     report: WorkerReport,
     /// On the main worker, the triple buffers to and from each of the other workers.
     others: Vec<(Input<Directive>, Output<WorkerReport>)>,
@@ -152,13 +151,13 @@ impl Mailbox {
         self.shared.published_us.set(Some(now_us));
     }
 
-    /// Returns the latest directive and a time by which it had replaced all earlier ones. Not for the main worker.
+    /// Returns the latest directive and a time at which no older directive was still in effect. The main worker must
+    /// not call this.
     pub fn read(&mut self) -> Option<(u64, Directive)> {
         // Read the timestamp first, because the main worker writes it last.
         Some((self.shared.published_us.get()?, *self.main.as_mut()?.0.read()))
     }
 
-    /// Publishes this worker's report at the end of an iteration of the poll loop.
     pub fn report(&mut self, report: &WorkerReport) {
         if let Some((_, to)) = self.main.as_mut().filter(|_| *report != self.report) {
             to.write(*report);
@@ -187,7 +186,6 @@ impl Mailbox {
         self.own_state().stalled_us.fetch_max(duration_us, Relaxed);
     }
 
-    /// Sets the epoch in which the VIP is claimed, or `None` if it is not claimed. Main worker only.
     pub fn set_serving_epoch(&self, epoch: Option<Epoch>) {
         self.shared.serving_epoch.set(epoch.map(|epoch| epoch.0));
     }
@@ -207,7 +205,6 @@ impl Mailbox {
         self.shared.workers.iter().all(|worker| worker.applied_epoch.get() == Some(epoch.0))
     }
 
-    /// Records this worker as the owner of `shard`.
     pub fn set_owner(&self, shard: &Shard) {
         let ranges = if shard.division() == Division::Range { BY_RANGE } else { 0 };
         self.shared.owners[usize::from(shard.index())].store(self.worker | ranges, Release);
@@ -233,12 +230,10 @@ impl Mailbox {
         self.shared.keeps_ports.load(Relaxed)
     }
 
-    /// Records that this worker received client frames destined for another node.
     pub fn record_clients_seen(&self, now_us: u64) {
         self.own_state().clients_seen_us.set(Some(now_us));
     }
 
-    /// Records that this worker applied client segments from the log.
     pub fn record_clients_logged(&self, now_us: u64) {
         self.own_state().clients_logged_us.set(Some(now_us));
     }
@@ -255,7 +250,6 @@ impl Mailbox {
     }
 }
 
-/// Returns the earlier of two optional timestamps.
 pub(crate) fn earliest(a: Option<u64>, b: Option<u64>) -> Option<u64> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

@@ -16,11 +16,8 @@ const MAX_KNOWN: usize = 4;
 pub struct Settings {
     /// Identifies the settings. Equal settings have the same number on all nodes, and it is never 0.
     pub number: u64,
-    /// The configuration of each shard.
     pub config: Arc<Config>,
-    /// Additional options for each pool.
     pub pool_options: Arc<[PoolOptions]>,
-    /// The files that services send.
     pub content: Arc<Content>,
     /// The backend health checks and their results.
     pub checks: Arc<Findings>,

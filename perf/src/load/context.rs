@@ -81,13 +81,13 @@ impl<T: Transport> Context<T> {
     pub fn update_counts(&mut self, notice: Notice) -> bool {
         let state = &mut self.states[notice.index as usize];
         let before = *state;
-        if notice.events.has(Events::OPENED) {
+        if notice.events.intersects(Events::OPENED) {
             *state = State::Open;
             self.counts.opened += 1;
             self.counts.open += 1;
             self.last_received_ns = self.now_ns;
         }
-        if notice.events.has(Events::CLOSED) {
+        if notice.events.intersects(Events::CLOSED) {
             self.counts.open -= u64::from(*state == State::Open);
             *state = State::Free;
             if let Some(failure) = notice.failure {

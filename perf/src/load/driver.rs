@@ -300,7 +300,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         let mut notices = std::mem::take(&mut self.notices);
         for notice in notices.drain(..) {
             self.now();
-            if notice.events.has(Events::OPENED.and(Events::CLOSED))
+            if notice.events.intersects(Events::OPENED | Events::CLOSED)
                 && self.context.update_counts(notice)
             {
                 self.opening.handshake_ended();

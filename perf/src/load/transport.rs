@@ -45,35 +45,20 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The set of events on a connection since the last poll.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Events(u8);
-
-impl Events {
-    /// The empty set.
-    pub const NONE: Events = Events(0);
-    /// The handshake is complete, so the connection can be read and written.
-    pub const OPENED: Events = Events(1);
-    /// Data is ready to read. The event repeats as long as unread data remains.
-    pub const READABLE: Events = Events(2);
-    /// The send buffer has space again after a partial write.
-    pub const WRITABLE: Events = Events(4);
-    /// The peer's FIN and all preceding data have arrived. Some of the data may still be unread.
-    pub const PEER_CLOSED: Events = Events(8);
-    /// The connection has closed and its index is free. See [`Notice::failure`].
-    pub const CLOSED: Events = Events(16);
-
-    /// Returns whether the set contains any of the events in `other`.
-    #[inline]
-    pub fn has(self, other: Events) -> bool {
-        self.0 & other.0 != 0
-    }
-
-    /// Returns the union of this set and `other`.
-    #[inline]
-    #[must_use]
-    pub fn and(self, other: Events) -> Events {
-        Events(self.0 | other.0)
+bitflags::bitflags! {
+    /// The set of events on a connection since the last poll.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Events: u8 {
+        /// The handshake is complete, so the connection can be read and written.
+        const OPENED = 1;
+        /// Data is ready to read. The event repeats as long as unread data remains.
+        const READABLE = 2;
+        /// The send buffer has space again after a partial write.
+        const WRITABLE = 4;
+        /// The peer's FIN and all preceding data have arrived. Some of the data may still be unread.
+        const PEER_CLOSED = 8;
+        /// The connection has closed and its index is free. See [`Notice::failure`].
+        const CLOSED = 16;
     }
 }
 

@@ -19,7 +19,6 @@ impl Window {
         nonce > self.newest || (age < WIDTH && self.seen[word(nonce)] & bit(nonce) == 0)
     }
 
-    /// Marks `nonce` as received.
     pub fn mark_received(&mut self, nonce: u64) {
         if nonce > self.newest {
             let (old, new) = (self.newest / BITS, nonce / BITS);

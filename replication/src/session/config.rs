@@ -3,7 +3,6 @@
 use crate::frame::{DATA_OVERHEAD_BYTES, MIN_DATAGRAM_BYTES};
 use crate::record::HEADER_BYTES;
 
-/// The maximum payload of a UDP datagram over IPv4, in bytes.
 const MAX_UDP_BYTES: usize = 65_507;
 /// The datagram size at or above which the link is assumed to use jumbo frames.
 const JUMBO_DATAGRAM_BYTES: usize = 3_900;
@@ -45,7 +44,6 @@ impl SessionConfig {
         }
     }
 
-    /// Returns the maximum number of batch bytes in one frame.
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
         self.max_datagram - DATA_OVERHEAD_BYTES

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 pub struct Ranges(BTreeMap<u64, u64>);
 
 impl Ranges {
-    /// Adds `start..end`.
     pub fn add(&mut self, start: u64, end: u64) {
         if start >= end {
             return;

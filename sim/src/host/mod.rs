@@ -71,16 +71,16 @@ impl Settings {
 /// A client host, running one of the two TCP stacks.
 pub enum Host {
     /// A client that runs smoltcp.
-    Foreign(Box<SmoltcpHost>),
+    Smoltcp(Box<SmoltcpHost>),
     /// A client that runs our engine.
-    Own(Box<EngineHost>),
+    Engine(Box<EngineHost>),
 }
 
 macro_rules! either {
     ($host:expr, $inner:ident => $call:expr) => {
         match $host {
-            Host::Foreign($inner) => $call,
-            Host::Own($inner) => $call,
+            Host::Smoltcp($inner) => $call,
+            Host::Engine($inner) => $call,
         }
     };
 }
@@ -99,9 +99,9 @@ impl Host {
             seed,
         };
         match plan.stack {
-            Stack::Smoltcp(options) => Host::Foreign(Box::new(SmoltcpHost::new(settings, options))),
+            Stack::Smoltcp(options) => Host::Smoltcp(Box::new(SmoltcpHost::new(settings, options))),
             Stack::Engine { buffer } => {
-                Host::Own(Box::new(EngineHost::new(settings, buffer, plan.msl_us)))
+                Host::Engine(Box::new(EngineHost::new(settings, buffer, plan.msl_us)))
             }
         }
     }
@@ -109,7 +109,7 @@ impl Host {
     /// Returns whether the host uses our engine as its TCP stack.
     #[must_use]
     pub fn uses_engine(&self) -> bool {
-        matches!(self, Host::Own(_))
+        matches!(self, Host::Engine(_))
     }
 
     /// Opens a connection and starts its job.
@@ -167,8 +167,8 @@ impl Host {
     #[must_use]
     pub fn leftover(&self) -> Option<String> {
         match self {
-            Host::Foreign(_) => None,
-            Host::Own(host) => host.leftover(),
+            Host::Smoltcp(_) => None,
+            Host::Engine(host) => host.leftover(),
         }
     }
 

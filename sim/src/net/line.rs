@@ -109,7 +109,6 @@ impl Line {
         Line { base, conditions: base, random, free_ns, last_ns, in_burst, full_ns: 0 }
     }
 
-    /// Changes the current conditions.
     pub fn set(&mut self, change: impl FnOnce(&mut Conditions)) {
         change(&mut self.conditions);
     }
@@ -120,7 +119,6 @@ impl Line {
         self.in_burst = false;
     }
 
-    /// Returns the current conditions.
     #[must_use]
     pub fn conditions(&self) -> &Conditions {
         &self.conditions

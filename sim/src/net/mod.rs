@@ -153,7 +153,6 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network with the given lines.
     #[must_use]
     pub fn new(seed: u64, plan: &[(LineId, Conditions)]) -> Network {
         let nodes = plan.iter().filter(|(id, _)| matches!(id.0, Station::Link(_))).count();
@@ -197,7 +196,6 @@ impl Network {
         self.lines.iter_mut().flatten().map(|(id, line)| (*id, line))
     }
 
-    /// Sends a frame from a station.
     pub fn send(&mut self, now_ns: u64, from: Station, frame: Frame, coverage: &mut Coverage) {
         self.pass(now_ns, (from, Direction::Out), frame, coverage);
     }

@@ -80,7 +80,7 @@ pub(super) fn config(
         control_port: 7400,
         commit: machine.commit,
         protection: Protection::Sealed(keys(misconfig)),
-        detection_timeout_us: machine.member.self_quarantine_us(),
+        detection_timeout_us: machine.member.stall_threshold_us(),
         idle: hw_profiles::Idle {
             strategy: hw_profiles::IdleStrategy::Spin,
             spin_polls: 0,

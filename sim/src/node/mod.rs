@@ -37,7 +37,6 @@ const TICK_NS: u64 = 16 * MS;
 const PEER_POLL_NS: u64 = 30 * US;
 /// Maximum number of frames per NIC that can be waiting for the address resolution of one dead peer.
 const WAITING_FRAMES: usize = 8;
-/// The node names.
 pub const NAMES: [&str; MAX_NODES] = ["a", "b", "c", "d"];
 /// Number of poll loop iterations within which a worker responds to a query.
 const RESPONSE_LOOPS: u32 = 70;

@@ -88,7 +88,6 @@ impl NicHandle {
         self.state.borrow_mut().limits = limits;
     }
 
-    /// Returns whether the NIC has its normal limits.
     #[must_use]
     pub fn has_normal_limits(&self) -> bool {
         self.state.borrow().limits == Limits::NORMAL

@@ -44,7 +44,7 @@ impl World {
                 Err(format!("node {index} rejected a record of shard {shard}: {reason}"))
             }
             Event::BackendDown { .. } => {
-                self.coverage.count("servers", "found down");
+                self.coverage.count("backends", "found down");
                 Ok(())
             }
             _ => Ok(()),
@@ -66,7 +66,7 @@ fn name_of(decision: &Decision) -> String {
         Decision::BackupRemoved { removal, .. } => {
             let reason = match removal {
                 Removal::AllPathsSilent => "all paths silent",
-                Removal::Restarted => "its run ended",
+                Removal::Restarted => "process exited",
                 Removal::Left => "left the in-sync set",
                 Removal::Switchover => "replaced by another node",
                 Removal::LinkSilent => "link silent",

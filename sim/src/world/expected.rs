@@ -22,8 +22,8 @@ const EFFECTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("faults", &["divergence detected", "fenced while alive", "client permanently lost"]),
-    ("servers", &["found down"]),
-    ("service", &["forwarded segment", "segment passed on to the node of its group"]),
+    ("backends", &["found down"]),
+    ("service", &["forwarded segment", "segment dispatched to its group"]),
     ("replay", &["replayed", "diverged", "ranges"]),
 ];
 

@@ -92,7 +92,6 @@ impl FaultRecord {
         self.has(&before(at_ns), |impact| impact == Impact::Drain { incarnation })
     }
 
-    /// Returns the stalls of an incarnation.
     pub fn stalls(&self, incarnation: Incarnation) -> impl Iterator<Item = Range<u64>> {
         let is_stall =
             move |impact| matches!(impact, Impact::Stall { stalled, .. } if stalled == incarnation);

@@ -158,8 +158,8 @@ impl World {
             self.network.send(self.now_ns, location, Frame::new(frame), &mut self.coverage);
         }
         let kind = match host {
-            Host::Foreign(_) => "transitions on a client with smoltcp",
-            Host::Own(_) => "transitions on a client with our engine",
+            Host::Smoltcp(_) => "transitions on a client with smoltcp",
+            Host::Engine(_) => "transitions on a client with our engine",
         };
         let states = host.states().into_iter();
         self.client_states[index].sample(kind, "CLOSED", states, &mut self.coverage);
@@ -251,7 +251,7 @@ impl World {
             return Err("sent a frame from the VMAC of a group that it does not serve".into());
         }
         if self.plan.is_dispatched(frame) {
-            self.coverage.count("service", "segment passed on to the node of its group");
+            self.coverage.count("service", "segment dispatched to its group");
             return Ok(());
         }
         let (group, mtu) = (self.plan.group_of(frame), self.plan.machines[index].mtu);

@@ -29,7 +29,6 @@ const CARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 const NO_FREE_PORT_HINT: &str =
     "no port is free; to see what each port is used for, run: holdfast doctor";
 
-/// Checks the device of each port.
 pub fn ports(config: &NodeConfig, system: &System, report: &mut Report) {
     for port in machine::ports(config) {
         match (port.profile.device.attach, port.profile.device.driver.as_str()) {
@@ -224,7 +223,6 @@ fn binding(
     }
 }
 
-/// Returns the PCI addresses of all NICs.
 fn nic_addresses(system: &System) -> Vec<String> {
     const DEVICES: &str = "/sys/bus/pci/devices";
     const NETWORK_CLASS: &str = "0x02";

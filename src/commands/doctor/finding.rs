@@ -2,11 +2,9 @@
 
 use serde::Serialize;
 
-/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The check passed.
     Ok,
     /// No action is required, or the check cannot be performed from this machine.
     Note,
@@ -28,7 +26,6 @@ impl Severity {
     }
 }
 
-/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub severity: Severity,
@@ -47,27 +44,22 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the number of findings with the given severity.
     pub fn count(&self, severity: Severity) -> usize {
         self.findings.iter().filter(|finding| finding.severity == severity).count()
     }
 
-    /// Records a passed check.
     pub fn ok(&mut self, area: &'static str, message: impl Into<String>) {
         self.add(Severity::Ok, area, message.into(), None);
     }
 
-    /// Records an informational note.
     pub fn note(&mut self, area: &'static str, message: impl Into<String>) {
         self.add(Severity::Note, area, message.into(), None);
     }
 
-    /// Records a warning, with the command that fixes it.
     pub fn warn(&mut self, area: &'static str, message: impl Into<String>, fix: impl Into<String>) {
         self.add(Severity::Warning, area, message.into(), Some(fix.into()));
     }
 
-    /// Records an error, with the command that fixes it.
     pub fn error(
         &mut self,
         area: &'static str,

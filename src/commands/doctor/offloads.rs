@@ -74,7 +74,6 @@ fn check_local(config: &NodeConfig, system: &System, report: &mut Report) {
     }
 }
 
-/// Checks the offloads of a veth peer.
 fn check_peer(peer: &VethPeer, system: &System, report: &mut Report) {
     let (interface, namespace) = (&peer.name, peer.namespace.as_deref());
     let features = match netdev::features(system, namespace, interface) {
@@ -99,7 +98,6 @@ fn check_peer(peer: &VethPeer, system: &System, report: &mut Report) {
     report.error(AREA, message, format!("{command}    # repeat whenever the veth is recreated"));
 }
 
-/// The peer interface of a veth pair.
 pub(super) struct VethPeer {
     pub name: String,
     /// The peer's network namespace, or `None` if it is the current one.

@@ -95,7 +95,6 @@ fn key_file(path: &Path, risk: &str, report: &mut Report) {
     }
 }
 
-/// Returns whether a node with this configuration is running.
 pub fn is_running(config: &NodeConfig) -> bool {
     UnixStream::connect(&config.admin_socket).is_ok()
 }

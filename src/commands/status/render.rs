@@ -84,7 +84,6 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     text
 }
 
-/// Describes the node's role and how long it has had that role.
 pub fn role(status: &Status) -> String {
     let member = &status.member;
     let name = match member.state {
@@ -101,7 +100,6 @@ pub fn role(status: &Status) -> String {
     format!("{name} for {since}{drained}{silent}")
 }
 
-/// Explains why a reloaded configuration is not in effect yet.
 fn pending_reload(reload: &ReloadStatus) -> String {
     let ReloadStatus { waits_for, differs_from } = reload;
     let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));

@@ -7,7 +7,6 @@ use controlplane::{
 };
 use serde::Serialize;
 
-/// A summary of a node's status.
 #[derive(Debug, Serialize)]
 pub struct Summary<'a> {
     node: &'a str,

@@ -14,7 +14,7 @@ pub const STRONG: Style = Style::new().bold();
 pub const DIM: Style = Style::new().dim();
 pub const GOOD: Style = Style::new().fg(Color::Green);
 pub const WARN: Style = Style::new().fg(Color::Yellow);
-/// Also bold, so that it stands out when colors are disabled.
+/// The style for problems. It is bold as well as red, so that it stands out when colors are disabled.
 pub const BAD: Style = Style::new().fg(Color::Red).bold();
 
 /// The bar characters, from lowest to highest.
@@ -40,7 +40,6 @@ pub fn wrap(parts: &[(&str, Style)], width: usize, indent: usize) -> Vec<Line<'s
     lines
 }
 
-/// Renders a table with a heading line and one styled line per row.
 pub fn table(
     headings: &[&str],
     rows: impl IntoIterator<Item = (Vec<String>, Style)>,

@@ -35,7 +35,6 @@ use screen::Screen;
 /// Maximum delay before a response or a signal is handled.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The result of polling a node once.
 struct Response {
     status: Status,
     latency: LatencyReport,
@@ -123,7 +122,9 @@ fn show(
         match keys.recv_timeout(TICK) {
             Ok(Event::Key(key)) if !screen.press(key) => break,
             Ok(_) | Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => bail!("cannot read keys from this terminal"),
+            Err(RecvTimeoutError::Disconnected) => {
+                bail!("cannot read keyboard input from this terminal")
+            }
         }
     }
     Ok(())

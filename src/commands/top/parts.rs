@@ -93,7 +93,6 @@ pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
     lines::table(&["node", "role", "in sync", "link", "link 2", "LAN"], peers.iter().map(row))
 }
 
-/// Renders the backends of all pools, if there are any.
 pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
     let row = |pool: &PoolStatus, backend: &BackendStatus| {
         let is_up = backend.health.as_ref().is_none_or(|health| health.state == "up");

@@ -42,7 +42,6 @@ pub struct Screen {
     last_update: Instant,
     /// Number of lines scrolled past the top of the window.
     scroll: usize,
-    /// Height of the scrolling window, in lines.
     window_height: usize,
 }
 

@@ -32,7 +32,6 @@ use crate::output::pcapng;
 
 /// Capture ring size per worker, enough for 10 ms of traffic at 6 Gbit/s.
 const RING_BYTES: usize = 8 << 20;
-/// Interval between polls of the capture rings.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum number of file chunks queued for the client. If the client stops reading, the rings fill up.
 const MAX_QUEUED_CHUNKS: usize = 2;
@@ -114,7 +113,6 @@ impl Drop for Taps {
     }
 }
 
-/// The state of a running capture.
 struct Recording {
     request: CaptureRequest,
     taps: Taps,
@@ -125,7 +123,6 @@ struct Recording {
     pending: Vec<Captured>,
     /// File data that has not been sent to the client yet.
     chunk: Vec<u8>,
-    /// The size of the file so far, in bytes.
     written: u64,
     packets: u64,
     lost: u64,
@@ -282,7 +279,6 @@ fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Cond
     Ok(found)
 }
 
-/// Returns a condition that matches packets to and from a service.
 fn packets_of(service: &ServiceConfig) -> Condition {
     let ports = service.port_ranges();
     let ports = ports.map(|range| Condition::Ports(Side::Local, range.first()..=range.last()));

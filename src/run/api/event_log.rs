@@ -9,11 +9,10 @@ use std::{
 use admin::EventRecord;
 use controlplane::Severity;
 
-/// Maximum number of events retained.
 const CAPACITY: usize = 1000;
 
-/// Events that recur for as long as a fault lasts. They are evicted first, so that a night of them does not displace
-/// the history of role changes.
+/// Events that recur for as long as a fault lasts. They are evicted first, so that a long fault does not displace the
+/// history of role changes.
 const REPEATED: [&str; 4] = ["no_backend", "backend_up", "backend_down", "pool_down"];
 
 /// A bounded list of events, in which new events evict old ones.

@@ -3,7 +3,6 @@
 use admin::CommandError;
 use controlplane::{Accepted, MemberStatus, NodeState, RoleCommand};
 
-/// Combines the status of each group into the status of the node.
 pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     use NodeState::{Backup, Forming, Joining, Primary, Spare};
     if let [only] = members {

@@ -23,7 +23,6 @@ use super::member::PeerCommand;
 pub use event_log::EventLog;
 pub use sources::Sources;
 
-/// A handle to the admin API thread.
 #[derive(Debug)]
 pub struct AdminThread {
     stop: oneshot::Sender<()>,

@@ -59,7 +59,6 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// Creates the data source for a node that uses `clock`.
     pub fn new(
         config: &NodeConfig,
         configs: Arc<ConfigStore>,

@@ -47,7 +47,6 @@ pub struct Metrics {
     thread: JoinHandle<()>,
 }
 
-/// The state shared by the request handlers.
 struct Node<S> {
     source: Arc<S>,
     history: History,

@@ -144,7 +144,6 @@ fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-/// Renders all metrics.
 pub fn text(status: &Status, latency: &LatencyReport) -> String {
     let mut metrics = Metrics::default();
     node(status, &mut metrics);

@@ -14,7 +14,7 @@ use admin::{PoolStatus, ServiceStatus, Status, WorkerStatus};
 pub struct ServedTotals {
     /// Each group's counter values at the previous poll.
     previous: HashMap<(u8, String), u64>,
-    /// The groups for which this node was primary at the previous poll, each with the time it took that role.
+    /// The groups for which this node was primary at the previous poll, each with the time at which it became primary.
     served: Vec<(u8, u64)>,
     /// The increase of each counter while this node was primary.
     counted: HashMap<String, u64>,

@@ -19,7 +19,6 @@ const MAX_TTL: Duration = Duration::from_secs(300);
 /// Delay before retrying a lookup that produced no address.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// The DNS state of one hostname.
 #[derive(Debug)]
 pub struct Host {
     /// IPv4 is preferred if a name has both families, because a backend may listen only on IPv4 despite its records.
@@ -39,7 +38,6 @@ struct Family {
     valid_for: Option<Duration>,
     /// The most recent addresses that were resolved.
     addresses: Option<BTreeSet<IpAddr>>,
-    /// The error from the last lookup, if any.
     fault: Option<String>,
 }
 

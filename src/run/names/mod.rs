@@ -37,7 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time allowed for a poll loop to reply.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A handle to the DNS resolver thread.
 pub struct ResolverThread {
     thread: JoinHandle<()>,
     stop: oneshot::Sender<()>,
@@ -68,7 +67,6 @@ impl ResolverThread {
         Ok(ResolverThread { thread, stop })
     }
 
-    /// Stops the thread.
     pub fn stop(self) {
         drop(self.stop);
         let _panicked = self.thread.join();
@@ -138,7 +136,6 @@ impl NameTable {
         table
     }
 
-    /// Switches to a different configuration.
     fn set_config(&mut self, loaded: Arc<LoadedConfig>) {
         if !Arc::ptr_eq(&self.loaded, &loaded) {
             self.loaded = loaded;

@@ -25,10 +25,8 @@ const NEXT_SERVER_DELAY: Duration = Duration::from_millis(500);
 /// The largest UDP payload that avoids fragmentation on any path (RFC 9715 3.1).
 const MAX_UDP_PAYLOAD: u16 = 1232;
 
-/// The result of a completed lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The name server that sent the response.
     pub server: IpAddr,
     /// `NOERROR`, or `NXDOMAIN` if the name does not exist.
     pub code: Rcode,
@@ -37,10 +35,8 @@ pub struct Response {
     pub ttl: Option<Duration>,
 }
 
-/// The reason a query to a name server failed.
 #[derive(Debug, thiserror::Error)]
 enum Fault {
-    /// The name server returned an error code.
     #[error("name server {0} returned {1}")]
     Code(IpAddr, Rcode),
     #[error("name server {0} did not respond")]

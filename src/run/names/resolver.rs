@@ -14,7 +14,6 @@ const MAX_SERVERS: usize = 3;
 const MAX_TIMEOUT_S: u64 = 30;
 const MAX_ROUNDS: u64 = 5;
 
-/// The system's resolver configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resolver {
     /// The name servers, in the order in which they are queried.
@@ -30,7 +29,6 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Reads this machine's current resolver configuration.
     pub fn from_system() -> Resolver {
         Resolver::parse(&String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default()))
     }

@@ -10,7 +10,7 @@ use engine::{
 };
 use worker::query::ShardSummary;
 
-/// The backends that share a hostname: one, or the number set by `backends`.
+/// The backends that share a hostname: one, or the number set by `servers`.
 #[derive(Debug)]
 pub struct NameGroup {
     pool: u16,

@@ -4,7 +4,6 @@ use admin::{EtcdStatus, RegisterStatus, VoterStatus, VotingStatus};
 use quorum::Role;
 use tokio::sync::watch;
 
-/// A handle for reading the register's status from any thread.
 #[derive(Debug)]
 pub enum Health {
     Raft(watch::Receiver<quorum::thread::Status>),

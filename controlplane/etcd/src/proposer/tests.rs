@@ -121,7 +121,7 @@ fn older_rewritten_and_foreign_values_change_nothing() {
         error_for(text(&first.next(node("b"), &[])))
             .contains("differs from the decided view of epoch 2")
     );
-    assert!(error_for(Some(b"hello".to_vec())).contains("no view"));
+    assert!(error_for(Some(b"hello".to_vec())).contains("invalid view"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The transitions of each role. Models `controlplane/src/member/majority.rs` and the gate.
 
 use super::state::{Members, Node, PrimaryState, Role, World};
-use super::{Majority, MajorityMutant as Plant};
+use super::{Majority, MajorityMutant as Mutant};
 use crate::state::Inputs;
 
 impl PrimaryState {
@@ -21,7 +21,7 @@ impl Majority {
         let node = world.nodes[index].as_mut()?;
         let Role::Backup { primary, log, frozen, .. } = node.role else { return None };
         let (sent_log, sent) = world.sent[primary];
-        let receives = !frozen || self.has_mutant(Plant::ConfirmsSealed);
+        let receives = !frozen || self.has_mutant(Mutant::ConfirmsSealed);
         (sent_log == log && receives && node.state.len() < sent.len()).then_some(())?;
         node.state = sent.first(node.state.len() + 1);
         world.confirmations[index] = Some((log, node.state.len()));
@@ -39,11 +39,11 @@ impl Majority {
             node.proposal.and(primary_state.joining).map_or(set, |joining| set.with(joining));
         let (shrinks, grows) = (remaining != set, grown != set);
         let has_majority = |set: Members, count: u8| primary_state.has_majority(index, set, count);
-        let skips_old_set = shrinks && self.has_mutant(Plant::PartsByTheNewRule)
-            || grows && self.has_mutant(Plant::AdmitsByTheNewRule);
+        let skips_old_set = shrinks && self.has_mutant(Mutant::PartsByTheNewRule)
+            || grows && self.has_mutant(Mutant::AdmitsByTheNewRule);
         let skips_new_set = (
-            !shrinks || self.has_mutant(Plant::PartsByTheOldRule),
-            !grows || self.has_mutant(Plant::AdmitsByTheOldRule),
+            !shrinks || self.has_mutant(Mutant::PartsByTheOldRule),
+            !grows || self.has_mutant(Mutant::AdmitsByTheOldRule),
         );
         let is_releasable = |count: &u8| {
             (skips_old_set || has_majority(set, *count))
@@ -62,7 +62,7 @@ impl Majority {
 
     /// Models `Member::tails_needed`.
     fn needed(&self, in_sync: Members) -> usize {
-        if self.has_mutant(Plant::AsksNobody) { 0 } else { in_sync.len() - in_sync.majority() }
+        if self.has_mutant(Mutant::AsksNobody) { 0 } else { in_sync.len() - in_sync.majority() }
     }
 
     /// Models `Member::freeze`. Only a node that is in the view suspects its primary.
@@ -129,7 +129,7 @@ impl Majority {
         let remaining = world.view_of(&node).in_sync.minus(primary_state.leaving);
         let ready = primary_state.has_majority(index, remaining, primary_state.released_at_plan);
         let allowed = !primary_state.leaving.is_empty()
-            && (ready || self.has_mutant(Plant::LeavesOutTooEarly));
+            && (ready || self.has_mutant(Mutant::LeavesOutTooEarly));
         allowed.then_some(())?;
         world.propose(index, index, remaining, self.epochs)
     }
@@ -149,7 +149,7 @@ impl Majority {
             gathered: Members::default(),
             gained: false,
         };
-        let empty = self.has_mutant(Plant::CountsInTooEarly);
+        let empty = self.has_mutant(Mutant::CountsInTooEarly);
         node.state = if empty { Inputs::default() } else { primary.state };
         world.confirmations[joining] = Some((primary_state.log, node.state.len()));
         if let Some(Node { role: Role::Primary(primary_state), .. }) = &mut world.nodes[index] {
@@ -167,7 +167,7 @@ impl Majority {
         else {
             return None;
         };
-        let has_all = confirmed[joining] >= released || self.has_mutant(Plant::CountsInTooEarly);
+        let has_all = confirmed[joining] >= released || self.has_mutant(Mutant::CountsInTooEarly);
         has_all.then_some(())?;
         let in_sync = world.view_of(&node).in_sync;
         world.propose(index, index, in_sync.with(joining), self.epochs)

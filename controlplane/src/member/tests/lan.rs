@@ -198,9 +198,9 @@ fn no_switchover_to_backup_unreachable_on_link() {
     world.pair.cut[Path::Link(Link::First).index()] = true;
     world.run_ms(1_000);
     assert_eq!(
-        world.count(A, "losing all paths should cause a takeover, not a switchover"),
+        world.count(A, "switchover_began"),
         0,
-        "all paths are silent: a takeover"
+        "losing all paths should cause a takeover, not a switchover"
     );
 }
 

@@ -11,12 +11,11 @@ const LRO: u64 = sys::RTE_MBUF_F_RX_LRO as u64;
 const GOOD: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_GOOD as u64;
 /// The data is valid, but the checksum field is incomplete.
 const PARTIAL: u64 = sys::RTE_MBUF_F_RX_L4_CKSUM_NONE as u64;
-/// Headroom of a GSO frame. It only fits a VLAN tag, because the whole buffer is smaller than 64 KiB.
+/// Headroom of a GSO frame. There is room only for a VLAN tag, because the whole buffer is smaller than 64 KiB.
 const HEADROOM: u16 = 8;
 /// The segment size to assume if the NIC reports none. It fits a path MTU of 1280 bytes.
 const SAFE_SEGMENT_SIZE: u16 = 1180;
 
-/// The offloads requested for an outgoing TCP segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TxOffloads {
     /// Byte offsets of the TCP header and the payload.

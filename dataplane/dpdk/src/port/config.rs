@@ -8,7 +8,6 @@ use crate::error::PortError;
 use crate::mempool::{Mempool, MempoolConfig};
 use crate::system;
 
-/// The settings for opening a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortConfig {
     /// The DPDK device argument: a virtual device with its options (`net_tap0,iface=hf0`), or the address of a PCI
@@ -35,7 +34,6 @@ pub struct PortConfig {
     pub all_multicast: bool,
 }
 
-/// A set of hardware offloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Offloads {
     /// Verifies the TCP and UDP checksums of received frames, and the IPv4 header checksum if supported.
@@ -95,7 +93,6 @@ impl PortConfig {
         })
     }
 
-    /// Returns the device name, which is the device argument without its options.
     pub(super) fn name(&self) -> &str {
         self.device.split(',').next().unwrap_or(&self.device)
     }
@@ -108,7 +105,6 @@ impl PortConfig {
     }
 }
 
-/// The settings in effect on a port.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Configured {
     pub offloads: Offloads,
@@ -119,7 +115,6 @@ pub(super) struct Configured {
     pub filters_vlans: bool,
 }
 
-/// Configures the port and sets up its queues.
 pub(super) fn configure(
     open: &OpenPort,
     info: &sys::rte_eth_dev_info,

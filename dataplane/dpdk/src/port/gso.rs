@@ -39,7 +39,6 @@ impl LongFrames {
         Ok(Self { send: make("long-send", send)?, receive: make("long-receive", receive)? })
     }
 
-    /// Returns the memory that the pools occupy, in bytes.
     #[must_use]
     pub fn bytes(profile: &Profile, users: u16) -> u64 {
         Self::configs(profile, users).iter().flatten().map(MempoolConfig::bytes).sum()

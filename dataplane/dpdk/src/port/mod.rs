@@ -41,7 +41,6 @@ pub struct Port {
     queues: Vec<QueuePair>,
     /// Whether the device filters by MAC address. Virtual devices receive all frames.
     filters: bool,
-    /// Whether the device filters tagged frames by VLAN.
     filters_vlans: bool,
     /// Makes the type `!Sync`, because DPDK control calls on the same port must not run concurrently.
     _not_sync: PhantomData<std::cell::Cell<()>>,
@@ -58,7 +57,6 @@ pub enum MacFilter {
     Promiscuous,
 }
 
-/// The state of the physical link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     pub up: bool,
@@ -66,7 +64,6 @@ pub struct Link {
     pub speed_mbps: u32,
 }
 
-/// The device or socket behind a port.
 #[derive(Debug)]
 enum Handle {
     Ethdev(Arc<OpenPort>),
@@ -221,7 +218,6 @@ impl Port {
         &self.device
     }
 
-    /// Returns the name of the DPDK driver.
     pub fn driver(&self) -> &str {
         &self.driver
     }
@@ -253,7 +249,6 @@ impl Port {
         }
     }
 
-    /// Returns the device's own MAC address.
     pub fn mac(&self) -> Result<[u8; 6], PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,
@@ -294,7 +289,6 @@ impl Port {
         }
     }
 
-    /// Turns promiscuous mode on or off.
     pub fn set_promiscuous(&mut self, on: bool) -> Result<(), PortError> {
         let id = match &mut self.handle {
             Handle::Ethdev(open) => open.id,
@@ -398,7 +392,6 @@ impl Port {
         stats::stats(id, &self.device)
     }
 
-    /// Returns the driver-specific counters with their names.
     pub fn xstats(&self) -> Result<Vec<(String, u64)>, PortError> {
         let id = match &self.handle {
             Handle::Ethdev(open) => open.id,

@@ -23,7 +23,6 @@ enum Transport<S> {
     Socket(S),
 }
 
-/// A queue of a DPDK device.
 #[derive(Debug)]
 struct Ethdev {
     port: u16,
@@ -31,7 +30,6 @@ struct Ethdev {
     _open: Arc<OpenPort>,
 }
 
-/// One receive and one transmit queue of a port.
 #[derive(Debug)]
 pub struct QueuePair {
     pub rx: RxQueue,
@@ -58,7 +56,6 @@ pub struct TxQueue {
     chunk_pool: Option<Mempool>,
     /// Whether the driver must prepare frames before transmission, as is required with offloads.
     prepare: bool,
-    /// Maximum frame length in bytes.
     max_len: u32,
     vlan: Option<u16>,
     counters: QueueCounters,

@@ -6,7 +6,6 @@ use dpdk_sys as sys;
 
 use super::{MacFilter, Offloads};
 
-/// The known limitations of a driver.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Quirks {
     /// `ena` advertises TCP checksum offload and TSO if the device supports them for either IP version. EC2 devices do
@@ -39,7 +38,6 @@ impl Quirks {
         }
     }
 
-    /// Returns the offloads that remain usable in a VLAN.
     pub fn offloads_in_vlan(self, offloads: Offloads) -> Offloads {
         let Offloads { rx_checksum, rss, .. } = offloads;
         match self.no_offloads_with_vlan {
@@ -58,7 +56,6 @@ impl Quirks {
     }
 }
 
-/// Returns the name of a device's driver.
 pub(super) fn driver_name(info: &sys::rte_eth_dev_info) -> String {
     if info.driver_name.is_null() {
         return String::new();

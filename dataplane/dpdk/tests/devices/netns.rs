@@ -17,7 +17,6 @@ impl Namespace {
         namespace
     }
 
-    /// Runs a command in the namespace.
     pub fn run(&self, command: &[&str]) {
         run(&[&self.exec(), command].concat());
     }

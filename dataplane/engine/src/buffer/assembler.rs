@@ -59,7 +59,6 @@ impl Assembler {
         self.head == NONE
     }
 
-    /// Returns the number of buffered bytes.
     #[inline]
     pub fn bytes(&self) -> u32 {
         self.bytes
@@ -78,17 +77,14 @@ impl Assembler {
             .find(|(start, end)| start.lt(*end))
     }
 
-    /// Returns the number of blocks in use.
     pub fn blocks(&self, buffers: &Buffers) -> u32 {
         self.iter(buffers).map(|range| range.data.blocks(&buffers.blocks)).sum()
     }
 
-    /// Returns the number of ranges.
     pub fn ranges(&self, buffers: &Buffers) -> usize {
         self.iter(buffers).count()
     }
 
-    /// Returns the starting sequence number of the first range.
     #[inline]
     pub fn first(&self, buffers: &Buffers) -> Option<SeqNumber> {
         (self.head != NONE).then(|| buffers.ranges.get(self.head).start)
@@ -239,7 +235,6 @@ impl Assembler {
         self.iter(buffers).map(|range| (range.start, range.end()))
     }
 
-    /// Adds the assembler's buffer usage to `usage`.
     pub(crate) fn count(&self, buffers: &Buffers, usage: &mut BufferUsage) {
         for range in self.iter(buffers) {
             usage.ranges += 1;
@@ -247,7 +242,6 @@ impl Assembler {
         }
     }
 
-    /// Drops all buffered data.
     pub fn clear(&mut self, buffers: &mut Buffers) {
         while self.head != NONE {
             buffers.ranges.get_mut(self.head).data.clear(&mut buffers.blocks);
@@ -256,7 +250,6 @@ impl Assembler {
         *self = Assembler::new();
     }
 
-    /// Appends the ranges to a snapshot.
     pub fn save(&self, buffers: &Buffers, out: &mut Writer<'_>) {
         out.u8(self.ranges(buffers) as u8);
         for range in self.iter(buffers) {
@@ -266,7 +259,6 @@ impl Assembler {
         }
     }
 
-    /// Restores an assembler written by [`Assembler::save`].
     pub fn restore(
         buffers: &mut Buffers,
         input: &mut Reader<'_>,

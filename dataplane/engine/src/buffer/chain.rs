@@ -21,13 +21,11 @@ impl Default for Chain {
 }
 
 impl Chain {
-    /// Creates an empty chain.
     #[inline]
     pub const fn new() -> Chain {
         Chain { head: NONE, tail: NONE, len: 0 }
     }
 
-    /// Returns the length in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.len as usize
@@ -38,7 +36,6 @@ impl Chain {
         self.len == 0
     }
 
-    /// Returns the number of blocks in the chain.
     pub fn blocks(&self, pool: &Pool) -> u32 {
         let (mut count, mut block) = (0, self.head);
         while block != NONE {
@@ -167,7 +164,6 @@ impl Chain {
         }
     }
 
-    /// Drops all bytes.
     pub fn clear(&mut self, pool: &mut Pool) {
         self.consume(pool, self.len());
     }

@@ -26,7 +26,6 @@ use slab::Slab;
 /// The buffer memory shared by all connections of a shard.
 #[derive(Debug)]
 pub struct Buffers {
-    /// The pool of data blocks.
     pub blocks: Pool,
     extents: Slab<Extent>,
     ranges: Slab<Range>,
@@ -49,7 +48,6 @@ impl Buffers {
         }
     }
 
-    /// Returns the current usage.
     pub(crate) fn used(&self) -> BufferUsage {
         BufferUsage {
             blocks: self.blocks.used(),
@@ -70,7 +68,6 @@ impl Buffers {
     }
 }
 
-/// Usage counts for each resource of a [`Buffers`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BufferUsage {
     pub blocks: u32,

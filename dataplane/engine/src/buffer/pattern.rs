@@ -28,7 +28,6 @@ fn base(offset: u64) -> (&'static [u8], u8) {
     (&FIRST_PERIOD[offset as usize % PERIOD..], periods.wrapping_mul(FACTOR as u8))
 }
 
-/// Fills `out` with the pattern, starting at stream position `offset`.
 #[inline]
 pub fn fill(offset: u64, out: &mut [u8]) {
     let (mut offset, mut out) = (offset, out);

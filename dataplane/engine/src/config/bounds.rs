@@ -25,13 +25,10 @@ pub const CONNECTIONS: Bounds<u32> = between!(1, 16_777_216);
 pub const RATE: Bounds<u32> = between!(1, 1_000_000);
 /// The number of buffer blocks of a shard, or of one service within a shard.
 pub const BLOCKS: Bounds<u32> = between!(16, 67_108_864);
-/// The number of backends in a pool.
 pub const BACKENDS: Bounds<u64> = between!(1, 1024);
-/// The weight of a backend.
 pub const WEIGHT: Bounds<u16> = between!(0, 256);
 /// The amount of client data buffered for replay while a response is pending, in KiB.
 pub const REPLAY_KIB: Bounds<u32> = between!(1, 1024);
-/// A Differentiated Services codepoint.
 pub const DSCP: Bounds<u8> = between!(0, 63);
 /// The size of a send or receive buffer. The maximum corresponds to a window scale of 14 (RFC 7323 2.3).
 pub const BUFFER_BYTES: Bounds<u32> = between!(4096, 1_073_741_824);

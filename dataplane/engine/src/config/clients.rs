@@ -35,7 +35,6 @@ pub struct Clients {
 pub struct Route {
     /// Lowercase server names. `*.example.org` matches all subdomains of `example.org`.
     pub server_names: Vec<String>,
-    /// Index of the pool in [`Config::pools`](super::Config::pools).
     pub pool: u16,
 }
 

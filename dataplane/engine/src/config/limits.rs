@@ -18,9 +18,7 @@ pub struct ServiceLimits {
     pub max_connections: Option<u32>,
     /// The maximum number of buffer blocks in the service's queues, `BLOCK_BYTES` each.
     pub max_blocks: Option<u32>,
-    /// The rate limit for new connections.
     pub rate: Option<Rate>,
-    /// The action to take when a client exceeds a limit.
     pub at_limit: AtLimit,
 }
 
@@ -34,7 +32,6 @@ pub struct SourceLimits {
     pub ipv6_prefix: u8,
     /// The maximum number of concurrent connections, excluding those in TIME-WAIT.
     pub max_connections: Option<u32>,
-    /// The rate limit for new connections.
     pub rate: Option<Rate>,
 }
 
@@ -44,7 +41,6 @@ impl Default for SourceLimits {
     }
 }
 
-/// The rate and size of a token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rate {
@@ -54,7 +50,6 @@ pub struct Rate {
     pub burst: u32,
 }
 
-/// The action to take for a SYN that exceeds a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AtLimit {

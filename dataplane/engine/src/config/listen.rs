@@ -62,7 +62,6 @@ impl fmt::Display for PortRange {
 serde_as_text!(PortRange, "expected a port or port range such as 80 or 50000-50100");
 
 impl ServiceConfig {
-    /// Returns the ports that the service listens on.
     pub fn port_ranges(&self) -> impl Iterator<Item = PortRange> {
         let single = PortRange::new(self.port, self.port).filter(|_| self.ports.is_empty());
         self.ports.iter().copied().chain(single)

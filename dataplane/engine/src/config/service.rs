@@ -6,11 +6,9 @@ use super::bounds::{self, Bounds, between};
 use super::{Clients, ConfigError, PortRange, ServiceLimits, check_range};
 use crate::addr::Addr;
 
-/// The configuration of one service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceConfig {
-    /// The name shown in listings and messages.
     pub name: String,
     /// The TCP port, at least 1. A [`ServiceKind::External`] service may use 0, in which case it does not listen.
     pub port: u16,
@@ -32,7 +30,6 @@ pub struct ServiceConfig {
     /// The Differentiated Services codepoint of outgoing segments, 0 to 63 (RFC 9293 3.9.1.9).
     #[serde(default)]
     pub dscp: u8,
-    /// The congestion control algorithm.
     #[serde(default)]
     pub congestion: CongestionControl,
     /// Keepalive probing of idle peers (RFC 9293 3.8.4). Disabled if absent.
@@ -54,7 +51,6 @@ pub struct ServiceConfig {
     /// The number of half-open connections at which SYN cookies start. A value of `backlog` or more disables cookies.
     #[serde(default = "default_cookies_above")]
     pub cookies_above: u32,
-    /// The resource limits for the service's connections.
     #[serde(default)]
     pub limits: ServiceLimits,
     /// Abort a connection that makes no progress for this long.
@@ -73,7 +69,6 @@ pub struct ServiceConfig {
 }
 
 impl ServiceConfig {
-    /// Creates a service with default settings.
     #[must_use]
     pub fn new(name: &str, port: u16, kind: ServiceKind) -> ServiceConfig {
         ServiceConfig {
@@ -100,7 +95,6 @@ impl ServiceConfig {
         }
     }
 
-    /// Returns whether SYN cookies are enabled for this service.
     #[inline]
     #[must_use]
     pub fn uses_cookies(&self) -> bool {
@@ -158,7 +152,6 @@ pub enum ServiceKind {
     Discard,
     /// Sends the documented byte pattern.
     Stream {
-        /// The amount of data to send.
         length: StreamLength,
         /// The payload send rate in bit/s. If absent, data is sent as fast as the peer accepts it.
         rate_bps: Option<u64>,
@@ -173,17 +166,13 @@ pub enum ServiceKind {
         directory_index: bool,
     },
     /// Relays data in both directions between the client and a backend from a pool.
-    Relay {
-        /// Index of the pool in [`Config::pools`].
-        pool: u16,
-    },
+    Relay { pool: u16 },
     /// Leaves the byte stream to the program that embeds the shard (`Shard::next_ready`). Not available in replicated
     /// shards or in configuration files.
     #[serde(skip)]
     External,
 }
 
-/// How much a stream service sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StreamLength {
@@ -193,7 +182,6 @@ pub enum StreamLength {
     Requested,
 }
 
-/// Congestion control algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CongestionControl {
@@ -210,7 +198,6 @@ pub enum CongestionControl {
 pub struct Keepalive {
     /// The idle time before the first probe.
     pub idle_us: u64,
-    /// Time between probes.
     pub interval_us: u64,
     /// The number of unacknowledged probes after which the connection is aborted.
     pub probes: u8,

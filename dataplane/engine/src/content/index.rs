@@ -1,7 +1,6 @@
 //! Constant-time lookup of files by root and path. The hash is unseeded so that all nodes build the same table. This is
 //! safe because the operator chooses the keys, not a client.
 
-/// Marks an empty slot.
 const EMPTY: u32 = u32::MAX;
 
 /// A hash table of file numbers that uses linear probing and is at most half full.

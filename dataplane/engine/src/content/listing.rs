@@ -48,7 +48,6 @@ fn page(path: &str, directory: &Directory<'_>) -> String {
     page
 }
 
-/// Escapes text for use in HTML.
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

@@ -24,7 +24,6 @@ const TYPES: &[(&str, &str)] = &[
 ];
 const UNKNOWN: &str = "application/octet-stream";
 
-/// The media type of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MediaType {
     name: &'static str,
@@ -33,7 +32,6 @@ pub struct MediaType {
 }
 
 impl MediaType {
-    /// Returns the media type of the file with this URL path and contents.
     pub fn of(path: &str, bytes: &[u8]) -> MediaType {
         let name = name_of(path);
         // Charsets that use escape sequences consist only of ASCII bytes, so they would pass as valid UTF-8.

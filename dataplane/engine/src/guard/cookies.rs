@@ -48,7 +48,6 @@ impl CookieMode {
         self.active
     }
 
-    /// Returns whether SYN cookies are currently being sent.
     pub fn is_active(&self) -> bool {
         self.active
     }

@@ -27,7 +27,6 @@ impl Bucket {
         missing_ns > u64::from(self.rate.burst - 1) * interval_ns(self.rate)
     }
 
-    /// Consumes one token.
     pub fn take(&mut self, now: Instant) {
         self.full_at_ns = self.full_at_ns.max(nanos(now)) + interval_ns(self.rate);
     }
@@ -54,7 +53,6 @@ impl SourceRates {
         SourceRates { rate, sets: vec![[free; WAYS]; SETS].into_boxed_slice() }
     }
 
-    /// Returns whether the source's bucket is empty.
     pub fn is_empty(&self, source: Addr, now: Instant) -> bool {
         let known = self.sets[set_of(source)].iter().find(|entry| entry.source == source);
         known.is_some_and(|entry| {
@@ -62,7 +60,6 @@ impl SourceRates {
         })
     }
 
-    /// Consumes one token from the source's bucket.
     pub fn take(&mut self, source: Addr, now: Instant) {
         let set = &mut self.sets[set_of(source)];
         let known = set.iter().position(|entry| entry.source == source);

@@ -18,9 +18,7 @@ impl std::ops::BitOr for Events {
 }
 
 impl Events {
-    /// The connection is established.
     pub const OPENED: Events = Events(1);
-    /// New in-order bytes are readable.
     pub const READABLE: Events = Events(1 << 1);
     /// Space was freed in the send queue.
     pub const WRITABLE: Events = Events(1 << 2);
@@ -38,7 +36,6 @@ impl Events {
         self.0 == 0
     }
 
-    /// Returns whether the set contains any of `events`.
     #[must_use]
     #[inline]
     pub fn has(self, events: Events) -> bool {

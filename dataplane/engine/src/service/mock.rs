@@ -17,7 +17,6 @@ pub struct Mock<'a> {
     pub wire: Wire,
 }
 
-/// The connection state that is visible to the service.
 #[derive(Debug, Clone, Default)]
 pub struct Wire {
     pub now: Instant,
@@ -160,7 +159,6 @@ impl<'a> Mock<'a> {
         mock
     }
 
-    /// Delivers the payload of one segment to the service.
     pub fn feed(&mut self, bytes: &[u8]) {
         assert!(!self.wire.aborted, "the service must not be called after an abort");
         if !bytes.is_empty() {

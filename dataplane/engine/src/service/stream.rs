@@ -12,14 +12,14 @@ use crate::config::{ServiceKind, StreamLength};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 
-/// Maximum number of bytes queued ahead of the peer. Exceeds any congestion window; pattern bytes use no memory.
+/// Maximum number of bytes queued ahead of the peer. The limit exceeds any congestion window, and queued pattern bytes
+/// use no memory.
 const AHEAD_BYTES: u64 = 64 << 20;
 /// Interval between writes of a paced stream.
 const PACE_TICK_US: u64 = 10_000;
 /// Maximum length of the request line: the 20 digits of a 64-bit number plus CRLF.
 const MAX_LINE: usize = 22;
 
-/// The state of a stream connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Stream {
     /// Waiting for the request line that specifies the length.
@@ -29,7 +29,6 @@ pub enum Stream {
     Sending(Progress),
 }
 
-/// The send progress of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
     /// The time when the first byte was due.
@@ -40,7 +39,6 @@ pub struct Progress {
     total: u64,
 }
 
-/// The stream settings from the service configuration.
 struct Settings {
     length: StreamLength,
     rate_bps: Option<u64>,

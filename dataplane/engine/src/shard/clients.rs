@@ -19,9 +19,7 @@ use crate::wire::proxy::{self, Told};
 
 /// The result of inspecting a client's initial bytes.
 pub(super) enum Routing {
-    /// More data is needed.
     Wait,
-    /// The index of the selected pool.
     Pool(u16),
     /// No route matches, and the default pool must not be used.
     NoRoute,

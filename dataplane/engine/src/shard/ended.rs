@@ -19,19 +19,14 @@ pub struct Ended {
     pub flow: Flow,
     /// The original client from the PROXY header, if any.
     pub behind: Option<Endpoint>,
-    /// Index of the service.
     pub service: u16,
     /// For a relay, the indices of the pool and of the last backend tried.
     pub server: Option<(u16, u16)>,
-    /// Bytes received from the client.
     pub bytes_in: u64,
-    /// Bytes sent to the client.
     pub bytes_out: u64,
-    /// Duration of the connection, in microseconds.
     pub lasted_us: u64,
     /// Time that the client waited for a backend, in milliseconds.
     pub waited_ms: u32,
-    /// The reason why the connection ended.
     pub why: Why,
     /// The connection's replay state, if its pool had replay enabled.
     pub coverage: Option<Coverage>,
@@ -41,7 +36,6 @@ pub struct Ended {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EndRecord {
-    /// The basic log entry.
     pub ended: Ended,
     /// The reason why the connection lost replay coverage or diverged.
     pub replay_cause: Option<ReplayCause>,
@@ -91,14 +85,12 @@ impl EndLog {
     }
 }
 
-/// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// Both endpoints closed the connection.
     Closed,
     /// The peer responded to our SYN with a RST.
     Refused,
-    /// The peer sent a RST.
     Reset,
     /// The peer stopped responding, or never responded.
     TimedOut,

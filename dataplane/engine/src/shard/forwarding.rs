@@ -43,7 +43,6 @@ pub use account::ForwardedInfo;
 pub use connection::{ForwardReport, Forwarded, Origin};
 pub(super) use table::ForwardTable;
 
-/// The keepalive settings for services that do not configure any.
 const DEFAULT_KEEPALIVE: Keepalive =
     Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
 
@@ -76,7 +75,6 @@ impl ForwardChange {
         matches!(self, Self::Refused | Self::PortInUse | Self::NextRound)
     }
 
-    /// Returns the variant with the given discriminant, if any.
     #[must_use]
     pub fn from_number(number: u8) -> Option<ForwardChange> {
         use ForwardChange::*;
@@ -86,10 +84,8 @@ impl ForwardChange {
     }
 }
 
-/// The reason why a client connection is not forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotForwarded {
-    /// A limit has been reached.
     Limit,
     /// No backend or source port is available.
     NoBackend,
@@ -411,7 +407,7 @@ impl Shard {
         Some(())
     }
 
-    /// Returns whether the command `command` terminates this forwarded connection.
+    /// Returns whether `command` terminates this forwarded connection.
     #[must_use]
     pub fn is_forwarded_to(&self, id: u32, command: &ServerOrder) -> bool {
         let connection = self.forwarded(id);

@@ -11,15 +11,10 @@ use crate::tcp::tcb::{Tcb, TcbFlags};
 /// Details of a connection, for connection listings. Times are in microseconds and sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionInfo {
-    /// The connection's ID within its shard.
     pub id: u32,
-    /// The local and remote endpoints.
     pub flow: Flow,
-    /// The TCP state.
     pub state: State,
-    /// Index of the service in the configuration.
     pub service: u16,
-    /// Name of the service.
     pub service_name: String,
     /// Unread bytes, including out-of-order data.
     pub recv_queue: u64,
@@ -27,23 +22,18 @@ pub struct ConnectionInfo {
     pub send_queue: u64,
     /// Smoothed round-trip time, or 0 before the first sample.
     pub srtt_us: u32,
-    /// Mean deviation of the round-trip time.
     pub rttvar_us: u32,
     /// Retransmission timeout, including backoff.
     pub rto_us: u64,
-    /// Congestion window.
     pub cwnd: u32,
     /// Slow start threshold, or `u32::MAX` before the first loss.
     pub ssthresh: u32,
-    /// Bytes in flight.
     pub in_flight: u32,
     /// Total number of retransmitted segments.
     pub retransmissions: u32,
     /// Payload size of a full-sized segment.
     pub mss: u16,
-    /// The window that the peer advertises.
     pub send_window: u32,
-    /// The window that we advertise.
     pub recv_window: u32,
     /// Time since the SYN.
     pub age_us: u64,
@@ -71,12 +61,9 @@ pub struct ConnectionInfo {
     pub agreed: Agreed,
 }
 
-/// Segment counts from a connection's scoreboard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
-    /// Segments sent but not yet acknowledged.
     pub unacked: u32,
-    /// Unacknowledged segments that have been reported by SACK.
     pub sacked: u32,
     /// Unacknowledged segments that are marked lost and have not been retransmitted yet.
     pub lost: u32,
@@ -111,7 +98,6 @@ pub struct Agreed {
 /// The state and sequence numbers of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The TCP state.
     pub state: State,
     /// The next new sequence number to send (SND.NXT).
     pub snd_nxt: SeqNumber,
@@ -119,22 +105,17 @@ pub struct Standing {
     pub rcv_nxt: SeqNumber,
 }
 
-/// The memory usage of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryUse {
     /// Number of connections in any state.
     pub connections: u32,
     /// Number of connections whose handshake is incomplete. These are included in `connections`.
     pub half_open: u32,
-    /// Maximum number of connections.
     pub max_connections: u32,
     /// Engine memory per idle connection in bytes, including all tables.
     pub bytes_per_connection: usize,
-    /// Number of buffer pool blocks in use.
     pub pool_used: u32,
-    /// Total number of buffer pool blocks.
     pub pool_blocks: u32,
-    /// Size of a block in bytes.
     pub block_bytes: usize,
     /// Number of scoreboard entries in use.
     pub sent_used: u32,
@@ -173,7 +154,6 @@ impl Shard {
         self.shared.resets.contains(flow)
     }
 
-    /// Returns the flow and TCP state of each connection.
     pub fn states(&self) -> impl Iterator<Item = (Flow, State)> {
         self.slots.live().map(|(_, tcb)| (tcb.flow, tcb.state))
     }
@@ -226,7 +206,6 @@ impl Shard {
         }
     }
 
-    /// Returns the used and reserved memory.
     #[must_use]
     pub fn memory(&self) -> MemoryUse {
         let connections = self.config.max_connections as usize;
@@ -268,7 +247,6 @@ impl Shard {
         self.shared.buffers.blocks.used_by(service)
     }
 
-    /// Returns the number of connections in `state`.
     #[must_use]
     pub fn count_in(&self, state: State) -> usize {
         self.slots.live().filter(|(_, tcb)| tcb.state == state).count()

@@ -24,7 +24,6 @@ enum Phase {
     Send,
 }
 
-/// The progress of a kick.
 #[derive(Debug)]
 pub(super) struct Kick {
     phase: Phase,
@@ -203,7 +202,6 @@ impl Kick {
         out.ids(&self.order);
     }
 
-    /// Restores the kick state of a shard with `slots` slots.
     pub fn restore(&mut self, slots: usize, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
         self.phase = match input.u8("kick phase")? {
             0 => return Ok(()),

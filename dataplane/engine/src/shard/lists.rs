@@ -4,7 +4,6 @@
 use super::slots::{NONE, Slots};
 use crate::snapshot::Writer;
 
-/// The head and tail of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct List {
     pub oldest: u32,

@@ -14,7 +14,6 @@ pub const NO_SLOT: u32 = NONE;
 /// Number of connections whose state fits in a core's cache.
 const CACHED_CONNECTIONS: usize = 1000;
 
-/// Size of a cache line in bytes.
 const LINE_BYTES: usize = 64;
 
 /// A position in a shard's flow table, used for prefetching.

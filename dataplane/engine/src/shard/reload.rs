@@ -18,10 +18,8 @@ use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
-/// The error returned when shards cannot switch to a new configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReloadError {
-    /// The new configuration is invalid.
     #[error(transparent)]
     Invalid(#[from] ConfigError),
     /// The new configuration changes something other than services, pools and limits.
@@ -29,7 +27,7 @@ pub enum ReloadError {
     Fixed,
     /// The new configuration starts or stops using the majority commit rule, which affects what nodes store.
     #[error(
-        "cannot add the first service with commit = \"quorum\" or remove the last one while connections are open"
+        "cannot add the first service with commit = \"majority\" or remove the last one while connections are open"
     )]
     Majority,
 }
@@ -185,7 +183,6 @@ impl Shard {
         totals.into_iter()
     }
 
-    /// Returns whether any retired services remain from a reload.
     #[must_use]
     pub fn has_former_services(&self) -> bool {
         self.files.retired(self.files.configured().end).is_some()

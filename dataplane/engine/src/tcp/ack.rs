@@ -15,7 +15,6 @@ use crate::time::Instant;
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
 
-/// The information extracted from one ACK.
 #[derive(Debug)]
 struct AckInfo {
     /// Whether SND.UNA advanced.
@@ -26,7 +25,6 @@ struct AckInfo {
     delivered: u32,
     /// Send time of the oldest newly acknowledged segment. `None` if any of those segments was retransmitted.
     sample_sent_at: Option<Instant>,
-    /// Whether a retransmitted segment was acknowledged.
     acked_retransmission: bool,
     /// Whether the ACK acknowledges a SYN cookie.
     acked_cookie: bool,
@@ -81,7 +79,8 @@ pub(crate) fn process(
     }
 }
 
-/// Detects a duplicate ACK (RFC 5681 2), excluding keepalives. With SACK, the scoreboard replaces counting them.
+/// Detects a duplicate ACK (RFC 5681 2), excluding keepalives. With SACK, loss detection uses the scoreboard instead of
+/// counting duplicate ACKs.
 #[inline]
 fn is_duplicate(tcb: &Tcb, segment: &Segment<'_>) -> bool {
     segment.ack == tcb.snd_una

@@ -10,7 +10,6 @@ use crate::tcp::tcb::{MAX_PENDING_DUP_ACKS, TIMESTAMPS_LEN, Tcb, TcbFlags, large
 use crate::tcp::timers::NEVER;
 use crate::tcp::{Shared, State};
 
-/// The smallest MSS that a connection can have, in bytes.
 const MIN_MSS: u16 = 64;
 /// The largest distance at which sequence numbers can still be compared.
 const MAX_SEQ_DISTANCE: i32 = 1 << 30;

@@ -34,7 +34,6 @@ pub(crate) fn on_retransmitted_syn(tcb: &mut Tcb, syn: &Segment<'_>) {
 /// The flags of an ECN-setup SYN (RFC 3168 6.1.1).
 pub(crate) const SETUP_FLAGS: Flags = Flags(ECE_CWR);
 
-/// Returns whether a SYN requests ECN.
 pub(crate) fn is_requested(syn: &Segment<'_>) -> bool {
     syn.flags.0 & ECE_CWR == ECE_CWR
 }

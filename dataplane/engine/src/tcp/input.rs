@@ -15,13 +15,11 @@ use crate::wire::tcp::Flags;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) enum Verdict {
-    /// No further action is needed.
     Done,
     /// The segment does not belong to any known connection. Reply with a RST.
     Unmatched,
 }
 
-/// Processes an incoming segment for this connection.
 #[inline]
 pub(crate) fn segment(
     tcb: &mut Tcb,

@@ -29,7 +29,6 @@ pub(crate) fn timestamp_offset(key: &[u8; 16], flow: &Flow) -> u32 {
     keyed(key, TIMESTAMP, flow) as u32
 }
 
-/// Derives the secret for the flow table.
 pub(crate) fn table_secret(key: &[u8; 16]) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);
     hasher.write(&[TABLE]);

@@ -274,7 +274,6 @@ fn send_data<E: Egress>(
     true
 }
 
-/// Sends a pure ACK.
 #[inline(always)]
 fn send_ack<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
     let withheld = receive::withheld(tcb);

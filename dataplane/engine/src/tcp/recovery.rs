@@ -9,7 +9,6 @@ use crate::tcp::{Context, inherited};
 /// The number of duplicate ACKs that indicates loss when the peer does not support SACK (RFC 5681 3.2).
 pub(crate) const DUP_ACKS: u8 = 3;
 
-/// The phase of loss recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// No data is known to be lost.
@@ -66,7 +65,6 @@ impl ProportionalRate {
 /// The state of F-RTO (RFC 5682 2.1), which detects spurious timeouts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Frto {
-    /// F-RTO is not in progress.
     #[default]
     Off,
     /// Waiting for the ACK of the first retransmission.
@@ -75,7 +73,6 @@ pub(crate) enum Frto {
     Second,
 }
 
-/// The state of loss recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Recovery {
     pub phase: Phase,

@@ -4,7 +4,6 @@
 
 use crate::addr::Flow;
 
-/// The number of recent resets to track.
 const CAPACITY: usize = 64;
 
 /// A ring buffer of recently reset flows. It is not replicated, since a missing entry only drops a challenge ACK.
@@ -29,7 +28,6 @@ impl Resets {
         self.next = (self.next + 1) % CAPACITY;
     }
 
-    /// Returns whether `flow` was reset recently.
     pub fn contains(&self, flow: &Flow) -> bool {
         self.flows.contains(flow)
     }

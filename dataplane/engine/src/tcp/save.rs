@@ -15,7 +15,6 @@ use crate::tcp::timers::Deadlines;
 use crate::tcp::{Shared, State};
 use crate::time::Instant;
 
-/// Appends a connection to a snapshot.
 pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     out.flow(&tcb.flow);
     out.u16(tcb.service);
@@ -70,7 +69,6 @@ fn sequence_numbers(tcb: &Tcb) -> [SeqNumber; 10] {
     ]
 }
 
-/// Restores a connection written by [`save`].
 pub(crate) fn restore(
     config: &Config,
     files: &Files,

@@ -1,17 +1,13 @@
 //! Connection states (RFC 9293 3.3.2). There is no LISTEN state, because a listener is a configured service rather than
 //! a connection. CLOSED is a connection that has ended but has not been freed yet.
 
-/// The TCP state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum State {
     /// The connection has ended. A RST may still have to be sent.
     Closed = 0,
-    /// We have sent a SYN.
     SynSent = 1,
-    /// We have received a SYN and sent a SYN-ACK.
     SynReceived = 2,
-    /// Data can flow in both directions.
     Established = 3,
     /// We have sent a FIN. The peer may still send data.
     FinWait1 = 4,
@@ -42,7 +38,6 @@ impl State {
         State::TimeWait,
     ];
 
-    /// Converts a discriminant back to a state. This is the inverse of `self as u8`.
     #[must_use]
     pub fn from_u8(number: u8) -> Option<State> {
         State::ALL.get(usize::from(number)).copied()
@@ -69,7 +64,6 @@ impl State {
         matches!(self, State::Established | State::CloseWait)
     }
 
-    /// Returns the state after we send our FIN.
     #[must_use]
     pub fn fin_sent(self) -> State {
         match self {
@@ -79,7 +73,6 @@ impl State {
         }
     }
 
-    /// Returns the state after our FIN is acknowledged.
     #[must_use]
     pub fn fin_acknowledged(self) -> State {
         match self {

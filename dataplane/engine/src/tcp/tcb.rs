@@ -345,7 +345,6 @@ impl Tcb {
         self.flags.remove(flags);
     }
 
-    /// Sets `flags` if `on` is true, and clears them otherwise.
     #[inline]
     pub(crate) fn set_to(&mut self, flags: TcbFlags, on: bool) {
         self.flags.set(flags, on);
@@ -412,19 +411,16 @@ impl Tcb {
         self.set(TcbFlags::ACK_NOW);
     }
 
-    /// Requests a pure ACK in this step.
     pub(crate) fn pure_ack_now(&mut self) {
         self.ack_now();
         self.pending_dup_acks = (self.pending_dup_acks + 1).min(MAX_PENDING_DUP_ACKS);
     }
 
-    /// Closes the connection without sending anything.
     pub(crate) fn drop_silently(&mut self) {
         self.state = State::Closed;
         self.clear(TcbFlags::RESET);
     }
 
-    /// Closes the connection with a RST.
     pub(crate) fn reset(&mut self) {
         self.state = State::Closed;
         self.set(TcbFlags::RESET);

@@ -15,7 +15,6 @@ const IDLE_CLOSE_TIMEOUT_US: u64 = 10_000_000;
 /// The deadline of a timer that is not running.
 pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 
-/// The deadlines of a connection's timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Deadlines {
     /// The retransmission timer, or the persist timer if nothing is in flight.

@@ -129,7 +129,6 @@ pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     (cx.service(tcb).commit == CommitRule::Early).then_some(id)
 }
 
-/// Updates the connection after it has sent an ACK.
 #[inline]
 fn on_ack_sent(tcb: &mut Tcb) {
     tcb.clear(TcbFlags::ACK_NOW | TcbFlags::DSACK);

@@ -15,10 +15,8 @@ const TS_RECENT_LIFE_US: u64 = 24 * 24 * 3600 * 1_000_000;
 /// A SYN that is repeated within this interval is a duplicate, because no peer's RTO is that short.
 const MIN_SYN_RETRANSMIT_US: u64 = 200_000;
 
-/// The result of validating a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Validation {
-    /// The segment passed all checks.
     Acceptable,
     /// The peer retransmitted its SYN, so our SYN-ACK was lost.
     RetransmittedSyn,
@@ -34,7 +32,6 @@ pub(crate) enum Validation {
     Ignore(RejectReason),
 }
 
-/// The reason a segment was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejectReason {
     /// The segment is outside the receive window.

@@ -4,37 +4,30 @@ use std::net::Ipv4Addr;
 
 use super::{Malformed, be16, ethernet::Mac, split};
 
-/// The length of an ARP packet in bytes.
 pub const PACKET_LEN: usize = 28;
 
 /// Hardware type Ethernet, protocol type IPv4, address lengths 6 and 4.
 const ETHERNET_IPV4: [u8; 6] = [0, 1, 8, 0, 6, 4];
 
-/// The ARP operation code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// A request for the MAC address of the target IP address.
     Request,
     /// A reply stating that the sender owns the sender IP address.
     Reply,
 }
 
-/// An ARP packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet {
     pub operation: Operation,
-    /// The sender's MAC address.
     pub sender_mac: Mac,
     /// The sender's IP address, or `0.0.0.0` in a probe (RFC 5227).
     pub sender_ip: Ipv4Addr,
     /// The target's MAC address, which is all zeros in a request.
     pub target_mac: Mac,
-    /// The target's IP address.
     pub target_ip: Ipv4Addr,
 }
 
 impl Packet {
-    /// Creates a request for the MAC address of `target_ip`.
     pub fn request(sender_mac: Mac, sender_ip: Ipv4Addr, target_ip: Ipv4Addr) -> Packet {
         let operation = Operation::Request;
         Packet { operation, sender_mac, sender_ip, target_mac: Mac::default(), target_ip }
@@ -72,7 +65,6 @@ impl Packet {
         Ok(Packet { operation, sender_mac, sender_ip, target_mac, target_ip })
     }
 
-    /// Serializes the packet as an Ethernet payload.
     pub fn to_bytes(&self) -> [u8; PACKET_LEN] {
         let mut bytes = [0; PACKET_LEN];
         bytes[..6].copy_from_slice(&ETHERNET_IPV4);

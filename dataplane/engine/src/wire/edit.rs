@@ -25,32 +25,27 @@ fn put(header: &mut [u8], at: usize, bytes: &[u8]) {
     }
 }
 
-/// Returns the TCP flags.
 #[inline]
 #[must_use]
 pub fn flags(header: &[u8], ip_len: usize) -> Flags {
     Flags(field::<1>(header, ip_len + FLAGS_AT)[0])
 }
 
-/// Returns the sequence number.
 #[inline]
 #[must_use]
 pub fn seq(header: &[u8], ip_len: usize) -> SeqNumber {
     SeqNumber(u32::from_be_bytes(field(header, ip_len + SEQ_AT)))
 }
 
-/// The acknowledgment fields of a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Acknowledgment {
     /// The next expected sequence number.
     pub ack: SeqNumber,
-    /// The window field.
     pub window: u16,
     /// The ECE flag (RFC 3168 6.1.3).
     pub echoes_mark: bool,
 }
 
-/// Returns the acknowledgment fields.
 #[inline]
 #[must_use]
 pub fn acknowledgment(header: &[u8], ip_len: usize) -> Acknowledgment {
@@ -61,7 +56,6 @@ pub fn acknowledgment(header: &[u8], ip_len: usize) -> Acknowledgment {
     }
 }
 
-/// Sets the acknowledgment fields.
 #[inline]
 pub fn set_acknowledgment(header: &mut [u8], ip_len: usize, fields: Acknowledgment) {
     put(header, ip_len + ACK_AT, &fields.ack.0.to_be_bytes());
@@ -71,7 +65,6 @@ pub fn set_acknowledgment(header: &mut [u8], ip_len: usize, fields: Acknowledgme
     put(header, ip_len + FLAGS_AT, &[flags.0]);
 }
 
-/// Sets the sequence number.
 #[inline]
 pub fn set_seq(header: &mut [u8], ip_len: usize, seq: SeqNumber) {
     put(header, ip_len + SEQ_AT, &seq.0.to_be_bytes());
@@ -103,14 +96,12 @@ fn tsval_offset(header: &[u8], ip_len: usize) -> Option<usize> {
     has_timestamps.then_some(options_at + tcp::ALIGNED_TIMESTAMPS.len())
 }
 
-/// Returns TSval, if the header has timestamps.
 #[inline]
 #[must_use]
 pub fn clock(header: &[u8], ip_len: usize) -> Option<u32> {
     Some(u32::from_be_bytes(field(header, tsval_offset(header, ip_len)?)))
 }
 
-/// Sets TSval, if the header has timestamps.
 #[inline]
 pub fn set_clock(header: &mut [u8], ip_len: usize, value: u32) {
     if let Some(at) = tsval_offset(header, ip_len) {

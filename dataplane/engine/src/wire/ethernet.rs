@@ -11,19 +11,14 @@ use super::{Malformed, be16, split};
 
 /// The header length: two MAC addresses and the EtherType.
 pub const HEADER_LEN: usize = 14;
-/// EtherType of IPv4.
 pub const ETHERTYPE_IPV4: u16 = 0x0800;
-/// EtherType of ARP.
 pub const ETHERTYPE_ARP: u16 = 0x0806;
-/// EtherType of IPv6.
 pub const ETHERTYPE_IPV6: u16 = 0x86dd;
 
-/// A MAC address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Mac(pub [u8; 6]);
 
 impl Mac {
-    /// The broadcast address, `ff:ff:ff:ff:ff:ff`.
     pub const BROADCAST: Mac = Mac([0xff; 6]);
 
     /// Returns the multicast MAC address for an IPv6 multicast group (RFC 2464 section 7).
@@ -33,7 +28,6 @@ impl Mac {
         Mac([0x33, 0x33, a, b, c, d])
     }
 
-    /// Returns whether the address is neither multicast nor broadcast.
     #[inline]
     pub const fn is_unicast(self) -> bool {
         self.0[0] & 1 == 0
@@ -53,7 +47,6 @@ impl fmt::Debug for Mac {
     }
 }
 
-/// An error from parsing a MAC address.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("invalid MAC address \"{0}\": expected six hex bytes such as 02:48:46:00:00:64")]
 pub struct NotAMac(String);
@@ -90,7 +83,6 @@ impl<'de> Deserialize<'de> for Mac {
     }
 }
 
-/// An Ethernet header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     pub destination: Mac,
@@ -113,7 +105,6 @@ impl Header {
         Ok((header, payload))
     }
 
-    /// Serializes the header.
     #[inline]
     pub fn to_bytes(&self) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];

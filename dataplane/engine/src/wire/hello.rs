@@ -13,7 +13,6 @@ const HOST_NAME: u8 = 0;
 /// The result of parsing a client's first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hello<'a> {
-    /// The ClientHello is incomplete.
     Partial,
     /// A ClientHello with this server name, which is empty if the client sent none.
     Server(&'a str),
@@ -95,7 +94,6 @@ fn server_name(message: &[u8]) -> Option<&str> {
     Some("")
 }
 
-/// A cursor over the unread bytes.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -169,8 +167,8 @@ mod tests {
         more.extend([20, 3, 3, 0, 1, 1]);
         assert_eq!(
             read(&mut more),
-            Hello::Server("trailing records should be ignored"),
-            "whatever follows"
+            Hello::Server("api.example.org"),
+            "trailing records should be ignored"
         );
     }
 

@@ -9,7 +9,6 @@ use crate::seq::SeqNumber;
 pub struct IcmpError {
     /// The connection of the quoted segment. `local` is the segment's source.
     pub flow: Flow,
-    /// The sequence number of the quoted segment.
     pub seq: SeqNumber,
     pub kind: IcmpErrorKind,
 }
@@ -39,7 +38,6 @@ impl IcmpError {
     }
 }
 
-/// The reason why a segment was not delivered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IcmpErrorKind {
     /// The segment exceeded the next hop's MTU and could not be fragmented.

@@ -3,7 +3,6 @@
 use super::icmp_error::{IcmpError, IcmpErrorKind};
 use super::{Checksums, Malformed, be16, be32, checksum, ipv4, split};
 
-/// Length of an echo message's header.
 pub const HEADER_LEN: usize = 8;
 
 const TYPE_ECHO_REPLY: u8 = 0;
@@ -43,7 +42,6 @@ pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     Ok(len)
 }
 
-/// Returns whether an ICMP message is an error message.
 #[inline]
 pub fn is_error(message: &[u8]) -> bool {
     let errors = [TYPE_UNREACHABLE, TYPE_TIME_EXCEEDED, TYPE_PARAMETER_PROBLEM];
@@ -85,7 +83,7 @@ pub fn parse_error(ip: &ipv4::Packet<'_>) -> Result<IcmpError, Malformed> {
     Ok(IcmpError::for_segment(local.into(), remote.into(), tcp, kind))
 }
 
-/// RFC 1191 5: if an old router reports no MTU, use the next plateau below the packet's length.
+/// Returns the reported MTU or, if an old router reports none, the next plateau below the packet's length (RFC 1191 5).
 fn next_hop_mtu(reported: u16, total_len: u16) -> u16 {
     const PLATEAUS: [u16; 8] = [8166, 4352, 2002, 1492, 1006, 508, 296, 68];
     if reported != 0 {

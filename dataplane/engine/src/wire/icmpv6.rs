@@ -4,11 +4,8 @@
 use super::icmp_error::{IcmpError, IcmpErrorKind};
 use super::{Checksums, Malformed, be32, checksum, ipv6, split};
 
-/// Length of an echo message's header.
 pub const HEADER_LEN: usize = 8;
-/// Type of an echo request.
 pub const ECHO_REQUEST: u8 = 128;
-/// Type of an echo reply.
 pub const ECHO_REPLY: u8 = 129;
 /// Type of a multicast listener query (RFC 3810 section 5.1).
 pub const MULTICAST_LISTENER_QUERY: u8 = 130;
@@ -70,7 +67,6 @@ pub fn reply_in_place(packet: &mut [u8]) -> Result<usize, Malformed> {
     Ok(len)
 }
 
-/// Returns whether messages of this type are errors.
 #[inline]
 #[must_use]
 pub fn is_error(kind: u8) -> bool {

@@ -6,13 +6,9 @@ use super::{Checksums, Malformed, be16, checksum, split};
 
 /// The length of a header without options. Outgoing packets never have options.
 pub const HEADER_LEN: usize = 20;
-/// Protocol number of ICMP.
 pub const PROTOCOL_ICMP: u8 = 1;
-/// Protocol number of TCP.
 pub const PROTOCOL_TCP: u8 = 6;
-/// Protocol number of UDP.
 pub const PROTOCOL_UDP: u8 = 17;
-/// The default TTL of outgoing packets.
 pub const DEFAULT_TTL: u8 = 64;
 
 /// Offset of the type of service byte, whose two low bits are the ECN field (RFC 3168 section 5).
@@ -20,11 +16,8 @@ pub(super) const TOS_AT: usize = 1;
 const ECN_BITS: u8 = 0b11;
 /// The ECT(0) codepoint, which marks the transport as ECN-capable.
 pub(super) const ECT_0: u8 = 0b10;
-/// Offset of the identification.
 pub(super) const IDENTIFICATION_AT: usize = 4;
-/// Offset of the time to live.
 pub(super) const TTL_AT: usize = 8;
-/// Offset of the header checksum.
 pub(super) const CHECKSUM_AT: usize = 10;
 /// Offset of the source address, which is followed by the destination address.
 pub(super) const SOURCE_AT: usize = 12;
@@ -35,17 +28,12 @@ const MORE_FRAGMENTS_OR_OFFSET: u16 = 0x3fff;
 /// The header fields that Holdfast uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Source address.
     pub source: Ipv4Addr,
-    /// Destination address.
     pub destination: Ipv4Addr,
-    /// The protocol number of the payload.
     pub protocol: u8,
-    /// Time to live in hops.
     pub ttl: u8,
 }
 
-/// A parsed packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet<'a> {
     pub header: Header,

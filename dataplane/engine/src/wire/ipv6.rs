@@ -10,15 +10,12 @@ use crate::addr::Addr;
 pub const HEADER_LEN: usize = 40;
 /// Next header value of hop-by-hop options.
 pub const HOP_BY_HOP: u8 = 0;
-/// Next header value of TCP.
 pub const PROTOCOL_TCP: u8 = 6;
-/// Next header value of UDP.
 pub const PROTOCOL_UDP: u8 = 17;
 /// Next header value of a routing header.
 pub const ROUTING: u8 = 43;
 /// Next header value of a fragment header.
 pub const FRAGMENT: u8 = 44;
-/// Next header value of ICMPv6.
 pub const PROTOCOL_ICMPV6: u8 = 58;
 /// Next header value of destination options.
 pub const DESTINATION_OPTIONS: u8 = 60;
@@ -32,11 +29,9 @@ pub(super) const ECN_AT: usize = 1;
 /// The ECT(0) codepoint within that byte, which marks the transport as ECN-capable.
 pub(super) const ECT_0: u8 = 0b10 << 4;
 const ECN_BITS: u8 = 0b11;
-/// Offset of the hop limit.
 pub(super) const HOP_LIMIT_AT: usize = 7;
 /// Offset of the source address, which is followed by the destination address.
 pub(super) const SOURCE_AT: usize = 8;
-/// The combined length of the source and destination addresses.
 pub(super) const ADDRESSES_LEN: usize = 32;
 
 /// The maximum number of extension headers per packet. RFC 8200 section 4.1 lists a chain of five.
@@ -49,13 +44,10 @@ const OPTION_ACTION: u8 = 0xc0;
 /// The header fields that Holdfast uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Source address.
     pub source: Ipv6Addr,
-    /// Destination address.
     pub destination: Ipv6Addr,
     /// The upper-layer protocol that follows all extension headers.
     pub protocol: u8,
-    /// Hop limit.
     pub hop_limit: u8,
     /// The traffic class: the DSCP, followed by ECN in the two low bits.
     pub traffic_class: u8,
@@ -63,7 +55,6 @@ pub struct Header {
     pub flow_label: u32,
 }
 
-/// A parsed packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Packet<'a> {
     pub header: Header,
@@ -119,7 +110,6 @@ impl<'a> Packet<'a> {
 /// The mask for the flow label in the first word of the header.
 const FLOW_LABEL: u32 = 0x000f_ffff;
 
-/// Returns the address at offset `at` in a header.
 #[inline]
 pub(super) fn address(header: &[u8; HEADER_LEN], at: usize) -> Ipv6Addr {
     let mut octets = [0; 16];
@@ -172,7 +162,6 @@ fn check_options(mut bytes: &[u8]) -> Result<(), Malformed> {
 }
 
 impl Header {
-    /// Serializes the header for a payload of `payload_len` bytes.
     #[inline]
     pub fn to_bytes(&self, payload_len: u16) -> [u8; HEADER_LEN] {
         let mut bytes = [0; HEADER_LEN];

@@ -8,7 +8,6 @@ use super::{Checksums, Malformed, icmpv6, ipv6};
 /// The destination of reports: all MLDv2-capable routers, `ff02::16`.
 pub const ALL_ROUTERS: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0x16);
 
-/// The maximum number of groups in one report.
 pub const MAX_GROUPS: usize = 32;
 /// The maximum length of a report.
 pub const MAX_PACKET_LEN: usize = RECORDS_AT + MAX_GROUPS * RECORD_LEN;
@@ -126,7 +125,7 @@ mod tests {
             check_query(&ipv6::Packet::parse(&bytes).unwrap(), Checksums::Verify)
         };
         assert_eq!(query("fe80::9", 1, 28), Ok(()));
-        assert_eq!(query("an MLDv1 query should be accepted", 1, 24), Ok(()), "of version 1");
+        assert_eq!(query("fe80::9", 1, 24), Ok(()), "an MLDv1 query should be accepted");
         assert_eq!(query("fe80::9", 1, 20), Err(Malformed::Truncated));
         assert_eq!(query("fe80::9", 2, 28), Err(Malformed::HopLimit));
         assert_eq!(query("fd77::9", 1, 28), Err(Malformed::Address));

@@ -24,18 +24,14 @@ const OVERRIDE: u8 = 0x20;
 pub struct Solicitation {
     /// The sender's address, or `::` during duplicate address detection (RFC 4862 section 5.4).
     pub source: Ipv6Addr,
-    /// The address to resolve.
     pub target: Ipv6Addr,
-    /// The sender's MAC address.
     pub source_mac: Option<Mac>,
 }
 
 /// A neighbor advertisement, which announces the MAC address of a target (RFC 4861 section 4.4).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Advertisement {
-    /// The advertised address.
     pub target: Ipv6Addr,
-    /// The MAC address of the target.
     pub target_mac: Option<Mac>,
     /// The Solicited flag, which is set in a reply to a solicitation.
     pub solicited: bool,
@@ -43,7 +39,6 @@ pub struct Advertisement {
     pub replaces: bool,
 }
 
-/// A neighbor discovery message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Message {
     Solicitation(Solicitation),

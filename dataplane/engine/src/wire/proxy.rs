@@ -69,7 +69,6 @@ fn binary(Flow { local, remote }: &Flow) -> ArrayVec<u8, MAX_LEN> {
 /// The result of parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// The header is incomplete.
     Partial,
     /// A complete header, with its length and flow. LOCAL and UNKNOWN headers have no flow.
     Header(usize, Option<Flow>),

@@ -23,11 +23,9 @@ pub struct Segment<'a> {
     pub flow: Flow,
     /// The [`flow_hash`] of `flow`.
     pub hash: u32,
-    /// Sequence number (SEG.SEQ).
     pub seq: SeqNumber,
     /// Acknowledgment number (SEG.ACK). Valid only if ACK is set.
     pub ack: SeqNumber,
-    /// Control bits.
     pub flags: tcp::Flags,
     /// The raw window field, without scaling.
     pub window: u16,
@@ -170,11 +168,9 @@ fn is_host_ipv6(addr: Ipv6Addr) -> bool {
 pub struct SegmentHeader {
     /// The flow. The segment is sent from `local` to `remote`.
     pub flow: Flow,
-    /// Sequence number.
     pub seq: SeqNumber,
     /// Acknowledgment number. Use 0 if ACK is not set.
     pub ack: SeqNumber,
-    /// Control bits.
     pub flags: tcp::Flags,
     /// The raw window field, with the window scale already applied.
     pub window: u16,

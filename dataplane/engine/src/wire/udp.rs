@@ -2,17 +2,14 @@
 
 use super::{Checksums, Malformed, be16, checksum, ipv4, ipv6, split};
 
-/// Length of the header.
 pub const HEADER_LEN: usize = 8;
 
 const CHECKSUM_AT: usize = 6;
 
-/// A parsed datagram.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Datagram<'a> {
     /// The source port, or 0 if the sender expects no reply.
     pub source_port: u16,
-    /// Destination port.
     pub destination_port: u16,
     pub payload: &'a [u8],
 }

@@ -770,7 +770,6 @@ fn event_names(ready: &Ready) -> impl Iterator<Item = &'static str> {
         .chain(end)
 }
 
-/// Returns the name of the error's variant.
 fn variant_name(error: &ConnectError) -> String {
     let debug = format!("{error:?}");
     debug.split('(').next().unwrap_or_default().to_owned()

@@ -214,7 +214,7 @@ fn requested_stream_ends_with_fin() {
         let (mut requested, mut received) = (false, 0);
         let done = harness.run(120_000_000, |socket| {
             if !requested && socket.can_send() {
-                socket.send_slice(b"send must succeed").expect("it can send");
+                socket.send_slice(b"300000\n").expect("send must succeed");
                 requested = true;
             }
             Harness::read(socket, &mut received, pattern);
@@ -247,8 +247,8 @@ fn file_served_by_reference_arrives_intact() {
         assert!(done, "{}", response.len());
         let body = response
             .windows(4)
-            .position(|bytes| bytes == b"the response head must be complete")
-            .expect("a head")
+            .position(|bytes| bytes == b"\r\n\r\n")
+            .expect("the response head must be complete")
             + 4;
         assert!(
             response.starts_with(b"HTTP/1.1 200"),

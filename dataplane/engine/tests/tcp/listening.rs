@@ -26,8 +26,8 @@ fn shared() -> Config {
     services[1].vips = vec![SECOND.into(), SECOND_V6.into()];
     services[2].vips = services[1].vips.clone();
     services[2].port = 21;
-    services[2].ports = ["the port range must be valid", "50000-50100"]
-        .map(|range| range.parse().expect("ports"))
+    services[2].ports = ["21", "50000-50100"]
+        .map(|range| range.parse().expect("the port range must be valid"))
         .to_vec();
     Config { services, ..config() }
 }

@@ -21,8 +21,7 @@ const LEN: usize = 300_000;
 fn files(byte: u8) -> Arc<Content> {
     let file = |path, len| SourceFile::new("www", path, vec![byte; len].into(), 1_700_000_000);
     Arc::new(
-        Content::new([file("the files must be valid", LEN), file("/small", 10)])
-            .expect("two files"),
+        Content::new([file("/large", LEN), file("/small", 10)]).expect("the files must be valid"),
     )
 }
 
@@ -158,8 +157,8 @@ impl World {
 fn body(response: &[u8]) -> &[u8] {
     let end = response
         .windows(4)
-        .position(|four| four == b"the response head must be complete")
-        .expect("a whole head");
+        .position(|four| four == b"\r\n\r\n")
+        .expect("the response head must be complete");
     assert!(response.starts_with(b"HTTP/1.1 200 "), "{}", response[..end].escape_ascii());
     &response[end + 4..]
 }

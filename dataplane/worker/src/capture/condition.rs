@@ -13,28 +13,21 @@ use super::Direction;
 /// A condition on the endpoints of a packet. Non-IP frames never match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Matches if all of the conditions match.
     All(Vec<Condition>),
-    /// Matches if any of the conditions matches.
     Any(Vec<Condition>),
-    /// Matches if the condition does not match.
     Not(Box<Condition>),
-    /// Matches if the address on the given side is in the network.
     Network(Side, Network),
     /// Matches if the port on the given side is in the range. ICMP and non-first fragments have port 0.
     Ports(Side, RangeInclusive<u16>),
 }
 
-/// One of the two endpoints of a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The node's endpoint: the destination of received packets and the source of sent packets.
     Local,
-    /// The endpoint of the remote host.
     Remote,
 }
 
-/// An IPv4 or IPv6 network prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     address: Addr,
@@ -46,7 +39,6 @@ pub struct Network {
 type Endpoints = [(Addr, u16); 2];
 
 impl Network {
-    /// Creates the network that contains `address` and has a prefix of `prefix_len` bits.
     #[must_use]
     pub fn new(address: Addr, prefix_len: u8) -> Network {
         let ignored =

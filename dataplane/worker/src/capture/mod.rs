@@ -22,23 +22,19 @@ const HEADER_LEN: usize = 18;
 /// The drop reason of a frame that was not dropped.
 const NOT_DROPPED: u8 = u8::MAX;
 
-/// The direction of a captured frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// The node received the frame.
     Received,
     /// The node sent the frame, or dropped it on the transmit path.
     Sent,
-    /// The node dropped a frame that it had received, and captured, earlier.
+    /// The node dropped a received frame after it had already been captured.
     DroppedLater,
 }
 
-/// The parameters of a capture.
 #[derive(Clone, Debug)]
 pub struct CaptureConfig {
     /// The capture filter. `None` captures all frames.
     pub condition: Option<Condition>,
-    /// Maximum number of bytes captured per frame.
     pub snap_len: usize,
     /// Capacity of the ring for unread frames, in bytes.
     pub capacity: usize,
@@ -70,12 +66,10 @@ pub struct Reader {
     lost: Arc<AtomicU64>,
 }
 
-/// A captured frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Captured {
     /// Timestamp on the node's clock, in nanoseconds.
     pub time_ns: u64,
-    /// Whether the frame was received or sent.
     pub direction: Direction,
     /// The drop reason, if the node dropped the frame.
     pub dropped: Option<Counter>,

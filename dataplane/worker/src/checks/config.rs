@@ -8,7 +8,6 @@ use super::authorities::Authorities;
 /// default value. This keeps the form compatible with the previous release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PoolCheck {
-    /// The pool's name.
     pub name: String,
     /// The pool's index in the configuration.
     #[serde(skip)]
@@ -51,9 +50,7 @@ pub enum CheckKind {
     Connect,
     /// The backend must respond to an HTTP request with an accepted status code.
     Http {
-        /// The request method, such as `GET`.
         method: String,
-        /// The request path.
         path: String,
         /// The value of the `Host` header. Defaults to the backend's address.
         host: Option<String>,
@@ -70,21 +67,14 @@ pub enum CheckKind {
     },
     /// The response must contain a given byte string.
     Expect {
-        /// The bytes to send after connecting.
         send: Bytes,
         /// The bytes that the response must contain.
         expect: Bytes,
     },
     /// A MySQL or MariaDB server must accept a login without a password.
-    MySql {
-        /// The user to log in as.
-        user: String,
-    },
+    MySql { user: String },
     /// A PostgreSQL server must accept the user or request a password.
-    Postgres {
-        /// The user to log in as.
-        user: String,
-    },
+    Postgres { user: String },
     /// A Redis server must reply to a PING.
     Redis,
     /// An SMTP server must send its greeting and accept a HELO.
@@ -97,7 +87,6 @@ pub enum CheckKind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Trust {
-    /// Accepts any certificate.
     Anyone,
     /// Accepts only certificates issued by one of these CAs for the backend's name.
     Authorities(Authorities),

@@ -5,16 +5,13 @@ use std::fmt::{self, Write as _};
 /// Maximum number of response bytes kept for display. This is enough for database error messages.
 const EXCERPT: usize = 120;
 
-/// The reason why a backend failed a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// The backend responded to the SYN with a RST.
     #[error("refused")]
     Refused,
-    /// The backend did not respond before the timeout.
     #[error("timed out")]
     NoResponse,
-    /// The backend reset the connection.
     #[error("connection reset")]
     Reset,
     /// The backend closed the connection without responding.

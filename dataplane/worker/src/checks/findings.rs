@@ -43,7 +43,6 @@ pub(super) struct Remote {
     pub host: String,
     /// The backend's configuration, with the endpoint used for client traffic.
     backend: BackendConfig,
-    /// The PROXY protocol header to send at the start of each check.
     proxy_header: ProxyHeader,
     port: u16,
     /// The high and low halves of the address. It can change if the backend is configured by host name.

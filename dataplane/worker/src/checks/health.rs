@@ -3,14 +3,12 @@
 use super::config::PoolCheck;
 use super::fault::Fault;
 
-/// The health state of a backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {
     /// Whether the backend is up, or `None` before the first result.
     pub is_up: Option<bool>,
     /// Time of the last state change.
     pub since_us: u64,
-    /// The reason for the most recent failed check.
     pub fault: Option<Fault>,
     /// Number of consecutive results that contradict the current state.
     streak: u8,

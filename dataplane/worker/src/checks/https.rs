@@ -105,7 +105,6 @@ impl TlsJobs {
         }
     }
 
-    /// Blocks until the TLS thread has returned all pending sessions.
     #[cfg(test)]
     pub fn wait(&self) {
         let until = std::time::Instant::now() + std::time::Duration::from_secs(10);
@@ -137,7 +136,6 @@ pub(super) struct Session {
     pub to_send: Vec<u8>,
     /// The decrypted response.
     pub response: Vec<u8>,
-    /// The error that ended the session, if any.
     pub fault: Option<Fault>,
 }
 
@@ -160,7 +158,6 @@ impl Session {
         count
     }
 
-    /// Returns whether the session needs processing by the TLS thread.
     pub fn has_work(&self) -> bool {
         self.needs_handshake || !self.received.is_empty()
     }

@@ -32,7 +32,6 @@ const TLS_POLL_INTERVAL_US: u64 = 200;
 const MAX_PORT_ATTEMPTS: u16 = 16;
 /// Maximum number of response bytes to read and discard after the verdict, so the backend can close cleanly.
 const MAX_DISCARDED: usize = 64 << 10;
-/// Marks a connection that belongs to no target.
 const NO_OWNER: u32 = u32::MAX;
 
 /// Schedules and performs the health checks of all backends.
@@ -58,13 +57,11 @@ pub(crate) struct Prober {
 struct Target {
     /// Index of the pool's check.
     check: usize,
-    /// Index of the backend in its pool.
     backend: usize,
     /// The messages to send, in order.
     messages: Box<[Vec<u8>]>,
     /// The most recently checked address. `health` applies only to this address.
     addr: Addr,
-    /// Whether the check uses TLS.
     uses_tls: bool,
     /// The TLS session, unless the TLS thread is currently processing it.
     session: Option<Box<Session>>,
@@ -84,24 +81,20 @@ struct Running {
     next_us: u64,
     /// Index of the message whose response is awaited.
     message_index: usize,
-    /// Whether the result of the check has been recorded.
     has_result: bool,
     /// Number of bytes received and discarded after the result was recorded.
     discarded: usize,
 }
 
-/// The health status of a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// Index of the pool in the configuration.
     pub pool: u16,
-    /// Index of the backend in its pool.
     pub backend: u16,
     /// Whether the backend is up, or `None` before the first result.
     pub is_up: Option<bool>,
     /// Time since the last state change, in microseconds.
     pub for_us: u64,
-    /// The reason for the most recent failed check.
     pub fault: Option<Fault>,
 }
 
@@ -236,7 +229,6 @@ impl Prober {
         self.shard.flush(egress);
     }
 
-    /// Returns the health status of each backend.
     pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
         self.targets.iter().map(move |target| Finding {
             pool: self.findings.checks[target.check].pool,
@@ -396,7 +388,6 @@ impl Prober {
         self.advance(now_us, index);
     }
 
-    /// Starts the protocol exchange once the backend has accepted the connection.
     fn handle_connected(&mut self, now_us: u64, index: usize) {
         let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
@@ -460,7 +451,6 @@ impl Prober {
         target.session.is_some()
     }
 
-    /// Collects the sessions that the TLS thread has finished processing.
     fn collect_tls_sessions(&mut self, now_us: u64) {
         while let Some(session) = self.tls_jobs.completed() {
             let index = session.index;

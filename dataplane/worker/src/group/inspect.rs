@@ -182,7 +182,6 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 }
 
 impl<N: Nic, S: ControlPlane> Group<N, S> {
-    /// Returns the group's shards on this worker.
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.replica.shards.slots.iter().map(|slot| &slot.shard)
     }
@@ -193,7 +192,6 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         self.replica.log.channels.iter().map(|channel| channel.log.len()).sum()
     }
 
-    /// Returns the number of client frames in the flood buffer.
     #[must_use]
     pub fn flood_buffer_len(&self) -> usize {
         self.replica.flood_buffer.len()

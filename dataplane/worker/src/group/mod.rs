@@ -23,7 +23,6 @@ pub(crate) use self::receive::strip_priority;
 pub struct Group<N: Nic, S: ControlPlane> {
     pub(crate) replica: Replica<N>,
     pub(crate) monitor: Monitor<N::Frame>,
-    /// State that only the main worker has.
     main: Option<MainWorker<S>>,
     queries: Receiver<Query>,
     unserved: Unserved,
@@ -90,7 +89,6 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         busy
     }
 
-    /// Performs periodic tasks that are not needed in every iteration.
     pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
         self.handle_queries(now_us, io);
         self.replica.log.resolve_peers(now_us, io);

@@ -105,7 +105,6 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         }
     }
 
-    /// Processes a frame received on the service LAN.
     #[inline(always)]
     fn receive_lan_frame(&mut self, now_us: u64, mode: RxMode, frame: N::Frame, io: &mut Io<N>) {
         io.counters.lan_rx_bytes += frame.bytes().len() as u64;

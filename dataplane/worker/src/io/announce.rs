@@ -8,7 +8,6 @@ const SCHEDULE_US: [u64; 5] = [0, 15_000, 50_000, 200_000, 1_000_000];
 /// which the switch sends it the client frames until this node transmits again.
 const REPEAT_US: u64 = 1_000_000;
 
-/// The announcement schedule for one claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Announcer {
     next_us: u64,
@@ -36,7 +35,6 @@ impl Announcer {
         true
     }
 
-    /// Returns when the next announcement is due.
     #[must_use]
     pub fn next_deadline_us(&self) -> u64 {
         self.next_us

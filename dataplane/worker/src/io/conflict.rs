@@ -14,7 +14,6 @@ const EXPIRY_US: u64 = 30_000_000;
 /// Another host that claims a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConflictingHost {
-    /// The VIP in conflict.
     pub address: Addr,
     /// The MAC address that the host advertises for the VIP.
     pub mac: Mac,
@@ -43,12 +42,10 @@ impl Conflict {
         !known
     }
 
-    /// Records that probes for the VIPs were sent at `now_us`.
     pub fn record_probe(&mut self, now_us: u64) {
         self.probed_us = now_us;
     }
 
-    /// Returns when the next probe is due, in microseconds.
     pub fn next_deadline_us(&self, serves: bool) -> u64 {
         self.probed_us + if serves { ACTIVE_PROBE_INTERVAL_US } else { PROBE_INTERVAL_US }
     }

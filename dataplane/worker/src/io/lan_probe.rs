@@ -15,7 +15,6 @@ const FAST_PERIOD_US: u64 = 1_000_000;
 /// Probe interval while replies arrive, and after `FAST_PERIOD_US` without one, since probing may last for days.
 const SLOW_INTERVAL_US: u64 = 100_000;
 
-/// The state of the probes and their replies.
 #[derive(Debug, Default)]
 pub(crate) struct LanProbe {
     /// The targets of the most recent probe.
@@ -68,7 +67,6 @@ impl LanProbe {
         }
     }
 
-    /// Returns when the next probe is due, in microseconds.
     pub fn next_deadline_us(&self) -> u64 {
         self.next_us
     }

@@ -44,12 +44,9 @@ const RESETS_PER_SECOND: u32 = 10_000;
 /// forged errors must not fill the log.
 const ICMP_ERRORS_PER_SECOND: u32 = 1_000;
 
-/// The I/O state of one worker.
 pub(crate) struct Io<N: Nic> {
-    /// Index of this worker.
     pub index: u16,
     pub node: Arc<WorkerConfig>,
-    /// Number of workers in the node.
     pub workers: u16,
     pub ports: Ports<N>,
     pub rings: Rings<N::Frame>,
@@ -94,7 +91,6 @@ impl Default for Limits {
 }
 
 impl<N: Nic> Ports<N> {
-    /// Returns the port for `path`.
     #[inline]
     pub fn at(&mut self, path: Path) -> &mut Port<N> {
         match path {
@@ -111,7 +107,6 @@ impl<N: Nic> Ports<N> {
 }
 
 impl<N: Nic> Io<N> {
-    /// Hands a received frame off to the worker that owns it.
     pub fn hand_off(&mut self, worker: u16, path: Path, frame: N::Frame) {
         match self.rings.send(worker, Handoff::Received(path, frame)) {
             Ok(()) => self.counters.handed_over += 1,
@@ -146,7 +141,6 @@ impl<N: Nic> Io<N> {
         }
     }
 
-    /// Records that a neighbor on the service LAN replied to a request from this node.
     pub fn handle_probe_reply(&mut self, from: Addr) {
         if self.index != MAIN_WORKER {
             // If the ring is full, the main worker is busy. Dropping is safe, because more replies will follow.

@@ -23,7 +23,6 @@ const SHARED_QUEUE_LEN: usize = 1024;
 /// Packets that each neighbor may queue even if the shared capacity is used up, so a dead neighbor cannot starve the
 /// others. This is also the limit for the node's own packets, since old heartbeats are useless.
 const RESERVED_PER_NEIGHBOR: usize = 4;
-/// Maximum total number of packets waiting for address resolution.
 pub const MAX_WAITING: usize = SHARED_QUEUE_LEN + MAX_QUERIES * RESERVED_PER_NEIGHBOR;
 /// A neighbor that has not been seen for this long is resolved again on its next use.
 const STALE_US: u64 = 30_000_000;
@@ -38,7 +37,6 @@ const VERIFY_INTERVAL_US: u64 = 10_000;
 /// this resolution after a takeover.
 const RETRY_US: [u64; 5] = [5_000, 20_000, 75_000, 200_000, 500_000];
 
-/// The result of a neighbor table lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// The entry is fresh.
@@ -99,7 +97,6 @@ pub enum Waiting<F> {
     Dropped(F),
 }
 
-/// The neighbor table of one port.
 #[derive(Debug)]
 pub struct Neighbors<F> {
     sets: Box<[[Entry; WAYS]]>,
@@ -297,7 +294,6 @@ impl<F> Neighbors<F> {
     }
 }
 
-/// Returns whether `address` is a valid unicast address for a host.
 fn is_unicast_host(address: Addr) -> bool {
     match address.as_ipv4() {
         Some(v4) => !(v4.is_unspecified() || v4.is_multicast() || v4.is_broadcast()),

@@ -30,7 +30,6 @@ use crate::nic::{BURST, Frame, Nic};
 /// Maximum combined length of the Ethernet, IP and UDP headers of an outgoing datagram.
 const MAX_DATAGRAM_HEADER_LEN: usize = ethernet::HEADER_LEN + ipv6::HEADER_LEN + udp::HEADER_LEN;
 
-/// The destination of a datagram for a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Destination {
     pub peer: PeerIndex,
@@ -77,7 +76,6 @@ struct Recipient {
 
 /// Backlog, in wire-sized frames, at which a port counts as congested. This is about 3 ms at 1 Gbit/s.
 const BACKLOG_FRAMES: usize = 256;
-/// Number of recently seen neighbors to remember.
 const RECENT: usize = 4;
 /// Rate limit on requests for possibly forged senders, since each request is a broadcast.
 const SINGLE_REQUESTS_PER_SECOND: u32 = 200;
@@ -117,7 +115,6 @@ impl<N: Nic> Port<N> {
         self.capacity - self.backlog()
     }
 
-    /// Returns the number of frames in the transmit queue.
     pub fn backlog(&self) -> usize {
         self.waiting() - self.refused
     }
@@ -139,12 +136,10 @@ impl<N: Nic> Port<N> {
         self.queue.len() + self.burst.len()
     }
 
-    /// Returns whether any frames are waiting for the NIC.
     pub fn has_backlog(&self) -> bool {
         self.waiting() > 0
     }
 
-    /// Queues a complete frame for transmission.
     #[inline(always)]
     pub fn push(&mut self, frame: N::Frame, counters: &mut Counters) {
         if self.backlog() == self.capacity {
@@ -265,7 +260,6 @@ impl<N: Nic> Port<N> {
         true
     }
 
-    /// Sends `bytes` to a peer as a UDP datagram.
     pub fn send_datagram(
         &mut self,
         now_us: u64,
@@ -477,16 +471,13 @@ impl<N: Nic> Port<N> {
     }
 }
 
-/// Whether a datagram carries a UDP checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UdpChecksum {
-    /// The checksum is computed.
     Filled,
     /// The checksum is zero, meaning absent (RFC 768). Only for IPv4, and for payloads with their own checksum.
     Zero,
 }
 
-/// Writes the IPv4 and UDP headers for a payload of `len` bytes, without a UDP checksum.
 fn emit_without_checksum(ip: &ipv4::Header, ports: (u16, u16), len: usize, out: &mut [u8]) {
     let udp_len = u16::try_from(udp::HEADER_LEN + len)
         .expect("the caller checked the length against the MTU");
@@ -521,7 +512,6 @@ fn sender(frame: &[u8]) -> Option<Addr> {
     }
 }
 
-/// Returns whether a frame carries a TCP segment, which belongs to a service or to a health check.
 fn is_tcp(frame: &[u8]) -> bool {
     let Ok((header, packet)) = ethernet::Header::parse(frame) else { return false };
     let protocol = match header.ethertype {

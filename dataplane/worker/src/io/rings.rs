@@ -6,10 +6,8 @@ use engine::wire::ethernet::Mac;
 use replication::Path;
 use rtrb::{Consumer, Producer, PushError, RingBuffer};
 
-/// Capacity of each ring.
 const RING_CAPACITY: usize = 1024;
 
-/// A message from one worker to another.
 #[derive(Debug)]
 pub enum Handoff<F> {
     /// A received frame that the destination worker must handle.
@@ -18,7 +16,6 @@ pub enum Handoff<F> {
     Buffered(u64, F),
     /// A complete frame to transmit on a port whose queue the destination worker owns.
     Transmit(Path, F),
-    /// A newly learned neighbor.
     Learned(Path, Addr, Mac),
     /// A neighbor on the service LAN that replied to a request from this node.
     ProbeReply(Addr),
@@ -68,7 +65,6 @@ impl<F> Rings<F> {
         }
     }
 
-    /// Returns the next handoff from any worker, if there is one.
     pub fn receive(&mut self) -> Option<Handoff<F>> {
         self.from.iter_mut().flatten().find_map(|ring| ring.pop().ok())
     }

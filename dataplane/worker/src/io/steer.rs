@@ -14,7 +14,6 @@ use crate::nic::RxChecksum;
 use super::classify::{Class, Local, classify};
 
 impl Local {
-    /// Returns the group of a received frame.
     #[inline]
     pub fn group_of(&self, frame: &[u8]) -> u8 {
         let packet = frame.get(ethernet::HEADER_LEN..).unwrap_or_default();
@@ -70,7 +69,6 @@ impl Local {
     }
 }
 
-/// Returns the destination address of an IP packet.
 pub(super) fn destination_of(packet: &[u8]) -> Option<Addr> {
     match packet.first()? >> 4 {
         6 => packet.get(24..40)?.try_into().ok().map(Addr::from_octets),

@@ -17,7 +17,6 @@ const MAX_BATCHES: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Recorder {
     latency: Latency,
-    /// Start time of the recording, in microseconds.
     since_us: u64,
     /// When the current poll began, and when its packets were ready for transmission.
     began_ns: u64,
@@ -75,7 +74,6 @@ impl Recorder {
         self.ready_ns = now_ns;
     }
 
-    /// Returns the start time of the current poll.
     pub fn began_ns(&self) -> u64 {
         self.began_ns
     }

@@ -29,10 +29,8 @@ use self::watch::Watch;
 /// Interval at which the shards' backend states are compared with the check results.
 const SYNC_INTERVAL_US: u64 = 10_000;
 
-/// The health check state of one worker.
 pub(crate) struct Monitor<F> {
     findings: Arc<Findings>,
-    /// Whether this monitor performs the checks for the node.
     runs_checks: bool,
     /// The checker, present on the main worker if any checks are configured.
     checker: Option<Checker<F>>,

@@ -9,7 +9,6 @@ use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 use crate::replica::Replica;
 
-/// Interval at which the shards' counters are polled.
 const POLL_INTERVAL_US: u64 = 200_000;
 /// Maximum number of pools that can be reported. The limit is fixed because a reload may add pools.
 const MAX_POOLS: usize = 64;

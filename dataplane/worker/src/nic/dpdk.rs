@@ -20,7 +20,6 @@ pub struct DpdkNic {
 }
 
 impl DpdkNic {
-    /// Creates a handle to `port`, whose MAC address is `mac`.
     #[must_use]
     pub fn new(port: &dpdk::Port, mac: Mac, queues: Option<QueuePair>, pool: Mempool) -> DpdkNic {
         let (supported, gso_pool) = (port.offloads(), port.long_frames().send);

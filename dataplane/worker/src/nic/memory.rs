@@ -13,17 +13,14 @@ use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub struct MemoryFrame<T = ()> {
     /// The frame's contents, starting at the Ethernet header.
     pub bytes: Vec<u8>,
-    /// Maximum length of the frame in bytes.
     pub capacity: usize,
     /// The segment size, if the frame was coalesced from several segments on receive.
     pub mss: Option<u16>,
-    /// The requested transmit offloads.
     pub tx_request: Option<TxChecksum>,
     _lease: T,
 }
 
 impl<T> MemoryFrame<T> {
-    /// Creates a frame that can grow to `capacity` bytes.
     pub fn new(bytes: Vec<u8>, capacity: usize, lease: T) -> Self {
         MemoryFrame { bytes, capacity, mss: None, tx_request: None, _lease: lease }
     }
@@ -90,7 +87,6 @@ struct Queues {
 }
 
 impl Wire {
-    /// Queues a frame for the NIC to receive.
     pub fn deliver(&self, frame: Vec<u8>) {
         self.lock().to_nic.push_back(frame);
     }
@@ -106,7 +102,6 @@ impl Wire {
         self.lock().unplugged = !plugged;
     }
 
-    /// Discards the frames in the NIC's receive queue.
     pub fn discard_input(&self) {
         self.lock().to_nic.clear();
     }
@@ -128,7 +123,6 @@ pub struct MemoryNic {
 }
 
 impl MemoryNic {
-    /// Creates a NIC with the given MAC address and MTU, and returns it with its network side.
     #[must_use]
     pub fn new(mac: Mac, mtu: u16) -> (MemoryNic, Wire) {
         let wire = Wire { queues: Arc::default() };

@@ -26,10 +26,8 @@ pub enum RxChecksum {
     Bad,
 }
 
-/// Transmit offloads that a NIC supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offloads {
-    /// IPv4 header checksum offload.
     pub tx_ipv4_checksum: bool,
     /// TCP checksum offload. The checksum field must contain the pseudo-header sum.
     pub tx_tcp_checksum: bool,
@@ -51,9 +49,7 @@ impl Offloads {
 /// The transmit offloads requested for one frame, and the header lengths that they need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TxChecksum {
-    /// Length of the Ethernet header in bytes.
     pub l2_len: u8,
-    /// Length of the IP header in bytes.
     pub l3_len: u8,
     /// The packet is IPv6, which has no header checksum.
     pub is_ipv6: bool,
@@ -61,7 +57,6 @@ pub struct TxChecksum {
     pub ipv4: bool,
     /// Requests the TCP checksum. The checksum field must contain the pseudo-header sum.
     pub tcp: bool,
-    /// Length of the TCP header in bytes.
     pub l4_len: u8,
     /// For a GSO segment, the payload size in bytes of the segments that the NIC splits it into.
     pub mss: Option<u16>,
@@ -71,18 +66,15 @@ pub struct TxChecksum {
 pub trait Frame: Send + Sized {
     /// Returns the frame's contents, starting at the Ethernet header and excluding the FCS.
     fn bytes(&self) -> &[u8];
-    /// Returns the frame's contents as a mutable slice.
     fn bytes_mut(&mut self) -> &mut [u8];
     /// Appends a copy of `bytes`. Returns false and leaves the frame unchanged if they do not fit.
     fn append(&mut self, bytes: &[u8]) -> bool;
     /// Extends the frame by `count` bytes and returns them for writing. Their initial contents are unspecified. Returns
     /// `None` and leaves the frame unchanged if they do not fit.
     fn grow(&mut self, count: usize) -> Option<&mut [u8]>;
-    /// Shortens the frame to `len` bytes. Has no effect if the frame is already that short.
     fn truncate(&mut self, len: usize);
     /// Prefetches the cache line at the given address, which need not be valid.
     fn prefetch(_address: *const u8) {}
-    /// Returns the NIC's checksum verification result for a received frame.
     fn rx_checksum(&self) -> RxChecksum;
     /// Returns whether a received frame is a GSO segment or has a partial checksum, and so cannot be sent unchanged.
     fn needs_offload(&self) -> bool {
@@ -100,19 +92,15 @@ pub trait Frame: Send + Sized {
 
 /// One worker's handle to a port: a receive queue, a transmit queue and a frame pool.
 pub trait Nic {
-    /// The NIC's frame type.
     type Frame: Frame;
 
-    /// Returns the NIC's MAC address.
     fn mac(&self) -> Mac;
     /// Returns the maximum size of an L3 packet in bytes.
     fn mtu(&self) -> u16;
-    /// Returns the supported transmit offloads.
     fn offloads(&self) -> Offloads;
     /// Returns whether this handle has its own queues. A handle without queues can only allocate frames, and another
     /// worker receives and transmits on its behalf.
     fn has_queues(&self) -> bool;
-    /// Adds the number of frames dropped by this handle's queues to the counters.
     fn add_drops(&self, _counters: &mut Counters) {}
     /// Receives pending frames, up to the remaining capacity of `into`.
     fn receive(&mut self, into: &mut ArrayVec<Self::Frame, BURST>);

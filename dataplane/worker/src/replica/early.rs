@@ -25,7 +25,6 @@ struct Entry {
     queued: Acknowledgment,
     /// The sequence number after the last byte sent.
     sent: SeqNumber,
-    /// The latest TSval sent.
     tsval: Option<u32>,
 }
 
@@ -93,7 +92,6 @@ impl PacketInfo {
 /// Header updates for a packet that was overtaken by later packets of its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeaderUpdate {
-    /// The new sequence number.
     pub seq: SeqNumber,
     /// The new TSval, if the packet has timestamps. It must not go backward (RFC 7323 5.3).
     pub tsval: Option<u32>,
@@ -116,7 +114,6 @@ impl LastSent {
         LastSent { entries: vec![Entry::default(); slots].into_boxed_slice(), period: 1 }
     }
 
-    /// Returns whether any service uses the early rule.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         !self.entries.is_empty()

@@ -44,7 +44,6 @@ impl<N: Nic> Replica<N> {
             }
     }
 
-    /// Buffers a frame that arrived at `at_us`.
     pub fn buffer_frame(&mut self, at_us: u64, frame: N::Frame, io: &mut Io<N>) {
         io.counters.kept += 1;
         if frame.rx_mss().is_some() {
@@ -60,7 +59,6 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Records that `gap_us` has elapsed since the previous iteration.
     pub fn record_gap(&mut self, now_us: u64, gap_us: u64) {
         if gap_us > LONG_GAP_US {
             self.flood_buffer.record_gap(now_us, gap_us);

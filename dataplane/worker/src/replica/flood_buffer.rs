@@ -49,7 +49,6 @@ pub(crate) struct FloodBuffer<F> {
 /// Statistics on the buffered frames processed since a takeover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reinjection {
-    /// Number of frames reinjected.
     pub frames: u64,
     /// Number of frames dropped because they were already in the log.
     pub logged: u64,
@@ -74,7 +73,6 @@ impl<F> FloodBuffer<F> {
         self.limits.is_some()
     }
 
-    /// Returns the maximum number of buffered frames.
     pub fn capacity(&self) -> usize {
         self.limits.map_or(0, |limits| limits.frames)
     }
@@ -133,7 +131,6 @@ impl<F> FloodBuffer<F> {
         self.frames.push_front((at_us, frame));
     }
 
-    /// Drops the frames that have exceeded the maximum age at `now_us`.
     pub fn expire(&mut self, now_us: u64) {
         let Some(limits) = self.limits else { return };
         while self.frames.front().is_some_and(|(at_us, _)| *at_us + limits.max_age_us < now_us) {
@@ -206,7 +203,6 @@ pub(crate) struct FloodDetector {
 }
 
 impl FloodDetector {
-    /// Ignores segments that were logged up to `logged_us`.
     pub fn ignore_until(&mut self, logged_us: Option<u64>) {
         (self.ignored_us, self.missing_since_us) = (logged_us, None);
     }

@@ -33,7 +33,6 @@ pub(crate) use tracker::Tracker;
 use tracker::{BACKEND, Disposition};
 
 impl<N: Nic> Replica<N> {
-    /// Returns whether any of this worker's shards has forwarded connections.
     #[inline]
     pub fn has_forwarded(&self) -> bool {
         self.shards.slots.iter().any(|slot| slot.shard.has_forwarded())

@@ -28,7 +28,6 @@ const SLOTS_PER_ITERATION: u32 = 64;
 /// Maximum size in bytes of a snapshot, and of the log that is buffered until the snapshot is restored.
 const MAX_BYTES: usize = 1 << 30;
 
-/// A shard that is being transferred to this node.
 #[derive(Debug)]
 struct IncomingShard {
     shard: u16,
@@ -52,12 +51,10 @@ enum State {
     CatchingUp,
 }
 
-/// The shards that are being transferred to one worker.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingShards(Vec<IncomingShard>);
 
 impl IncomingShards {
-    /// Returns whether no shard is being transferred.
     pub fn is_idle(&self) -> bool {
         self.0.is_empty()
     }

@@ -101,7 +101,8 @@ impl<N: Nic> Replica<N> {
     }
 }
 
-/// Forwards a segment to the peer's own MAC address, unless it has already been forwarded to this node's.
+/// Forwards a segment to the peer's own MAC address. Drops the segment if a peer has already forwarded it to this node,
+/// unless the first group only dispatched it.
 fn forward_to_peer<N: Nic>(
     now_us: u64,
     vmac: Mac,

@@ -12,7 +12,7 @@ use engine::wire::{checksum, ipv4};
 use replication::Role;
 use worker::Counter;
 use worker::capture::Direction;
-use worker::query::{ListCursor as ListPlace, ListedForwarded, Query};
+use worker::query::{ListCursor, ListedForwarded, Query};
 
 use crate::capture::start_capture;
 use crate::forwarding::{client_segment, config, connect, exchange, serving_world};
@@ -37,7 +37,7 @@ fn world_with(seed: u64, keepalive: Option<Keepalive>) -> World {
 }
 
 fn listed(world: &mut World, node: usize) -> Vec<ListedForwarded> {
-    let (mut rows, mut next) = (Vec::new(), Some(ListPlace::default()));
+    let (mut rows, mut next) = (Vec::new(), Some(ListCursor::default()));
     while let Some(cursor) = next {
         for chunk in world.query(node, |to| Query::Connections(cursor, to)) {
             assert!(chunk.connections.is_empty(), "all connections should be forwarded");

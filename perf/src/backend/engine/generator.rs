@@ -213,19 +213,19 @@ impl<N: Nic> Generator<N> {
         // The workload receives no events for connections that it has aborted.
         let Some(index) = self.connections.index(ready.id) else { return };
         let Some((_, entry)) = self.connections.entry(index) else { return };
-        let mut events = Events::NONE;
+        let mut events = Events::empty();
         for (shard_event, event) in [
             (ShardEvents::OPENED, Events::OPENED),
             (ShardEvents::READABLE, Events::READABLE),
             (ShardEvents::PEER_CLOSED, Events::PEER_CLOSED),
         ] {
             if ready.events.has(shard_event) {
-                events = events.and(event);
+                events |= event;
             }
         }
         if entry.blocked && ready.events.has(ShardEvents::WRITABLE) {
             entry.blocked = false;
-            events = events.and(Events::WRITABLE);
+            events |= Events::WRITABLE;
         }
         let mut failure = None;
         match ready.end {
@@ -233,13 +233,13 @@ impl<N: Nic> Generator<N> {
                 self.connections.closed.push(index)
             }
             Some(end) => {
-                events = events.and(Events::CLOSED);
+                events |= Events::CLOSED;
                 failure = failure_of(end);
                 self.connections.remove(index);
             }
             None => {}
         }
-        if events != Events::NONE {
+        if !events.is_empty() {
             notices.push(Notice { index, events, failure });
         }
     }

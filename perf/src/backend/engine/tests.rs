@@ -200,21 +200,21 @@ fn connections_from_all_sources_exchange_and_close() {
     world.run(|generator, notice| {
         let index = notice.index;
         let text = index.to_string();
-        if notice.events.has(Events::OPENED) {
+        if notice.events.intersects(Events::OPENED) {
             opened += 1;
             assert_eq!(generator.stream(index).unwrap().write(text.as_bytes()), text.len());
         }
         assert!(
-            !notice.events.has(Events::WRITABLE),
+            !notice.events.intersects(Events::WRITABLE),
             "unexpected WRITABLE event without a partial write"
         );
-        if notice.events.has(Events::READABLE) {
+        if notice.events.intersects(Events::READABLE) {
             let mut stream = generator.stream(index).unwrap();
             let len = stream.read(|bytes| assert_eq!(bytes, text.as_bytes()));
             assert_eq!(len, text.len());
             stream.shut_down();
         }
-        if notice.events.has(Events::CLOSED) {
+        if notice.events.intersects(Events::CLOSED) {
             assert_eq!(notice.failure, None);
             assert!(generator.stream(index).is_none());
             closed += 1;
@@ -244,18 +244,18 @@ fn check_pattern_echo(mut world: World) {
     world.generator.open(0).unwrap();
     let (mut up, mut down) = (0, 0);
     world.run(|generator, notice| {
-        if notice.events.has(Events::CLOSED) {
+        if notice.events.intersects(Events::CLOSED) {
             assert_eq!(notice.failure, None);
             return true;
         }
         let mut stream = generator.stream(0).unwrap();
-        if notice.events.has(Events::OPENED.and(Events::WRITABLE)) && up < TOTAL {
+        if notice.events.intersects(Events::OPENED | Events::WRITABLE) && up < TOTAL {
             up += stream.write_pattern(up, TOTAL - up);
             if up == TOTAL {
                 stream.shut_down();
             }
         }
-        if notice.events.has(Events::READABLE) {
+        if notice.events.intersects(Events::READABLE) {
             stream.read(|bytes| {
                 assert_eq!(pattern::matching(down, bytes), bytes.len());
                 down += bytes.len() as u64;
@@ -280,7 +280,7 @@ fn abort_resets_the_peer_and_frees_the_local_port() {
     world.server.run(world.generator.now_ns());
     assert_eq!(world.server.shard.memory().connections, 0);
     world.generator.open(1).unwrap();
-    world.run(|_, notice| notice.index == 1 && notice.events.has(Events::OPENED));
+    world.run(|_, notice| notice.index == 1 && notice.events.intersects(Events::OPENED));
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn connection_to_closed_port_is_refused() {
 fn connections_of_an_earlier_run_are_reset() {
     let mut world = World::new(STREAM, 1, "");
     world.generator.open(0).unwrap();
-    world.run(|_, notice| notice.events.has(Events::READABLE));
+    world.run(|_, notice| notice.events.intersects(Events::READABLE));
     let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
     let plan = Plan::new(&args(""), (SERVER, ECHO).into(), 1).unwrap();
     let idle = Idle {
@@ -323,7 +323,7 @@ fn connections_of_an_earlier_run_are_reset() {
 fn malformed_and_unrelated_frames_are_counted() {
     let mut world = World::new(ECHO, 1, "");
     world.generator.open(0).unwrap();
-    world.run(|_, notice| notice.events.has(Events::OPENED));
+    world.run(|_, notice| notice.events.intersects(Events::OPENED));
     world.server.wire.deliver(vec![0; 5]);
     let mut lldp = vec![0; 60];
     lldp[12..14].copy_from_slice(&[0x88, 0xcc]);
@@ -354,7 +354,7 @@ fn ipv6_connections_open_from_multiple_addresses() {
     (0..60).for_each(|index| world.generator.open(index).unwrap());
     let mut opened = 0;
     world.run(|_, notice| {
-        opened += u32::from(notice.events.has(Events::OPENED));
+        opened += u32::from(notice.events.intersects(Events::OPENED));
         opened == 60
     });
     assert_eq!(

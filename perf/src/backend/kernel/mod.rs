@@ -138,7 +138,7 @@ impl Kernel {
     /// Translates a connection's epoll event into a notice.
     fn handle_event(&mut self, index: Index, flags: EventFlags) -> Option<Notice> {
         let socket = self.sockets.get_mut(index as usize)?.as_mut()?;
-        let mut notice = Notice { index, events: Events::NONE, failure: None };
+        let mut notice = Notice { index, events: Events::empty(), failure: None };
         if flags.contains(EventFlags::ERR)
             && let Some(errno) = socket.error()
         {
@@ -151,22 +151,22 @@ impl Kernel {
         }
         if flags.contains(EventFlags::OUT) {
             let event = if socket.is_open { Events::WRITABLE } else { Events::OPENED };
-            notice.events = notice.events.and(event);
+            notice.events |= event;
             socket.is_open = true;
             socket.write_blocked = false;
         }
         let is_closed = flags.intersects(EventFlags::RDHUP.union(EventFlags::HUP));
         if is_closed && socket.is_shut_down {
             self.close(index);
-            notice.events = notice.events.and(Events::CLOSED);
+            notice.events |= Events::CLOSED;
             return Some(notice);
         }
         if flags.contains(EventFlags::IN) && !socket.peer_closed {
-            notice.events = notice.events.and(Events::READABLE);
+            notice.events |= Events::READABLE;
         }
         if is_closed && !socket.peer_closed {
             socket.peer_closed = true;
-            notice.events = notice.events.and(Events::PEER_CLOSED);
+            notice.events |= Events::PEER_CLOSED;
         }
         if let Err(errno) = socket.watch(&self.epoll, index) {
             self.close(index);
@@ -176,7 +176,7 @@ impl Kernel {
                 ..notice
             });
         }
-        (notice.events != Events::NONE).then_some(notice)
+        (!notice.events.is_empty()).then_some(notice)
     }
 }
 

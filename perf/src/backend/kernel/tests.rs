@@ -49,7 +49,7 @@ fn exchanges_data_and_closes_cleanly() {
     kernel.stream(0).unwrap().read(|bytes| received.extend_from_slice(bytes));
     assert_eq!(received, b"answer");
     server.shutdown(Shutdown::Write).unwrap();
-    assert!(next(&mut kernel).events.has(Events::PEER_CLOSED));
+    assert!(next(&mut kernel).events.intersects(Events::PEER_CLOSED));
     kernel.stream(0).unwrap().shut_down();
     let last = next(&mut kernel);
     assert_eq!((last.events, last.failure), (Events::CLOSED, None));
@@ -72,7 +72,7 @@ fn short_write_reports_unacked_bytes_and_writable() {
     assert!(unacknowledged > 0 && unacknowledged <= written as u64);
     let mut sink = vec![0; written];
     server.read_exact(&mut sink).unwrap();
-    assert!(next(&mut kernel).events.has(Events::WRITABLE));
+    assert!(next(&mut kernel).events.intersects(Events::WRITABLE));
 }
 
 #[test]

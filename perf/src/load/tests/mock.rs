@@ -129,7 +129,7 @@ impl Mock {
 
     fn apply_event(&mut self, index: Index, generation: u64, event: MockEvent) -> Option<Notice> {
         let connection = self.get(index).filter(|found| found.generation == generation)?;
-        let mut notice = Notice { index, events: Events::NONE, failure: None };
+        let mut notice = Notice { index, events: Events::empty(), failure: None };
         notice.events = match event {
             MockEvent::Opened => {
                 connection.is_open = true;

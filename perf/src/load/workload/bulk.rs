@@ -187,17 +187,17 @@ impl Workload for Bulk {
 
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice) {
         let index = notice.index;
-        if notice.events.has(Events::CLOSED) {
+        if notice.events.intersects(Events::CLOSED) {
             self.deactivate(index);
             return;
         }
-        if notice.events.has(Events::READABLE) {
+        if notice.events.intersects(Events::READABLE) {
             self.read(context, index);
         }
-        if notice.events.has(Events::READABLE.and(Events::WRITABLE)) {
+        if notice.events.intersects(Events::READABLE | Events::WRITABLE) {
             self.write(context, index);
         }
-        if notice.events.has(Events::PEER_CLOSED) {
+        if notice.events.intersects(Events::PEER_CLOSED) {
             while context.is_open(index) && self.read(context, index) > 0 {}
             if context.is_open(index) {
                 let at = self.streams[index as usize].done;

@@ -192,11 +192,11 @@ impl Workload for Crr {
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice) {
         let index = notice.index;
         let stage = self.slots[index as usize].stage;
-        if notice.events.has(Events::OPENED) && stage == Stage::Connecting {
+        if notice.events.intersects(Events::OPENED) && stage == Stage::Connecting {
             self.slots[index as usize].stage = Stage::Exchanging;
             self.progress(context, index);
         }
-        if notice.events.has(Events::CLOSED) {
+        if notice.events.intersects(Events::CLOSED) {
             match (stage, notice.failure) {
                 (Stage::Free, _) => {}
                 (Stage::Closing, None) => {
@@ -212,7 +212,7 @@ impl Workload for Crr {
             return;
         }
         self.advance(context, index);
-        if notice.events.has(Events::PEER_CLOSED)
+        if notice.events.intersects(Events::PEER_CLOSED)
             && self.slots[index as usize].stage == Stage::Exchanging
         {
             self.fail(context, index, Some((RunError::ClosedEarly, 0)));

@@ -348,14 +348,14 @@ impl Workload for Rpc {
     #[inline]
     fn notice<T: Transport>(&mut self, context: &mut Context<T>, notice: Notice) {
         let index = notice.index;
-        if notice.events.has(Events::CLOSED) {
+        if notice.events.intersects(Events::CLOSED) {
             self.abandon_requests(&mut context.meter, context.now_ns, index);
             return;
         }
-        if notice.events.has(Events::READABLE.and(Events::WRITABLE)) {
+        if notice.events.intersects(Events::READABLE | Events::WRITABLE) {
             self.serve(context, index);
         }
-        if notice.events.has(Events::PEER_CLOSED) && context.is_open(index) {
+        if notice.events.intersects(Events::PEER_CLOSED) && context.is_open(index) {
             // Process any data that arrived before the FIN.
             self.serve(context, index);
             if context.is_open(index) {

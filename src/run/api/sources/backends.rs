@@ -18,7 +18,6 @@ use super::{QUERY_TIMEOUT, Sources, send_query};
 use crate::run::member::{MemberQuery, PeerCommand};
 use config::Cluster;
 
-/// The maximum weight of a backend.
 const MAX_WEIGHT: u16 = 256;
 /// How long to retry a group that has no primary. Longer than a failover, but shorter than the client's timeout.
 const RETRY_FOR: Duration = Duration::from_secs(4);

@@ -203,6 +203,6 @@ fn nxdomain_is_a_final_response() {
 fn error_lists_each_name_server() {
     let (response, queries) =
         lookup_with(&[|_, query, _| with_rcode(query, Rcode::SERVFAIL), |_, _, _| None]);
-    let expected = "name server 127.0.0.1 returned SERVFAIL, name server 127.0.0.1 did not respond";
+    let expected = "name server 127.0.0.1 did not respond, name server 127.0.0.1 returned SERVFAIL";
     assert_eq!((response.unwrap_err().as_str(), queries), (expected, vec![2, 2]));
 }

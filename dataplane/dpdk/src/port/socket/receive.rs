@@ -85,7 +85,6 @@ impl Receiver {
         Ok(Receiver { socket, ring, ring_bytes, slot_bytes, next: 0, pool, long, rx_checksum })
     }
 
-    /// Appends received frames to `into` until it is full.
     #[inline(never)]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let (before, mut bytes) = (into.len(), 0);

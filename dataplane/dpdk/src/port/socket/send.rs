@@ -10,7 +10,6 @@ use arrayvec::ArrayVec;
 use super::{Socket, VnetHeader, checked, message, parts};
 use crate::mbuf::Mbuf;
 
-/// Offset of the checksum field in a TCP header.
 const TCP_CHECKSUM_OFFSET: u16 = 16;
 
 #[derive(Debug)]

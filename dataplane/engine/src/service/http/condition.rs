@@ -14,13 +14,14 @@ pub const MAX_RANGES: usize = 32;
 /// The offset and length of each part. Multi-range requests are rare, and are the only requests that allocate.
 pub type Parts = Vec<(u64, u64)>;
 
-/// The part of a file to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
-    /// The whole file.
     Whole,
     /// A nonempty range within the file.
-    Part { offset: u64, len: u64 },
+    Part {
+        offset: u64,
+        len: u64,
+    },
     /// Several ranges, in the order requested.
     Parts(Parts),
     /// No content, because the client's copy is up to date.

@@ -48,18 +48,15 @@ use crate::wire::http::head_end;
 pub const MAX_HEAD_BYTES: usize = 32_768;
 /// The maximum length of a request body that is skipped to keep the connection open.
 const MAX_SKIPPED_BYTES: u64 = 4096;
-/// The file name of a directory's index page.
 const INDEX: &[u8] = b"index.html";
 /// The time allowed to receive a complete request head, measured from its first byte.
 const HEAD_TIMEOUT_US: u64 = 30_000_000;
 
-/// The per-connection state of the HTTP service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Http {
     phase: Phase,
     /// The number of readable bytes already scanned without finding the end of the head.
     scanned: u16,
-    /// Whether the timeout for an incomplete head is running.
     head_timer_armed: bool,
     /// The number of response head bytes that were queued before memory ran out. The request stays in the receive queue
     /// until the rest is queued, so that the same head can be regenerated.

@@ -45,7 +45,6 @@ pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, u
     Some((context.content.prepared(file?)?, len))
 }
 
-/// Returns the index page of a directory.
 fn find_index(content: &Content, root: &str, directory: &[u8]) -> Option<FileId> {
     let mut path = ArrayVec::<u8, MAX_DIRECTORY_BYTES>::new();
     path.try_extend_from_slice(directory).ok()?;

@@ -4,10 +4,8 @@
 use super::response::Status;
 use crate::wire::http::{self, is_token, lines, parse_number, split_field, split_line};
 
-/// The maximum length of a request target.
 pub const MAX_TARGET_BYTES: usize = 4096;
 
-/// The request method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
     Get,
@@ -26,7 +24,6 @@ pub enum Body {
     Other,
 }
 
-/// The request line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Line<'a> {
     pub method: Method,

@@ -13,7 +13,6 @@ pub const MAX_RESPONSE_HEAD: usize = 1024;
 /// The maximum length of a redirect target, including the query.
 pub const MAX_LOCATION: usize = 700;
 
-/// The target of a redirect.
 pub type Location = ArrayString<MAX_LOCATION>;
 
 /// Status codes that this server sends (RFC 9110 15, RFC 6585 5).
@@ -80,7 +79,6 @@ pub enum Connection {
     Persistent,
     /// The connection stays open, which requires a header field in HTTP/1.0.
     KeepAlive,
-    /// The connection is closed.
     Close,
 }
 

@@ -14,17 +14,13 @@ use crate::time::Instant;
 /// Details of a forwarded connection, for connection listings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedInfo {
-    /// The connection's ID within its shard.
     pub id: u32,
-    /// The client-side flow.
     pub client: Flow,
-    /// The backend-side flow.
     pub server: Flow,
     /// The name of the service, or an empty string if a reload removed the service.
     pub service_name: String,
     /// The indices of the pool and the backend.
     pub server_place: (u16, u16),
-    /// Whether the handshake is incomplete.
     pub half_open: bool,
     /// Whether the connection is closed and is kept only to forward late packets.
     pub closed: bool,

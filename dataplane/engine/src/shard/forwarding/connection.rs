@@ -13,23 +13,17 @@ use crate::wire::proxy;
 /// Sentinel index for a service, pool or backend that was removed by a reload.
 pub(super) const REMOVED: u16 = u16::MAX;
 
-/// A forwarded connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forwarded {
-    /// The client-side flow.
     pub client: Flow,
-    /// The backend-side flow.
     pub server: Flow,
-    /// Index of the service.
     pub(super) service: u16,
-    /// Index of the pool.
     pub(super) pool: u16,
     /// Index of the current backend. `first` is the index of the first backend tried.
     pub(super) index: u16,
     pub(super) first: u16,
     /// Number of backends tried.
     pub(super) tries: u8,
-    /// Whether the handshake is incomplete.
     pub(super) half_open: bool,
     /// Whether the connection has ended, or is direct and its client has sent a FIN. A closed connection does not count
     /// against any limit, but its packets are still forwarded.
@@ -49,7 +43,6 @@ impl Forwarded {
         (self.header != ProxyHeader::None).then_some(self.first_byte)
     }
 
-    /// Returns the sequence number of the client's first byte.
     #[must_use]
     pub fn first_byte(&self) -> SeqNumber {
         self.first_byte
@@ -61,7 +54,6 @@ impl Forwarded {
         proxy::header(self.header, &self.client)
     }
 
-    /// Returns whether the handshake is incomplete.
     #[must_use]
     pub fn is_half_open(&self) -> bool {
         self.half_open
@@ -144,7 +136,6 @@ impl Forwarded {
 pub struct Origin {
     /// The connection ID, which is valid until the connection is removed.
     pub id: u32,
-    /// Whether the packet came from the backend.
     pub from_server: bool,
 }
 
@@ -161,13 +152,11 @@ pub struct ForwardReport {
     pub why: Why,
 }
 
-/// The statistics of a forwarded connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Account {
     pub opened_us: u64,
     /// Duration of the handshake.
     pub waited_ms: u32,
-    /// The sum of all reports.
     pub sum: ForwardReport,
     /// The time when the connection last carried data or closed. No step depends on it, and snapshots omit it.
     pub active_at: Instant,

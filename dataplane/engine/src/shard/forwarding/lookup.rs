@@ -12,14 +12,12 @@ use crate::wire::segment::Segment;
 const CACHED_CONNECTIONS: usize = 1000;
 
 impl Shard {
-    /// Returns whether the shard has any forwarded connections.
     #[inline(always)]
     #[must_use]
     pub fn has_forwarded(&self) -> bool {
         !self.forwarding.flows().is_empty()
     }
 
-    /// Returns the number of forwarded connections.
     #[must_use]
     pub fn forwarded_count(&self) -> usize {
         self.forwarding.count()
@@ -31,7 +29,6 @@ impl Shard {
         (self.forwarding.all().len(), self.forwarding.capacity())
     }
 
-    /// Returns the forwarded connection with the given ID.
     #[inline(always)]
     #[must_use]
     pub fn forwarded(&self, id: u32) -> Option<&Forwarded> {
@@ -54,7 +51,6 @@ impl Shard {
         Some((origin, self.forwarded(origin.id)?))
     }
 
-    /// Looks up the forwarded connection of any segment.
     #[must_use]
     pub fn forwarded_of(&self, segment: &Segment<'_>) -> Option<Origin> {
         self.forwarding.find(segment.hash, &segment.flow)

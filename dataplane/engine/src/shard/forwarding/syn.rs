@@ -12,7 +12,6 @@ use crate::wire::segment::{
 use crate::wire::tcp::{self, Flags, Options};
 use crate::wire::{Checksums, ipv4, ipv6};
 
-/// The offset of the flags in a TCP header.
 const FLAGS_OFFSET: usize = 13;
 
 impl Shard {

@@ -12,7 +12,6 @@ use crate::table::FlowTable;
 use crate::tcp::isn;
 use crate::time::Instant;
 
-/// A shard's forwarded connections.
 #[derive(Debug)]
 pub(in crate::shard) struct ForwardTable {
     connections: Vec<Option<Forwarded>>,
@@ -42,12 +41,10 @@ impl ForwardTable {
         }
     }
 
-    /// Returns the maximum number of connections.
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Returns the memory reserved by the table, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let entry_bytes = size_of::<Option<Forwarded>>() + size_of::<Account>() + size_of::<u32>();
         let entries_bytes = self.capacity * entry_bytes;
@@ -82,7 +79,6 @@ impl ForwardTable {
         !self.vacant.is_empty() || self.connections.len() < self.capacity
     }
 
-    /// Returns the connections that are not closed.
     pub fn open(&self) -> impl Iterator<Item = &Forwarded> {
         self.connections.iter().flatten().filter(|connection| !connection.closed)
     }

@@ -9,7 +9,6 @@ pub(super) struct Body {
     left: u64,
 }
 
-/// The error for invalid chunked framing.
 #[derive(Debug)]
 pub(super) struct Malformed;
 
@@ -43,7 +42,6 @@ impl Body {
         if left == 0 { Body::DONE } else { Body { state: ParseState::Counted, left } }
     }
 
-    /// Returns the state inside a chunk that has `left` payload bytes remaining.
     pub fn in_chunk(left: u64) -> Body {
         Body { state: ParseState::Chunk, left }
     }

@@ -25,19 +25,13 @@ macro_rules! causes {
 }
 
 causes! {
-    /// A POST request.
     Post = "POST",
-    /// A PUT request.
     Put = "PUT",
-    /// A PATCH request.
     Patch = "PATCH",
-    /// A DELETE request.
     Delete = "DELETE",
-    /// A CONNECT request.
     Connect = "CONNECT",
     /// A request with another unsupported method, or a protocol other than HTTP.
     OtherMethod = "other_method",
-    /// A request has a body.
     RequestBody = "request_body",
     /// A request uses NTLM or Negotiate, which authenticate the connection.
     Authorization = "Authorization",

@@ -30,7 +30,7 @@ const PARKED_US: u64 = 10_000_000;
 const PROBE_US: u64 = 1_000_000;
 /// Number of unacknowledged probes after which a backend is lost. One suffices if it is failing its health checks.
 const MAX_PROBES: u8 = 4;
-/// A backend's catch-up rate is evaluated once the maximum pause divided by this value has elapsed.
+/// A backend's catch-up rate is evaluated only after `replay_pause_us / RATE_CHECK_DIVISOR` has elapsed.
 const RATE_CHECK_DIVISOR: u64 = 5;
 
 impl Shard {
@@ -165,7 +165,8 @@ impl Shard {
         true
     }
 
-    /// Resets a client that no backend can continue. If a backend's response differed, that overrides `cause`.
+    /// Resets a client connection that no backend can resume. If a backend's response differed, that difference is
+    /// recorded instead of `cause`.
     pub(in crate::shard) fn give_up(&mut self, client: u32, reason: Why, cause: ReplayCause) {
         let difference = self.replays.covered(client).and_then(|covered| covered.status.cause);
         let (coverage, reason) = if difference.is_some() {

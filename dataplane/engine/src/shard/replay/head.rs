@@ -6,7 +6,6 @@ use crate::buffer::{Chain, Pool};
 use crate::digest::Digest;
 use crate::wire::http;
 
-/// Maximum length of a head, in bytes.
 pub(super) const MAX_BYTES: usize = 16 * 1024;
 /// The prefixes of requests that are safe to send twice.
 const SAFE: &[&[u8]] = &[b"GET ", b"HEAD ", b"OPTIONS "];
@@ -246,7 +245,6 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Returns whether either argument is a prefix of the other.
 fn either_is_prefix(a: &[u8], b: &[u8]) -> bool {
     a.iter().zip(b).all(|(a, b)| a == b)
 }

@@ -89,7 +89,6 @@ impl Shard {
         self.replays.options = options;
     }
 
-    /// Returns the current pool options.
     #[must_use]
     pub fn pool_options(&self) -> &Arc<[PoolOptions]> {
         &self.replays.options

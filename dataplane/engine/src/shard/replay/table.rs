@@ -15,7 +15,6 @@ use crate::time::Instant;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Replays {
     entries: Vec<Option<Entry>>,
-    /// Scratch buffer for one message head.
     scratch: Vec<u8>,
     /// The options of each pool. Like the configuration, they are not part of the snapshot.
     pub options: Arc<[PoolOptions]>,
@@ -28,7 +27,6 @@ struct Entry {
     journal: Option<Journal>,
 }
 
-/// The failover status of a client.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Status {
     pub coverage: Coverage,
@@ -40,7 +38,8 @@ pub(super) struct Status {
     pub failing_over: bool,
     /// Whether the current backend's response differs from what the client received, or cannot be parsed.
     pub differs: bool,
-    /// Why the client is uncovered or diverged or, during a failover, why a backend's response was rejected.
+    /// The reason why the client lost coverage or diverged. During a failover, the reason why a backend's response was
+    /// rejected.
     pub cause: Option<ReplayCause>,
     /// The time when the current backend began to resend data that the client already has.
     pub skipping_since: Option<Instant>,

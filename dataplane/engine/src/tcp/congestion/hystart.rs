@@ -17,7 +17,6 @@ const MIN_SAMPLES: u8 = 8;
 /// The growth divisor of conservative slow start, and its length in rounds (CSS_GROWTH_DIVISOR, CSS_ROUNDS).
 const CONSERVATIVE_DIVISOR: u32 = 4;
 const CONSERVATIVE_ROUNDS: u8 = 5;
-/// Sentinel for a missing RTT sample.
 const NONE: u32 = u32::MAX;
 
 /// The HyStart++ state variables (RFC 9406 4.2).

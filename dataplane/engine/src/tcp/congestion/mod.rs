@@ -51,13 +51,11 @@ enum Algorithm {
 /// The information from an ACK that congestion control needs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Acked {
-    /// The arrival time of the ACK.
     pub now: Instant,
     /// Newly delivered bytes.
     pub bytes: u32,
     /// The payload size of a full segment, in bytes.
     pub mss: u16,
-    /// The smoothed RTT in microseconds.
     pub srtt_us: u32,
     /// The RTT sample from this ACK in microseconds, or 0 if there is none.
     pub sample_us: u32,

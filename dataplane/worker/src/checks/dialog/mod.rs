@@ -17,7 +17,6 @@ pub(super) const MAX_RESPONSE_LEN: usize = 16 << 10;
 /// The result of evaluating the response received so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// More data is needed.
     Wait,
     /// Consume this many bytes and send the next message.
     Next(usize),

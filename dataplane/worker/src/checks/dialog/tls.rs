@@ -75,12 +75,10 @@ pub fn client_hello(host: Option<&str>) -> Vec<u8> {
     [&[HANDSHAKE, 3, 1][..], &with_u16_len(&message)].concat()
 }
 
-/// Returns `bytes` with a one-byte length prefix.
 fn with_u8_len(bytes: &[u8]) -> Vec<u8> {
     [&[bytes.len() as u8][..], bytes].concat()
 }
 
-/// Returns `bytes` with a two-byte length prefix.
 fn with_u16_len(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u16).to_be_bytes()[..], bytes].concat()
 }

@@ -15,7 +15,6 @@ use crate::replica::input::{Input, MAX_CHANGES};
 use crate::replica::shards::{Slot, Waiting};
 use crate::replica::step::Now;
 
-/// Number of poll loop iterations between two scans of the connection timers.
 const SCAN_ITERATIONS: u64 = 64;
 
 impl<N: Nic> Replica<N> {

@@ -67,7 +67,6 @@ impl<N: Nic> Sender<'_, N> {
     }
 }
 
-/// Sends a locally generated segment.
 fn send_generated<N: Nic>(
     now_us: u64,
     from: Mac,
@@ -180,7 +179,8 @@ pub(super) fn forward_error<N: Nic>(
     lan.forward(now_us, frame, from, flow.remote.addr, counters);
 }
 
-/// Forwards to a direct backend an ICMP error about its packet, which the router sent to the service address.
+/// Forwards an ICMP error to the direct backend whose packet caused it. Routers send such errors to the service
+/// address.
 #[cold]
 pub(super) fn forward_error_unchanged<N: Nic>(
     now_us: u64,

@@ -33,11 +33,9 @@ use track::{Confidence, Tick, Track};
 
 /// How long a closed connection is retained, in case the last ACK is lost.
 const LINGER_US: u64 = 1_000_000;
-/// Interval between two reports for an active connection.
 const REPORT_INTERVAL_US: u64 = 1_000_000;
 /// Maximum number of connections visited in one scan.
 const SCAN_BATCH: usize = 256;
-/// Maximum number of notices handled per iteration of the poll loop.
 pub(super) const NOTICES_PER_ITERATION: usize = 16;
 
 /// How the forwarder must handle a segment.
@@ -69,7 +67,6 @@ impl From<Disposition> for Verdict {
 /// This node's tracking state for a shard's forwarded connections.
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
-    /// Per-connection state, indexed by connection ID.
     tracks: Vec<Track>,
     /// IDs of closed connections, oldest first.
     lingering: VecDeque<u32>,
@@ -81,7 +78,6 @@ pub(crate) struct Tracker {
     notices: ArrayVec<(u32, Notice), NOTICES_PER_ITERATION>,
     /// IDs of the inherited connections that have not been probed yet.
     inherited: Range<usize>,
-    /// The current position of the scan.
     scan_index: usize,
     /// Whether the current pass over the table collects reports, and the earliest start of the next such pass.
     is_reporting: bool,
@@ -119,7 +115,6 @@ impl Tracker {
         }
     }
 
-    /// Prefetches a connection's state.
     #[inline(always)]
     pub fn prefetch(&self, id: u32, prefetch: impl Fn(*const u8)) {
         if let Some(track) = self.tracks.get(id as usize) {
@@ -215,7 +210,7 @@ impl Tracker {
         verdict
     }
 
-    /// Returns a different verdict for a RST if the receiving endpoint would not accept its sequence number.
+    /// Overrides the verdict for a RST if the receiving endpoint would not accept its sequence number.
     fn reset_verdict(
         &self,
         id: u32,

@@ -31,7 +31,6 @@ pub(crate) struct Channel {
     pub exchange: Option<Exchange>,
 }
 
-/// The state of both directions of a tail exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     pub sending: TailSender,
@@ -92,7 +91,6 @@ impl Channel {
 pub(crate) struct ChannelOpener<'a> {
     pub node: &'a WorkerConfig,
     pub protection: &'a Protection,
-    /// Unused channels that can be reused.
     pub idle: &'a mut Vec<Channel>,
     pub peer: PeerIndex,
     pub log: &'a PeerLog,

@@ -29,7 +29,6 @@ use self::watermarks::Watermarks;
 /// Transmit queue entries reserved for heartbeats, so that a busy link is not mistaken for a failed one.
 const CONTROL_FRAMES: usize = 16;
 
-/// The log shared with each peer, if any.
 pub(crate) type PeerLogs = [Option<PeerLog>; MAX_PEERS];
 
 /// The logs that a worker writes or follows, and the packets of type `P` that are waiting for confirmation.
@@ -49,7 +48,6 @@ pub(crate) struct WorkerLog<P> {
     /// The LSN of the current iteration, if it logs anything.
     pub lsn: Lsn,
     pub watermarks: Watermarks,
-    /// The state transfer to a joining node, if one is in progress.
     pub transfer: Option<StateTransfer>,
 }
 
@@ -90,7 +88,6 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Returns whether the open channels belong to `logs`.
     pub fn has_logs(&self, logs: &PeerLogs) -> bool {
         are_same(&self.logs, logs)
     }

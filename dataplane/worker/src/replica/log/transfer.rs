@@ -20,10 +20,8 @@ const CHUNK_COST: usize = RECORD_BYTES + OFFSET_BYTES + CHUNK_BYTES;
 /// Maximum burst after a pause, expressed as a duration at the configured rate.
 const BURST_US: u64 = 5_000;
 
-/// The progress of one worker's state transfer.
 #[derive(Debug)]
 pub(crate) struct StateTransfer {
-    /// The joining node.
     pub to: PeerIndex,
     chunks: SnapshotChunker,
     /// Index of the shard that is being sent, or that will be sent next.
@@ -43,7 +41,6 @@ pub(crate) struct StateTransfer {
 }
 
 impl StateTransfer {
-    /// Creates a transfer that starts at `now_us` and is limited to `bytes_per_second`.
     pub fn new(to: PeerIndex, now_us: u64, bytes_per_second: u64) -> StateTransfer {
         StateTransfer {
             to,
@@ -97,7 +94,6 @@ impl StateTransfer {
         self.failed = true;
     }
 
-    /// Returns whether a snapshot was taken since the last call.
     pub fn take_saved(&mut self) -> bool {
         std::mem::take(&mut self.saved)
     }

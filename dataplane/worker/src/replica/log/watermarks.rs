@@ -26,7 +26,6 @@ impl Watermarks {
         Watermarks { enabled, ..Watermarks::default() }
     }
 
-    /// Records that a step was appended to the required logs.
     #[inline]
     pub fn step(&mut self) {
         self.position += 1;

@@ -133,7 +133,6 @@ impl<P> WorkerLog<P> {
         RECORD_BYTES + body_len + DIGEST_BYTES * shards + self.watermarks.reserved_bytes()
     }
 
-    /// Returns the current state transfer and the channel to the joining node.
     pub fn joiner(&self) -> Option<(&StateTransfer, &Channel)> {
         let transfer = self.transfer.as_ref()?;
         let channel = self.channels.iter().find(|channel| channel.peer == transfer.to)?;
@@ -238,7 +237,8 @@ impl<P> WorkerLog<P> {
         held_by_majority(PeerIndex::all().filter(has_vote).map(confirmed))
     }
 
-    /// Returns whether backups can be removed, which requires that a majority of the rest covers all released packets.
+    /// Returns whether backups can be removed. A majority of the remaining nodes must have confirmed the log for all
+    /// released packets.
     pub fn may_remove_backups(&self) -> bool {
         !self.gate.waits()
             || self.gate.last_released(GateQueue::Majority) <= self.held_by(|votes| votes.next)

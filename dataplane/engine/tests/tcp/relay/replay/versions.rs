@@ -35,7 +35,7 @@ pub fn unchunked(mut text: &str) -> String {
         joined += before;
         loop {
             let (line, chunk) =
-                rest.split_once("a chunk must start with a size line").expect("a size line");
+                rest.split_once("\r\n").expect("a chunk must start with a size line");
             let size = usize::from_str_radix(line.split(';').next().unwrap_or(line), 16)
                 .expect("the chunk size must be hexadecimal");
             if size == 0 {
@@ -43,9 +43,7 @@ pub fn unchunked(mut text: &str) -> String {
                 break;
             }
             joined += &chunk[..size];
-            rest = chunk[size..]
-                .strip_prefix("a chunk must end with CRLF")
-                .expect("the end of a chunk");
+            rest = chunk[size..].strip_prefix("\r\n").expect("a chunk must end with CRLF");
         }
     }
     joined + text

@@ -14,7 +14,6 @@ use super::state::State;
 use super::track::{CLIENT, Confidence, Tick, Track};
 use super::{Disposition, Tracker};
 
-/// Maximum number of queued SYN copies. Clients whose copy is evicted retransmit the SYN themselves.
 const MAX_COPIES: usize = 1024;
 const MAX_CHALLENGED: usize = 64;
 /// Maximum size of a copy: an IP header without options, and a TCP header with the maximum option length.
@@ -232,7 +231,6 @@ impl Tracker {
         self.copies.schedule(id, shard, due_us).filter(|_| is_pending).cloned()
     }
 
-    /// Runs the timers of the SYN copies.
     pub(super) fn poll_syn_copies(&mut self, now_us: u64, shard: &Shard) {
         let Tracker { copies, tracks, .. } = self;
         while copies.challenged.pop_front_if(|copy| copy.due_us <= now_us).is_some() {}

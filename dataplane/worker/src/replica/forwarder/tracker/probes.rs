@@ -17,7 +17,7 @@ pub(super) const QUICK_INTERVAL_US: u64 = 600_000;
 const SUSPECT_US: u64 = 50_000;
 /// Number of final probes before a reset that carry an unconfirmed ACK. Some TCP stacks and firewalls drop old ACKs.
 const LAST_PROBES: u8 = 2;
-/// Linux retransmits a SYN-ACK for 63 s.
+/// The handshake timeout. It exceeds the 63 s for which Linux retransmits a SYN-ACK.
 const HANDSHAKE_US: u64 = 65_000_000;
 /// Handshake timeout for direct connections. By then, the backend has retransmitted its SYN-ACK three times.
 const DIRECT_HANDSHAKE_US: u64 = 10_000_000;
@@ -25,7 +25,8 @@ const DIRECT_HANDSHAKE_US: u64 = 10_000_000;
 const TIME_WAIT_US: u64 = 65_000_000;
 /// Idle time after which a direct connection that the client has closed may be evicted from a full table.
 const EVICTION_US: u64 = 2_000_000;
-/// Used in a probe instead of an unknown number. In the rare case that the endpoint expects it, the probe is ignored.
+/// Replaces an unknown sequence or ACK number in a probe. In the rare case that the endpoint expects this value, it
+/// ignores the probe.
 pub(super) const PLACEHOLDER: SeqNumber = SeqNumber(0x8000_5a5a);
 
 /// An action that is due for a connection.
@@ -41,7 +42,6 @@ pub(in crate::replica::forwarder) enum Notice {
     Syn,
 }
 
-/// The sequence and acknowledgment numbers of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica::forwarder) struct Probe {
     pub seq: SeqNumber,
@@ -117,7 +117,8 @@ impl Track {
         (silent_us.min(probed_us) >= keepalive.idle_us.max(min_us)).then_some(Notice::Keepalive)
     }
 
-    /// Returns whether to evict a direct connection that the client has closed. Those that seem finished go first.
+    /// Returns whether to evict a direct connection that the client has closed. Connections that the backend also seems
+    /// to have closed are evicted first.
     fn should_evict(&self, shard: &Shard) -> bool {
         let eighths = 8 * shard.forwarded_count() / shard.forwarded_places().1.max(1);
         eighths >= if self.backend_seems_closed() { 4 } else { 7 }
@@ -187,7 +188,7 @@ impl Track {
         Probe { seq, ack, also_with_timestamps: self.endpoints[side].unanswered }
     }
 
-    /// Returns the next sequence number that an endpoint expects, or an older one.
+    /// Returns a lower bound on the next sequence number that an endpoint expects, or `None` if it is unknown.
     pub fn expected_by(&self, side: usize, connection: &Forwarded) -> Option<SeqNumber> {
         let acked = Some(self.endpoints[side].acked).filter(|acked| *acked != UNKNOWN)?;
         let lacks_header = side == BACKEND && acked == connection.first_byte();

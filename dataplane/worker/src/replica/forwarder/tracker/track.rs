@@ -11,14 +11,12 @@ use engine::wire::tcp::Flags;
 use super::probes::QUICK_PROBES;
 use super::state::{Event, State};
 
-/// Indices of the two endpoints.
 pub(in crate::replica::forwarder) const CLIENT: usize = 0;
 pub(in crate::replica::forwarder) const BACKEND: usize = 1;
 /// Upper bound on the number of bytes that a sender can have in flight (RFC 7323 2.3).
 pub(super) const MAX_WINDOW: u32 = 1 << 30;
 /// Maximum jump in both the sequence and ACK numbers of a direct connection, to allow for packets lost upstream.
 const DIRECT_GAP: u32 = 1 << 24;
-/// Sentinel for an unknown sequence number.
 pub(super) const UNKNOWN: SeqNumber = SeqNumber(0);
 
 /// The fields of a segment that the tracker needs.
@@ -57,7 +55,7 @@ pub(super) struct EndpointState {
     pub reset: Reset,
 }
 
-/// An inexact RST from an endpoint that has not been shown to be spurious.
+/// Whether an endpoint has sent an inexact RST that may still be genuine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Reset {
     #[default]
@@ -86,7 +84,7 @@ pub(super) struct Track {
     pub endpoints: [EndpointState; 2],
     /// Bytes that each endpoint has acknowledged since the last report. The counts can be negative while learning.
     pub bytes: [i64; 2],
-    /// When new data or a new ACK last passed or, during the handshake, when the handshake began.
+    /// The time of the last new data or new ACK. During the handshake, the time when it began.
     pub used: Tick,
     /// The time of the last probe. During the handshake, the time at which the current connection attempt began.
     pub probed: Tick,

@@ -15,7 +15,6 @@ use super::{MAX_CHANGES, Tracker};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TrackStatus {
     pub state: tcp::State,
-    /// Time since data last passed, in microseconds.
     pub idle_us: u64,
     /// Unreported bytes from and to the client.
     pub bytes: [u64; 2],
@@ -33,7 +32,6 @@ impl Track {
 }
 
 impl Tracker {
-    /// Returns whether any report may be pending.
     #[inline]
     pub fn has_reports(&self) -> bool {
         !self.reports_due.is_empty() || !self.changes.is_empty()
