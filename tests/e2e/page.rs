@@ -96,12 +96,15 @@ fn page_shows_a_takeover_as_it_happens() {
     let fits = browser.evaluate("document.documentElement.scrollWidth <= window.innerWidth");
     assert_eq!(fits, true, "the page should fit the width of a phone screen");
     lab.run(&["kill", "a"]);
-    browser.wait_for("role", "serves clients");
+    browser.wait_for("role", "serving clients");
     browser.wait_for("sync", "not in sync");
     browser.wait_for("events", "took_over");
-    browser.wait_for("throughput", "/s in");
+    browser.wait_for("throughput", "bit/s");
+    browser.wait_for("problems", "Peer a is unreachable");
+    browser.wait_for("throughput-chart", "takeover");
     lab.run(&["start", "a"]);
     browser.wait_for("sync", "in sync: ");
     browser.wait_for("peers", "backup");
+    browser.wait_for("problems", "No problems");
     clients.must_succeed();
 }
