@@ -29,7 +29,7 @@ die() {
 }
 
 need_root() {
-    [ "$EUID" -eq 0 ] || die "needs root (namespaces, raw sockets): run it with sudo"
+    [ "$EUID" -eq 0 ] || die "root is required for namespaces and raw sockets; run it with sudo"
 }
 
 # install_missing PACKAGE…: those of Debian's packages that the machine lacks.
@@ -54,7 +54,7 @@ apt_install() {
 need_programs() {
     local entry missing=()
     for entry in "$@"; do command -v "${entry%:*}" >/dev/null || missing+=("${entry#*:}"); done
-    [ ${#missing[@]} -eq 0 ] || die "programs are missing: run 'apt install ${missing[*]}'"
+    [ ${#missing[@]} -eq 0 ] || die "required programs are missing; run 'apt install ${missing[*]}'"
 }
 
 # until_true SECONDS WHAT COMMAND…: polls COMMAND until it succeeds; dies naming WHAT at the deadline.
@@ -63,7 +63,7 @@ until_true() {
     shift 2
     deadline=$(($(date +%s%N) + seconds * 1000000000))
     until "$@" >/dev/null 2>&1; do
-        [ "$(date +%s%N)" -lt "$deadline" ] || die "gave up after ${seconds} s waiting for $what"
+        [ "$(date +%s%N)" -lt "$deadline" ] || die "timed out after ${seconds} s waiting for $what"
         sleep 0.02
     done
 }
