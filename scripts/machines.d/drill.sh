@@ -1,4 +1,4 @@
-# Pairs that are installed as docs/install.md says, and what can befall their machines. Sourced by machines.
+# Pairs that are installed as docs/getting-started.md says, and what can befall their machines. Sourced by machines.
 # shellcheck shell=bash disable=SC2154
 
 CASES='

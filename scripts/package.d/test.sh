@@ -22,7 +22,7 @@ quietly() { # quietly COMMAND…: says what it said only if it fails
     said=$("$@" 2>&1 </dev/null) || die "'$*' failed: $(tail -n 20 <<<"$said")"
 }
 
-say "making a new Debian"
+say "bootstrapping a clean Debian system"
 # A namespace of its own remounts its root, which therefore has to be a mount.
 mount --bind "$ROOT" "$ROOT"
 quietly debootstrap --variant=minbase "$(. /etc/os-release && echo "$VERSION_CODENAME")" "$ROOT"
@@ -65,7 +65,7 @@ quietly inside apt-get purge -y holdfast
 
 say "installing the package there"
 quietly inside apt-get install -y /root/holdfast.deb
-[ "$(stat -c %a "$ROOT/etc/holdfast")" = 700 ] || die "/etc/holdfast has not mode 0700"
+[ "$(stat -c %a "$ROOT/etc/holdfast")" = 700 ] || die "/etc/holdfast does not have mode 0700"
 [ ! -e "$ROOT$NODE" ] || die "the package configures a node"
 inside holdfast --version
 inside holdfast-perf --version

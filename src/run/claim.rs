@@ -13,7 +13,6 @@ use tracing::{debug, error, info};
 use super::command::{self, Outcome};
 use config::NodeConfig;
 
-/// Time limit for one execution of the command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const DELAYS: Delays = Delays {
     after_failure: Duration::from_secs(1),
@@ -21,7 +20,6 @@ const DELAYS: Delays = Delays {
     max: Duration::from_secs(60),
 };
 
-/// Delays between executions of the command.
 #[derive(Debug, Clone, Copy)]
 struct Delays {
     after_failure: Duration,
@@ -150,7 +148,7 @@ fn run(
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Instant};
+    use std::{fs, os::unix::fs::PermissionsExt, time::Instant};
 
     use super::*;
 
@@ -253,11 +251,8 @@ case $1 in unassign*) ;; *) eval "echo $last >>$(echo "$*" | grep -o 'eni-[a-z]*
 
     #[test]
     fn documented_script_moves_ipv4_and_ipv6_idempotently() {
-        let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/clusters.md");
-        let manual = fs::read_to_string(manual).unwrap();
-        let script = manual.split("```").find(|block| block.contains("aws ec2")).unwrap();
-        let script =
-            script.strip_prefix("sh\n").unwrap().replace("eni-0123456789abcdef0", "eni-here");
+        let script = include_str!("../../docs/examples/claim-aws");
+        let script = script.replace("eni-0123456789abcdef0", "eni-here");
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str| directory.path().join(name);
         for (name, text) in [("aws", AWS), ("claim", &script)] {
