@@ -84,7 +84,7 @@ impl EalConfig {
 
 impl Eal {
     /// Initializes EAL, with the calling thread as the main lcore. Ports are attached afterwards by
-    /// [`crate::Port::handle`].
+    /// [`crate::Port::open`].
     ///
     /// # Errors
     /// Fails if the machine cannot satisfy the [`EalConfig`] or EAL was already started. If the failure occurred inside

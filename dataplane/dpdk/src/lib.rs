@@ -7,7 +7,7 @@
 //!
 //! Ports on kernel interfaces use this crate's own packet socket backend (`port/socket`), behind the same API.
 //!
-//! Start reading at [`Eal::init`], then [`Port::handle`]. The hot path is [`RxQueue::receive`] and [`TxQueue::transmit`].
+//! Start reading at [`Eal::init`], then [`Port::open`]. The hot path is [`RxQueue::receive`] and [`TxQueue::transmit`].
 //!
 //! ```no_run
 //! use arrayvec::ArrayVec;
@@ -20,7 +20,7 @@
 //! let pool = Mempool::new(&eal, "lan", &config.mempool(&profile).ok_or("MTU too large")?)?;
 //! let mut port = Port::open(&eal, &config, &pool)?;
 //!
-//! On a worker thread, echo every received frame.
+//! // On a worker thread, echo every received frame.
 //! let mut queues = port.take_queues().remove(0);
 //! let _registration = ThreadRegistration::new(&eal)?;
 //! let mut frames = ArrayVec::<Mbuf, 32>::new();
