@@ -66,7 +66,8 @@ impl World {
         if !closes_first && !half_closed && !has_failed {
             return None;
         }
-        if job.result == Some(JobResult::Lost(CLOSED_EARLY)) {
+        let closed_early = job.result == Some(JobResult::Lost(CLOSED_EARLY));
+        if closed_early {
             if request.kind != RequestKind::Raw
                 && !partial
                 && job.progress_ns > start_ns + PARKED_NS
@@ -77,9 +78,11 @@ impl World {
             if fins == 0 && (partial || !closes_first) {
                 return None;
             }
-            if matches!(request.kind, RequestKind::Raw | RequestKind::Unsized) && fins > 0 {
-                return Some("lost: a FIN ended a response of unknown length");
-            }
+        }
+        // A slow reader may not see that FIN before the dead backend resets its further data.
+        let is_unsized = matches!(request.kind, RequestKind::Raw | RequestKind::Unsized);
+        if is_unsized && fins > 0 && (closed_early || job.plan().behavior.read_pause_ns > 0) {
+            return Some("lost: a FIN ended a response of unknown length");
         }
         // A backend may close or reset in response to the client's FIN. A rebooted host also sends a RST.
         let can_close = |backend| {
