@@ -18,3 +18,28 @@ fn program_of_the_first_release_reads_profiles() {
     assert_eq!(changed.idle, Idle { sleep_us: 7, ..idle });
     assert!(matches!(load("eth0", None), Err(ProfileError::UnknownName { .. })));
 }
+
+/// `scripts/api-check` cannot follow a re-export from another crate, so this test uses each released item of `strict`.
+#[test]
+#[allow(deprecated)]
+fn program_of_the_last_release_uses_the_toml_reader() {
+    use std::collections::BTreeMap;
+    use std::path::Path;
+
+    use hw_profiles::strict::{
+        Advice, Lines, OneOrMore, StrictError, did_you_mean, from_toml, from_toml_over,
+        from_toml_with, lookup, read_text, unit_of,
+    };
+
+    type Ports = BTreeMap<String, OneOrMore<u16>>;
+    let advice: Advice = |_| None;
+    let (ports, _): (Ports, Lines) = from_toml_with("a = 1", "x.toml", advice).unwrap();
+    assert_eq!(ports.len(), 1);
+    assert_eq!(from_toml_over::<Ports>("a = 1", "b = [2]", "x.toml").unwrap().len(), 2);
+    let StrictError { problems } = from_toml::<Ports>("a =", "x.toml").unwrap_err();
+    assert_eq!(problems.len(), 1);
+    assert_eq!(lookup("[t]\nk = 'v'", "x.toml", "t", "k"), Ok(Some("v".into())));
+    assert!(did_you_mean("prot", ["port"]).contains("port"));
+    assert!(unit_of("timeout_ms").is_some());
+    assert!(read_text(Path::new("/nonexistent")).is_err());
+}
