@@ -545,7 +545,7 @@ pub struct UpgradeCheckArgs {
 ///
 /// The node rereads its configuration and the files of its `http` services. The change takes effect once all in-sync
 /// nodes have loaded the same version, so update the files and run this command on every node. Open connections keep
-/// their original settings. The node also applies the log level and rereads its key file. Any other change is rejected.
+/// their original settings. The node also applies the log level and rereads its key file. Other changes need a restart.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

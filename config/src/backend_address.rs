@@ -7,7 +7,8 @@ use engine::addr::Addr;
 
 use super::{Cidr, Node, NodeConfig, Peer, addresses::is_host_address, clients::is_host_name};
 
-const EXPECTED: &str = "expected an address or host name, and a port, e.g. \"10.0.5.11:5432\", \"[2001:db8::11]:5432\" or \
+const EXPECTED: &str = "expected an address or host name, and a port, e.g. \"10.0.5.11:5432\", \
+    \"[2001:db8::11]:5432\" or \
      \"db.example.org:5432\"; without a port, the port that the client connected to is used";
 
 #[derive(Debug, PartialEq, Eq)]

@@ -72,7 +72,8 @@ pub fn without_cookies(
             let key = format!("cluster.service[{index}].syn_cookies_above");
             let message =
                 format!("the backends of pool \"{}\" reply directly to clients", pool.name);
-            let hint = "remove it, since the backends generate their own SYN cookies, or set the pool's source to an address \
+            let hint = "remove it, since the backends generate their own SYN cookies, or set the \
+                pool's source to an address \
                  in cluster.vip that the backends do not have";
             check.fail(&key, message, hint);
         }

@@ -255,7 +255,7 @@ pub struct WitnessSection {
     pub name: String,
 }
 
-/// `[register]`: [how the primary is chosen](high-availability.md#preventing-split-brain). All nodes need the same
+/// `[register]`: [How the primary is chosen](high-availability.md#preventing-split-brain). All nodes need the same
 /// `kind`, voters and `prefix`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RegisterSection {

@@ -377,7 +377,8 @@ fn vlan(vlan: Option<u16>, device: &str, key: &str, check: &mut Checker) -> Opti
 }
 
 /// The hint for running the LAN and the link over a single cable.
-const ONE_NIC: &str = "a NIC can be opened only once. Create VLAN interfaces in the kernel instead: ip link add link eth0 name eth0.120 \
+const ONE_NIC: &str = "a NIC can be opened only once. Create VLAN interfaces in the kernel instead: \
+    ip link add link eth0 name eth0.120 \
      type vlan id 120; then set device = \"eth0.120\" and profile = \"af_packet\", omit vlan, and do the same for \
      the other port";
 

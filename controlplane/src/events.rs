@@ -24,7 +24,8 @@ pub enum Severity {
     Error,
 }
 
-/// `docs/events.md` is generated from these doc comments. Warnings and errors need a sentence that starts with `Action:`.
+/// `docs/events.md` is generated from these doc comments. Warnings and errors need a sentence that starts with
+/// `Action:`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A peer was seen for the first time.
@@ -217,7 +218,8 @@ table! {
         };
     AwaitingTails { needed } => "awaits_others", Error,
         "cannot take over yet: this node may lack input that clients already depend on (commit rule majority) and \
-         needs the log tails of {needed} more of the in-sync backups; make sure they are running and reachable on the link";
+         needs the log tails of {needed} more of the in-sync backups; make sure they are running \
+         and reachable on the link";
     TookOver { epoch, suspicion, silent_us } => "took_over", Warning,
         "took over as primary in epoch {epoch}: {}, last seen {} ago",
         match suspicion {
@@ -304,8 +306,10 @@ impl fmt::Display for Ms {
 pub fn awaits_holder(holder: NodeId) -> String {
     let incarnation = holder.incarnation;
     format!(
-        "waiting for {holder} (incarnation {incarnation}), which is unreachable and may hold the connections; start {holder}, \
-         or, if it is permanently lost, restart this node with --assume-ended {incarnation}, which drops the connections"
+        "waiting for {holder} (incarnation {incarnation}), which is unreachable and may hold the \
+         connections; start {holder}, \
+         or, if it is permanently lost, restart this node with --assume-ended {incarnation}, which \
+         drops the connections"
     )
 }
 

@@ -11,7 +11,8 @@ const COALESCING_OFFLOADS: [(&str, &str); 3] = [
     ("rx-gro-hw", "rx-gro-hw"),
 ];
 
-/// The limit for GRO. The kernel's default of 65,536 bytes excludes the Ethernet header, and a port's buffers are smaller.
+/// The limit for GRO. The kernel's default of 65,536 bytes excludes the Ethernet header, and a port's buffers are
+/// smaller.
 const GRO_MAX_SIZE: u32 = 65_000;
 
 /// Brings an interface up, raises its MTU and disables unsupported offloads. If `gro` is set, GRO may stay on.

@@ -1,5 +1,5 @@
-//! Prepares the machine for a node: interfaces, NIC drivers, hugepages and the priority of soft interrupts. None of these
-//! settings survives a reboot, so the node applies them at each start.
+//! Prepares the machine for a node: interfaces, NIC drivers, hugepages and the priority of soft interrupts. None of
+//! these settings survives a reboot, so the node applies them at each start.
 
 pub mod interface;
 pub mod netdev;

@@ -329,7 +329,8 @@ mod tests {
         let system = System::with_tools(root.path(), default_route);
         let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
         let refusal = nic.bind_for_dpdk().unwrap_err();
-        let expected = "refusing to unbind 0000:00:03.0 from the kernel driver virtio-pci: the host's default route uses eth1";
+        let expected = "refusing to unbind 0000:00:03.0 from the kernel driver virtio-pci: the \
+            host's default route uses eth1";
         assert_eq!(refusal.message, expected);
         assert!(refusal.fix.contains("--take 0000:00:03.0"), "{}", refusal.fix);
         assert_eq!(nic.driver().as_deref(), Some("virtio-pci"));

@@ -71,7 +71,8 @@ pub fn reserve(config: &NodeConfig, system: &System, outcome: &mut Outcome) -> O
     let reserved = system.number(COUNT).unwrap_or(0);
     if reserved < target {
         outcome.warnings.push(format!(
-            "the kernel could reserve only {reserved} of {target} hugepages; run {FIX_COMMAND} to reserve them at boot, when \
+            "the kernel could reserve only {reserved} of {target} hugepages; run {FIX_COMMAND} to \
+             reserve them at boot, when \
              more memory is available"
         ));
     } else {

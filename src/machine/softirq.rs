@@ -52,7 +52,8 @@ pub fn match_priority(cores: &[u16], system: &System, outcome: &mut Outcome) {
         match setpriority_process(Some(pid), nice) {
             Ok(()) => outcome.done.push(format!("raised ksoftirqd/{core} to nice {nice}")),
             Err(error) => outcome.warnings.push(format!(
-                "cannot raise ksoftirqd/{core} to the node's priority: {error}. The worker on core {core} may delay packets \
+                "cannot raise ksoftirqd/{core} to the node's priority: {error}. The worker on core \
+                 {core} may delay packets \
                  that the kernel handles there; run `renice -n {nice} -p {}` as root",
                 pid.as_raw_nonzero()
             )),

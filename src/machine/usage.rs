@@ -82,7 +82,8 @@ fn with_uppers(interfaces: &[String], system: &System) -> BTreeSet<String> {
     found
 }
 
-/// Finds a use of `interfaces` in the host's addresses and default routes, or in `SSH_CONNECTION` (client, port, server, port).
+/// Finds a use of `interfaces` in the host's addresses and default routes, or in `SSH_CONNECTION` (client, port,
+/// server, port).
 fn reason(
     interfaces: &BTreeSet<String>,
     host: &[Interface],

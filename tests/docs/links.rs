@@ -27,7 +27,8 @@ fn anchors(page: &str) -> Vec<String> {
     anchors
 }
 
-/// Returns whether `link` on the page at `path` leads to an existing file, and to an existing heading if it has an anchor.
+/// Returns whether `link` on the page at `path` leads to an existing file, and to an existing heading if it has an
+/// anchor.
 fn resolves(path: &str, link: &str) -> bool {
     let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
     let page = Path::new(path);

@@ -116,7 +116,7 @@ pub trait AdminSource: Send + Sync + 'static {
     /// Applies an operator's backend command to all shards. Returns the command with the effective weight.
     ///
     /// # Errors
-    /// Fails if this node is not the primary, the backend is unknown, or a poll loop is unresponsive.
+    /// Fails if the backend is unknown or a poll loop is unresponsive.
     fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError>;
 
     /// Starts capturing the packets that match `filter`, within the limits in `request`.

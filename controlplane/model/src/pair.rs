@@ -238,7 +238,8 @@ impl Cluster {
             (Phase::Backup { .. } | Phase::Joining { restored: true, .. }, primary)
                 if primary == Some(me) =>
             {
-                // Models `Intent::FinishSwitchover`: the previous primary is removed because it does not become a backup.
+                // Models `Intent::FinishSwitchover`: the previous primary is removed because it does not become a
+                // backup.
                 if node.peer_status() != Some(Status::Backup) {
                     node.view = view.next(me, None);
                 }

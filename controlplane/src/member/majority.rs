@@ -12,7 +12,7 @@
 //!
 //! The register is changed last, so a node with an incomplete log cannot win. A false suspicion costs the backup a
 //! rejoin, because the primary removes frozen backups. A backup that cannot reach enough other backups waits (event
-//! `frozen_reason`). If the primary and so many backups have restarted that no node can supply the missing records, the
+//! `awaits_others`). If the primary and so many backups have restarted that no node can supply the missing records, the
 //! backup drops its state, and the service restarts without its connections.
 //!
 //! *Changes to the set.* At all times, a majority of the set stored in the register holds the input for every released

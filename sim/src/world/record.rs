@@ -104,7 +104,11 @@ impl FaultRecord {
     /// Returns whether injected faults explain why `to` received no heartbeat from `from` shortly before `at_ns`.
     pub fn is_silenced(&self, from: usize, to: usize, at_ns: u64, links: usize) -> bool {
         let during = before(at_ns);
-        let is_sender_down = |impact| matches!(impact, Impact::Stall { node, .. } | Impact::Dead { node, .. } | Impact::WrongKey { node } if node == from);
+        let is_sender_down = |impact| match impact {
+            Impact::Stall { node, .. } | Impact::Dead { node, .. } => node == from,
+            Impact::WrongKey { node } => node == from,
+            _ => false,
+        };
         // A node with the wrong key can still see on the LAN that its peer is serving.
         let is_blocked = |impact| {
             impact == Impact::Blocked { node: to, peer: from }

@@ -47,7 +47,8 @@ pub fn suggest_config(system: &System, report: &mut Report) -> Option<String> {
             "a node needs two free ports, one for clients and one for the link to the other machine; found {}",
             free.len()
         );
-        let fix = "remove a port from the host's network configuration, or add a NIC (a USB adapter will do)\nto try out a \
+        let fix = "remove a port from the host's network configuration, or add a NIC (a USB adapter \
+            will do)\nto try out a \
              pair on this machine only: holdfast try";
         report.warn(AREA, message, fix);
         return None;

@@ -204,7 +204,8 @@ impl AdminSource for Sources {
 
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError> {
         if self.keys.file.is_none() {
-            let message = "cannot reload keys: node.key_file is not set, so the only key is cluster.secret; move the key to a \
+            let message = "cannot reload keys: node.key_file is not set, so the only key is \
+                cluster.secret; move the key to a \
                  file, set node.key_file, and restart this node";
             return Err(RequestError::Conflict(message.into()));
         }

@@ -282,10 +282,14 @@ fn advice(name: &str, hosts: &str) -> String {
     });
     match address {
         Some(address) => {
-            format!(". /etc/hosts maps the name to {address}, but only DNS is used: configure the address directly")
+            format!(
+                ". /etc/hosts maps the name to {address}, but only DNS is used: configure the address directly"
+            )
         }
         None if !name.contains('.') => {
-            ". Use the fully qualified name, such as \"db.example.org\": search domains and /etc/hosts are not used".into()
+            ". Use the fully qualified name, such as \"db.example.org\": search domains and \
+             /etc/hosts are not used"
+                .into()
         }
         None => String::new(),
     }

@@ -106,7 +106,8 @@ impl Plan {
             LocalEndpoints::new(sources, args.ports).starting_at(u32::from_le_bytes([a, b, c, d]));
         ensure!(
             connections <= endpoints.total(),
-            "cannot open {connections} connections: not enough local addresses and ports ({endpoints}); widen --sources or \
+            "cannot open {connections} connections: not enough local addresses and ports \
+             ({endpoints}); widen --sources or \
              --ports"
         );
         let neighbor = Neighbor::new(network, sources, args.gateway, target.ip())?;

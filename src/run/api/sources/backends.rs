@@ -47,7 +47,8 @@ impl Sources {
             thread::sleep(RETRY_EVERY);
         }
         if pending.len() == self.members.len() {
-            let message = "cannot reach a primary that runs this release; run the command on the primary shown by 'holdfast \
+            let message = "cannot reach a primary that runs this release; run the command on the \
+                primary shown by 'holdfast \
                  status'";
             return Err(RequestError::Conflict(message.into()));
         }
