@@ -281,21 +281,17 @@ pub fn load_strict(path: &Path, warnings: &mut Vec<String>) -> Result<NodeConfig
 }
 
 /// Like [`load`], but parses `text`. `path` is used in messages and to resolve relative paths.
-///
-/// # Errors
-/// Fails in the same cases as [`load`].
 pub fn parse(
     text: &str,
     path: &Path,
     warnings: &mut Vec<String>,
 ) -> Result<NodeConfig, ConfigError> {
     let (file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
-    counts::validate(&file).map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
+    let invalid = |problems| ConfigError::invalid(path, &lines, problems);
+    counts::validate(&file).map_err(invalid)?;
     let base = path.parent().unwrap_or(Path::new(""));
-    let profiles = Profiles::load(&file.node, base, warnings)
-        .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
-    let config = validate::validate(&file, base, profiles)
-        .map_err(|problems| ConfigError::invalid(path, &lines, problems))?;
+    let profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
+    let config = validate::validate(&file, base, profiles).map_err(invalid)?;
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, ..config })
 }

@@ -21,16 +21,12 @@ pub fn sources(section: &PerSourceSection, check: &mut Checker) -> SourceLimits 
     let prefix = |name: &str, value: Option<u8>, default: u8, max: u8, check: &mut Checker| {
         value.map_or(default, |bits| check.range(&key(name), bits, 1, max))
     };
+    let (per_second, burst) = (section.connections_per_s, section.connections_burst);
     SourceLimits {
         ipv4_prefix: prefix("ipv4_prefix", section.ipv4_prefix, default.ipv4_prefix, 32, check),
         ipv6_prefix: prefix("ipv6_prefix", section.ipv6_prefix, default.ipv6_prefix, 128, check),
         max_connections: connections(&key("max_connections"), section.max_connections, check),
-        rate: rate(
-            "cluster.per_source",
-            section.connections_per_s,
-            section.connections_burst,
-            check,
-        ),
+        rate: rate("cluster.per_source", per_second, burst, check),
     }
 }
 
@@ -54,12 +50,9 @@ pub fn service(
     let at_limit = section.at_limit.as_ref();
     let at_limit =
         at_limit.and_then(|word| check.choice(&format!("{key}.at_limit"), word, &choices));
+    let max_key = format!("{key}.max_connections");
     config.limits = ServiceLimits {
-        max_connections: connections(
-            &format!("{key}.max_connections"),
-            section.max_connections,
-            check,
-        ),
+        max_connections: connections(&max_key, section.max_connections, check),
         max_blocks: max_mib.map(|mib| mib * BLOCKS_PER_MIB),
         rate: rate(key, section.connections_per_s, section.connections_burst, check),
         at_limit: at_limit.unwrap_or_default(),

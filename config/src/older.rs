@@ -20,11 +20,9 @@ impl Defaults {
         let uses_default_timeout = |service: &&super::schema::ServiceSection| {
             service.kind == "http" && service.idle_timeout_s.is_none()
         };
-        defaults.extend(
-            section.services.iter().filter(uses_default_timeout).map(|service| {
-                (format!("cluster.service[{}].idle_timeout_us", service.name), "null")
-            }),
-        );
+        for service in section.services.iter().filter(uses_default_timeout) {
+            defaults.push((format!("cluster.service[{}].idle_timeout_us", service.name), "null"));
+        }
         Defaults(defaults)
     }
 

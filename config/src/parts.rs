@@ -31,10 +31,8 @@ impl Cluster {
 
     /// Returns the options of each pool, in pool order.
     pub fn options_of_pools(&self) -> Arc<[engine::config::PoolOptions]> {
-        self.pools
-            .iter()
-            .map(|pool| self.pool_options.get(&pool.name).copied().unwrap_or_default())
-            .collect()
+        let options = |name| self.pool_options.get(name).copied().unwrap_or_default();
+        self.pools.iter().map(|pool| options(&pool.name)).collect()
     }
 
     /// Returns the configuration of a group's shards. It depends only on `[cluster]`, so it is identical on all nodes.
@@ -46,6 +44,8 @@ impl Cluster {
             limits::service_of_shard(service, shards_of(groups))
         };
         let has_service = |vip| self.services.iter().any(|service| service.has_vip(vip));
+        let source_shards = shards_of(self.groups_at(has_service));
+        let pools = self.pools_with_vips().map(|(pool, vips)| self.pool_of(group, pool, &vips));
         let mut isn_key = [0; 16];
         isn_key.copy_from_slice(&self.secret.derive("initial sequence numbers")[..16]);
         let blocks_per_mib = (1 << 20) / BLOCK_BYTES as u32;
@@ -58,14 +58,8 @@ impl Cluster {
             isn_key,
             tcp: self.tcp.clone(),
             services: self.services.iter().map(service).collect(),
-            sources: limits::sources_of_shard(
-                &self.sources,
-                shards_of(self.groups_at(has_service)),
-            ),
-            pools: self
-                .pools_with_vips()
-                .map(|(pool, vips)| self.pool_of(group, pool, &vips))
-                .collect(),
+            sources: limits::sources_of_shard(&self.sources, source_shards),
+            pools: pools.collect(),
             ..Default::default()
         }
     }
@@ -116,14 +110,11 @@ impl NodeConfig {
         content: &Content,
     ) -> Result<Identity, controlplane::NameError> {
         let versions = versions::own();
+        let peers = self.peers.iter().map(|peer| NodeName::new(&peer.name));
         Ok(Identity {
             name: NodeName::new(&self.node.name)?,
             incarnation,
-            peers: self
-                .peers
-                .iter()
-                .map(|peer| NodeName::new(&peer.name))
-                .collect::<Result<_, _>>()?,
+            peers: peers.collect::<Result<_, _>>()?,
             keys: self.keys.clone(),
             config: self.manifest(),
             content: content_manifest(content),

@@ -145,12 +145,8 @@ fn backends(
         let entry_names = names_of(backend, &key, check);
         for name in &entry_names {
             let message = format!("\"{name}\" is already the name of another backend in the pool");
-            check.require(
-                names.insert(name.clone()),
-                &format!("{key}.name"),
-                message,
-                "give each backend a unique name",
-            );
+            let hint = "give each backend a unique name";
+            check.require(names.insert(name.clone()), &format!("{key}.name"), message, hint);
         }
         let weight = backend.weight.unwrap_or(BackendConfig::default_weight().into());
         let weight =
@@ -207,14 +203,14 @@ fn address(
     let (key, text) = (format!("{key}.address"), &backend.address);
     // A direct backend needs no port, so the last group of a bare IPv6 address is not ambiguous.
     let is_bare = pool.forward == Forward::Direct && text.parse::<std::net::Ipv6Addr>().is_ok();
-    let address =
-        match BackendAddress::read(&if is_bare { format!("[{text}]") } else { text.clone() }) {
-            Ok(address) => address,
-            Err(hint) => {
-                check.fail(&key, format!("invalid backend address \"{text}\""), hint);
-                return None;
-            }
-        };
+    let bracketed = if is_bare { format!("[{text}]") } else { text.clone() };
+    let address = match BackendAddress::read(&bracketed) {
+        Ok(address) => address,
+        Err(hint) => {
+            check.fail(&key, format!("invalid backend address \"{text}\""), hint);
+            return None;
+        }
+    };
     if let Some(misplaced) = address.validate(vips) {
         let target = if address.host.is_empty() { address.ip.to_string() } else { text.clone() };
         check.fail(&key, misplaced.message(&target), misplaced.hint());
@@ -254,12 +250,8 @@ fn sources(
         let address = text.parse::<IpAddr>().ok();
         let vip = vips.iter().find(|vip| Some(vip.address) == address);
         let message = format!("\"{text}\" is not a VIP");
-        check.require(
-            vip.is_some(),
-            &key,
-            message,
-            "expected an address in cluster.vip, without prefix length",
-        );
+        let hint = "expected an address in cluster.vip, without prefix length";
+        check.require(vip.is_some(), &key, message, hint);
         sources.extend(vip.map(|vip| Addr::from(vip.address)));
     }
     if sources.is_empty() && section.forward != Forward::Direct {

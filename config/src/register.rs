@@ -126,12 +126,8 @@ pub fn for_node(
                 section.voters.keys().filter(|name| nodes().all(|node| node != name.as_str()));
             let (witness, another) = (non_nodes.next().cloned(), non_nodes.next());
             let message = "lists more than one voter that is not a node";
-            check.require(
-                another.is_none(),
-                "register.voters",
-                message,
-                "expected at most one witness",
-            );
+            let hint = "expected at most one witness";
+            check.require(another.is_none(), "register.voters", message, hint);
             raft(section, me, witness, base, check).map(Register::Raft)
         }
     }
@@ -146,12 +142,8 @@ fn fence(section: &RegisterSection, check: &mut Checker) -> Option<Fence> {
     let program = section.fence.first()?;
     let hint =
         "expected an absolute program path and its arguments, e.g. [\"/usr/local/sbin/off\"]";
-    check.require(
-        program.starts_with('/'),
-        "register.fence",
-        format!("\"{program}\" is not an absolute path"),
-        hint,
-    );
+    let message = format!("\"{program}\" is not an absolute path");
+    check.require(program.starts_with('/'), "register.fence", message, hint);
     let time = |ms: u32| Duration::from_millis(ms.into());
     let (timeout, delay, boot) = (time(timeout_ms), delay_ms.map(time), time(boot_ms));
     Some(Fence { command: section.fence.clone(), timeout, delay, boot })

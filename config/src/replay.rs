@@ -59,12 +59,8 @@ pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String
         if let Some(compares) = section.replay_validators {
             let key = format!("cluster.pool[{index}].replay_validators");
             let hint = "add replay = true, or remove replay_validators";
-            check.require(
-                section.replay.0 == Replay::Http,
-                &key,
-                "has no effect without HTTP replay",
-                hint,
-            );
+            let message = "has no effect without HTTP replay";
+            check.require(section.replay.0 == Replay::Http, &key, message, hint);
             options.replay_validators = compares;
         }
         if let Some(ms) = section.replay_pause_ms {

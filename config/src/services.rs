@@ -172,12 +172,8 @@ pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker
     let message = format!("{connections} is too few for a relay");
     let hint =
         "expected at least 2: a relay needs one connection to the client and one to the backend";
-    check.require(
-        max_clients > 0 || relays().count() == 0,
-        "cluster.max_connections",
-        message,
-        hint,
-    );
+    let is_enough = max_clients > 0 || relays().count() == 0;
+    check.require(is_enough, "cluster.max_connections", message, hint);
     for (index, section) in relays() {
         let clients = section.max_connections.unwrap_or(0);
         let message =
@@ -245,6 +241,10 @@ fn content_root(
     Some(ContentRoot { name: section.name.clone(), folder: directory, directory_index, dotfiles })
 }
 
+fn keepalive(idle_us: u64) -> Keepalive {
+    Keepalive { idle_us, interval_us: KEEPALIVE_INTERVAL_US, probes: KEEPALIVE_PROBES }
+}
+
 fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, check: &mut Checker) {
     const DAY_S: u32 = 86_400;
     if let Some(word) = &section.commit {
@@ -265,11 +265,7 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
     }
     if matches!(config.kind, ServiceKind::Relay { .. }) {
         // Without keepalive, one endpoint would wait forever if the other disappeared.
-        config.keepalive = Some(Keepalive {
-            idle_us: RELAY_KEEPALIVE_US,
-            interval_us: KEEPALIVE_INTERVAL_US,
-            probes: KEEPALIVE_PROBES,
-        });
+        config.keepalive = Some(keepalive(RELAY_KEEPALIVE_US));
     }
     config.nagle = section.nagle.unwrap_or(config.nagle);
     if let Some(dscp) = section.dscp {
@@ -283,11 +279,7 @@ fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, che
     }
     if let Some(idle_s) = section.keepalive_s {
         let idle_s = check.range(&format!("{key}.keepalive_s"), idle_s, 1, DAY_S);
-        config.keepalive = Some(Keepalive {
-            idle_us: u64::from(idle_s) * 1_000_000,
-            interval_us: KEEPALIVE_INTERVAL_US,
-            probes: KEEPALIVE_PROBES,
-        });
+        config.keepalive = Some(keepalive(u64::from(idle_s) * 1_000_000));
     }
     if matches!(config.kind, ServiceKind::Http { .. }) {
         config.idle_timeout_us = Some(HTTP_IDLE_US);

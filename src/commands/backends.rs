@@ -19,9 +19,6 @@ use crate::{
 };
 
 /// Lists the backends of all pools, or sends the node a command for one backend.
-///
-/// # Errors
-/// Fails if the arguments are invalid, the node is unreachable or rejects the command, or writing the output fails.
 pub fn backends(args: &BackendsArgs) -> anyhow::Result<ExitCode> {
     let command = backend_command(args)?;
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
@@ -64,14 +61,9 @@ fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>
     let name = args.backend.as_deref().and_then(|name| name.split_once('/'));
     let (pool, backend) =
         name.context("missing or invalid backend: expected POOL/BACKEND, e.g. postgres/pg1")?;
+    let (pool, backend) = (pool.to_owned(), backend.to_owned());
     let reset = args.action == Disable;
-    Ok(Some(BackendCommand {
-        pool: pool.to_owned(),
-        backend: backend.to_owned(),
-        weight,
-        reset,
-        elsewhere: Vec::new(),
-    }))
+    Ok(Some(BackendCommand { pool, backend, weight, reset, elsewhere: Vec::new() }))
 }
 
 fn describe(command: &BackendCommand) -> String {
@@ -127,9 +119,8 @@ fn render(pools: &[PoolStatus]) -> String {
         "TO",
         "FROM",
     ]);
-    for (pool, backend) in
-        pools.iter().flat_map(|pool| pool.backends.iter().map(move |b| (pool, b)))
-    {
+    let rows = pools.iter().flat_map(|pool| pool.backends.iter().map(move |b| (pool, b)));
+    for (pool, backend) in rows {
         table.row([
             pool.name.clone(),
             backend.name.clone(),

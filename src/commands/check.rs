@@ -25,9 +25,6 @@ use crate::{
 };
 
 /// Loads the configuration and its content directories, and prints a summary.
-///
-/// # Errors
-/// Fails if the configuration is invalid, a content directory cannot be loaded, or writing the output fails.
 pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = config::load_strict(&args.config, &mut ignored);
@@ -165,10 +162,8 @@ fn render(config: &NodeConfig, content: &Content) -> String {
     for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
         let LinkSettings { device, address, mtu, .. } = link;
         let device = vlan(link.vlan) + device;
-        line(
-            LinkSettings::name(index),
-            format!("{device} (profile {}), {address}, MTU {mtu}", profile.name),
-        );
+        let description = format!("{device} (profile {}), {address}, MTU {mtu}", profile.name);
+        line(LinkSettings::name(index), description);
     }
     let workers = format!("{} on core {}", node.cores.len(), cores.join(","));
     let each = if cluster.groups > 1 { " in each group" } else { "" };

@@ -129,10 +129,8 @@ fn both(client: impl Display, backend: Option<impl Display>) -> String {
 
 fn replay(stats: &ConnStats) -> String {
     let state = stats.replay.map_or("-", coverage);
-    stats
-        .replay_cause
-        .as_ref()
-        .map_or_else(|| state.into(), |cause| format!("{state}:{}", text::printable(cause)))
+    let cause = stats.replay_cause.as_ref();
+    cause.map_or_else(|| state.into(), |cause| format!("{state}:{}", text::printable(cause)))
 }
 
 fn coverage(coverage: Coverage) -> &'static str {

@@ -12,9 +12,6 @@ use clap::CommandFactory;
 use crate::cli::{Cli, CompletionsArgs, ManArgs};
 
 /// Runs `holdfast completions`, which prints a shell completion script.
-///
-/// # Errors
-/// Fails if writing to standard output fails.
 pub fn completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
     // Render into a buffer first, because the generator panics if its output is closed (`… | head`).
     let mut text = Vec::new();
@@ -24,9 +21,6 @@ pub fn completions(args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs `holdfast man`, which prints the manual page or writes all pages to a directory.
-///
-/// # Errors
-/// Fails if writing to the directory or to standard output fails.
 pub fn man(args: &ManArgs) -> anyhow::Result<ExitCode> {
     if let Some(dir) = &args.dir {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;

@@ -21,9 +21,6 @@ pub const ALL: usize = 1_000_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints the events that the node has retained and, with `--follow`, new events as they occur.
-///
-/// # Errors
-/// Fails if the node does not respond or writing to standard output fails.
 pub fn events(args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let fetch = |after| client.events(after, ALL);

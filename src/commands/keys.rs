@@ -18,9 +18,6 @@ use crate::{
 };
 
 /// Prints the keys, after making the node reload them if requested.
-///
-/// # Errors
-/// Fails if the node does not respond, its keys are unusable, or writing to standard output fails.
 pub fn keys(args: &KeysArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     if args.action == KeysAction::Reload {

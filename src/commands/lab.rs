@@ -32,17 +32,11 @@ const SCRIPTS: [(&str, &str); 9] = [
 ];
 
 /// Runs `holdfast lab`.
-///
-/// # Errors
-/// Fails if the scripts cannot be unpacked or started.
 pub fn lab(args: &LabArgs) -> anyhow::Result<ExitCode> {
     run("lab", &args.arguments)
 }
 
 /// Runs `holdfast try`.
-///
-/// # Errors
-/// Fails if the scripts cannot be unpacked or started.
 pub fn demo(replay: bool) -> anyhow::Result<ExitCode> {
     run("demo", replay.then(|| "--replay".to_owned()).as_slice())
 }

@@ -32,9 +32,6 @@ struct ProfileEntry<'a> {
 }
 
 /// Lists all profiles or shows one.
-///
-/// # Errors
-/// Fails if the named profile does not exist or writing to standard output fails.
 pub fn profiles(args: &ProfilesArgs) -> anyhow::Result<ExitCode> {
     let text = match (&args.name, args.json) {
         (Some(name), json) => {

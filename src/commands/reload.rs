@@ -32,12 +32,8 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
     let is_pending = !report.holds && report.differs.is_empty();
     if let Some(timeout) = args.wait.timeout()?.filter(|_| is_pending) {
         let agreed = |status: &Status| status.member.reload.is_none().then_some(());
-        roles::wait_until(
-            &client,
-            timeout,
-            "the other nodes to load the same configuration",
-            agreed,
-        )?;
+        let goal = "the other nodes to load the same configuration";
+        roles::wait_until(&client, timeout, goal, agreed)?;
         (report.holds, report.waits_for) = (true, Vec::new());
     }
     let text = if args.json { serde_json::to_string(&report)? + "\n" } else { describe(&report) };

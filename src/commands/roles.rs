@@ -17,6 +17,7 @@ use controlplane::{
 use crate::{
     cli::{DrainArgs, SwitchoverArgs, UndrainArgs, WaitArgs},
     commands::{node_socket, status},
+    exit::Failure,
     output::text,
 };
 
@@ -39,7 +40,7 @@ pub fn switchover(args: &SwitchoverArgs) -> anyhow::Result<ExitCode> {
     // Validate the group here, because a node running an older release would ignore it.
     let count = status.members().count();
     if let Some(group) = args.group.filter(|group| usize::from(*group) >= count) {
-        bail!(crate::exit::Failure::usage(RequestError::unknown_group(group, count).to_string()));
+        bail!(Failure::usage(RequestError::unknown_group(group, count).to_string()));
     }
     let is_selected = |entry: &&GroupStatus| {
         args.group.map_or(entry.member.state == NodeState::Primary, |group| group == entry.group)
@@ -69,9 +70,8 @@ fn switch(
     match send_with_retry(client, group, RoleCommand::Switchover { to }, timeout)? {
         Accepted::Began { attempt } => {
             let Some(timeout) = timeout else {
-                return Ok(
-                    "switchover started; use `holdfast status` to follow its progress".into()
-                );
+                let outcome = "switchover started; use `holdfast status` to follow its progress";
+                return Ok(outcome.into());
             };
             let done = |status: &Status| {
                 let last = status.members().nth(group.unwrap_or(0).into())?.switchover.as_ref()?;
@@ -295,12 +295,8 @@ impl WaitArgs {
     pub fn timeout(&self) -> anyhow::Result<Option<Duration>> {
         let seconds = self.wait.map(|seconds| seconds.max(0.0));
         let timeout = seconds.map(Duration::try_from_secs_f64).transpose();
-        timeout.map_err(|_| {
-            crate::exit::Failure::usage(
-                "invalid --wait: expected a number of seconds, e.g. --wait=30",
-            )
-            .into()
-        })
+        let message = "invalid --wait: expected a number of seconds, e.g. --wait=30";
+        timeout.map_err(|_| Failure::usage(message).into())
     }
 }
 

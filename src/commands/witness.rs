@@ -17,9 +17,6 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a witness until SIGTERM or SIGINT.
-///
-/// # Errors
-/// Fails if the configuration is invalid, or the voter cannot start or fails later.
 pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = witness::load(&args.config, &mut ignored)

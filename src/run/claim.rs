@@ -51,9 +51,6 @@ impl Claims {
 }
 
 /// Starts the thread if `node.claim` is configured.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(config: &NodeConfig) -> io::Result<Option<Claims>> {
     let Some(command) = config.node.claim.clone() else { return Ok(None) };
     let vips: Vec<String> = config.cluster.vips.iter().map(|vip| vip.address.to_string()).collect();

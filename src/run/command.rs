@@ -24,9 +24,6 @@ pub enum Outcome {
 
 /// Runs a program with the given arguments and environment variables until it exits. If it times out or `is_canceled`
 /// returns true, it is killed along with its child processes.
-///
-/// # Errors
-/// Fails if the program cannot be started.
 pub fn run(
     command: &[String],
     variables: &[(&str, &str)],

@@ -14,9 +14,6 @@ use super::reload::ConfigStore;
 use config::Cluster;
 
 /// Starts the connection logging thread, which exits when all workers have been dropped.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(
     records: Receiver<EndRecord>,
     configs: Arc<ConfigStore>,

@@ -26,9 +26,6 @@ macro_rules! log_at {
 
 /// Starts the thread, which exits when both channels close. Events are stored in `history` for `holdfast events`.
 /// `claims` receives changes of VIP ownership. `pools` maps a settings number to its pools.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(
     groups: u8,
     member: Receiver<super::member::Stamped>,

@@ -37,9 +37,6 @@ impl FenceResult {
 }
 
 /// Starts the thread that handles fence requests. It exits when all senders have been dropped.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(fence: Fence, peer: String, mut channels: FenceChannels) -> std::io::Result<()> {
     let work = move || {
         let started = Instant::now();

@@ -35,9 +35,6 @@ pub struct FlushGuard {
 }
 
 /// Starts the writer thread.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(mut out: impl Write + Send + 'static) -> io::Result<(LineWriter, FlushGuard)> {
     let (queue, receiver) = channel::bounded::<Box<[u8]>>(QUEUE_CAPACITY);
     let (done, written) = channel::bounded(0);

@@ -42,9 +42,7 @@ pub fn install(log: &Log, level: Option<&str>) -> anyhow::Result<Logging> {
     let lines = fmt::layer().with_writer(move || out.clone());
     match log.format {
         LogFormat::Text => registry().with(targets).with(lines.with_ansi(false)).init(),
-        LogFormat::Json => {
-            registry().with(targets).with(lines.json().flatten_event(true)).init();
-        }
+        LogFormat::Json => registry().with(targets).with(lines.json().flatten_event(true)).init(),
     }
     Ok(Logging { filter: handle, fixed: level.is_some(), _flush_guard: guard })
 }

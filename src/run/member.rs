@@ -108,25 +108,19 @@ impl ControlPlane for LocalMember {
         while let Ok(query) = self.queries.try_recv() {
             // The caller may be gone by now.
             let _gone = match query {
-                MemberQuery::Status(response) => {
-                    response.try_send(self.member.status(now_us)).is_err()
+                MemberQuery::Status(reply) => reply.try_send(self.member.status(now_us)).is_err(),
+                MemberQuery::RoleCommand(command, reply) => {
+                    reply.try_send(self.member.command(now_us, &command)).is_err()
                 }
-                MemberQuery::RoleCommand(command, response) => {
-                    response.try_send(self.member.command(now_us, &command)).is_err()
-                }
-                MemberQuery::Offer(offer, response) => {
+                MemberQuery::Offer(offer, reply) => {
                     self.member.offer(now_us, offer);
-                    response.try_send(()).is_err()
+                    reply.try_send(()).is_err()
                 }
-                MemberQuery::Reload(response) => {
-                    response.try_send(self.member.reload_view()).is_err()
-                }
-                MemberQuery::Command(text, response) => {
-                    match self.member.send_command(now_us, text) {
-                        true => self.outcome.replace(response).is_some(),
-                        false => response.try_send(false).is_err(),
-                    }
-                }
+                MemberQuery::Reload(reply) => reply.try_send(self.member.reload_view()).is_err(),
+                MemberQuery::Command(text, reply) => match self.member.send_command(now_us, text) {
+                    true => self.outcome.replace(reply).is_some(),
+                    false => reply.try_send(false).is_err(),
+                },
                 MemberQuery::CommandOutcome(id, done) => {
                     self.member.finish_command(id, done);
                     false
@@ -135,9 +129,9 @@ impl ControlPlane for LocalMember {
                     self.member.note_carrier(now_us, is_up);
                     false
                 }
-                MemberQuery::Keys(keys, response) => {
+                MemberQuery::Keys(keys, reply) => {
                     self.member.change_keys(keys);
-                    response.try_send(()).is_err()
+                    reply.try_send(()).is_err()
                 }
             };
         }

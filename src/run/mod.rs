@@ -167,15 +167,10 @@ fn start(
     let named = Arc::clone(&configs);
     let pools = move |number| named.activate(number);
     let serves = claims.as_ref().map(claim::Claims::sender);
-    let log = events::start(
-        config.cluster.groups,
-        channels.events,
-        built.events,
-        Arc::clone(&history),
-        serves,
-        pools,
-    )
-    .context("cannot start the logging thread")?;
+    let groups = config.cluster.groups;
+    let log =
+        events::start(groups, channels.events, built.events, Arc::clone(&history), serves, pools)
+            .context("cannot start the logging thread")?;
     let connections = connection_log::start(built.ends, Arc::clone(&configs))
         .context("cannot start the connection logging thread")?;
     let names = ResolverThread::start(&configs, &built.queries)
@@ -196,9 +191,8 @@ fn start(
     let mut threads = Vec::with_capacity(workers);
     for (worker, core) in built.workers.into_iter().zip(&config.node.cores) {
         let (stop, eal) = (Arc::clone(&stop), Arc::clone(eal));
-        let thread = worker::spawn(worker, Some(usize::from(*core)), clock, stop, move || {
-            register_thread(&eal)
-        });
+        let setup = move || register_thread(&eal);
+        let thread = worker::spawn(worker, Some(usize::from(*core)), clock, stop, setup);
         threads.push(thread.context("cannot start a worker thread")?);
     }
     let logs = [log, connections];

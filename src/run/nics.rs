@@ -46,9 +46,6 @@ impl NicStatus {
 }
 
 /// Starts the monitoring thread.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(
     config: &NodeConfig,
     ports: Ports,

@@ -11,9 +11,6 @@ use signal_hook::{
 use tracing::info;
 
 /// Returns a new incarnation number, which is random and never zero.
-///
-/// # Errors
-/// Fails if `/dev/urandom` cannot be read.
 pub fn incarnation() -> anyhow::Result<Incarnation> {
     let mut bytes = [0; 8];
     File::open("/dev/urandom")
@@ -28,9 +25,6 @@ pub struct Signals(Caught);
 
 impl Signals {
     /// Installs handlers for the signals that would otherwise terminate the process.
-    ///
-    /// # Errors
-    /// Fails if a handler cannot be installed.
     pub fn catch() -> anyhow::Result<Self> {
         let signals = [SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2];
         Caught::new(signals).map(Self).context("cannot install signal handlers")

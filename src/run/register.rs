@@ -46,9 +46,6 @@ impl RegisterThread {
 }
 
 /// Opens a register for each group. The thread runs until it is dropped. If `init` is set, the state is created.
-///
-/// # Errors
-/// Fails if the register's persistent state or its socket cannot be opened.
 pub fn open(
     config: &NodeConfig,
     incarnation: u64,

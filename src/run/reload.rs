@@ -54,15 +54,9 @@ pub struct ConfigStore {
 /// The operations that a reload performs on the running node.
 pub trait RunningNode {
     /// Passes a loaded configuration to the workers and then to the members. `settings` has one entry per group.
-    ///
-    /// # Errors
-    /// Fails if a poll loop does not respond.
     fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), RequestError>;
 
     /// Returns the reload's progress, and whether all local shards use the settings with this number.
-    ///
-    /// # Errors
-    /// Fails if a poll loop does not respond.
     fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError>;
 }
 

@@ -45,9 +45,6 @@ pub fn ready() {
 
 /// Starts reporting the node's status to the supervisor, if there is one. `lone_start` is the delay after which the
 /// node serves without a peer.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn watch<S: AdminSource>(
     source: &Arc<S>,
     lone_start: Duration,

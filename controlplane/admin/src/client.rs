@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 use tokio::net::UnixStream;
+use tokio::time::timeout;
 
 use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand};
@@ -64,8 +65,6 @@ impl AdminClient {
         AdminClient { socket: socket.to_owned() }
     }
 
-    /// # Errors
-    /// See [`AdminError`].
     pub fn status(&self) -> Result<Status, AdminError> {
         self.get("/v1/status")
     }
@@ -76,22 +75,15 @@ impl AdminClient {
         self.get(&format!("/v1/conns?limit={limit}&filter={}", percent_encoded(filter)))
     }
 
-    /// # Errors
-    /// See [`AdminError`].
     pub fn events(&self, after: u64, limit: usize) -> Result<Vec<EventRecord>, AdminError> {
         self.get(&format!("/v1/events?after={after}&limit={limit}"))
     }
 
-    /// # Errors
-    /// See [`AdminError`].
     pub fn latency(&self) -> Result<LatencyReport, AdminError> {
         self.get("/v1/latency")
     }
 
     /// Returns the latencies recorded so far and restarts the recording.
-    ///
-    /// # Errors
-    /// See [`AdminError`].
     pub fn reset_latency(&self) -> Result<LatencyReport, AdminError> {
         self.request(Method::POST, "/v1/latency/reset")
     }
@@ -165,11 +157,11 @@ impl AdminClient {
             packets.unwrap_or_default()
         );
         self.runtime()?.block_on(async {
-            let response = tokio::time::timeout(TIMEOUT, self.send(Method::GET, &path)).await;
+            let response = timeout(TIMEOUT, self.send(Method::GET, &path)).await;
             let timed_out = |_| AdminError::Timeout(self.socket.clone());
             let mut body = response.map_err(timed_out)??.into_body();
             loop {
-                let chunk = match tokio::time::timeout(CAPTURE_POLL_INTERVAL, body.frame()).await {
+                let chunk = match timeout(CAPTURE_POLL_INTERVAL, body.frame()).await {
                     Ok(None) => return Ok(()),
                     Ok(Some(frame)) => {
                         frame.map_err(|error| self.protocol_error(error))?.into_data().ok()
@@ -185,33 +177,24 @@ impl AdminClient {
 
     /// Sends a GET request for `path_and_query`, which must be percent-encoded. Must not be called from an async
     /// runtime thread.
-    ///
-    /// # Errors
-    /// See [`AdminError`].
     pub fn get<T: DeserializeOwned>(&self, path_and_query: &str) -> Result<T, AdminError> {
         self.request(Method::GET, path_and_query)
     }
 
-    fn request<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path_and_query: &str,
-    ) -> Result<T, AdminError> {
-        self.request_with_timeout(TIMEOUT, method, path_and_query)
+    fn request<T: DeserializeOwned>(&self, method: Method, path: &str) -> Result<T, AdminError> {
+        self.request_with_timeout(TIMEOUT, method, path)
     }
 
     fn request_with_timeout<T: DeserializeOwned>(
         &self,
-        timeout: Duration,
+        limit: Duration,
         method: Method,
-        path_and_query: &str,
+        path: &str,
     ) -> Result<T, AdminError> {
-        let response = self.runtime()?.block_on(async {
-            tokio::time::timeout(timeout, self.fetch(method, path_and_query))
-                .await
-                .map_err(|_| AdminError::Timeout(self.socket.clone()))?
-        });
-        serde_json::from_slice(&response?).map_err(|error| {
+        let fetch = async { self.read_body(self.send(method, path).await?).await };
+        let response = self.runtime()?.block_on(async { timeout(limit, fetch).await });
+        let body = response.map_err(|_| AdminError::Timeout(self.socket.clone()))??;
+        serde_json::from_slice(&body).map_err(|error| {
             self.protocol_error(format!("{error}; use the same release as the node"))
         })
     }
@@ -221,25 +204,16 @@ impl AdminClient {
         runtime.map_err(|error| self.protocol_error(error))
     }
 
-    async fn fetch(&self, method: Method, path_and_query: &str) -> Result<Bytes, AdminError> {
-        self.read_body(self.send(method, path_and_query).await?).await
-    }
-
     /// Sends a request and returns the response, with its body unread, if the status indicates success.
-    async fn send(
-        &self,
-        method: Method,
-        path_and_query: &str,
-    ) -> Result<Response<Incoming>, AdminError> {
+    async fn send(&self, method: Method, path: &str) -> Result<Response<Incoming>, AdminError> {
         let stream =
             UnixStream::connect(&self.socket).await.map_err(|error| self.connect_error(&error))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.protocol_error(error))?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(|error| self.protocol_error(error))?;
         tokio::spawn(connection);
         let request = hyper::Request::builder()
             .method(method)
-            .uri(path_and_query)
+            .uri(path)
             .header(hyper::header::HOST, "holdfast")
             .body(Empty::<Bytes>::new())
             .map_err(|error| self.protocol_error(error))?;

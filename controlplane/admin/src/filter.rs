@@ -329,8 +329,8 @@ impl Parser {
                 Ok(Expression::Service { name, equal })
             }
             _ => {
-                Err(self
-                    .error_at_previous(&format!("invalid condition {token:?}: expected {TESTS}")))
+                let message = format!("invalid condition {token:?}: expected {TESTS}");
+                Err(self.error_at_previous(&message))
             }
         }
     }
@@ -354,11 +354,10 @@ impl Parser {
 
     fn port(&mut self, side: Side) -> Result<Expression, FilterError> {
         let token = self.expect_token("operator, for example = or >=")?;
-        let compare = Compare::parse(&token).ok_or_else(|| {
-            self.error_at_previous(&format!(
-                "invalid operator {token:?}: expected =, !=, <, <=, > or >="
-            ))
-        })?;
+        let Some(compare) = Compare::parse(&token) else {
+            let message = format!("invalid operator {token:?}: expected =, !=, <, <=, > or >=");
+            return Err(self.error_at_previous(&message));
+        };
         let token = self.expect_token("port, for example :80")?;
         let digits = token.strip_prefix(':').unwrap_or(&token);
         let port = parse_port(digits).map_err(|message| self.error_at_previous(&message))?;

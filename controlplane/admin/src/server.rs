@@ -5,13 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Query, State};
+use axum::extract::{FromRequestParts, Query, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -64,23 +65,15 @@ impl RequestError {
 
 /// The data source of the admin API. Methods may block because each call runs on its own thread.
 pub trait AdminSource: Send + Sync + 'static {
-    /// # Errors
-    /// Fails if a poll loop is unresponsive.
     fn status(&self) -> Result<Status, Unavailable>;
 
     /// Returns the first `limit` connections that match `filter`, and the total number of matches.
-    ///
-    /// # Errors
-    /// Fails if a poll loop is unresponsive.
     fn connections(&self, filter: &Filter, limit: usize) -> Result<ConnPage, Unavailable>;
 
     /// Returns the retained events with a sequence number greater than `after`, oldest first.
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord>;
 
     /// Executes a role change command. If it is accepted, the change starts before this returns.
-    ///
-    /// # Errors
-    /// Fails if the command is rejected or the poll loop is unresponsive.
     fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError>;
 
     /// Starts a switchover of one group. The default implementation supports only a single group.
@@ -95,9 +88,6 @@ pub trait AdminSource: Send + Sync + 'static {
     }
 
     /// Returns the latencies recorded so far. Restarts the recording if `reset` is set.
-    ///
-    /// # Errors
-    /// Fails if a poll loop is unresponsive.
     fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable>;
 
     /// Reloads the shared keys and starts using them. With `force`, does so even if this node and its peer could no
@@ -174,11 +164,22 @@ struct ReloadQuery {
     force: bool,
 }
 
+/// Like [`Query`], but rejects invalid parameters with an [`ApiError`].
+struct ApiQuery<T>(T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for ApiQuery<T> {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Response> {
+        match Query::try_from_uri(&parts.uri) {
+            Ok(Query(query)) => Ok(ApiQuery(query)),
+            Err(rejection) => Err(bad_request(rejection.body_text(), None)),
+        }
+    }
+}
+
 /// Serves requests until `stop` resolves, then removes the socket file. In-flight requests get at most one second to
 /// finish, because a client may never read its response. Requires a tokio runtime with I/O and time enabled.
-///
-/// # Errors
-/// Fails if the socket cannot be registered with the runtime.
 pub async fn serve<S: AdminSource>(
     socket: AdminSocket,
     source: Arc<S>,
@@ -233,12 +234,8 @@ async fn status<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
 /// expression as for `holdfast conns`), `limit` (default 1000, at most 1000000).
 async fn connections<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<ConnsQuery>, axum::extract::rejection::QueryRejection>,
+    ApiQuery(query): ApiQuery<ConnsQuery>,
 ) -> Response {
-    let query = match query {
-        Ok(Query(query)) => query,
-        Err(rejection) => return bad_request(rejection.body_text(), None),
-    };
     let filter = match Filter::parse(&query.filter) {
         Ok(filter) => filter,
         Err(error) => return bad_request(error.message, Some(error.column)),
@@ -251,12 +248,8 @@ async fn connections<S: AdminSource>(
 /// if there are several groups, `group`. Parameters: `after` (a `seq`, default 0), `limit` (default 1000).
 async fn events<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<EventsQuery>, axum::extract::rejection::QueryRejection>,
+    ApiQuery(query): ApiQuery<EventsQuery>,
 ) -> Response {
-    let query = match query {
-        Ok(Query(query)) => query,
-        Err(rejection) => return bad_request(rejection.body_text(), None),
-    };
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
     respond(move || Ok::<_, Unavailable>(source.events(query.after, limit))).await
 }
@@ -271,12 +264,9 @@ async fn latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
 /// to 65535, the default).
 async fn capture<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<CaptureRequest>, axum::extract::rejection::QueryRejection>,
+    ApiQuery(request): ApiQuery<CaptureRequest>,
 ) -> Response {
-    let request = match query {
-        Ok(Query(request)) => request.clamped(),
-        Err(rejection) => return bad_request(rejection.body_text(), None),
-    };
+    let request = request.clamped();
     let filter = match Filter::parse(&request.filter) {
         Ok(filter) => filter,
         Err(error) => return bad_request(error.message, Some(error.column)),
@@ -298,16 +288,11 @@ async fn reset_latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response
 /// `nothing_to_do`. Parameters: `to` (a node; optional), `group` (default: all that this node serves).
 async fn switchover<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<SwitchoverQuery>, axum::extract::rejection::QueryRejection>,
+    ApiQuery(SwitchoverQuery { group, to }): ApiQuery<SwitchoverQuery>,
 ) -> Response {
-    match query {
-        Ok(Query(SwitchoverQuery { to, group: Some(group) })) => {
-            respond(move || source.switch_group(group, to)).await
-        }
-        Ok(Query(SwitchoverQuery { to, group: None })) => {
-            role_command(source, RoleCommand::Switchover { to }).await
-        }
-        Err(rejection) => bad_request(rejection.body_text(), None),
+    match group {
+        Some(group) => respond(move || source.switch_group(group, to)).await,
+        None => role_command(source, RoleCommand::Switchover { to }).await,
     }
 }
 
@@ -315,12 +300,9 @@ async fn switchover<S: AdminSource>(
 /// skips the check that the peers can still communicate with this node).
 async fn reload_keys<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<ReloadQuery>, axum::extract::rejection::QueryRejection>,
+    ApiQuery(query): ApiQuery<ReloadQuery>,
 ) -> Response {
-    match query {
-        Ok(Query(query)) => respond(move || source.reload_keys(query.force)).await,
-        Err(rejection) => bad_request(rejection.body_text(), None),
-    }
+    respond(move || source.reload_keys(query.force)).await
 }
 
 /// Rereads the configuration. Returns `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
@@ -334,12 +316,9 @@ async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
 /// connections).
 async fn backend_command<S: AdminSource>(
     State(source): State<Arc<S>>,
-    query: Result<Query<BackendCommand>, axum::extract::rejection::QueryRejection>,
+    ApiQuery(command): ApiQuery<BackendCommand>,
 ) -> Response {
-    match query {
-        Ok(Query(command)) => respond(move || source.backend_command(command)).await,
-        Err(rejection) => bad_request(rejection.body_text(), None),
-    }
+    respond(move || source.backend_command(command)).await
 }
 
 /// Takes the node out of the cluster, after a switchover if it is primary. Returns `accepted`.
@@ -363,9 +342,7 @@ fn bad_request(error: String, column: Option<usize>) -> Response {
 async fn respond<T: Serialize + Send + 'static, E: Into<RequestError> + Send + 'static>(
     query: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Response {
-    run_blocking(query)
-        .await
-        .map_or_else(|error_response| error_response, |value| Json(value).into_response())
+    run_blocking(query).await.map(Json).into_response()
 }
 
 /// Runs the query on a thread that may block. Converts an error into a response.

@@ -56,8 +56,7 @@ pub fn cores(config: Option<&NodeConfig>, system: &System, report: &mut Report) 
             report.error(CORES, message, fix);
         } else if !allowed.contains(&core) {
             let message = format!("this process is not allowed to use core {core}");
-            let fix =
-                "add the core to the cgroup's cpuset (AllowedCPUs= in the systemd unit)".to_owned();
+            let fix = "add the core to the cgroup's cpuset (AllowedCPUs= in the systemd unit)";
             report.error(CORES, message, fix);
         }
     }
@@ -101,17 +100,12 @@ fn isolation(config: &NodeConfig, isolated: &[u16], online: usize, report: &mut 
         if online <= cores.len() {
             let message =
                 "workers busy-poll on all cores, leaving none for the kernel and other processes";
-            report.warn(
-                CORES,
-                message,
-                "list fewer cores in node.cores, or use a profile that sleeps when idle",
-            );
+            let fix = "list fewer cores in node.cores, or use a profile that sleeps when idle";
+            report.warn(CORES, message, fix);
         }
     } else {
-        report.note(
-            CORES,
-            format!("{message} (acceptable, because this profile yields the CPU when idle)"),
-        );
+        let note = format!("{message} (acceptable, because this profile yields the CPU when idle)");
+        report.note(CORES, note);
     }
 }
 

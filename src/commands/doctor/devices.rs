@@ -135,11 +135,8 @@ fn vmbus(port: &Port<'_>, system: &System, report: &mut Report) {
             }
             None => {
                 let message = format!("{device} is not bound to {required_driver}");
-                report.error(
-                    area,
-                    message,
-                    format!("driverctl -b vmbus set-override {device} {required_driver}"),
-                );
+                let fix = format!("driverctl -b vmbus set-override {device} {required_driver}");
+                report.error(area, message, fix);
             }
         },
     }
@@ -211,8 +208,8 @@ fn binding(
     } else if let Some(refusal) = nic.unsupported_reason() {
         report.error(area, refusal.message, refusal.fix);
     } else if nic.has_module() {
-        report
-            .note(area, format!("{address} {state}; the node will bind it to {wanted} at startup"));
+        let note = format!("{address} {state}; the node will bind it to {wanted} at startup");
+        report.note(area, note);
     } else {
         let message = format!("{address} requires the kernel module {wanted}, which is not loaded");
         let fix = format!(
@@ -255,13 +252,10 @@ fn numa(
 ) {
     // The value is -1 on machines with a single NUMA node.
     let Some(node) = system.number(&format!("{directory}/numa_node")) else { return };
-    let remote_cores: Vec<String> = config
-        .node
-        .cores
-        .iter()
-        .filter(|core| !system.exists(&format!("/sys/devices/system/cpu/cpu{core}/node{node}")))
-        .map(ToString::to_string)
-        .collect();
+    let is_remote =
+        |core: &&u16| !system.exists(&format!("/sys/devices/system/cpu/cpu{core}/node{node}"));
+    let remote_cores: Vec<String> =
+        config.node.cores.iter().filter(is_remote).map(ToString::to_string).collect();
     if !remote_cores.is_empty() {
         let local = format!("/sys/devices/system/node/node{node}/cpulist");
         let local = system.read(&local).unwrap_or_default();

@@ -17,13 +17,11 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
     let IngressSettings::Flood { .. } = config.cluster.ingress else { return };
     let vmac = config.cluster.vmac;
     if vmac.is_multicast() {
-        report.note(
-            AREA,
-            format!(
-                "{vmac} is a multicast address: hosts and routers that follow RFC 1812 3.3.2 reject it in ARP \
+        let message = format!(
+            "{vmac} is a multicast address: hosts and routers that follow RFC 1812 3.3.2 reject it in ARP \
                  replies, so they need a static neighbor entry or a different cluster.vmac"
-            ),
         );
+        report.note(AREA, message);
     }
     let device = &config.node.lan.device;
     let is_interface = config.profiles.lan.device.is_interface();
@@ -68,11 +66,8 @@ fn bridge_port(
                 "the bridge does not flood to {name}: a backup on this port receives no client traffic"
             );
             let command = format!("bridge{netns_option} link set dev {name} {kind} on");
-            report.error(
-                AREA,
-                message,
-                format!("{command}    # repeat whenever the bridge is recreated"),
-            );
+            let fix = format!("{command}    # repeat whenever the bridge is recreated");
+            report.error(AREA, message, fix);
         }
         None => report.note(AREA, format!("{name} is not a bridge port")),
     }
@@ -81,11 +76,8 @@ fn bridge_port(
     if let Some(FdbEntry { ifname: port, .. }) = table.iter().find(|entry| entry.mac == mac) {
         let message =
             format!("the bridge has learned {vmac} on {port} and no longer floods frames for it");
-        report.error(
-            AREA,
-            message,
-            format!("bridge{netns_option} fdb del {vmac} dev {port} master"),
-        );
+        let fix = format!("bridge{netns_option} fdb del {vmac} dev {port} master");
+        report.error(AREA, message, fix);
     }
     Ok(())
 }

@@ -29,11 +29,8 @@ pub fn available(config: &NodeConfig, system: &System, report: &mut Report) {
         let message = format!(
             "{free_mib} MiB available, but up to {needed_mib} MiB plus the served files are needed"
         );
-        report.warn(
-            MEMORY,
-            message,
-            "lower cluster.buffer_mib (on both nodes), or free some memory",
-        );
+        let fix = "lower cluster.buffer_mib (on both nodes), or free some memory";
+        report.warn(MEMORY, message, fix);
     } else {
         report.ok(MEMORY, format!("{free_mib} MiB available, up to {needed_mib} MiB needed"));
     }
@@ -54,24 +51,20 @@ pub fn hugepages(config: Option<&NodeConfig>, system: &System, report: &mut Repo
             return;
         }
         (_, needed) if free_mib < needed && config.is_some_and(process::is_running) => {
-            report.ok(
-                AREA,
-                format!("{total} pages; the running node has already allocated its share"),
-            );
+            let message =
+                format!("{total} pages; the running node has already allocated its share");
+            report.ok(AREA, message);
         }
         (_, needed) if free_mib < needed => {
             let pages = config.and_then(|config| pages::target_count(config, system)).unwrap_or(0);
             let message = format!("{total} pages, {free_mib} MiB free, but {needed} MiB needed");
-            report.error(
-                AREA,
-                message,
-                format!(
-                    "{FIX_COMMAND}\n\
+            let fix = format!(
+                "{FIX_COMMAND}\n\
                      or: echo {pages} > /sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages\n\
                      to make this permanent: echo vm.nr_hugepages={pages} > {}",
-                    persist::PAGES
-                ),
+                persist::PAGES
             );
+            report.error(AREA, message, fix);
         }
         _ => report.ok(AREA, format!("{total} pages, {free_mib} MiB free")),
     }

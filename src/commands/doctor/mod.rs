@@ -30,9 +30,6 @@ use crate::{cli::DoctorArgs, exit, machine};
 use finding::{Finding, Report, Severity};
 
 /// Checks the machine, including the requirements of the configuration if one is given.
-///
-/// # Errors
-/// Fails if the configuration is invalid or writing to standard output fails.
 pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = args.config.as_ref().map(|path| config::load(path, &mut ignored)).transpose();
@@ -57,8 +54,8 @@ pub fn doctor(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         fixes.for_each(|fix| *fix = machine::with_config_path(fix, path));
     }
     let text = if args.json {
-        serde_json::to_string_pretty(&Summary::new(&report, done.as_deref(), lines.as_deref()))?
-            + "\n"
+        let summary = Summary::new(&report, done.as_deref(), lines.as_deref());
+        serde_json::to_string_pretty(&summary)? + "\n"
     } else {
         let done = done.iter().flatten().map(|done| format!("done    {done}\n"));
         done.collect::<String>() + &render(&report, config.is_some(), lines.as_deref())

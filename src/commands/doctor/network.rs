@@ -73,11 +73,8 @@ fn forwarding(ipv6: bool, system: &System, report: &mut Report) {
 fn kernel_ipv6(device: &str, system: &System, report: &mut Report) {
     if setting("ipv6", &format!("conf/{device}/disable_ipv6"), system) == Some(0) {
         let message = format!("both the kernel and the node use IPv6 on {device}");
-        report.warn(
-            ADDRESSES,
-            message,
-            persist_sysctl(&format!("net.ipv6.conf.{device}.disable_ipv6=1")),
-        );
+        let fix = persist_sysctl(&format!("net.ipv6.conf.{device}.disable_ipv6=1"));
+        report.warn(ADDRESSES, message, fix);
     }
 }
 

@@ -44,13 +44,11 @@ pub fn lan(config: &NodeConfig, system: &System, report: &mut Report) {
         Some(peer) => check_peer(&peer, system, report),
         None => {
             let index = system.number(&format!("/sys/class/net/{device}/iflink")).unwrap_or(0);
-            report.note(
-                AREA,
-                format!(
-                    "cannot find the veth peer of {device} (interface index {index}); in its namespace, run: ethtool \
+            let message = format!(
+                "cannot find the veth peer of {device} (interface index {index}); in its namespace, run: ethtool \
                      -K NAME tx off tso off gso off gro off"
-                ),
             );
+            report.note(AREA, message);
         }
     }
 }

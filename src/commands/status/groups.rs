@@ -9,15 +9,8 @@ pub fn render(status: &Status) -> String {
     if status.groups.is_empty() {
         return String::new();
     }
-    let mut table = Table::with_headings(&[
-        "group",
-        "role",
-        "primary",
-        "home",
-        "in sync",
-        "epoch",
-        "connections",
-    ]);
+    let headings = ["group", "role", "primary", "home", "in sync", "epoch", "connections"];
+    let mut table = Table::with_headings(&headings);
     for group in &status.groups {
         let member = &group.member;
         let name = |node: &Option<String>| text::printable(node.as_deref().unwrap_or("none"));

@@ -30,12 +30,8 @@ pub fn render(report: &LatencyReport, per_core: bool) -> String {
     };
     for worker in report.workers.iter().filter(|_| per_core) {
         let core = worker.core.map_or_else(String::new, |core| format!(" on core {core}"));
-        let _ = writeln!(
-            text,
-            "worker {}{core}\n\n{}",
-            worker.index,
-            render_all(&worker.distributions)
-        );
+        let histograms = render_all(&worker.distributions);
+        let _ = writeln!(text, "worker {}{core}\n\n{}", worker.index, histograms);
     }
     text.truncate(text.trim_end().len());
     text + "\n"

@@ -31,9 +31,6 @@ pub use summary::{is_healthy, is_serving};
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 /// Prints the status once, or repeatedly with `--watch`.
-///
-/// # Errors
-/// Fails if the node does not respond or writing to standard output fails.
 pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::choose(&args.socket)?);
     let mut previous: Option<Status> = None;

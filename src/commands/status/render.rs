@@ -14,10 +14,8 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     let mut table = Table::default();
     let mut line = |name: &str, value: String| table.row([name.into(), value]);
     let member = &status.member;
-    line(
-        "node",
-        format!("{} in cluster {}, version {}", member.node, status.cluster, status.version),
-    );
+    let node = format!("{} in cluster {}, version {}", member.node, status.cluster, status.version);
+    line("node", node);
     line("role", role(status));
     if let Some(reason) = &member.reason {
         line("", reason.clone());
@@ -42,11 +40,9 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     // A missing carrier is already reported on the ports line.
     let carrier = status.ports.first().is_none_or(|lan| lan.carrier);
     if member.lan == LanState::Silent && carrier {
-        line(
-            "LAN",
-            "NO NEIGHBOR RESPONDS to this node: check the cable, the NIC and the switch port"
-                .into(),
-        );
+        let warning =
+            "NO NEIGHBOR RESPONDS to this node: check the cable, the NIC and the switch port";
+        line("LAN", warning.into());
     }
     for other in &member.peers {
         line("peer", peer(other));
@@ -59,14 +55,8 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     }
     let counts = &status.connections;
     let limit = text::count(counts.limit);
-    line(
-        "connections",
-        format!(
-            "{} open, {} of them half-open, limit {limit}",
-            text::count(counts.open),
-            text::count(counts.half_open)
-        ),
-    );
+    let (open, half_open) = (text::count(counts.open), text::count(counts.half_open));
+    line("connections", format!("{} open, {} of them half-open, limit {limit}", open, half_open));
     line("memory", memory(status));
     line("gate", gate(status));
     line("keys", keys(status));
@@ -104,16 +94,12 @@ fn pending_reload(reload: &ReloadStatus) -> String {
     let ReloadStatus { waits_for, differs_from } = reload;
     let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
     match (waits_for.is_empty(), differs_from.is_empty()) {
-        (_, false) => {
-            format!(
-                "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
-            )
-        }
-        (false, true) => {
-            format!(
-                "waiting for {waits} to load the same configuration: run `holdfast reload` there"
-            )
-        }
+        (_, false) => format!(
+            "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
+        ),
+        (false, true) => format!(
+            "waiting for {waits} to load the same configuration: run `holdfast reload` there"
+        ),
         (true, true) => "about to take effect".into(),
     }
 }
@@ -312,38 +298,35 @@ fn dropped(status: &Status) -> String {
     if reasons.is_empty() { "none".into() } else { reasons.join(", ") }
 }
 
-fn takeover(status: &Status) -> String {
-    let Some(timeline) = &status.member.takeover else { return String::new() };
+/// Renders the steps of a role change, each with its time.
+fn render_steps(steps: impl IntoIterator<Item = (&'static str, Option<u64>)>) -> String {
     let mut table = Table::default();
-    for (step, after_us) in timeline.steps() {
+    for (step, after_us) in steps {
         let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
         table.row([step.into(), after]);
     }
+    table.render(2)
+}
+
+fn takeover(status: &Status) -> String {
+    let Some(timeline) = &status.member.takeover else { return String::new() };
+    let steps = render_steps(timeline.steps());
     let kind = if timeline.planned { "switchover" } else { "takeover" };
     format!(
         "\n{kind} to epoch {}, timed from the old primary's last heartbeat:\n{}",
-        timeline.epoch,
-        table.render(2)
+        timeline.epoch, steps
     )
 }
 
 fn switchover(status: &Status) -> String {
     let Some(switchover) = &status.member.switchover else { return String::new() };
-    let mut table = Table::default();
-    for (step, after_us) in switchover.steps() {
-        let after = after_us.map_or("not yet".into(), |us| format!("{} us", text::count(us)));
-        table.row([step.into(), after]);
-    }
+    let steps = render_steps(switchover.steps());
     let outcome = match (&switchover.failed, switchover.epoch) {
         (Some(reason), _) => format!("failed: {reason}"),
         (None, Some(epoch)) => format!("epoch {epoch}"),
         (None, None) => "in progress".into(),
     };
-    format!(
-        "\nswitchover to {}, {outcome}; timeline on this node:\n{}",
-        switchover.to,
-        table.render(2)
-    )
+    format!("\nswitchover to {}, {outcome}; timeline on this node:\n{}", switchover.to, steps)
 }
 
 fn refusals(status: &Status) -> String {

@@ -242,10 +242,8 @@ fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Cond
         Expression::Not(part) => Condition::Not(Box::new(condition(part, services)?)),
         Expression::Address { side, network, port, equal: wanted } => {
             let network = network.map(|Network { address, prefix }| {
-                Condition::Network(
-                    packet_side(*side),
-                    condition::Network::new(address.into(), prefix),
-                )
+                let network = condition::Network::new(address.into(), prefix);
+                Condition::Network(packet_side(*side), network)
             });
             let port = port.map(|port| Condition::Ports(packet_side(*side), port..=port));
             negate_unless(Condition::All(network.into_iter().chain(port).collect()), *wanted)
@@ -271,9 +269,8 @@ fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Cond
             negate_unless(packets_of(service), *wanted)
         }
         Expression::State(_) => {
-            return Err(
-                "cannot filter packets by state; use src, dst, sport, dport or service".into()
-            );
+            let message = "cannot filter packets by state; use src, dst, sport, dport or service";
+            return Err(message.into());
         }
     };
     Ok(found)

@@ -30,14 +30,9 @@ pub struct AdminThread {
 }
 
 /// Serves the admin API on `socket` from a dedicated thread.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<AdminThread> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the admin API")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the admin API")?;
     let (stop, stopped) = oneshot::channel();
     let run = move || {
         let ended = async {
@@ -50,17 +45,12 @@ pub fn start(socket: AdminSocket, sources: Arc<Sources>) -> anyhow::Result<Admin
         // Do not wait for responses that are still pending, since their clients may have stopped reading.
         runtime.shutdown_background();
     };
-    let thread = thread::Builder::new()
-        .name("admin".into())
-        .spawn(run)
-        .context("cannot start the admin thread")?;
+    let thread = thread::Builder::new().name("admin".into()).spawn(run);
+    let thread = thread.context("cannot start the admin thread")?;
     Ok(AdminThread { stop, thread })
 }
 
 /// Starts the thread that executes commands from other nodes. It exits when the members are dropped.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn execute_peer_commands(
     sources: Arc<Sources>,
     commands: Receiver<PeerCommand>,

@@ -124,6 +124,7 @@ impl AdminSource for Sources {
                 conflict: conflict.map(|conflict| conflict.mac.to_string()),
             }
         };
+        let worker = |first| self.worker_status(first, &summaries);
         let several = members.iter().zip(summaries.chunks(cores)).filter(|_| members.len() > 1);
         Ok(Status {
             version: env!("CARGO_PKG_VERSION").into(),
@@ -143,10 +144,7 @@ impl AdminSource for Sources {
             handover: handover(&summaries),
             register: self.register.as_ref().map(Health::status),
             ports: self.nics.ports(),
-            workers: summaries[..cores]
-                .iter()
-                .map(|first| self.worker_status(first, &summaries))
-                .collect(),
+            workers: summaries[..cores].iter().map(worker).collect(),
         })
     }
 
@@ -304,9 +302,7 @@ impl Sources {
     }
 
     fn send_command(&self, group: usize, command: RoleCommand) -> Result<Accepted, CommandError> {
-        Ok(send_query(&self.members[group], |response| {
-            MemberQuery::RoleCommand(command, response)
-        })??)
+        Ok(send_query(&self.members[group], |reply| MemberQuery::RoleCommand(command, reply))??)
     }
 
     fn group_status(&self, member: &MemberStatus, own: &[Summary]) -> GroupStatus {
@@ -330,11 +326,8 @@ impl Sources {
 
     /// Returns the status of the worker in `summary`, collecting its shards from `all`.
     fn worker_status(&self, summary: &Summary, all: &[Summary]) -> WorkerStatus {
-        let shards = || {
-            all.iter()
-                .filter(|other| other.worker == summary.worker)
-                .flat_map(|other| &other.shards)
-        };
+        let same_worker = |other: &&Summary| other.worker == summary.worker;
+        let shards = || all.iter().filter(same_worker).flat_map(|other| &other.shards);
         let mut counters = named(summary.counters.iter());
         for shard in shards() {
             add(&mut counters, "tcp_", shard.counters.iter().chain(shard.extra_counters.iter()));
@@ -472,10 +465,8 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
             {
                 sum.weight = counts.weight;
                 if let Some(addr) = counts.addr {
-                    sum.address = format_endpoint(Endpoint {
-                        addr,
-                        ..config.backends[backend_index].endpoint
-                    });
+                    let configured = config.backends[backend_index].endpoint;
+                    sum.address = format_endpoint(Endpoint { addr, ..configured });
                 }
                 sum.connections += u64::from(counts.connections);
                 sum.opened += counts.opened;

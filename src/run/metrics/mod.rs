@@ -55,18 +55,13 @@ struct Node<S> {
 
 /// Starts serving on `listen`, if it is set, as soon as the address can be bound. A failure to bind does not prevent
 /// the node from serving clients.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub fn start<S: AdminSource>(
     listen: Option<SocketAddr>,
     source: Arc<S>,
 ) -> anyhow::Result<Option<Metrics>> {
     let Some(listen) = listen else { return Ok(None) };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the metrics server")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the metrics server")?;
     let (stop, stopped) = oneshot::channel::<()>();
     let run = move || {
         let serving = async {
@@ -180,9 +175,7 @@ async fn history<S: AdminSource>(State(node): State<Arc<Node<S>>>) -> Response {
 async fn json<T: Serialize + Send + 'static>(
     query: impl FnOnce() -> Result<T, Unavailable> + Send + 'static,
 ) -> Response {
-    run_query(query)
-        .await
-        .map_or_else(|unavailable| unavailable, |found| Json(found).into_response())
+    run_query(query).await.map(Json).into_response()
 }
 
 /// Runs a blocking query on a helper thread, so that the server stays responsive.

@@ -154,12 +154,8 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     services(status, &mut metrics);
     pools(status, &mut metrics);
     let link = &status.link;
-    metrics.gauge(
-        "gate_packets",
-        "Packets held in the gate until the log is confirmed.",
-        &[],
-        link.gate_waiting as f64,
-    );
+    let help = "Packets held in the gate until the log is confirmed.";
+    metrics.gauge("gate_packets", help, &[], link.gate_waiting as f64);
     metrics.gauges_and_counters("link", &[], &link.gauges, &link.counters);
     for worker in &status.workers {
         let index = worker.index.to_string();
@@ -177,74 +173,37 @@ fn node(status: &Status, metrics: &mut Metrics) {
     let member = &status.member;
     let labels =
         [("cluster", &*status.cluster), ("node", &member.node), ("version", &status.version)];
-    metrics.gauge(
-        "info",
-        "Cluster name, node name and version of this node; always 1.",
-        &labels,
-        1.0,
-    );
+    let help = "Cluster name, node name and version of this node; always 1.";
+    metrics.gauge("info", help, &labels, 1.0);
     let serves = crate::commands::status::is_serving(status);
     metrics.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
     let help = "Whether a backup exists and all in-sync nodes agree on this.";
     metrics.gauge("in_sync", help, &[], number(member.pair_in_sync));
-    let count = member.in_sync.len() as f64;
-    metrics.gauge(
-        "in_sync_nodes",
-        "Number of nodes that hold the state of all connections.",
-        &[],
-        count,
-    );
-    metrics.gauge(
-        "epoch",
-        "Current epoch, which is incremented at each role change.",
-        &[],
-        member.epoch as f64,
-    );
+    let help = "Number of nodes that hold the state of all connections.";
+    metrics.gauge("in_sync_nodes", help, &[], member.in_sync.len() as f64);
+    let help = "Current epoch, which is incremented at each role change.";
+    metrics.gauge("epoch", help, &[], member.epoch as f64);
     for role in ["starting", "forming", "spare", "joining", "backup", "primary"] {
         let is_current = role_of(&member.state) == role;
-        metrics.gauge(
-            "role",
-            "1 for the node's current role, 0 for the other roles.",
-            &[("role", role)],
-            number(is_current),
-        );
+        let help = "1 for the node's current role, 0 for the other roles.";
+        metrics.gauge("role", help, &[("role", role)], number(is_current));
     }
     let conflicts = status.vips.iter().filter(|vip| vip.conflict.is_some()).count();
     let help = "Number of service addresses that another host is also using.";
     metrics.gauge("address_conflicts", help, &[], conflicts as f64);
-    metrics.gauge(
-        "uptime_seconds",
-        "Time since the node started, in seconds.",
-        &[],
-        seconds(status.uptime_us),
-    );
+    let help = "Time since the node started, in seconds.";
+    metrics.gauge("uptime_seconds", help, &[], seconds(status.uptime_us));
     let connections = &status.connections;
-    metrics.gauge(
-        "connections",
-        "Number of connections in any TCP state.",
-        &[],
-        connections.open as f64,
-    );
-    metrics.gauge(
-        "connections_limit",
-        "Maximum number of connections.",
-        &[],
-        connections.limit as f64,
-    );
+    let help = "Number of connections in any TCP state.";
+    metrics.gauge("connections", help, &[], connections.open as f64);
+    let help = "Maximum number of connections.";
+    metrics.gauge("connections_limit", help, &[], connections.limit as f64);
     let memory = &status.memory;
     let bytes = |blocks: u64| (blocks * memory.block_bytes) as f64;
-    metrics.gauge(
-        "buffer_bytes",
-        "Buffer memory in use, in bytes.",
-        &[],
-        bytes(memory.pool_blocks_used),
-    );
-    metrics.gauge(
-        "buffer_limit_bytes",
-        "Total buffer memory, in bytes.",
-        &[],
-        bytes(memory.pool_blocks),
-    );
+    let help = "Buffer memory in use, in bytes.";
+    metrics.gauge("buffer_bytes", help, &[], bytes(memory.pool_blocks_used));
+    let help = "Total buffer memory, in bytes.";
+    metrics.gauge("buffer_limit_bytes", help, &[], bytes(memory.pool_blocks));
     let stalls = member.counters.own_stalls as f64;
     let help = "Number of times the poll loop stalled for longer than the detection timeout.";
     metrics.add("counter", "own_stalls_total", help, &[], stalls);
@@ -359,27 +318,12 @@ fn ports(status: &Status, metrics: &mut Metrics) {
 fn services(status: &Status, metrics: &mut Metrics) {
     for service in &status.services {
         let labels = [("service", &*service.name)];
-        let connections = service.connections as f64;
-        metrics.gauge(
-            "service_connections",
-            "Number of connections to the service, excluding TIME-WAIT.",
-            &labels,
-            connections,
-        );
-        let half_open = service.half_open as f64;
-        metrics.gauge(
-            "service_half_open",
-            "Number of connections that have not completed the handshake.",
-            &labels,
-            half_open,
-        );
-        let bytes = service.buffer_bytes as f64;
-        metrics.gauge(
-            "service_buffer_bytes",
-            "Buffer memory used by the service's connections, in bytes.",
-            &labels,
-            bytes,
-        );
+        let help = "Number of connections to the service, excluding TIME-WAIT.";
+        metrics.gauge("service_connections", help, &labels, service.connections as f64);
+        let help = "Number of connections that have not completed the handshake.";
+        metrics.gauge("service_half_open", help, &labels, service.half_open as f64);
+        let help = "Buffer memory used by the service's connections, in bytes.";
+        metrics.gauge("service_buffer_bytes", help, &labels, service.buffer_bytes as f64);
         metrics.counters("service", &labels, &service.counters);
     }
 }
@@ -395,13 +339,8 @@ fn pools(status: &Status, metrics: &mut Metrics) {
             }
             let help = "Weight of the backend, which determines its share of new clients.";
             metrics.gauge("backend_weight", help, &labels, backend.weight.into());
-            let connections = backend.connections as f64;
-            metrics.gauge(
-                "backend_connections",
-                "Number of client connections to the backend.",
-                &labels,
-                connections,
-            );
+            let help = "Number of client connections to the backend.";
+            metrics.gauge("backend_connections", help, &labels, backend.connections as f64);
             for (name, help, value) in [
                 ("opened", "Connections opened to the backend.", backend.opened),
                 (

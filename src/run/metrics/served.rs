@@ -46,11 +46,8 @@ impl ServedTotals {
             let term = (group.group, group.member.since_us);
             let is_ours = group.serving && (took_none || served.contains(&term));
             self.served.extend(group.serving.then_some(term));
-            add(
-                group.group,
-                is_ours,
-                totals(&mut group.workers, &mut group.services, &mut group.pools),
-            );
+            let totals = totals(&mut group.workers, &mut group.services, &mut group.pools);
+            add(group.group, is_ours, totals);
         }
         for (name, total) in replicated(status) {
             *total = self.counted.get(&name).copied().unwrap_or(0);

@@ -59,9 +59,8 @@ impl Host {
     pub fn queries(&mut self, now: Instant) -> Vec<Rtype> {
         let negative_ttl = if self.has_addresses() { MAX_TTL } else { RETRY_DELAY };
         let is_due = |family: &Family| {
-            let until = family
-                .completed_at
-                .map(|completed_at| completed_at + family.valid_for.unwrap_or(negative_ttl));
+            let ttl = family.valid_for.unwrap_or(negative_ttl);
+            let until = family.completed_at.map(|completed_at| completed_at + ttl);
             !family.is_pending && until.is_none_or(|until| until <= now)
         };
         if !self.families.iter().any(is_due) {
@@ -98,9 +97,7 @@ impl Host {
         (family.is_pending, family.completed_at) = (false, Some(now));
         match result {
             Ok(response) => family.learn(response, misplaced),
-            Err(fault) => {
-                (family.valid_for, family.fault) = (Some(RETRY_DELAY), Some(fault));
-            }
+            Err(fault) => (family.valid_for, family.fault) = (Some(RETRY_DELAY), Some(fault)),
         }
     }
 

@@ -44,9 +44,6 @@ pub struct ResolverThread {
 
 impl ResolverThread {
     /// Starts the thread. `workers` are the query channels of the poll loops.
-    ///
-    /// # Errors
-    /// Fails if the thread or its async runtime cannot be created.
     pub fn start(
         configs: &Arc<ConfigStore>,
         workers: &[Sender<Query>],
@@ -98,10 +95,8 @@ async fn run(configs: &ConfigStore, workers: &[Sender<Query>]) {
             }
         };
         // Backend indices in the shards follow the configuration of the main worker of a group that is primary here.
-        let current = summaries
-            .iter()
-            .min_by_key(|entry: &&Summary| !entry.serving)
-            .map(|main_worker| configs.get(main_worker.settings));
+        let main_worker = summaries.iter().min_by_key(|entry: &&Summary| !entry.serving);
+        let current = main_worker.map(|main_worker| configs.get(main_worker.settings));
         table.set_config(current.unwrap_or_else(|| configs.current()));
         table.start_lookups(&mut lookups);
         if summaries.len() == workers.len() {
@@ -281,11 +276,9 @@ fn advice(name: &str, hosts: &str) -> String {
         words.any(|word| word.eq_ignore_ascii_case(name)).then_some(address)
     });
     match address {
-        Some(address) => {
-            format!(
-                ". /etc/hosts maps the name to {address}, but only DNS is used: configure the address directly"
-            )
-        }
+        Some(address) => format!(
+            ". /etc/hosts maps the name to {address}, but only DNS is used: configure the address directly"
+        ),
         None if !name.contains('.') => {
             ". Use the fully qualified name, such as \"db.example.org\": search domains and \
              /etc/hosts are not used"

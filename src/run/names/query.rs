@@ -111,10 +111,8 @@ async fn query_server(
     let response = match response.filter(|response| !response.header().tc()) {
         Some(response) => response,
         None => query_tcp(server, query).await.map_err(|error| {
-            failed(io::Error::new(
-                error.kind(),
-                format!("the response was truncated and the TCP query failed: {error}"),
-            ))
+            let message = format!("the response was truncated and the TCP query failed: {error}");
+            failed(io::Error::new(error.kind(), message))
         })?,
     };
     match response.header().rcode() {

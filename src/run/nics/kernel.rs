@@ -53,16 +53,12 @@ pub struct InterfaceState {
 }
 
 impl Interface {
-    /// # Errors
-    /// Fails if the netlink socket cannot be created.
     pub fn new(name: &str) -> io::Result<Interface> {
         let flags = SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, None)?;
         Ok(Interface { name: name.to_owned(), index: 0, socket, response: vec![0; 32 << 10] })
     }
 
-    /// # Errors
-    /// Fails if the kernel returns an error, a malformed response or no response.
     pub fn read(&mut self) -> io::Result<InterfaceState> {
         send(&self.socket, &request(self.index, &self.name), SendFlags::empty())?;
         // The kernel queues its response before `send` returns.
