@@ -42,7 +42,7 @@ fn takeover_requires_etcd() {
     wait_for("both nodes to report the etcd outage", 10, || {
         ["a", "b"].iter().all(|node| register(&lab, node)["problem"].is_string())
     });
-    assert!(lab.holdfast("status", "a", &[]).contains("NOTHING CAN CHANGE"));
+    assert!(lab.holdfast("status", "a", &[]).contains("ROLE CHANGES BLOCKED"));
     assert!(
         serving(&lab, "b") && lab.status()["in_sync"] == true,
         "an in-sync pair should not need etcd"

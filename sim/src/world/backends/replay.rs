@@ -1,4 +1,4 @@
-//! Checks the guarantees of replay: a covered client survives its backend, a POST is never repeated, and no request is
+//! Checks the guarantees of replay: eligible connections survive a backend failure, a POST is never repeated, and no request is
 //! repeated unless a backend fails. The endpoints verify the data themselves.
 
 use std::collections::BTreeSet;
