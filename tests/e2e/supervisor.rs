@@ -96,7 +96,8 @@ fn node_rejected_by_its_peer_is_ready_and_reports_the_reason() {
     lab.run(&["kill", "b"]);
     let pool = "[cluster.per_source]\nmax_connections = 7";
     let messages = Unit::new(&lab, "b").start(&[("LAB_EXTRA", pool)]);
-    let line = "STATUS=spare: this node does not match its peer; see the reported differences".to_owned();
+    let line =
+        "STATUS=spare: this node does not match its peer; see the reported differences".to_owned();
     assert!(messages.contains(&line), "{messages:?}");
 }
 
