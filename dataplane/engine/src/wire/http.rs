@@ -37,8 +37,10 @@ pub fn lines(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Splits a request line into the method, the target and, except for HTTP/0.9, the version.
-pub fn split_request_line(line: &[u8]) -> Option<(&[u8], &[u8], Option<&[u8]>)> {
+/// The method, the target and, except for HTTP/0.9, the version.
+type RequestLine<'a> = (&'a [u8], &'a [u8], Option<&'a [u8]>);
+
+pub fn split_request_line(line: &[u8]) -> Option<RequestLine<'_>> {
     let mut words = line.split(|&byte| byte == b' ');
     let parts = (words.next()?, words.next()?, words.next());
     words.next().is_none().then_some(parts)

@@ -112,7 +112,7 @@ impl Socket {
     }
 
     fn bind(&self, index: c_int) -> io::Result<()> {
-        // SAFETY: an all-zero `sockaddr_ll` is valid, and the call reads only the size of `address`.
+        // SAFETY: an all-zero `sockaddr_ll` is valid, and the call reads only within `address`.
         checked(unsafe {
             let address = libc::sockaddr_ll {
                 sll_family: libc::AF_PACKET as u16,

@@ -115,7 +115,7 @@ impl<N: Nic> Port<N> {
         found
     }
 
-    /// Sends a request for a neighbor regardless of its entry. With `unicast`, uses its MAC address if known.
+    /// Sends an ARP request or neighbor solicitation. With `unicast`, sends it to the cached MAC address if any.
     pub fn solicit(&mut self, address: Addr, unicast: bool, counters: &mut Counters) {
         let known = self.neighbors.known_mac(address).filter(|_| unicast);
         self.send_request(address, known, counters);

@@ -66,7 +66,7 @@ impl StateTransfer {
         self.required_after
     }
 
-    /// Marks the peer's log as required for packets after the LSN `after`, or as no longer required if that is `None`.
+    /// Makes packets after the LSN `after` wait for this peer's confirmation. `None` removes that requirement.
     pub fn set_required_after(&mut self, after: Option<Lsn>) {
         self.required_after = after;
     }
