@@ -218,18 +218,27 @@ impl<R: Register> Member<R> {
     /// Returns whether an unresponsive backup may have become primary. If so, this node must send nothing to clients
     /// until the register has ruled that out.
     pub(super) fn may_be_replaced(&self, now_us: u64) -> bool {
-        let replaceable = self.pending_change.as_ref().is_some_and(|change| match change.intent {
-            Intent::Remove { lost } => {
-                lost.has_unresponsive()
-                    || lost.iter().any(|(backup, reason)| {
-                        !reason.is_final() && self.peers[backup.index].is_silent(now_us)
-                    })
-            }
-            // A reachable successor reports when it starts serving. Until then, client segments are queued.
-            Intent::Switchover(partner) => self.peers[partner.index].is_silent(now_us),
-            _ => false,
-        });
-        self.register.is_binding() && replaceable
+        let Some(change) = &self.pending_change else { return false };
+        if !self.register.is_binding()
+            || !matches!(self.phase, Phase::Primary(_) | Phase::Forming(_))
+        {
+            return false;
+        }
+        let lost = match change.intent {
+            Intent::Remove { lost } => lost,
+            _ => LostBackups::default(),
+        };
+        // Any pending change delays the removal of a backup. It may also have been accepted already, so the members of
+        // both views can take over.
+        let can_take_over = |id: NodeId| {
+            (self.register.view().has(id) || change.next.has(id))
+                && !lost.iter().any(|(backup, reason)| backup.id == id && reason.is_final())
+        };
+        lost.has_unresponsive()
+            || self
+                .peers
+                .iter()
+                .any(|peer| peer.is_silent(now_us) && peer.id().is_some_and(can_take_over))
     }
 
     /// Returns the name of the unresponsive node that the change excludes.

@@ -63,6 +63,23 @@ fn gate_opens_only_after_removal_is_decided() {
 }
 
 #[test]
+fn isolated_primary_goes_silent_while_an_admission_is_pending() {
+    let mut world = World::formed_of(3);
+    world.nodes[2] = None;
+    world.run_ms(200);
+    world.register_cut[A] = true;
+    world.start(2, 7);
+    world.run_ms(200);
+    let is_delayed =
+        |event: &Event| matches!(event, Event::RegisterDelayed { what: "to admit a peer", .. });
+    assert!(world.happened(A, is_delayed));
+    assert!(!world.node(A).directive.silent, "b is still reachable");
+    world.nodes[B] = None;
+    world.run_ms(100);
+    assert!(world.node(A).directive.silent, "b may already be serving");
+}
+
+#[test]
 fn decided_removal_needs_no_acknowledgment() {
     let mut world = World::formed();
     let now_us = world.now_us;
@@ -155,6 +172,7 @@ fn gate_stays_closed_while_adding_backup_is_pending() {
     world.nodes[A] = None;
     world.run_ms(500);
     assert_eq!(world.role(B), Role::Primary(GateMode::Confirmed), "a may be in sync");
+    assert!(world.node(B).directive.silent, "a may have taken over");
     world.register_cut[B] = false;
     world.run_ms(20);
     assert_eq!(
