@@ -110,6 +110,8 @@ pub struct Directive {
     pub forward_to: Option<PeerIndex>,
     /// The service LAN may have failed, so probe its neighbors and report whether any respond.
     pub probe_lan: bool,
+    /// This node will start serving alone unless another node responds for the VIPs, so probe them at least this often.
+    pub vip_probe_interval_us: Option<u64>,
     pub majority: Majority,
     /// The number that identifies the configuration in effect, or 0 until the first reload.
     pub settings: u64,
@@ -130,6 +132,7 @@ impl Directive {
         quiesce: 0,
         forward_to: None,
         probe_lan: false,
+        vip_probe_interval_us: None,
         majority: Majority::NONE,
         settings: 0,
         primary: None,

@@ -407,6 +407,7 @@ impl<R: Register> Member<R> {
             quiesce: if quiesce { self.switchovers.attempts } else { 0 },
             forward_to: self.forward_to(now_us),
             probe_lan: self.should_probe_lan(now_us),
+            vip_probe_interval_us: self.vip_probe_interval_us(now_us),
             majority,
             settings: self.reloads.current,
             primary: self.serving_peer(now_us),

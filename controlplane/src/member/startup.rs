@@ -11,6 +11,9 @@ use super::change::Intent;
 use super::partners::LostBackups;
 use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
+/// Several probes fit into the lone-start time, so that a lost one does not start a second primary.
+const PROBES_PER_LONE_START: u64 = 4;
+
 impl<R: Register> Member<R> {
     pub(super) fn poll_starting(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
         let mut holders =
@@ -110,6 +113,14 @@ impl<R: Register> Member<R> {
         let since_us = self.peers.alone_since_us().max(served_us);
         let for_us = now_us.saturating_sub(since_us);
         self.peers.all_are_silent(now_us) && for_us > self.config.lone_start_us
+    }
+
+    /// Returns how often to probe the VIPs while the lone-start timer runs. A peer whose heartbeats do not arrive, or
+    /// cannot be decrypted, is detected only by these probes.
+    pub(super) fn vip_probe_interval_us(&self, now_us: u64) -> Option<u64> {
+        let has_no_role = matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_));
+        (has_no_role && self.peers.all_are_silent(now_us))
+            .then_some(self.config.lone_start_us / PROBES_PER_LONE_START)
     }
 
     /// Returns whether no node holds the connections, so that this spare may start serving new ones. A binding register

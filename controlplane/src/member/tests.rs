@@ -65,6 +65,17 @@ fn no_lone_start_while_another_host_uses_vip() {
 }
 
 #[test]
+fn vips_are_probed_several_times_before_a_lone_start() {
+    let lone_start_us = MemberConfig::default().lone_start_us;
+    let mut pair = Pair::new(Some(identity("a", 1)), None);
+    let interval_us = |pair: &Pair| pair.directives[0].unwrap().vip_probe_interval_us;
+    pair.run_ms(1);
+    assert!(interval_us(&pair).is_some_and(|interval_us| 3 * interval_us < lone_start_us));
+    pair.run_ms(lone_start_us / 1000 + 100);
+    assert_eq!((pair.role(0), interval_us(&pair)), (Role::Primary(GateMode::Open), None));
+}
+
+#[test]
 fn lone_node_serves_only_after_lone_start_time() {
     let mut pair = Pair::new(Some(identity("a", 1)), None);
     pair.run_ms(3_000);

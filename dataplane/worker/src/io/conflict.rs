@@ -24,6 +24,8 @@ pub struct ConflictingHost {
 #[derive(Debug, Default)]
 pub(crate) struct Conflict {
     probed_us: u64,
+    /// The control plane's limit for the interval between probes.
+    pub max_interval_us: Option<u64>,
     host: Option<ConflictingHost>,
     /// When another node of the cluster was last seen advertising a VIP.
     pub served_elsewhere_us: Option<u64>,
@@ -47,7 +49,8 @@ impl Conflict {
     }
 
     pub fn next_deadline_us(&self, serves: bool) -> u64 {
-        self.probed_us + if serves { ACTIVE_PROBE_INTERVAL_US } else { PROBE_INTERVAL_US }
+        let interval_us = if serves { ACTIVE_PROBE_INTERVAL_US } else { PROBE_INTERVAL_US };
+        self.probed_us + interval_us.min(self.max_interval_us.unwrap_or(u64::MAX))
     }
 }
 
