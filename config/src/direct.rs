@@ -170,7 +170,7 @@ fn addresses(
     }
     for (source, service) in used.iter().filter(|(vip, _)| pool.sources.contains(vip)) {
         let message = format!(
-            "service \"{}\" listens on {source}, so its backends have that address",
+            "service \"{}\" uses direct return on {source}, so that address is also configured on its backends",
             service.name
         );
         let hint = "use an address in cluster.vip that the backends do not have, or restrict the service's vip";

@@ -176,8 +176,9 @@ pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker
     check.require(is_enough, "cluster.max_connections", message, hint);
     for (index, section) in relays() {
         let clients = section.max_connections.unwrap_or(0);
-        let message =
-            format!("{clients} clients need more than the cluster's {connections} connections");
+        let message = format!(
+            "a limit of {clients} clients does not fit into cluster.max_connections = {connections}"
+        );
         let hint = format!(
             "expected at most {max_clients}, or cluster.max_connections = {}, since each client needs two connections",
             u64::from(clients) * u64::from(LEGS)

@@ -63,7 +63,7 @@ pub fn start(
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
     let (stop, stopped) = bounded(0);
     let watch = move || watch(&mut nics, interval, &stopped, &members, &latest);
-    let thread = thread::Builder::new().name("cards".into()).spawn(watch)?;
+    let thread = thread::Builder::new().name("nics".into()).spawn(watch)?;
     Ok(NicMonitor { stop, thread })
 }
 

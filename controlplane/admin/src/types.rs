@@ -50,6 +50,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns whether the node serves clients in any group.
+    pub fn is_serving(&self) -> bool {
+        self.vips.iter().any(|vip| vip.owned) || self.groups.iter().any(|group| group.serving)
+    }
+
     /// Returns the node's membership status in each group, including when there is only one group.
     pub fn members(&self) -> impl Iterator<Item = &MemberStatus> {
         let single = self.groups.is_empty().then_some(&self.member);

@@ -25,7 +25,7 @@ use crate::{
 };
 pub use render::role;
 use summary::Summary;
-pub use summary::{is_healthy, is_serving};
+pub use summary::is_healthy;
 
 /// Moves the cursor home and clears the screen, as `watch` does between updates.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";

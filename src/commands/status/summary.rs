@@ -62,7 +62,7 @@ impl<'a> Summary<'a> {
             node: &member.node,
             role: member.state,
             reason: member.reason.as_deref(),
-            serving: is_serving(status),
+            serving: status.is_serving(),
             in_sync: member.pair_in_sync,
             epoch: member.epoch,
             drained: member.drained,
@@ -107,11 +107,6 @@ impl Takeover {
             last_kick_us: last_kick,
         }
     }
-}
-
-/// Returns whether the node serves clients in any group.
-pub fn is_serving(status: &Status) -> bool {
-    status.vips.iter().any(|vip| vip.owned) || status.groups.iter().any(|group| group.serving)
 }
 
 /// Returns whether the node is in sync in every group that needs it.

@@ -134,7 +134,7 @@ impl Screen {
         }
         let role = format!("{}  ", status::role(status));
         let serves = match &member.primary {
-            _ if status::is_serving(status) => ("serving clients  ".into(), GOOD),
+            _ if status.is_serving() => ("serving clients  ".into(), GOOD),
             Some(primary) => (format!("primary is {primary}  "), PLAIN),
             None => ("no primary  ".into(), BAD),
         };

@@ -175,7 +175,7 @@ fn node(status: &Status, metrics: &mut Metrics) {
         [("cluster", &*status.cluster), ("node", &member.node), ("version", &status.version)];
     let help = "Cluster name, node name and version of this node; always 1.";
     metrics.gauge("info", help, &labels, 1.0);
-    let serves = crate::commands::status::is_serving(status);
+    let serves = status.is_serving();
     metrics.gauge("serving", "Whether this node owns the service address.", &[], number(serves));
     let help = "Whether a backup exists and all in-sync nodes agree on this.";
     metrics.gauge("in_sync", help, &[], number(member.pair_in_sync));
