@@ -43,7 +43,8 @@ pub struct NodeFile {
 pub struct ClusterSection {
     /// Cluster name. Required.
     pub name: String,
-    /// Shared secret of 64 hexadecimal digits, which keys TCP sequence numbers and the traffic between nodes. Required.
+    /// Shared secret of 64 hexadecimal digits, used to derive the keys for TCP sequence numbers and for traffic between
+    /// nodes. Required.
     pub secret: String,
     /// Replication log encryption: `aes-256-gcm`, or `none` (checksum only, for benchmarks). Default: `aes-256-gcm`.
     #[serde(default = "default::encryption")]
@@ -52,39 +53,40 @@ pub struct ClusterSection {
     pub vip: Vec<String>,
     /// Virtual MAC address of the VIPs. It may be multicast in flood mode. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
-    /// `switch` if the switch learns the virtual MAC, or [`flood`](high-availability.md#flood-mode). Default: `switch`.
+    /// Ingress mode: `switch` (the switch learns the virtual MAC) or [`flood`](high-availability.md#flood-mode).
+    /// Default: `switch`.
     #[serde(default = "default::ingress")]
     pub ingress: String,
     /// How long a backup buffers flooded frames, from two detection timeouts to 240000 ms. Default: four detection
     /// timeouts.
     pub flood_keep_ms: Option<u32>,
-    /// Flood buffer size per worker, 64 to 1048576 frames, each preallocated at about 2.3 KB. Default: 8192.
+    /// Flood buffer size per worker, 64 to 1048576 frames. About 2.3 KB is preallocated per frame. Default: 8192.
     pub flood_keep_frames: Option<u32>,
     /// Number of [groups](high-availability.md#groups), from 1 to the number of nodes. Default: 1.
     pub groups: Option<u8>,
     /// Assigns connections to groups by `address` or by flow `hash`. Default: `address` if each IP version has a VIP
     /// per group.
     pub group_by: Option<String>,
-    /// Nodes that hold each group, including its primary. At least 2. Default: all.
+    /// Number of nodes that hold each group, including its primary; at least 2. Default: all.
     pub copies: Option<u8>,
-    /// Partitions of each group's connections: at least one per core, and at most 4096 in all groups. Default: 4.
+    /// Number of shards per group: at least one per core, and at most 4096 across all groups. Default: 4.
     #[serde(default = "default::shards")]
     pub shards: u16,
-    /// Total concurrent connections, 1 to 16000000. A relayed connection counts twice. Default: 20000.
+    /// Maximum concurrent connections, 1 to 16000000. A relayed connection counts twice. Default: 20000.
     #[serde(default = "default::max_connections")]
     pub max_connections: u32,
     /// Total send and receive buffer memory, 1 to 1048576 MiB (32 KiB to 128 GiB per shard). Default: 256.
     #[serde(default = "default::buffer_mib")]
     pub buffer_mib: u32,
-    /// Time without heartbeats on any path until a peer is considered dead, 5 to 60000 ms. Irregular heartbeats can
-    /// double it. Default: 20 or 50, by profile.
+    /// How long heartbeats must be missing on all paths before a peer is considered dead, 5 to 60000 ms. The timeout
+    /// can double if heartbeats arrive irregularly. Default: 20 or 50, by profile.
     pub detection_timeout_ms: Option<u32>,
     /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile.
     pub heartbeat_ms: Option<u32>,
-    /// Whether a primary that loses its service LAN switches over. Default: true.
+    /// Whether the primary switches over when it loses its service LAN. Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
-    /// UDP port for heartbeats, 1 to 65000. The replication log uses the following ports. Default: 7400.
+    /// UDP port for heartbeats, 1 to 65000. The replication log uses the port numbers directly above it. Default: 7400.
     #[serde(default = "default::control_port")]
     pub control_port: u16,
     /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.
@@ -105,7 +107,7 @@ pub struct ClusterSection {
 /// `[cluster.tcp]`: TCP settings for all connections.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct TcpSection {
-    /// Minimum margin of the retransmission timeout over the round-trip time, 1 to 10000 ms. Default: 200.
+    /// Minimum amount by which the retransmission timeout exceeds the round-trip time, 1 to 10000 ms. Default: 200.
     pub min_rto_ms: Option<u32>,
     /// Maximum ACK delay, 0 to 499 ms. Default: 40.
     pub delayed_ack_ms: Option<u32>,
@@ -117,49 +119,51 @@ pub struct TcpSection {
     pub ttl: Option<u8>,
 }
 
-/// `[cluster.commit]`: when packets are released. An idle backup confirms the log immediately.
+/// `[cluster.commit]`: controls when packets are released. An idle backup confirms the log immediately.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct CommitSection {
     /// Default [commit rule](high-availability.md#commit-rules): `all` (alias `swmu`), `majority` (`quorum`), or
     /// `none`, which loses data in a crash and is only for benchmarks. Default: `all`.
     pub rule: Option<String>,
-    /// Amount of log after which a busy backup confirms, 1 to 1048576 bytes. Default: 65536.
+    /// Amount of log data a busy backup receives before sending a confirmation, 1 to 1048576 bytes. Default: 65536.
     pub confirm_bytes: Option<u32>,
-    /// Time after which a busy backup confirms, 1 to 10000 µs. Default: 200.
+    /// How long a busy backup may delay a confirmation, 1 to 10000 µs. Default: 200.
     pub confirm_delay_us: Option<u32>,
 }
 
 /// `[cluster.per_source]`: limits for each client address or prefix, across all services.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct PerSourceSection {
-    /// IPv4 prefix length that counts as one source, 1 to 32 bits. Default: 32.
+    /// Prefix length used to group IPv4 clients into one source, 1 to 32 bits. Default: 32.
     pub ipv4_prefix: Option<u8>,
-    /// IPv6 prefix length that counts as one source, 1 to 128 bits. Default: 64.
+    /// Prefix length used to group IPv6 clients into one source, 1 to 128 bits. Default: 64.
     pub ipv6_prefix: Option<u8>,
-    /// Concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
+    /// Maximum concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,
-    /// New connections per second, 1 to 1000000. Default: unlimited.
+    /// Maximum new connections per second, 1 to 1000000. Default: unlimited.
     pub connections_per_s: Option<u32>,
-    /// Burst of new connections, 1 to 16777216. Default: `connections_per_s`.
+    /// Burst size for new connections, 1 to 16777216. Default: `connections_per_s`.
     pub connections_burst: Option<u32>,
 }
 
-/// `[node]`: settings of this node.
+/// `[node]`: settings specific to this node.
 #[derive(Debug, Clone, Deserialize)]
 pub struct NodeSection {
     /// Node name, unique in the cluster. Required.
     pub name: String,
-    /// 0 to 65535. When nodes start together, the one with the highest value becomes primary. Default: 100.
+    /// Node priority, 0 to 65535. When nodes start together, the one with the highest value becomes primary. Default:
+    /// 100.
     #[serde(default = "default::priority")]
     pub priority: u16,
-    /// How long a starting node waits for a peer before it serves, 100 to 3600000 ms and at least ten detection
+    /// How long a starting node waits for a peer before serving alone, 100 to 3600000 ms and at least ten detection
     /// timeouts. Default: 10000.
     #[serde(default = "default::lone_start_ms")]
     pub lone_start_ms: u32,
     /// Rate limit for state transfer, shared equally by the groups, 1 to 1000000 Mbit/s. Default: 800.
     #[serde(default = "default::handover_mbit")]
     pub handover_mbit: u32,
-    /// How long a group's home node must be in sync before the group returns, 0 (never) to 86400 s. Default: 60.
+    /// How long a group's home node must be in sync before the group moves back to it, 0 (never) to 86400 s. Default:
+    /// 60.
     pub home_after_s: Option<u32>,
     /// How long packets wait for an unresponsive backup, in ms: at least two heartbeats, and below the detection
     /// timeout. Needs `raft` or `etcd`. Default: off.
@@ -175,8 +179,8 @@ pub struct NodeSection {
     /// Default: none.
     #[serde(default)]
     pub claim: Vec<String>,
-    /// CPU cores, with one worker each. Unless their count is a power of two, RSS delivers many frames to the wrong
-    /// worker. Default: `[0]`.
+    /// CPU cores to use, with one worker per core. Unless the number of cores is a power of two, RSS delivers many
+    /// frames to the wrong worker. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,
     pub lan: LanSection,
@@ -193,13 +197,14 @@ pub struct LanSection {
     pub vlan: Option<u16>,
     /// The node's address with prefix length, one per IP version in `cluster.vip`. Required.
     pub address: OneOrMore<String>,
-    /// Router, one per IP version; may be link-local. Without one, replies go to the sender's MAC address, which a new
-    /// primary does not know. Default: none.
+    /// Default gateway, one per IP version; may be link-local. Without a gateway, replies go to the sender's MAC
+    /// address, which a new primary does not know. Default: none.
     #[serde(default)]
     pub gateway: OneOrMore<String>,
 }
 
-/// `[node.link]`: the replication link. For [two links](high-availability.md#two-links), write `[[node.link]]` twice.
+/// `[node.link]`: the replication link. For [two links](high-availability.md#two-links), use two `[[node.link]]`
+/// tables.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LinkSection {
     /// Hardware profile of this port. Default: the node's, with its overrides.
@@ -212,12 +217,12 @@ pub struct LinkSection {
     pub vlan: Option<u16>,
     /// The node's address with prefix length, in a dedicated network. Required.
     pub address: String,
-    /// MTU, 1280 to 9600 bytes, equal on all nodes. 9000 reduces CPU load. Default: 1500.
+    /// Link MTU, 1280 to 9600 bytes; must match on all nodes. An MTU of 9000 reduces CPU load. Default: 1500.
     #[serde(default = "default::mtu")]
     pub mtu: u16,
 }
 
-/// `[peer]`: another node. With three or four nodes, write one `[[peer]]` for each.
+/// `[peer]`: another node. With three or four nodes, add a `[[peer]]` table for each of the others.
 #[derive(Debug, Clone, Deserialize)]
 pub struct PeerSection {
     /// The peer's `node.name`. Required.
@@ -259,16 +264,16 @@ pub struct WitnessSection {
 /// `kind`, voters and `prefix`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RegisterSection {
-    /// `pair`, `raft` or `etcd`. Default: `pair`.
+    /// Register type: `pair`, `raft` or `etcd`. Default: `pair`.
     #[serde(default = "default::register")]
     pub kind: String,
-    /// Table of three or five voter names, each with a UDP `address:port`: all nodes, plus a witness if their number is
-    /// even. Required for `raft`.
+    /// Table of three or five voter names, each with a UDP `address:port`. List every node, plus a witness if the
+    /// number of nodes is even. Required for `raft`.
     #[serde(default)]
     pub voters: BTreeMap<String, String>,
     /// Directory for the Raft voter's state. Default: `/var/lib/holdfast/<name>`.
     pub folder: Option<String>,
-    /// URLs of the etcd members, tried in turn; all `https` or all `http`. Required for `etcd`.
+    /// URLs of the etcd members, tried in turn. They must all use `https` or all use `http`. Required for `etcd`.
     #[serde(default)]
     pub endpoints: Vec<String>,
     /// Prefix of the etcd key `<prefix>/<cluster.name>/view`. Default: `/holdfast`.
@@ -292,10 +297,11 @@ pub struct RegisterSection {
     /// Timeout for the fence command, 100 to 600000 ms. Default: 10000.
     #[serde(default = "default::fence_timeout_ms")]
     pub fence_timeout_ms: u32,
-    /// Delay before fencing, 0 to 600000 ms. A peer that responds meanwhile is not fenced. Default: 0; 2000 on the node
-    /// that ranks lower by priority, then name.
+    /// Delay before fencing, 0 to 600000 ms. A peer that responds during the delay is not fenced. Default: 0; 2000 on
+    /// the node that ranks lower by priority, then name.
     pub fence_delay_ms: Option<u32>,
-    /// Time after startup in which a peer that has not yet been seen is not fenced, 0 to 3600000 ms. Default: 0.
+    /// Startup grace period, 0 to 3600000 ms. During this period, a peer is fenced only if it has already been seen.
+    /// Default: 0.
     #[serde(default)]
     pub fence_boot_ms: u32,
 }
@@ -332,17 +338,18 @@ pub struct AdminSection {
 /// `[metrics]`: [Prometheus metrics](metrics.md) and the status page.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct MetricsSection {
-    /// Address and port, such as `127.0.0.1:9464`. Binding is retried every 5 s. Default: off.
+    /// Address and port, such as `127.0.0.1:9464`. If binding fails, it is retried every 5 s. Default: off.
     pub listen: Option<String>,
 }
 
-/// `[log]`: logging to standard error. If the reader blocks, lines beyond 10,000 are dropped and counted.
+/// `[log]`: logging to standard error. If output blocks, up to 10,000 lines are buffered; the rest are dropped and
+/// counted.
 #[derive(Debug, Clone, Deserialize)]
 pub struct LogSection {
-    /// `error` to `trace`, or directives such as `info,worker=debug`. Default: `info`.
+    /// A level from `error` to `trace`, or directives such as `info,worker=debug`. Default: `info`.
     #[serde(default = "default::log_level")]
     pub level: String,
-    /// `text` or `json`. Default: `text`.
+    /// Log format: `text` or `json`. Default: `text`.
     #[serde(default = "default::log_format")]
     pub format: String,
 }

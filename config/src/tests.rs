@@ -614,7 +614,7 @@ fn invalid_vlan_is_rejected() {
     let (lan, link) = ("device = \"lan0\"", "device = \"link0\"");
     assert_rejected(&format!("{lan}\nvlan = 4095"), link, &["node.lan.vlan", "expected 1 to 4094"]);
     assert_rejected(lan, &format!("{link}\nvlan = 0"), &["node.link.vlan", "expected 1 to 4094"]);
-    assert_rejected(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "write vlan = 120"]);
+    assert_rejected(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "set `vlan = 120`"]);
     let twice = "device = \"lan0.120\"\nvlan = 120";
     assert_rejected(twice, link, &["node.lan.vlan", "untagged", "write device = \"lan0\""]);
     let one_nic = format!("{lan}\nvlan = 121");

@@ -36,7 +36,7 @@ pub enum Event {
     PathUp { path: Path, peer: NodeName },
     /// Heartbeats from a peer stopped on one path. Action: Check that path's cable, switch and MTU.
     PathDown { path: Path, peer: NodeName, for_us: u64, other_link_up: bool },
-    /// A peer is reachable on only the link or only the LAN. Action: Fix the other path; both are required.
+    /// A peer is reachable over the link or the LAN, but not both. Action: Fix the other path; both are required.
     CannotPair { peer: NodeName, link_up: bool, lan_up: bool },
     /// This node proposed a new pair, with itself as primary.
     Forming { epoch: Epoch, peer: NodeName },
@@ -51,8 +51,8 @@ pub enum Event {
     PairFormed { epoch: Epoch, backup: NodeName },
     /// This node became an in-sync backup.
     BecameBackup { epoch: Epoch, primary: NodeName },
-    /// No pair formed within `node.lone_start_ms`, so this node serves without a backup. Action: Start the peer. If it
-    /// is running, fix the logged errors, then restart the peer first and this node second.
+    /// No pair formed within `node.lone_start_ms`, so this node is serving without a backup. Action: Start the peer. If
+    /// it is running, fix the logged errors, then restart the peer first and this node second.
     LoneStart { epoch: Epoch, unpaired_peer: Option<NodeName> },
     /// This node holds no state and serves no traffic. Action: None for a warning. For an error, fix the logged cause.
     BecameSpare { epoch: Epoch, reason: SpareReason },
@@ -83,13 +83,13 @@ pub enum Event {
     /// are running and reachable on the link.
     AwaitingTails { needed: usize },
     /// This node became primary because the previous one failed. Action: Find the cause and restart that node. Until a
-    /// backup is in sync, another failure loses the connections.
+    /// backup is in sync, a second failure would lose the connections.
     TookOver { epoch: Epoch, suspicion: Suspicion, silent_us: u64 },
-    /// A takeover completed. The message has the time of each step.
+    /// A takeover completed. The message includes the timing of each step.
     TakeoverDone { timeline: Timeline },
     /// A backup was removed from the in-sync set. Action: Fix the logged cause, and start the backup if it is down.
     BackupRemoved { epoch: Epoch, backup: NodeName, removal: Removal },
-    /// This primary has no backup left, and sends packets without waiting.
+    /// This primary has no backup left, and sends packets without waiting for confirmation.
     GateOpened { epoch: Epoch, waited_us: u64 },
     /// The poll loop stalled for too long. Action: Give the workers [dedicated cores](operations.md#sizing), and avoid
     /// pausing the virtual machine.
@@ -98,18 +98,19 @@ pub enum Event {
     QuarantineLifted { after_us: u64 },
     /// The peer did not respond after a short stall, and is treated as failed. Action: Check the peer.
     QuarantineExpired { stalled_us: u64 },
-    /// The peer did not respond after a stall, so this node may be stale and does not serve. Action: Restore the paths
-    /// to the peer. If it is permanently lost, restart this node.
+    /// The peer did not respond after a stall, so this node may have stale state and is not serving. Action: Restore
+    /// the paths to the peer. If it is permanently lost, restart this node.
     Stranded { stalled_us: u64 },
-    /// The nodes' configurations, files or protocol versions differ. Action: Remove the logged difference, then reload
-    /// or restart.
+    /// The nodes' configurations, files or protocol versions differ. Action: Fix the logged mismatch, then reload or
+    /// restart.
     Refused { what: Difference, diff: String },
     /// The reloaded services, pools and limits took effect.
     Reloaded,
-    /// This backup's state differed from the primary's, so it rejoins. Action: Report this bug with both nodes' logs.
+    /// This backup's state differed from the primary's, so the backup is rejoining. Action: Report this bug with both
+    /// nodes' logs.
     Diverged { mismatch: Mismatch },
-    /// This backup could not apply part of the log, so it rejoins. Action: Check that all nodes run the same release.
-    /// If they do, report this bug with both nodes' logs.
+    /// This backup could not apply part of the log, so it is rejoining. Action: Check that all nodes run the same
+    /// release. If they do, report this bug with both nodes' logs.
     LogRefused,
     /// Both nodes served during a partition. One steps down and loses its connections. Action: Find out why all paths
     /// failed, and add a [witness or fence](high-availability.md#preventing-split-brain).
@@ -117,7 +118,7 @@ pub enum Event {
     /// Control messages had an unknown key or failed authentication. Action: Compare `holdfast keys` on all nodes. If
     /// they match, look for another sender on that network.
     Intrusion { path: Path, key: Option<KeyId>, refused: u64 },
-    /// A role change is waiting for the register. Action: Restore a majority of the voters, or etcd.
+    /// A role change is waiting for the register. Action: Restore etcd or a majority of the voters.
     RegisterDelayed { what: &'static str, for_us: u64 },
     /// This node is waiting for an unreachable node that may hold the connections. Action: Start that node. If it is
     /// permanently lost, restart this one with `--assume-ended`.

@@ -10,13 +10,16 @@ use crate::source::{between, files, identifier, members};
 const DESCRIPTIONS: &str = "\
 address_conflict: Action: Remove the VIP from the logged host. On a direct backend, [set `arp_ignore`](load-balancing.md#direct-server-return) instead.
 backend_address: A backend's DNS name gained, changed or lost its address.
-backend_down: Action: See `holdfast backends` for the cause. The backend must accept the nodes' own addresses.
-backend_unnamed: A backend's DNS name did not resolve to a usable address, so any previous one is kept. Action: Check the name and `/etc/resolv.conf`.
+backend_down: Action: See `holdfast backends` for the cause. The backend must accept connections from the nodes' own \
+    addresses.
+backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. \
+    Action: Check the name and `/etc/resolv.conf`.
 backends_left_out: A DNS name has more addresses than the backend's `servers` setting. Action: Raise `servers`.
-backends_unreachable: Action: Check this node's path to the backends, and that they accept its address.
+backends_unreachable: Action: Check that this node can reach the backends and that they accept connections from it.
 claim_called_off: The `node.claim` command was canceled by a role change.
 claim_done: The `node.claim` command succeeded. Repeats are logged at level `debug`.
-claim_failed: The `node.claim` command failed, and will be retried. Action: Run it manually, because clients may not reach the VIPs.
+claim_failed: The `node.claim` command failed, and will be retried. Action: Run it manually, because clients may be \
+    unable to reach the VIPs.
 connection_ended: A connection ended. See the [connection log](load-balancing.md#connection-log).
 digest_mismatch: Action: See `diverged`.
 fence_began: The fence command started. Action: See `fencing`.
@@ -24,7 +27,8 @@ fence_called_off: Fencing was canceled because the peer responded again.
 fence_done: The fence command succeeded. Action: See `fencing`.
 metrics: The node started listening on `metrics.listen`.
 metrics_failed: The node cannot listen on `metrics.listen`, and retries every 5 s. Action: Free the port, or add the address.
-no_backend: Action: See `holdfast backends` for the cause. Backends must be reachable and accept the VIP.
+no_backend: Action: See `holdfast backends` for the cause. Backends must be reachable and accept connections from the \
+    VIP.
 no_name_server: `/etc/resolv.conf` has no name server, so 127.0.0.1 is used. Action: Add a `nameserver` line.
 not_flooded: Action: Configure the switch for [flood mode](high-availability.md#flood-mode).
 pool_down: Action: See `backend_down`.
@@ -36,7 +40,8 @@ register_silent: etcd is unreachable, so roles cannot change. Action: Check etcd
 register_unfit: The etcd key is missing or has an unexpected value. Action: [Repair the key](high-availability.md#etcd).
 register_voter_ended: This voter stopped because it could not save its state. Action: Repair the disk, and restart the process.
 voter_heard: Another Raft voter became reachable.
-voter_silent: Another Raft voter became unreachable. Action: Restore it before another failure removes the majority.
+voter_silent: Another Raft voter became unreachable. Action: Restore it before another failure leaves the voters \
+    without a majority.
 ";
 
 /// The log levels in ascending order, each with the identifiers that denote it in the sources.

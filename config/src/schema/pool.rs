@@ -12,12 +12,12 @@ use super::super::replay::ReplaySetting;
 pub struct PoolSection {
     /// Pool name. Required.
     pub name: String,
-    /// Source VIPs for backend connections when the client's VIP has no free port or the wrong IP version. Default:
-    /// all; none for direct pools.
+    /// Source VIPs for backend connections, used when the VIP that the client connected to has no free port or is the
+    /// wrong IP version. Default: all; none for direct pools.
     #[serde(default)]
     pub source: Vec<String>,
-    /// `round_robin`, `least` (fewest connections per weight) or `source` (client address hash; pool changes move few
-    /// clients). Default: `round_robin`.
+    /// Balancing algorithm: `round_robin`, `least` (fewest connections relative to weight) or `source` (client address
+    /// hash; few clients move when the pool changes). Default: `round_robin`.
     pub balance: Option<String>,
     /// PROXY protocol header for backends that expect one: `none`, `v1` or `v2`. Default: `none`.
     pub proxy_header: Option<String>,
@@ -28,20 +28,20 @@ pub struct PoolSection {
     /// [Backend failover](backend-failover.md): `false`, `true` (or `"http"`) or `"plain"`. Default: false.
     #[serde(default)]
     pub replay: ReplaySetting,
-    /// Pending requests kept for replay per connection, 1 to 1024 KiB. Default: 64.
+    /// Per-connection limit on pending requests kept for replay, 1 to 1024 KiB. Default: 64.
     pub replay_kib: Option<u32>,
     /// Whether a replayed response's `ETag` or `Last-Modified` must match. Default: true.
     pub replay_validators: Option<bool>,
-    /// Time for the next backend to resend what the client already has, 1000 to 3600000 ms. Default: 5000.
+    /// Time allowed for the next backend to resend what the client already has, 1000 to 3600000 ms. Default: 5000.
     pub replay_pause_ms: Option<u32>,
     /// Connect timeout per backend, 100 to 600000 ms. Default: 5000.
     pub connect_timeout_ms: Option<u32>,
-    /// Concurrent connections per backend, from one per shard to 16777216. Further clients are queued. Default:
+    /// Maximum concurrent connections per backend, from one per shard to 16777216. Further clients are queued. Default:
     /// unlimited.
     pub max_connections: Option<u32>,
     /// Maximum time in the queue, 0 (refuse immediately) to 600000 ms. Default: 10000.
     pub queue_ms: Option<u32>,
-    /// How long a recovered backend gets a reduced share, 0 to 3600 s. Default: 0.
+    /// How long a recovered backend gets a reduced share of new connections, 0 to 3600 s. Default: 0.
     pub slow_start_s: Option<u32>,
     #[serde(default, rename = "backend")]
     pub backends: Vec<BackendSection>,
@@ -54,9 +54,9 @@ pub struct PoolSection {
     pub check_every_ms: Option<u32>,
     /// Check timeout, from 50 ms to the interval. Default: the interval, at most 5000.
     pub check_timeout_ms: Option<u32>,
-    /// Consecutive successes that mark a backend up, 1 to 100. Default: 2.
+    /// Consecutive successes needed to mark a backend up, 1 to 100. Default: 2.
     pub check_rise: Option<u32>,
-    /// Consecutive failures that mark a backend down, 1 to 100. Default: 3.
+    /// Consecutive failures needed to mark a backend down, 1 to 100. Default: 3.
     pub check_fall: Option<u32>,
     /// HTTP request method. Default: `GET`.
     pub check_method: Option<String>,
@@ -67,18 +67,19 @@ pub struct PoolSection {
     /// Accepted HTTP status codes, such as `[200, "300-399"]`. Default: `"200-399"`.
     #[serde(default)]
     pub check_status: OneOrMore<StatusSpec>,
-    /// Up to 1024 bytes that `expect` sends: a UTF-8 string, or a list such as `[0x30, 0x80]`. Default: none.
+    /// Data that an `expect` check sends, up to 1024 bytes: a UTF-8 string, or a list such as `[0x30, 0x80]`. Default:
+    /// none.
     pub check_send: Option<Payload>,
-    /// 1 to 1024 bytes that the response must contain, in the same format. Required for `expect`.
+    /// Data that the response must contain, 1 to 1024 bytes, in the same format as `check_send`. Required for `expect`.
     pub check_expect: Option<Payload>,
     /// Database user name. Required for `mysql` and `postgres`.
     pub check_user: Option<String>,
-    /// PEM file with the CAs that `https` trusts. Default: any certificate passes.
+    /// PEM file with the CAs that `https` checks trust. Default: any certificate passes.
     pub check_ca_file: Option<String>,
     /// Whether to `keep` or `reset` a backend's connections when it goes down. Default: `keep`.
     pub when_down: Option<String>,
-    /// `keep`, or `reset_backups` to reset the connections of `backup` backends when a regular one recovers. Default:
-    /// `keep`.
+    /// Action when a regular backend recovers: `keep` the connections to `backup` backends, or reset them
+    /// (`reset_backups`). Default: `keep`.
     pub when_up: Option<String>,
 }
 
@@ -87,15 +88,15 @@ pub struct PoolSection {
 pub struct BackendSection {
     /// Backend name. Required.
     pub name: String,
-    /// IP address or DNS name, and port. Without a port, the client's destination port is used. Required.
+    /// IP address or DNS name, with an optional port. Without a port, the client's destination port is used. Required.
     pub address: String,
     /// Relative share of new connections, 0 (none) to 256. Default: 1.
     pub weight: Option<i64>,
     /// Whether the backend is used only when the others have failed. Default: false.
     #[serde(default)]
     pub backup: bool,
-    /// Concurrent connections, from one per shard to 16777216. Default: the pool's.
+    /// Maximum concurrent connections, from one per shard to 16777216. Default: the pool's.
     pub max_connections: Option<u32>,
-    /// Number of a DNS name's addresses to use as separate backends, 1 to 64. Default: 1.
+    /// Number of backends to create from the addresses that a DNS name resolves to, 1 to 64. Default: 1.
     pub servers: Option<u32>,
 }

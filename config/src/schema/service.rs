@@ -11,15 +11,15 @@ use strict_toml::OneOrMore;
 pub struct ServiceSection {
     /// Service name. Required.
     pub name: String,
-    /// [`relay`](load-balancing.md), or the built-in `http`, `echo`, `discard` or `stream`. Required.
+    /// Service type: [`relay`](load-balancing.md), or the built-in `http`, `echo`, `discard` or `stream`. Required.
     pub kind: String,
     /// TCP port, range or list, such as `[21, "50000-50100"]`. Required.
     pub port: OneOrMore<Ports>,
     /// VIPs to listen on, without prefix lengths. Services on different VIPs can share a port. Default: all.
     #[serde(default)]
     pub vip: OneOrMore<String>,
-    /// Directory to serve, read at startup and on reload. Names that no URL can express, and links that are broken or
-    /// leave the directory, are skipped with a warning. Required for `http`.
+    /// Directory to serve, read at startup and on reload. File names that cannot appear in a URL, and links that are
+    /// broken or point outside the directory, are skipped with a warning. Required for `http`.
     pub root: Option<String>,
     /// Length of a `stream`: `endless`, or `requested` if the client sends a byte count and a newline. Default:
     /// `endless`.
@@ -29,7 +29,7 @@ pub struct ServiceSection {
     /// Offset at which a `stream` starts. Byte `i` of the pattern is the low byte of `(i * 2654435761) >> 16`, in
     /// wrapping 64-bit arithmetic. Default: 0.
     pub seed: Option<u64>,
-    /// Whether `http` lists directories without `index.html`. Default: false.
+    /// Whether `http` lists directories that have no `index.html`. Default: false.
     pub directory_index: Option<bool>,
     /// Whether `http` serves and lists dotfiles. `/.well-known/` is always served. Default: false.
     pub dotfiles: Option<bool>,
@@ -44,26 +44,27 @@ pub struct ServiceSection {
     pub dscp: Option<u8>,
     /// Congestion control: `cubic` or `newreno`. Default: `cubic`.
     pub congestion: Option<String>,
-    /// Idle time before keepalive probes, 1 to 86400 s. Default: 300 for `relay`, otherwise off.
+    /// Idle time before keepalive probes start, 1 to 86400 s. Default: 300 for `relay`, otherwise off.
     pub keepalive_s: Option<u32>,
-    /// Time without progress until a connection is closed, 0 (never) to 2592000 s. Default: 75 for `http`, otherwise 0.
+    /// Time without progress before a connection is closed, 0 (never) to 2592000 s. Default: 75 for `http`, otherwise
+    /// 0.
     pub idle_timeout_s: Option<u32>,
     /// Send buffer per connection, excluding served files, 4 to 1048576 KiB. Default: 256.
     pub send_buffer_kib: Option<u32>,
     /// Maximum receive window, 4 (16 for `http`) to 1048576 KiB. Default: 1024.
     pub recv_buffer_kib: Option<u32>,
-    /// Half-open connections, 1 to 16777216. Beyond that, the oldest is evicted. Default: 4096.
+    /// Maximum half-open connections, 1 to 16777216. When the backlog is full, the oldest is evicted. Default: 4096.
     pub backlog: Option<u32>,
-    /// Half-open connections at which SYN cookies start, from 0 (always) to `backlog` (never). Default: a quarter of
-    /// `backlog`, at most 1024.
+    /// Number of half-open connections at which SYN cookies are enabled, from 0 (always) to `backlog` (never). Default:
+    /// a quarter of `backlog`, at most 1024.
     pub syn_cookies_above: Option<u32>,
-    /// Concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
+    /// Maximum concurrent connections, excluding TIME-WAIT, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,
     /// Total send and receive buffer memory, 1 to 131072 MiB. Default: unlimited.
     pub max_buffer_mib: Option<u32>,
-    /// New connections per second, 1 to 1000000. Default: unlimited.
+    /// Maximum new connections per second, 1 to 1000000. Default: unlimited.
     pub connections_per_s: Option<u32>,
-    /// Burst of new connections, 1 to 16777216. Default: `connections_per_s`.
+    /// Burst size for new connections, 1 to 16777216. Default: `connections_per_s`.
     pub connections_burst: Option<u32>,
     /// Whether to `drop` or `reset` clients that are denied or exceed a limit. Default: `drop`.
     pub at_limit: Option<String>,

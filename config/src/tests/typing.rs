@@ -83,7 +83,7 @@ const SYNTAX: &[Case] = &[
     (
         BASE,
         "frontend db\n  bind 10.77.0.100:5432\n  default_backend pg\n",
-        Rejected(&[":2: ", "write port in [[cluster.service]]", ":3: ", "write pool"]),
+        Rejected(&[":2: ", "set `port` in [[cluster.service]]", ":3: ", "set `pool`"]),
     ),
     (BASE, "global\n  maxconn 100\n", Rejected(&["haproxy.md"])),
     ("#service", "allow = [\"10.0.0.0/8\",\t\"192.168.0.0/16\",]", Accepted),

@@ -16,7 +16,7 @@ fn ignored_setting_is_reported_with_its_table() {
         ("fence /sbin/off", "write fence = [\"/sbin/off\"] in [register]"),
         ("device lan", "write device = \"lan\" in [node.lan] or in [node.link]"),
         ("secret hunter", "write secret = \"…\" in [cluster]"),
-        ("frontend web", "write [[cluster.service]]"),
+        ("frontend web", "use `[[cluster.service]]` instead"),
     ] {
         let mut warnings = Vec::new();
         parse(&format!("{line}\n{GOOD}"), Path::new("node.toml"), &mut warnings).unwrap();

@@ -279,13 +279,13 @@ async fn capture<S: AdminSource>(
     }
 }
 
-/// Returns the latency histograms, and clears them.
+/// Returns the latency histograms and clears them.
 async fn reset_latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.latency(true)).await
 }
 
 /// Starts a switchover on the primary. Returns `accepted`: `began` (with an `attempt` number), `done` or
-/// `nothing_to_do`. Parameters: `to` (a node; optional), `group` (default: all that this node serves).
+/// `nothing_to_do`. Parameters: `to` (a node; optional), `group` (default: all groups this node serves).
 async fn switchover<S: AdminSource>(
     State(source): State<Arc<S>>,
     ApiQuery(SwitchoverQuery { group, to }): ApiQuery<SwitchoverQuery>,
@@ -311,9 +311,9 @@ async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.reload()).await
 }
 
-/// Sets a backend's weight. Returns the command with the effective weight, and any unreached groups in `elsewhere`.
-/// Parameters: `pool` and `backend` (required), `weight` (0 to 256; default: as configured), `reset` (`true` resets its
-/// connections).
+/// Sets a backend's weight. Returns the command with the effective weight, and lists any groups that were not reached
+/// in `elsewhere`. Parameters: `pool` and `backend` (required), `weight` (0 to 256; default: as configured), `reset`
+/// (`true` resets its connections).
 async fn backend_command<S: AdminSource>(
     State(source): State<Arc<S>>,
     ApiQuery(command): ApiQuery<BackendCommand>,

@@ -83,7 +83,7 @@ counters! {
     batches_confirmed,
     /// Log records that could not be appended because the send window was full.
     window_full,
-    /// Peak number of unconfirmed log frames of each session.
+    /// Peak number of unconfirmed log frames per session.
     window_high_water,
     /// Log confirmations sent.
     confirms_sent,

@@ -12,7 +12,7 @@ use crate::time::{MS, S, US};
 /// A fault with its start time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimedFault {
-    /// Relative to the formation of the cluster.
+    /// Time of the fault, measured from cluster formation.
     pub at_ns: u64,
     pub fault: Fault,
 }

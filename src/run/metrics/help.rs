@@ -19,7 +19,7 @@ pub fn describe(component: &str, name: &str) -> &'static str {
 /// Describes the values whose doc comments are not available at run time.
 fn other(name: &str) -> Option<&'static str> {
     Some(match name {
-        "latency_batch_segments" => "Segments processed per iteration of the poll loop, if any.",
+        "latency_batch_segments" => "Segments per poll loop iteration, excluding empty iterations.",
         "latency_gate_ns" => "Time from building a packet to its release from the gate.",
         "latency_link_rtt_ns" => "Time from sending a log batch to receiving its confirmation.",
         "latency_poll_ns" => "Duration of each busy iteration of the poll loop.",
@@ -34,13 +34,15 @@ fn other(name: &str) -> Option<&'static str> {
         "pool_no_port" => "Clients reset because no source port or connection slot was free.",
         "pool_no_route" => "Clients reset because no route matched their TLS server name.",
         "pool_opened" => "Connections opened to the pool's backends.",
-        "pool_proxy_refused" => "Proxy connections reset for a bad PROXY header or denied client.",
+        "pool_proxy_refused" => {
+            "Proxy connections reset due to a bad PROXY header or a denied client."
+        }
         "pool_queue_timeouts" => "Clients that timed out in the queue.",
         "pool_queued" => "Clients queued because all backends were full.",
         "pool_replayed" => "Successful failovers to another backend.",
         "pool_retried" => "Backend connections opened as a retry after another backend failed.",
         "pool_uncovered" => "Client connections that lost replay coverage.",
-        "service_cookie_periods" => "Times that SYN cookies were activated.",
+        "service_cookie_periods" => "Number of times SYN cookies were activated.",
         "service_cookies_accepted" => "Connections established from a valid SYN cookie.",
         "service_cookies_invalid" => "Unmatched segments that failed the SYN cookie check.",
         "service_cookies_sent" => "SYN cookies sent.",

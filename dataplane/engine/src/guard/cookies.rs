@@ -66,7 +66,7 @@ impl CookieMode {
         self.outstanding_until = Some(now.plus_us(cookie::LIFETIME_US));
     }
 
-    /// Returns whether a valid cookie may still be returned.
+    /// Returns whether any issued SYN cookie may still be valid.
     pub fn has_outstanding(&self, now: Instant) -> bool {
         self.outstanding_until.is_some_and(|until| now <= until)
     }

@@ -240,7 +240,7 @@ impl Transport for Kernel {
         match &self.endpoints {
             Some(endpoints) => endpoints.to_string(),
             None => {
-                "address chosen by the kernel, ports from ip_local_port_range; use --bind for more"
+                "address chosen by the kernel, ports from ip_local_port_range; use --bind to add source addresses"
                     .to_owned()
             }
         }

@@ -45,7 +45,7 @@ struct Session {
 struct Outcome {
     has_request: bool,
     has_response: bool,
-    /// How the connection ended for the endpoint that did not end it.
+    /// The connection outcome, as seen by the passive closer.
     end: Option<End>,
 }
 
