@@ -318,7 +318,7 @@ fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
     let bytes = lab.log_bytes() - before.0;
     assert!(bytes < segments * 200 + 500_000, "{bytes} bytes of log");
     let text = lab.holdfast("status", "a", &[]);
-    assert!(text.contains(" good"), "{text}");
+    assert!(text.contains(" accepted"), "{text}");
     assert_eq!(lab.status()["in_sync"], true);
     finish(background);
 }
