@@ -44,7 +44,12 @@ fn invalid_direct_pools_are_rejected() {
             ["uses a host name", "backend's IP address"],
         ),
         ("", "proxy_header = \"v2\"", &good, ["clients' original packets", "remove proxy_header"]),
-        ("", "source = [\"10.77.0.100\"]", &good, ["listens on 10.77.0.100", "the service's vip"]),
+        (
+            "",
+            "source = [\"10.77.0.100\"]",
+            &good,
+            ["uses direct return on 10.77.0.100", "the service's vip"],
+        ),
         (
             "syn_cookies_above = 9",
             "",

@@ -64,15 +64,16 @@ fn gate_opens_only_after_removal_is_decided() {
 
 #[test]
 fn isolated_primary_goes_silent_while_an_admission_is_pending() {
-    let mut world = World::formed_of(3);
-    world.nodes[2] = None;
-    world.run_ms(200);
+    let mut world = World { size: 3, ..World::default() };
+    world.start(A, 1);
+    world.start(B, 2);
+    world.run_ms(50);
     world.register_cut[A] = true;
-    world.start(2, 7);
+    world.start(2, 3);
     world.run_ms(200);
     let is_delayed =
         |event: &Event| matches!(event, Event::RegisterDelayed { what: "to admit a peer", .. });
-    assert!(world.happened(A, is_delayed));
+    assert!(world.happened(A, is_delayed), "{:?}", world.node(A).events);
     assert!(!world.node(A).directive.silent, "b is still reachable");
     world.nodes[B] = None;
     world.run_ms(100);
