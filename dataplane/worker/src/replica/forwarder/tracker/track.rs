@@ -253,7 +253,10 @@ impl Track {
         };
         self.track_fins(segment, plausible || !connection.is_direct(), fins_acked);
         // Retransmissions do not count as activity, because they continue after the other endpoint has disappeared.
-        let is_new = segment.end != segment.seq && segment.end.gt(before.sent);
+        // While the numbers are being learned, they cannot be told from new data, so only acknowledgments count.
+        let is_new = segment.end != segment.seq
+            && segment.end.gt(before.sent)
+            && self.confidence != Confidence::Learning;
         let advances = is_new
             || self.endpoints[from].acked != before.acked
             || connection.is_direct() && !plausible;
