@@ -55,9 +55,11 @@ pub fn split_field(line: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Like [`split_field`], but requires a token directly before the colon (RFC 9112 5.1), which also rules out folded
 /// lines (5.2), and rejects CR and NUL (RFC 9110 5.5).
 pub fn parse_field(line: &[u8]) -> Option<(&[u8], &[u8])> {
-    split_field(line).filter(|(name, value)| {
-        is_token(name) && !value.iter().any(|&byte| matches!(byte, b'\r' | b'\0'))
-    })
+    let name_len = line.iter().position(|&byte| !IS_TOKEN_BYTE[usize::from(byte)])?;
+    let (name, rest) = line.split_at(name_len);
+    let value = rest.strip_prefix(b":")?.trim_ascii();
+    let is_valid = !name.is_empty() && !value.iter().any(|&byte| matches!(byte, b'\r' | b'\0'));
+    is_valid.then_some((name, value))
 }
 
 /// Returns the members of a comma-separated field value (RFC 9110 5.6.1).
@@ -77,6 +79,16 @@ pub fn parse_number(digits: &[u8]) -> Option<u64> {
 
 /// Returns whether `bytes` is a token (RFC 9110 5.6.2).
 pub fn is_token(bytes: &[u8]) -> bool {
-    let is_tchar = |&byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    !bytes.is_empty() && bytes.iter().all(is_tchar)
+    !bytes.is_empty() && bytes.iter().all(|&byte| IS_TOKEN_BYTE[usize::from(byte)])
 }
+
+static IS_TOKEN_BYTE: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = 0_u8;
+    while byte.is_ascii() {
+        table[byte as usize] = byte.is_ascii_alphanumeric()
+            || matches!(byte, b'!' | b'#'..=b'\'' | b'*' | b'+' | b'-' | b'.' | b'^'..=b'`' | b'|' | b'~');
+        byte += 1;
+    }
+    table
+};

@@ -41,8 +41,14 @@ pub(super) fn copy<'a>(
 ) -> Option<&'a [u8]> {
     let (mut len, mut last) = (searched.saturating_sub(2), [0; 2]);
     for slice in chain.slices(pool, start + len) {
-        for &byte in slice {
-            len += 1;
+        for piece in slice.split_inclusive(|&byte| byte == b'\n') {
+            len += piece.len();
+            let (&byte, before) = piece.split_last()?;
+            last = match *before {
+                [.., second_last, very_last] => [second_last, very_last],
+                [only] => [last[1], only],
+                [] => last,
+            };
             // A bare LF also ends the search, so that the head is rejected immediately.
             if byte == b'\n' && matches!(last, [b'\n', b'\r'] | [_, b'\n']) {
                 let head = into.get_mut(..len)?;
@@ -165,17 +171,19 @@ impl<'a> Fields<'a> {
     /// Parses a head into its start line and its header fields.
     fn parse(head: &'a [u8]) -> Option<(&'a [u8], Fields<'a>)> {
         let (first, rest) = http::split_line(head);
-        let (mut fields, mut len) = (Fields::default(), first.len() + 2);
+        let (mut fields, mut len, mut lines) = (Fields::default(), first.len() + 2, 2);
         for line in http::lines(rest) {
             fields.add(line)?;
             len += line.len() + 2;
+            lines += 1;
         }
         // Backends disagree about a bare CR or LF, so every line must end with exactly one CRLF.
-        (len + 2 == head.len() && !first.contains(&b'\r')).then_some((first, fields))
+        let carriage_returns: u32 = head.iter().map(|&byte| u32::from(byte == b'\r')).sum();
+        (len + 2 == head.len() && carriage_returns == lines).then_some((first, fields))
     }
 
     fn add(&mut self, line: &'a [u8]) -> Option<()> {
-        let (name, value) = http::parse_field(line).filter(|_| !line.contains(&b'\r'))?;
+        let (name, value) = http::parse_field(line)?;
         let class = if eq_ignore_case(name, "content-length") {
             if self.length.replace(parse_number(value)?).is_some() {
                 return None;
