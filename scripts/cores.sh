@@ -13,7 +13,7 @@ take_cores() {
     local pid
     renice -n -20 -p $$ >/dev/null 2>&1 || true
     save_ksoftirqd
-    for pid in $(pgrep -x 'ksoftirqd/[0-9]+'); do
+    for pid in $(pgrep '^ksoftirqd/'); do
         renice -n -20 -p "$pid" >/dev/null 2>&1 || true
     done
     [ ! -w "$AUTOGROUP" ] || {
@@ -24,7 +24,7 @@ take_cores() {
 # Records the priorities that give_cores_back restores.
 save_ksoftirqd() {
     local pid
-    for pid in $(pgrep -x 'ksoftirqd/[0-9]+'); do
+    for pid in $(pgrep '^ksoftirqd/'); do
         printf '%s %s\n' "$pid" "$(ps -o ni= -p "$pid")" >>"$WORK/ksoftirqd"
     done
 }
