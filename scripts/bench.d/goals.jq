@@ -1,4 +1,5 @@
-# The goals, judged by the medians. Input: the statistics of all measurements by name.
+# The numbered goals, which are deprecated in favor of comparisons.sh. They remain for `--only NUMBER` and for the
+# `goals` field of the JSON output. The input is the statistics of all measurements by name.
 # $machine.clock_ghz turns time into cycles; $quick means that a goal with a number of its own is not judged.
 
 def median($name): .[$name].median;

@@ -46,6 +46,19 @@ settled_epochs() {
         | map((.groups // [.])[].epoch)'
 }
 
+# while_in_sync DIRECTORY COMMAND…: runs a measurement of two nodes whose sockets are in DIRECTORY. The result is
+# discarded if the roles change meanwhile, because a primary that has lost its backup is faster.
+while_in_sync() {
+    local sockets=$1 epochs
+    shift
+    until_true 10 "all groups to be on their home nodes and in sync" settled_epochs "$sockets"
+    epochs=$(settled_epochs "$sockets")
+    "$@" >"$WORK/unconfirmed"
+    [ "$(settled_epochs "$sockets")" = "$epochs" ] ||
+        die "the nodes changed roles or lost sync during the measurement; try again on an idle machine"
+    cat "$WORK/unconfirmed"
+}
+
 # load_group memif|kernel LOAD GROUP: the answer is in $RESULT.
 load_group() {
     local VIP=${GROUP_VIPS[$3]} MEMIF_NODE=${GROUP_HOMES[$3]} CLIENT_CORE=${GROUP_CORES[1 - $3]}
@@ -75,20 +88,23 @@ keep_lan_of() {
 }
 has_client() { "$HOLDFAST" conns --json -s "$WORK/$1.sock" | grep -F "$2"; }
 
-busier_node() { # busier_node memif|kernel GROUPS
-    local sockets=$WORK RESULT=$WORK/turn.json load group epochs
+# take_turns memif|kernel GROUPS LOAD DIRECTORY: loads one group at a time, and prints the CPU time per request of both nodes.
+take_turns() {
+    local group
+    for ((group = 0; group < $2; group++)); do
+        [ "$1 $2" != "memif 2" ] || keep_lan_of $((1 - group))
+        ask_both "$4" --latency --reset >/dev/null
+        load_group "$1" "$3" $group >/dev/null
+        ask_both "$4" --latency | jq -cs "map($BUSY_NS / $(jq .requests "$RESULT"))"
+        finish keeper
+    done
+}
+
+busier_node() { # busier_node memif|kernel GROUPS [LOAD]
+    local sockets=$WORK RESULT=$WORK/turn.json load
     [ "$1" = memif ] || sockets=$LAB_DIR
-    for load in echo http relay forward; do
-        until_true 10 "all groups to be on their home nodes and in sync" settled_epochs "$sockets"
-        epochs=$(settled_epochs "$sockets")
-        for ((group = 0; group < $2; group++)); do
-            [ "$1 $2" != "memif 2" ] || keep_lan_of $((1 - group))
-            ask_both "$sockets" --latency --reset >/dev/null
-            load_group "$1" $load $group >/dev/null
-            ask_both "$sockets" --latency | jq -cs "map($BUSY_NS / $(jq .requests "$RESULT"))"
-            finish keeper
-        done >"$WORK/turns"
-        [ "$(settled_epochs "$sockets")" = "$epochs" ] || die "roles changed during the $load load; try again on an idle machine"
+    for load in ${3:-echo http relay forward}; do
+        while_in_sync "$sockets" take_turns "$1" "$2" "$load" "$sockets" >"$WORK/turns"
         jq -cs --arg name "${NAME}_$load" '{name: $name, value: (transpose | map(add / length) | max), unit: "ns/request",
             turns: map({a: .[0], b: .[1]})}' "$WORK/turns"
     done

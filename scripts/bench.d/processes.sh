@@ -63,6 +63,8 @@ finish_all() {
     done
 }
 
+remove_dpdk_files() { rm -rf /var/run/dpdk/hf-bench-* /var/run/dpdk/holdfast-bench-*; }
+
 # must_run NAME: dies with the last words of NAME if it ended.
 must_run() {
     runs "$1" && return 0

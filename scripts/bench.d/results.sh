@@ -10,21 +10,22 @@ measurement_rows() {
 is_measurement() { measurement_rows | cut -f1 | grep -qx "$1"; }
 list_measurements() { measurement_rows | awk -F'\t' '{ printf "%-18s goals %-8s %s\n", $1, $3, $4 }'; }
 
-# chosen_measurements GOALS NAMES: lines of name, stage, description. No goals and no names: all.
+# chosen_measurements GOALS NAMES: lines of name, stage, description.
 chosen_measurements() {
     measurement_rows | awk -F'\t' -v goals="$1" -v names="$2" '
         BEGIN { count = split(goals, g, " "); for (i in g) wanted[g[i]]; split(names, n, " "); for (i in n) named[n[i]] }
-        { serves = goals == "" && names == "" || $1 in named
+        { serves = $1 in named
           split($3, own, ","); for (i in own) if (count > 0 && own[i] in wanted) serves = 1
           if (serves) print $1, $2, $4 }'
 }
 
 # note_run NUMBER CODE: keeps what a run found, and shows it.
 note_run() {
-    local error=''
+    local error='' label="run $1${COMPARISON:+, $COMPARISON}"
     if [ "$2" -ne 0 ]; then
         error=$(tail -n 1 "$WORK/errors")
-        say "run $1: $DESCRIPTION: FAILED"
+        error=${error:-the measurement exited with code $2}
+        say "$label: $DESCRIPTION: FAILED"
         sed 's/^/    /' "$WORK/errors" >&2
     fi
     jq -c --arg name "$NAME" --argjson run "$1" --arg description "$DESCRIPTION" \
@@ -33,14 +34,15 @@ note_run() {
     if jq -es 'any(.value <= 0)' "$WORK/noted" >/dev/null; then
         jq -c 'select(.value > 0)' "$WORK/noted" >"$WORK/positive" && mv "$WORK/positive" "$WORK/noted"
         error=${error:-the result was zero or negative}
-        say "run $1: $DESCRIPTION: FAILED, $error"
+        say "$label: $DESCRIPTION: FAILED, $error"
     fi
     if [ -n "$error" ]; then
         jq -nc --arg name "$NAME" --argjson run "$1" --arg error "$error" --arg description "$DESCRIPTION" \
             '{name: $name, run: $run, description: $description, error: $error}' >>"$WORK/noted"
     fi
-    cat "$WORK/noted" >>"$WORK/runs"
-    jq -r "$ROUND"' select(.value) | "run \(.run): \(.description) [\(.name)]: \(.value | rounded) \(.unit)"' "$WORK/noted" >&2
+    jq -c --arg comparison "$COMPARISON" 'if $comparison == "" then . else . + {$comparison} end' "$WORK/noted" >>"$WORK/runs"
+    jq -r --arg prefix "$label" "$ROUND"' select(.value)
+        | "\($prefix): \(.description) [\(.name)]: \(.value | rounded) \(.unit)"' "$WORK/noted" >&2
 }
 any_failure() { jq -es 'any(.error)' "$WORK/runs" >/dev/null; }
 
@@ -49,12 +51,15 @@ ROUND='def grouped: tostring | if length > 3 then (.[:-3] | grouped) + "," + .[-
     def rounded: if . == null then "-" elif . >= 1000 then round | grouped
         elif . >= 100 then round | tostring else (. * 100 | round / 100 | tostring) end;'
 
+MEDIAN='def median: sort | if length == 0 then null elif length % 2 == 1 then .[length / 2 | floor]
+    else (.[length / 2 - 1] + .[length / 2]) / 2 end;'
+
 # Median, minimum and maximum of each measurement, by name. What failed counts in none of them.
 # shellcheck disable=SC2016
-STATISTICS='def median: sort | if length % 2 == 1 then .[length / 2 | floor] else (.[length / 2 - 1] + .[length / 2]) / 2 end;
+STATISTICS=$MEDIAN'
     map(.name) as $order | group_by(.name) | sort_by(.[0].name as $name | $order | index($name)) | map(. as $runs | [$runs[] | select(.error | not)] as $good | {key: $runs[0].name, value: {
         description: $runs[0].description, unit: ($good[0].unit // null),
-        median: (if $good == [] then null else [$good[].value] | median end),
+        median: ([$good[].value] | median),
         min: ([$good[].value] | min), max: ([$good[].value] | max),
         values: [$good[].value], errors: [$runs[].error | select(.)]}}) | from_entries'
 
@@ -65,35 +70,80 @@ make_document() {
         '$machine[0] as $machine | '"$(cat "$REPO/scripts/bench.d/goals.jq")" "$WORK/statistics.json" |
         jq --arg goals "$goals" '($goals | split(" ") | map(select(. != "") | tonumber)) as $wanted
             | map(select(.runs != {} and ($wanted == [] or .goal as $goal | $wanted | index($goal))))' >"$WORK/goals.json"
-    jq -n --slurpfile machine "$WORK/machine.json" --slurpfile goals "$WORK/goals.json" \
+    jq -s --arg table "$(comparison_rows)" "$MEDIAN$(cat "$REPO/scripts/bench.d/comparisons.jq")" "$WORK/runs" \
+        >"$WORK/comparisons.json"
+    jq -n --slurpfile comparisons "$WORK/comparisons.json" --slurpfile machine "$WORK/machine.json" \
+        --slurpfile goals "$WORK/goals.json" \
         --slurpfile statistics "$WORK/statistics.json" --argjson quick "$quick" --argjson runs "$runs" \
         --argjson seconds "$seconds" --arg commit "$(git -C "$REPO" rev-parse --short HEAD 2>/dev/null || echo unknown)" \
         --arg finished "$(date -u +%Y-%m-%dT%H:%M:%SZ)" --slurpfile all "$WORK/runs" '
         {schema: 1, machine: $machine[0], commit: $commit, finished: $finished, quick: $quick, runs_each: $runs,
-         seconds_each: $seconds, goals: $goals[0], measurements: $statistics[0], runs: $all}' >"$WORK/document.json"
+         seconds_each: $seconds, comparisons: $comparisons[0], goals: $goals[0], measurements: $statistics[0],
+         runs: $all}' >"$WORK/document.json"
 }
 
-print_tables() {
+print_measurements() {
     jq -r "$ROUND"' .measurements | to_entries[] | [.key, (.value.median | rounded), (.value.min | rounded), (.value.max | rounded),
             (.value.unit // "-"), (.value.values | length), .value.description
             + (if .value.errors == [] then "" else " (failed: \(.value.errors | length))" end)] | @tsv' "$WORK/document.json" |
         awk -F'\t' 'BEGIN { printf "\n%-18s %12s %12s %12s  %-13s %4s  %s\n", "measurement", "median", "min", "max", "unit", "runs", "" }
             { printf "%-18s %12s %12s %12s  %-13s %4s  %s\n", $1, $2, $3, $4, $5, $6, $7 }'
+}
+
+print_goals() {
     jq -r "$ROUND"' .goals[] | [.goal, .what, (.value | rounded), .unit,
             (if .target == null then "-" else "\(.relation) \(.target | rounded)" end),
             (if .met == null then "-" elif .met then "yes" else "NO" end)] | @tsv' "$WORK/document.json" |
-        awk -F'\t' 'BEGIN { printf "\n%-5s %-58s %12s %-12s %10s  %s\n", "goal", "", "value", "unit", "target", "met" }
+        awk -F'\t' 'BEGIN { printf "\n%-5s %-58s %12s %-12s %10s  %s\n", "goal", "(deprecated; ratios are not paired)", "value", "unit", "target", "met" }
             { printf "%-5s %-58s %12s %-12s %10s  %s\n", $1, $2, $3, $4, $5, $6 }'
+}
+
+print_comparisons() {
+    jq -r "$ROUND"' ["comparison", "subject", "baseline", "unit", "ratio", "range", "rounds", "target", "met", "relative to"],
+        (.comparisons[] | [.name, (.subject.median | rounded), (.baseline.median | rounded), .unit // "-", (.ratio | rounded),
+            (if .ratio then "\(.min | rounded) to \(.max | rounded)" else "-" end), (.ratios | length),
+            (if .target then ">= \(.target)" else "-" end), (if .met == null then "-" elif .met then "yes" else "NO" end),
+            .baseline.measurement + (if .errors == [] then "" else " (failed runs: \(.errors | length))" end)])
+        | @tsv' "$WORK/document.json" |
+        awk -F'\t' 'BEGIN { print "" }
+            { printf "%-19s %10s %10s  %-15s %5s  %-12s %6s  %-7s  %-3s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8, $9, $10 }'
+}
+
+print_tables() {
+    if [ -n "$goals$names" ]; then
+        print_measurements
+        print_goals
+    fi
+    [ ${#comparisons[@]} -eq 0 ] || print_comparisons
     jq -r '"\n\(.machine.fingerprint); \(.runs_each) runs of \(.seconds_each) s each; commit \(.commit)"' "$WORK/document.json"
 }
 
-# print_comparison FILE: how each goal changed since then.
-print_comparison() {
+# print_changes FILE: prints the changes since an earlier result. Results of older releases contain only goals.
+print_changes() {
+    local changes
+    changes=$(
+        print_comparison_changes "$1"
+        if [ -n "$goals$names" ] || jq -e '(.comparisons // []) == []' "$1" >/dev/null; then print_goal_changes "$1"; fi
+    )
+    printf '%s\n' "${changes:-$'\n'"$1 has no results in common with this run"}"
+}
+
+print_comparison_changes() {
+    jq -r --slurpfile before "$1" "$ROUND"' def spread: "\(.min | rounded) to \(.max | rounded)";
+        .comparisons[] | select(.ratio) | . as $now | $before[0].comparisons[]? | select(.name == $now.name and .ratio)
+        | [.name, (.ratio | rounded), spread, ($now | (.ratio | rounded), spread),
+           "\(($now.ratio / .ratio - 1) * 1000 | round / 10) %"] | @tsv' "$WORK/document.json" |
+        awk -F'\t' -v file="$1" -v format='%-19s %6s  %-12s %6s  %-12s %9s\n' '
+            NR == 1 { printf "\ncompared with %s\n" format, file, "comparison", "before", "range", "after", "range", "change" }
+            { printf format, $1, $2, $3, $4, $5, $6 }'
+}
+
+print_goal_changes() {
     jq -r --slurpfile before "$1" "$ROUND"' ($before[0].goals | map({key: "\(.goal) \(.part)", value: .value}) | from_entries) as $old
         | .goals[] | ($old["\(.goal) \(.part)"]) as $was | select($was != null and .value != null)
         | [.goal, .what, ($was | rounded), (.value | rounded), .unit,
            (if $was == 0 then "-" else "\((.value / $was - 1) * 1000 | round / 10) %" end)] | @tsv' "$WORK/document.json" |
-        awk -F'\t' -v file="$1" 'BEGIN { printf "\n%-5s %-58s %12s %12s %-12s %9s\n", "goal", "compared with " file, "before", "after", "unit", "change" }
+        awk -F'\t' -v file="$1" 'NR == 1 { printf "\n%-5s %-58s %12s %12s %-12s %9s\n", "goal", "compared with " file, "before", "after", "unit", "change" }
             { printf "%-5s %-58s %12s %12s %-12s %9s\n", $1, $2, $3, $4, $5, $6 }'
 }
 
@@ -101,7 +151,7 @@ print_comparison() {
 median_results() {
     jq -r '. as $all | .measurements | to_entries[] | select(.value.median != null) | .key as $name | .value.median as $median
         | [$all.runs[] | select(.name == $name and .value != null)] | min_by(.value - $median | fabs)
-        | "\(.name).\(.run).json"' "$WORK/document.json" | while read -r file; do
+        | [.name, .run, .comparison // empty, "json"] | map(tostring) | join(".")' "$WORK/document.json" | while read -r file; do
         [ ! -s "$WORK/results/$file" ] || printf '%s\n' "$WORK/results/$file"
     done
 }
@@ -110,7 +160,7 @@ write_up() {
     local files
     make_document
     print_tables
-    [ -z "$compare" ] || print_comparison "$compare"
+    [ -z "$compare" ] || print_changes "$compare"
     [ -z "$json" ] || cp "$WORK/document.json" "$json"
     [ -n "$html" ] || return 0
     mapfile -t files < <(median_results)
