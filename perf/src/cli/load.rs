@@ -182,7 +182,7 @@ pub struct CommonArgs {
 }
 
 /// Output options.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Output")]
 pub struct OutputArgs {
     /// Write the result as JSON; `-` writes it to standard output instead of the summary
@@ -300,11 +300,11 @@ impl FromStr for Network {
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, String> {
+pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     super::seconds_up_to(864_000.0, text)
 }
 
-fn rate(text: &str) -> Result<f64, String> {
+pub(super) fn rate(text: &str) -> Result<f64, String> {
     const RANGE: std::ops::RangeInclusive<f64> = 0.001..=1e9;
     match text.parse() {
         Ok(rate) if RANGE.contains(&rate) => Ok(rate),

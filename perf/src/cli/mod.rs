@@ -4,6 +4,7 @@ pub mod load;
 mod manual;
 pub mod probe;
 pub mod ranges;
+pub mod sweep;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use clap::{Parser, Subcommand};
 
 use self::load::{BulkArgs, CrrArgs, FailoverArgs, IdleArgs, RpcArgs};
 use self::probe::Probe;
+use self::sweep::SweepArgs;
 use crate::backend::engine::Unreachable;
 use crate::load::run;
 use crate::report;
@@ -72,6 +74,14 @@ pub enum Command {
         --at 3 -- rpc --kernel --target 10.77.0.100:7 -n 100 --duration 6"
     )]
     Failover(FailoverArgs),
+    /// Sweep the offered load, kill the primary once, and write one HTML report
+    ///
+    /// Runs the rpc workload in a closed loop to find the maximum rate, then at several fixed rates, and finally at a
+    /// moderate rate while the kill command runs. The sweep stops at the first run that fails. It exits with code 1 if
+    /// a connection was lost, data was corrupted or the kill command failed, and still writes the partial results.
+    #[command(after_help = "Example: holdfast-perf sweep --kernel --target 10.77.0.100:7 \
+        --kill 'ssh left systemctl kill -s KILL holdfast' --html report.html")]
+    Sweep(SweepArgs),
     Probe(Probe),
     /// Summarize, compare and plot the results of earlier runs
     Report(report::ReportArgs),
@@ -94,6 +104,7 @@ pub fn main() -> ExitCode {
         Command::Completions(args) => manual::completions(&args),
         Command::Man(args) => manual::man(&args),
         Command::Failover(args) => run::with_fault(&args),
+        Command::Sweep(args) => crate::load::sweep::run(&args),
         load => run::without_fault(load),
     };
     exit_code("holdfast-perf", outcome)

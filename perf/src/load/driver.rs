@@ -297,6 +297,8 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
             .transport
             .poll(until_ns, &mut self.notices)
             .map_err(StopReason::TransportFailed)?;
+        // A mark resets the stalls. If that waited for the next timeline step, it would erase a shorter pause.
+        self.collect_marks();
         let mut notices = std::mem::take(&mut self.notices);
         for notice in notices.drain(..) {
             self.now();
@@ -316,7 +318,6 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     }
 
     fn step(&mut self) {
-        self.collect_marks();
         self.workload.inspect(&mut self.context);
         let at_ns = self.context.now_ns - self.start_ns;
         self.context.meter.step(at_ns, self.open_count());
@@ -342,7 +343,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
     fn collect_marks(&mut self) {
         while let Some((when, label)) = self.control.next_mark() {
             let ago_ns = u64::try_from(when.elapsed().as_nanos()).unwrap_or(u64::MAX);
-            let at_ns = self.context.now_ns.saturating_sub(ago_ns).saturating_sub(self.start_ns);
+            let at_ns = self.now().saturating_sub(ago_ns).saturating_sub(self.start_ns);
             self.marks.push((at_ns, label));
             self.workload.reset_stalls();
         }

@@ -104,6 +104,7 @@ impl Tally {
     }
 
     /// Returns whether no errors were recorded.
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty()
     }

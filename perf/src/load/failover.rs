@@ -1,6 +1,6 @@
 //! Fault injection: runs a shell command while a workload is in progress.
 
-use std::process::{Command, ExitStatus};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -29,6 +29,7 @@ impl Control for NoFault {
 pub struct FaultCommand {
     command: String,
     after: Duration,
+    prints_to_stderr: bool,
     running: Option<Running>,
 }
 
@@ -44,7 +45,17 @@ struct Running {
 impl FaultCommand {
     /// Schedules `command` to run in a shell at the given time after the measurement starts.
     pub fn new(command: &str, after: Duration) -> FaultCommand {
-        FaultCommand { command: command.to_owned(), after, running: None }
+        FaultCommand { command: command.to_owned(), after, prints_to_stderr: false, running: None }
+    }
+
+    /// Redirects the command's output to standard error, so that it cannot corrupt results on standard output.
+    pub fn printing_to_stderr(self) -> FaultCommand {
+        FaultCommand { prints_to_stderr: true, ..self }
+    }
+
+    /// Returns whether the command is still scheduled or running.
+    pub fn is_pending(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| !running.thread.is_finished())
     }
 
     /// Waits a limited time for the command to exit after the workload has ended.
@@ -83,13 +94,16 @@ impl Control for FaultCommand {
         let (started_tx, started) = channel();
         let (ended_tx, ended) = channel();
         let (command, after) = (self.command.clone(), self.after);
+        let stdout =
+            if self.prints_to_stderr { std::io::stderr().into() } else { Stdio::inherit() };
         let thread = std::thread::spawn(move || {
             if canceled.recv_timeout(after) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
             // The receivers may already have been dropped.
             let _ = started_tx.send(Instant::now());
-            let _ = ended_tx.send(Command::new("/bin/sh").arg("-c").arg(&command).status());
+            let _ = ended_tx
+                .send(Command::new("/bin/sh").arg("-c").arg(&command).stdout(stdout).status());
         });
         self.running = Some(Running { thread, cancel, started, ended });
     }

@@ -52,7 +52,7 @@ impl Job {
     /// Fails if the options are incompatible.
     pub fn new(command: Command) -> anyhow::Result<Option<Job>> {
         Ok(Some(match command {
-            Command::Rpc(args) => rpc_job(args)?,
+            Command::Rpc(args) => rpc_job(args, false)?,
             Command::Bulk(args) => bulk_job(args),
             Command::Crr(args) => crr_job(args),
             Command::Idle(args) => idle_job(args)?,
@@ -61,7 +61,8 @@ impl Job {
     }
 }
 
-fn rpc_job(args: RpcArgs) -> anyhow::Result<Job> {
+/// Creates an `rpc` job. If `verifies` is set, a final request on each connection checks that it is still alive.
+pub fn rpc_job(args: RpcArgs, verifies: bool) -> anyhow::Result<Job> {
     let in_flight = u64::from(args.connections) * u64::from(args.pipeline);
     ensure!(
         in_flight <= MAX_IN_FLIGHT,
@@ -75,7 +76,7 @@ fn rpc_job(args: RpcArgs) -> anyhow::Result<Job> {
         pipeline: args.pipeline,
         pace: args.rate.map_or(Pace::Closed, Pace::Open),
         count: args.length.count,
-        verifies: false,
+        verifies,
     };
     let duration = duration(args.length.duration, args.length.count);
     let mut parameters = exchange_parameters(&args.exchange, target);

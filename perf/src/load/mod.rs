@@ -2,7 +2,7 @@
 //! see [`transport`].
 //!
 //! Start reading at [`driver`], the main loop of a run, and at [`workload`], which it drives. [`run`] connects both to
-//! a backend and writes the result.
+//! a backend and writes the result. [`sweep`] performs a series of runs.
 
 pub mod context;
 pub mod driver;
@@ -15,6 +15,7 @@ mod progress;
 mod recorder;
 pub mod run;
 mod schedule;
+pub mod sweep;
 pub mod transport;
 pub mod workload;
 

@@ -62,8 +62,34 @@ pub fn with_fault(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
 
 fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Result<ExitCode> {
     check_outputs(&job.common.output)?;
-    let machine = Machine::read()?;
+    let outputs = job.common.output.clone();
     let interrupted = interrupt_flag()?;
+    let Finished { result, recorded, warnings, stop_reason } =
+        measure(job, control, with_stalls, &interrupted)?;
+    output(&result, recorded, &warnings, &outputs)?;
+    Ok(match stop_reason {
+        Some(StopReason::TransportFailed(_)) => ExitCode::from(EXIT_USAGE),
+        None | Some(StopReason::Interrupted) if result.failures.is_empty() => ExitCode::SUCCESS,
+        _ => ExitCode::from(EXIT_FAILURE),
+    })
+}
+
+/// A run that has ended, and whose result has not been written yet.
+pub(super) struct Finished {
+    pub result: RunResult,
+    pub recorded: Recorded,
+    pub warnings: Vec<String>,
+    pub stop_reason: Option<StopReason>,
+}
+
+/// Runs a job on the calling thread, which the backend may pin to a core.
+pub(super) fn measure(
+    job: Job,
+    control: &mut dyn Control,
+    with_stalls: bool,
+    interrupted: &AtomicBool,
+) -> anyhow::Result<Finished> {
+    let machine = Machine::read()?;
     let (meter, samples) = Meter::new();
     let progress = match job.common.output.quiet {
         true => Progress::hidden(),
@@ -71,7 +97,7 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
     };
     // Start the recorder before the backend pins this thread, since new threads inherit the CPU affinity.
     let recorder = recorder::start(samples, progress, job.common.output.hlog.is_some());
-    let session = Session { plan: job.plan, meter, interrupted: &interrupted, control };
+    let session = Session { plan: job.plan, meter, interrupted, control };
     let (target, backend, count) = (job.common.target, &job.common.backend, job.connections);
     let measured = if backend.kernel {
         session.run_any(Kernel::start(backend, target, count)?, job.load)
@@ -81,9 +107,6 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
     let Ok(recorded) = recorder.join() else { bail!("the recorder thread panicked") };
     let Measured { outcome, backend, local_endpoints } = measured;
     let warnings = warnings(&outcome, &local_endpoints);
-    let transport_failed = matches!(outcome.stop_reason, Some(StopReason::TransportFailed(_)));
-    let succeeded = outcome.tally.is_empty()
-        && matches!(outcome.stop_reason, None | Some(StopReason::Interrupted));
     let result = result(
         machine,
         backend,
@@ -96,16 +119,11 @@ fn execute(job: Job, control: &mut dyn Control, with_stalls: bool) -> anyhow::Re
             label: job.common.output.label.clone().unwrap_or_default(),
         },
     )?;
-    output(&result, recorded, &warnings, &job.common.output)?;
-    Ok(match (transport_failed, succeeded) {
-        (true, _) => ExitCode::from(EXIT_USAGE),
-        (false, true) => ExitCode::SUCCESS,
-        (false, false) => ExitCode::from(EXIT_FAILURE),
-    })
+    Ok(Finished { result, recorded, warnings, stop_reason: outcome.stop_reason })
 }
 
 /// Returns a flag that is set on SIGINT or SIGTERM. A second signal terminates the process immediately.
-fn interrupt_flag() -> anyhow::Result<Arc<AtomicBool>> {
+pub(super) fn interrupt_flag() -> anyhow::Result<Arc<AtomicBool>> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         let code = 128 + signal;
@@ -223,7 +241,7 @@ fn warnings(outcome: &Outcome, local_endpoints: &str) -> Vec<String> {
     warnings
 }
 
-fn is_standard_output(path: &Path) -> bool {
+pub(super) fn is_standard_output(path: &Path) -> bool {
     path.as_os_str() == OsStr::new("-")
 }
 

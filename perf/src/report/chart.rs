@@ -108,7 +108,7 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
     area: &'a Area<B>,
     title: &str,
     (x, x_name): (&Axis, &str),
-    y: &Axis,
+    (y, y_name): (&Axis, &str),
 ) -> anyhow::Result<Chart<'a, B>> {
     let zoom = zoom(area);
     let mut chart = ChartBuilder::on(area)
@@ -116,7 +116,7 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
         .margin_right(28 * zoom)
         .caption(title, text_style(18 * zoom, FOREGROUND, HPos::Center, VPos::Center))
         .x_label_area_size(46 * zoom)
-        .y_label_area_size(78 * zoom)
+        .y_label_area_size(if y_name.is_empty() { 78 } else { 100 } * zoom)
         .build_cartesian_2d(x.clone(), y.clone())
         .map_err(draw_error)?;
     chart
@@ -126,6 +126,7 @@ pub fn chart<'a, B: DrawingBackend + 'a>(
         .bold_line_style(GRID)
         .axis_style(FOREGROUND)
         .x_desc(x_name)
+        .y_desc(y_name)
         .axis_desc_style(text_style(15 * zoom, FOREGROUND, HPos::Center, VPos::Center))
         .label_style(text_style(15 * zoom, FOREGROUND, HPos::Center, VPos::Center))
         .draw()

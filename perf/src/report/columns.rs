@@ -125,7 +125,7 @@ impl Figure for Table {
         let x = Axis::linear(self.points(None).map(|point| point.0).fold(0.0, f64::max), text);
         let highest = self.points(Some(panel)).map(|point| point.1).fold(0.0, f64::max);
         let y = Axis::linear(highest, text);
-        let mut chart = chart(area, &self.panels[panel], (&x, &self.x), &y)?;
+        let mut chart = chart(area, &self.panels[panel], (&x, &self.x), (&y, ""))?;
         for curve in self.curves.iter().filter(|curve| curve.panel == panel) {
             for segment in &curve.segments {
                 line(&mut chart, zoom(area), curve.name, segment.clone())?;

@@ -28,13 +28,7 @@ const STYLE: &str = include_str!("report.css");
 /// Fails if a histogram in the results is corrupt.
 pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String> {
     let groups = group::groups(results);
-    let title = title(&groups);
-    let mut page = format!(
-        "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>{0}</title>\n<style>\n{STYLE}</style></head>\n<body>\n<h1>{0}</h1>\n",
-        escape(&title)
-    );
+    let mut page = begin(&title(&groups));
     for warning in warnings {
         let _ = writeln!(page, "<p class=\"warning\">{}</p>", escape(warning));
     }
@@ -56,11 +50,25 @@ pub fn html(results: &[RunResult], warnings: &[String]) -> anyhow::Result<String
             section(&mut page, &name, &compare::ratios(&groups[0], other));
         }
     }
-    section(&mut page, "Runs", &runs(&groups));
-    failures(&mut page, &groups);
-    section(&mut page, "Parameters", &parameters(&groups));
-    page.push_str("</body></html>\n");
-    Ok(page)
+    Ok(finish(page, &groups))
+}
+
+/// Returns the start of a document, up to and including its heading.
+pub fn begin(title: &str) -> String {
+    format!(
+        "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+         <title>{0}</title>\n<style>\n{STYLE}</style></head>\n<body>\n<h1>{0}</h1>\n",
+        escape(title)
+    )
+}
+
+/// Appends the tables of runs, failures and parameters, and ends the document.
+pub fn finish(mut page: String, groups: &[Group<'_>]) -> String {
+    section(&mut page, "Runs", &runs(groups));
+    failures(&mut page, groups);
+    section(&mut page, "Parameters", &parameters(groups));
+    page + "</body></html>\n"
 }
 
 fn title(groups: &[Group<'_>]) -> String {
@@ -70,7 +78,7 @@ fn title(groups: &[Group<'_>]) -> String {
     format!("holdfast-perf: {}", commands.join(", "))
 }
 
-fn machines(results: &[RunResult]) -> String {
+pub fn machines(results: &[RunResult]) -> String {
     let machines: BTreeSet<&str> =
         results.iter().map(|run| run.machine.fingerprint.as_str()).collect();
     machines.into_iter().map(|machine| format!("<p>Machine: {}</p>\n", escape(machine))).collect()

@@ -2,6 +2,7 @@
 //!
 //! Start reading at `command`. `group` combines runs with the same label, `plot` and `panel` draw them, and `html`
 //! writes the report. `columns` plots an arbitrary table, and `summary` formats the text printed after a run.
+//! `sweep` presents the runs of a load sweep.
 
 mod chart;
 mod columns;
@@ -16,9 +17,10 @@ mod html;
 mod panel;
 mod plot;
 pub mod summary;
+pub mod sweep;
 mod table;
 pub mod unit;
 
 pub use columns::{DrawArgs, run as draw};
-pub use command::{Outputs, ReportArgs, plot_path, run, write, write_hlog};
+pub use command::{Outputs, ReportArgs, plot_path, run, save, write, write_hlog};
 pub use hlog::Entry;

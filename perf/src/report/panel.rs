@@ -127,7 +127,7 @@ fn percentiles<B: DrawingBackend>(
     let ticks = TICKS.iter().filter(|tick| tick.0 <= highest);
     let ticks = ticks.map(|(at, text)| (*at, (*text).to_owned())).collect();
     let x = Axis { from: 0.0, to: highest, ticks };
-    let mut chart = chart(area, "Latency by percentile", (&x, "percentile"), &y)?;
+    let mut chart = chart(area, "Latency by percentile", (&x, "percentile"), (&y, "latency"))?;
     for (index, points) in curves {
         line(
             &mut chart,
@@ -191,7 +191,7 @@ fn rate<B: DrawingBackend>(
         .collect();
     let top = curves.iter().flat_map(|curve| curve.1.iter()).map(|point| point.1);
     let y = Axis::linear(top.fold(0.0, f64::max), |at| unit.format_short(at));
-    let mut chart = chart(area, title, (&time_axis(runs), "seconds"), &y)?;
+    let mut chart = chart(area, title, (&time_axis(runs), "seconds"), (&y, "rate"))?;
     for (index, points) in curves {
         line(&mut chart, zoom(area), index, points)?;
     }
@@ -204,7 +204,7 @@ fn latency<B: DrawingBackend>(runs: &[(usize, &RunResult)], area: &Area<B>) -> a
     let y =
         Axis::log_time(values.clone().fold(f64::INFINITY, f64::min), values.fold(1.0, f64::max));
     let title = "99th-percentile latency over time";
-    let mut chart = chart(area, title, (&time_axis(runs), "seconds"), &y)?;
+    let mut chart = chart(area, title, (&time_axis(runs), "seconds"), (&y, "latency"))?;
     for (index, run) in runs {
         // Break the line at steps in which no request completed.
         for segment in run.timeline.split(|step| step.p99_ns.is_none()) {
@@ -315,7 +315,7 @@ fn stalls<B: DrawingBackend>(groups: &[Group<'_>], area: &Area<B>) -> anyhow::Re
     let mut y = Axis::linear(highest as f64, |at| Unit::Count.format_short(at));
     y.ticks.retain(|tick| tick.0.fract() == 0.0);
     let title = "Connections by longest stall";
-    let mut chart = chart(area, title, (&x, "up to"), &y)?;
+    let mut chart = chart(area, title, (&x, "longest stall, up to"), (&y, "connections"))?;
     let width = 0.8 / counts.len().max(1) as f64;
     let style = text_style(14 * zoom(area), RGBColor(40, 40, 40), HPos::Center, VPos::Bottom);
     for (slot, (index, sum)) in counts.iter().enumerate() {

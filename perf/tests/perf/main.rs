@@ -5,6 +5,7 @@
 #[path = "../probe/servers.rs"]
 #[allow(dead_code, reason = "the remaining items are used by the holdfast-probe tests")]
 mod servers;
+mod sweep;
 
 use std::cell::Cell;
 use std::io::{Read, Write};

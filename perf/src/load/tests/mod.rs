@@ -241,6 +241,15 @@ fn stalls_are_measured_per_connection_after_the_mark() {
 }
 
 #[test]
+fn pause_that_ends_within_the_timeline_step_of_the_mark_is_measured() {
+    let behavior = Behavior { pause_ns: Some((10 * MS, 50 * MS)), ..Behavior::default() };
+    let load = Rpc::new(rpc(4, Pace::Closed), Exchange::echo(64));
+    let mut control = MarkOnce(Some("kill".into()));
+    let (outcome, _) = run_marked(behavior, load, plan(Some(SECOND)), &mut control);
+    assert!((40_000..=42_000).contains(&outcome.stalls.max()), "{}", outcome.stalls.max());
+}
+
+#[test]
 fn cycle_latency_is_measured_from_the_scheduled_start() {
     let config = crr::Config { concurrent: 8, rate: Some(1000.0), count: None, resets: false };
     let pause_ns = Some((SECOND, SECOND + 500 * MS));
