@@ -26,6 +26,9 @@ pub(super) fn attach(config: &PortConfig) -> Result<Attached, PortError> {
     if let (Some("server"), Some(socket)) = (config.option("role"), config.option("socket")) {
         system::remove_stale_socket(Path::new(socket));
     }
+    if config.name().starts_with("net_tap") {
+        occupy_realtime_signals();
+    }
 
     let argument = c_string(&config.device)?;
     // SAFETY: EAL is initialized, and the argument is a C string that the call copies.
@@ -33,6 +36,26 @@ pub(super) fn attach(config: &PortConfig) -> Result<Attached, PortError> {
     match port_by_name(&name) {
         Some(id) if result == 0 => Ok(Attached { id, by_us: true }),
         _ => Err(explain(config, result, &warnings)),
+    }
+}
+
+/// Makes `net_tap` poll its device. If the driver finds an unused real-time signal, it has the kernel raise that signal
+/// for every received frame, which costs more than the frame itself and interrupts all threads of the process.
+fn occupy_realtime_signals() {
+    // Unlike `SIG_IGN`, a handler is not inherited by the commands that the process runs.
+    extern "C" fn ignore(_signal: libc::c_int) {}
+    for signal in libc::SIGRTMIN()..=libc::SIGRTMAX() {
+        // SAFETY: an all-zero `sigaction` is valid, and the handler does nothing.
+        unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            if libc::sigaction(signal, std::ptr::null(), &mut action) == 0
+                && action.sa_sigaction == libc::SIG_DFL
+            {
+                action.sa_sigaction = ignore as extern "C" fn(libc::c_int) as usize;
+                action.sa_flags = libc::SA_RESTART;
+                libc::sigaction(signal, &action, std::ptr::null_mut());
+            }
+        }
     }
 }
 

@@ -28,6 +28,12 @@ fn echoes_kernel_datagrams_and_frees_all_frames() {
     ] {
         netns::run(&command.split(' ').collect::<Vec<_>>());
     }
+    for descriptor in std::fs::read_dir("/proc/self/fdinfo").unwrap() {
+        let info = std::fs::read_to_string(descriptor.unwrap().path()).unwrap_or_default();
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:\t")).unwrap_or("0");
+        let is_async = i32::from_str_radix(flags, 8).unwrap() & libc::O_ASYNC != 0;
+        assert!(!is_async, "the device should not raise a signal per frame: {info}");
+    }
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| echo::serve(&node.eal, &mut node.queues, &stop));
