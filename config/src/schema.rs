@@ -86,7 +86,8 @@ pub struct ClusterSection {
     /// Whether the primary switches over when it loses its service LAN. Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
-    /// UDP port for heartbeats, 1 to 65000. The replication log uses the port numbers directly above it. Default: 7400.
+    /// UDP port for heartbeats, 1 to 65000. The replication log uses the port numbers directly above it, over both UDP
+    /// and TCP. Default: 7400.
     #[serde(default = "default::control_port")]
     pub control_port: u16,
     /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.

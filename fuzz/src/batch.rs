@@ -39,7 +39,10 @@ fn with_valid_header(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn parse(bytes: &[u8]) {
-    let Ok(Frame { address, confirm, data }) = frame::parse(bytes) else { return };
+    let Ok(frame) = frame::parse(bytes) else { return };
+    let payloads: Vec<_> = frame.data_frames().map(|data| data.payload).collect();
+    assert_eq!(payloads.concat(), frame.data.map_or(&[][..], |data| data.payload));
+    let Frame { address, confirm, data, bundled_bytes: None } = frame else { return };
     let gaps: ArrayVec<_, { frame::MAX_GAPS }> =
         confirm.iter().flat_map(|confirm| confirm.gaps.clone()).collect();
     assert!(gaps.iter().all(|gap| gap.missing > 0 && gap.held > 0));

@@ -94,6 +94,7 @@ impl Pair {
         let endpoint = |local, peer| {
             let mut session = Session::new(CONFIG);
             session.open(EPOCH, local, peer, &protection);
+            session.allow_bundles(mode & 4 != 0);
             let smallest = 2 * (CONFIG.max_batch_bytes + 12) + 65_535;
             let log = ReceivedLog::new(smallest, CONFIG.max_batch_bytes);
             Endpoint { session, nonces: Nonces::default(), log, appended: Vec::new(), consumed: 0 }
@@ -147,9 +148,9 @@ impl Pair {
         let Endpoint { session, nonces, log, .. } = &mut self.endpoints[side];
         let mut capacity = capacity;
         session.poll_transmit(self.now_us, idle, log, nonces, &mut |sending| {
-            assert!(frame::parse(&sending.parts().concat()).is_ok());
-            let datagram = sending.to_vec();
-            assert!(datagram.len() <= CONFIG.max_datagram, "{} bytes", datagram.len());
+            assert!(frame::parse(&sending.parts().collect::<Vec<_>>().concat()).is_ok());
+            let (is_bundle, datagram) = (sending.is_bundle(), sending.to_vec());
+            assert!(is_bundle || datagram.len() <= CONFIG.max_datagram, "{} bytes", datagram.len());
             if capacity == 0 {
                 return false;
             }

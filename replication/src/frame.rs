@@ -12,8 +12,14 @@
 //!   8    receiver's incarnation
 //! ```
 //!
+//! A *bundle* carries consecutive frames of one batch in a single datagram, for a NIC with segmentation offload. It has
+//! the flags BUNDLE and DATA. In place of a confirmation, 2 bytes give the length of each frame's payload; only the last
+//! one may be shorter. Release 0.3.0 cannot receive bundles.
+//!
 //! The first 32 bytes are authenticated but not encrypted, so that a node can distinguish a datagram from an old epoch
 //! or incarnation from a forgery. The rest is encrypted.
+
+use std::num::NonZeroU16;
 
 use arrayvec::ArrayVec;
 
@@ -29,7 +35,12 @@ pub const MAX_GAPS: usize = 16;
 const FLAG_DATA: u8 = 1;
 const FLAG_BATCH_END: u8 = 2;
 const FLAG_CONFIRM: u8 = 4;
-const FLAGS: u8 = FLAG_DATA | FLAG_BATCH_END | FLAG_CONFIRM;
+const FLAG_BUNDLE: u8 = 8;
+const FLAGS: u8 = FLAG_DATA | FLAG_BATCH_END | FLAG_CONFIRM | FLAG_BUNDLE;
+
+/// Maximum payload of a bundle in bytes. It fits into a GSO frame with all headers, and holds the batch of one received
+/// GSO segment.
+pub const MAX_BUNDLE_BYTES: usize = 65_260;
 
 /// Length of the fixed, unencrypted header.
 pub(crate) const CLEAR_BYTES: usize = 32;
@@ -78,6 +89,31 @@ pub struct Frame<'a> {
     pub address: Address,
     pub confirm: Option<Confirm>,
     pub data: Option<Data<'a>>,
+    /// If `data` is a bundle, the payload length of its frames.
+    pub bundled_bytes: Option<NonZeroU16>,
+}
+
+impl<'a> Frame<'a> {
+    /// Iterates over the data frames in the datagram.
+    pub fn data_frames(&self) -> impl Iterator<Item = Data<'a>> + use<'a> {
+        let frame_bytes = usize::from(self.bundled_bytes.unwrap_or(NonZeroU16::MAX).get());
+        let all = self.data.unwrap_or(Data { sequence: 0, batch_end: false, payload: &[] });
+        all.payload.chunks(frame_bytes).enumerate().map(move |(index, payload)| Data {
+            sequence: all.sequence.saturating_add(index as u64),
+            batch_end: all.batch_end && (index + 1) * frame_bytes >= all.payload.len(),
+            payload,
+        })
+    }
+}
+
+/// Consecutive frames of one batch, for sending. All payloads but the last have the same length.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Frames<'a> {
+    /// The sequence number of the first frame.
+    pub sequence: u64,
+    /// Whether the last frame ends its batch.
+    pub batch_end: bool,
+    pub payloads: &'a [&'a [u8]],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -109,6 +145,22 @@ pub type Header = ArrayVec<u8, MAX_HEADER_BYTES>;
 /// Panics if the payload is too long for a UDP datagram, which the session's limits prevent.
 #[must_use]
 pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'_>>) -> Header {
+    let frames = data.map(|Data { sequence, batch_end, payload }| Frames {
+        sequence: *sequence,
+        batch_end: *batch_end,
+        payloads: std::slice::from_ref(payload),
+    });
+    encode_frames(address, confirm, frames.as_ref())
+}
+
+/// Like [`encode`], but encodes several frames as a bundle, which cannot carry a confirmation.
+pub(crate) fn encode_frames(
+    address: &Address,
+    confirm: Option<&Confirm>,
+    data: Option<&Frames<'_>>,
+) -> Header {
+    let bundle = data.filter(|data| data.payloads.len() > 1);
+    debug_assert!(bundle.is_none() || confirm.is_none());
     let mut header = Header::new();
     let mut put =
         |bytes: &[u8]| header.try_extend_from_slice(bytes).expect("buffer fits the largest header");
@@ -116,7 +168,7 @@ pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'
     let data_flags =
         data.map_or(0, |data| if data.batch_end { FLAG_DATA | FLAG_BATCH_END } else { FLAG_DATA });
     put(&MAGIC);
-    put(&[VERSION, confirm_flag | data_flags]);
+    put(&[VERSION, confirm_flag | data_flags | bundle.map_or(0, |_| FLAG_BUNDLE)]);
     put(&address.channel.to_le_bytes());
     put(&address.epoch.0.to_le_bytes());
     put(&address.sender.0.to_le_bytes());
@@ -130,8 +182,12 @@ pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'
             put(&gap.held.to_le_bytes());
         }
     }
+    if let Some(bundle) = bundle {
+        put(&(bundle.payloads[0].len() as u16).to_le_bytes());
+    }
     if let Some(data) = data {
-        let length = u16::try_from(data.payload.len()).expect("payload fits in a datagram");
+        let length: usize = data.payloads.iter().map(|payload| payload.len()).sum();
+        let length = u16::try_from(length).expect("payload fits in a datagram");
         put(&data.sequence.to_le_bytes());
         put(&length.to_le_bytes());
     }
@@ -159,13 +215,21 @@ pub fn parse(frame: &[u8]) -> Result<Frame<'_>, FrameError> {
     if flags & !FLAGS != 0 || flags & (FLAG_DATA | FLAG_CONFIRM) == 0 || (batch_end && !has_data) {
         return Err(FrameError::Flags(flags));
     }
-    let confirm = if flags & FLAG_CONFIRM != 0 { Some(parse_confirm(&mut reader)?) } else { None };
+    let (confirm, bundled_bytes) = match flags & (FLAG_CONFIRM | FLAG_BUNDLE) {
+        0 => (None, None),
+        FLAG_CONFIRM => (Some(parse_confirm(&mut reader)?), None),
+        FLAG_BUNDLE => {
+            let length = NonZeroU16::new(u16::from_le_bytes(reader.array()?));
+            (None, Some(length.ok_or(FrameError::Range)?))
+        }
+        _ => return Err(FrameError::Flags(flags)),
+    };
     let data = if has_data { Some(parse_data(&mut reader, batch_end)?) } else { None };
     let left = reader.rest().len();
     if left != 0 {
         return Err(FrameError::Length { stated: 0, actual: left });
     }
-    Ok(Frame { address, confirm, data })
+    Ok(Frame { address, confirm, data, bundled_bytes })
 }
 
 fn parse_start(reader: &mut Reader<'_>) -> Result<(u8, Address), FrameError> {
@@ -304,7 +368,7 @@ mod tests {
         ) {
             let bytes = [&MAGIC[..], &[VERSION, flags], &[0; 26], &tail].concat();
             prop_assert!(address_of(&bytes).is_ok());
-            if let Ok(Frame { address, confirm, data }) = parse(&bytes) {
+            if let Ok(Frame { address, confirm, data, bundled_bytes: None }) = parse(&bytes) {
                 let written = datagram(&address, confirm.as_ref(), data.as_ref());
                 prop_assert_eq!(written, bytes);
             }
@@ -313,6 +377,22 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             prop_assert!(parse(&bytes).is_err());
+        }
+    }
+
+    #[test]
+    fn bundle_is_split_into_its_frames() {
+        let (sender, receiver) = (Incarnation(1), Incarnation(2));
+        let address = Address { channel: 0, epoch: Epoch(1), sender, receiver };
+        for last in [&b"g"[..], b"ghi"] {
+            let frames = Frames { sequence: 7, batch_end: true, payloads: &[b"abc", b"def", last] };
+            let header = encode_frames(&address, None, Some(&frames));
+            let mut bytes = [&header[..], &frames.payloads.concat()].concat();
+            let parsed = parse(&bytes).unwrap().data_frames();
+            let parsed: Vec<_> = parsed.map(|it| (it.sequence, it.batch_end, it.payload)).collect();
+            assert_eq!(parsed, [(7, false, &b"abc"[..]), (8, false, b"def"), (9, true, last)]);
+            bytes[CLEAR_BYTES] = 0;
+            assert_eq!(parse(&bytes), Err(FrameError::Range));
         }
     }
 

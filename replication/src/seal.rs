@@ -220,33 +220,40 @@ fn verify_checksum(datagram: &[u8]) -> Result<(), SealError> {
     if received == computed { Ok(()) } else { Err(SealError::Checksum { received, computed }) }
 }
 
-/// An outgoing frame, in two parts. The caller concatenates the parts and then seals the result.
+/// An outgoing frame or bundle, in parts. The caller concatenates the parts and then seals the result.
 #[derive(Debug)]
 pub struct OutgoingFrame<'a> {
-    parts: [&'a [u8]; 2],
+    header: &'a [u8],
+    payloads: &'a [&'a [u8]],
     sealer: &'a mut Sealer,
     nonces: &'a mut Nonces,
 }
 
 impl<'a> OutgoingFrame<'a> {
     pub(crate) fn new(
-        parts: [&'a [u8]; 2],
+        header: &'a [u8],
+        payloads: &'a [&'a [u8]],
         sealer: &'a mut Sealer,
         nonces: &'a mut Nonces,
     ) -> OutgoingFrame<'a> {
-        OutgoingFrame { parts, sealer, nonces }
+        OutgoingFrame { header, payloads, sealer, nonces }
     }
 
-    /// Returns the frame's header and payload.
+    /// Iterates over the header and the payloads.
+    pub fn parts(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        std::iter::once(self.header).chain(self.payloads.iter().copied())
+    }
+
+    /// Returns whether this is a bundle, which may exceed the MTU.
     #[must_use]
-    pub fn parts(&self) -> [&'a [u8]; 2] {
-        self.parts
+    pub fn is_bundle(&self) -> bool {
+        self.payloads.len() > 1
     }
 
     /// Returns the maximum size of the datagram in bytes, including the trailer.
     #[must_use]
     pub fn max_bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.len()).sum::<usize>() + SEAL_BYTES
+        self.parts().map(<[u8]>::len).sum::<usize>() + SEAL_BYTES
     }
 
     /// Encrypts the concatenated parts in place, and returns the trailer.
@@ -259,7 +266,7 @@ impl<'a> OutgoingFrame<'a> {
     /// Builds the complete datagram in a new buffer.
     #[must_use]
     pub fn to_vec(self) -> Vec<u8> {
-        let mut datagram = self.parts.concat();
+        let mut datagram = self.parts().collect::<Vec<_>>().concat();
         let trailer = self.seal(&mut datagram);
         datagram.extend_from_slice(&trailer);
         datagram

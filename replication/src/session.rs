@@ -11,8 +11,10 @@
 //! to another link, [`retransmit_all`](Session::retransmit_all) treats all unconfirmed frames as lost and schedules a
 //! confirmation. If both links deliver a frame, its sequence number identifies the duplicate.
 
+mod bundling;
 mod config;
 mod counters;
+mod flight;
 mod receiver;
 mod rtt;
 mod sender;
@@ -122,6 +124,11 @@ impl Session {
             open_state.sealer.set_protection(protection);
             open_state.opener.set_protection(protection);
         }
+    }
+
+    /// Sets whether the link can carry [bundles](crate::frame). The session verifies that they reach the peer.
+    pub fn allow_bundles(&mut self, allowed: bool) {
+        self.sender.allow_bundles(allowed);
     }
 
     /// Schedules all unconfirmed frames and a confirmation for retransmission. Call this when the link has failed.
@@ -243,16 +250,18 @@ impl Session {
             self.sender.confirm(now_us, confirm, &mut self.counters)?;
         }
         self.last_received_us = Some(now_us);
-        match &frame.data {
-            Some(data) => self.receiver.accept(now_us, data, log, &mut self.counters),
-            None => Ok(()),
+        // A rejected frame, such as a duplicate, does not affect the rest of its bundle.
+        let mut result = Ok(());
+        for data in frame.data_frames() {
+            result = result.and(self.receiver.accept(now_us, &data, log, &mut self.counters));
         }
+        result
     }
 
     /// Emits any confirmation, retransmissions and new frames that are due. Set `idle` if this poll loop iteration has
     /// nothing more to receive, so that the session confirms immediately. The credit is the free space in `log`, which
     /// [`receive`](Self::receive) fills. `nonces` must be this channel's only counter for the whole incarnation. If
-    /// `emit` returns `false`, the datagram is offered again on the next call.
+    /// `emit` returns `false`, the frame is offered again on the next call, or without a bundle if it was in one.
     pub fn poll_transmit(
         &mut self,
         now_us: u64,
@@ -264,11 +273,11 @@ impl Session {
         let Some(OpenState { address, sealer, .. }) = &mut self.open_state else { return };
         let due = self.receiver.confirm_due(now_us, idle, &self.config, log);
         let mut confirm = due.then(|| self.receiver.confirm(log));
-        // Only a confirmation without gaps is guaranteed to fit in a data frame.
-        if let Some(standalone) = confirm.take_if(|c| !c.gaps.is_empty() || !self.sender.has_new())
-        {
+        // Only a confirmation without gaps is guaranteed to fit in a data frame, and none fits in a bundle.
+        let can_piggyback = self.sender.has_new() && !self.sender.may_bundle(now_us);
+        if let Some(standalone) = confirm.take_if(|c| !c.gaps.is_empty() || !can_piggyback) {
             let header = frame::encode(address, Some(&standalone), None);
-            if !emit(OutgoingFrame::new([&header, &[]], sealer, nonces)) {
+            if !emit(OutgoingFrame::new(&header, &[], sealer, nonces)) {
                 return;
             }
             self.receiver.confirm_sent(now_us, &standalone);
@@ -277,8 +286,8 @@ impl Session {
         let Session { sender, receiver, counters, .. } = self;
         let mut confirms_sent = 0;
         sender.poll(now_us, counters, &mut |data| {
-            let header = frame::encode(address, confirm.as_ref(), Some(data));
-            let accepted = emit(OutgoingFrame::new([&header, data.payload], sealer, nonces));
+            let header = frame::encode_frames(address, confirm.as_ref(), Some(data));
+            let accepted = emit(OutgoingFrame::new(&header, data.payloads, sealer, nonces));
             if let Some(piggybacked) = confirm.take_if(|_| accepted) {
                 receiver.confirm_sent(now_us, &piggybacked);
                 confirms_sent += 1;

@@ -64,9 +64,10 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
     let mut bytes = 0;
     for spec in port_specs(config) {
         bytes += spec.pool(&spec.port()?)?.bytes();
-        if spec.is_lan() {
-            bytes += LongFrames::bytes(spec.profile, spec.workers);
-        }
+        bytes += match spec.is_lan() {
+            true => LongFrames::bytes(spec.profile, spec.workers),
+            false => LongFrames::small_bytes(spec.profile, spec.workers),
+        };
     }
     let configured = config.profiles.iter().map(|profile| profile.eal.memory_mib).max();
     let needed = u32::try_from(bytes >> 20).unwrap_or(u32::MAX).saturating_add(DRIVERS_MIB);
@@ -184,7 +185,7 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
     let pool = Mempool::near(eal, spec.name, &spec.pool(&config)?, &config.device)?;
     let long = match spec.is_lan() {
         true => LongFrames::new(eal, spec.profile, &config.device, spec.workers)?,
-        false => LongFrames::default(),
+        false => LongFrames::small(eal, spec.name, spec.profile, &config.device, spec.workers)?,
     };
     let mut port = Port::open_with(eal, &config, &pool, long)?;
     if let Some(vlan) = spec.vlan {

@@ -46,7 +46,7 @@ impl Queue {
         }
         let datagram = &mut self.datagrams[self.used];
         datagram.clear();
-        sending.parts().iter().for_each(|part| datagram.extend_from_slice(part));
+        sending.parts().for_each(|part| datagram.extend_from_slice(part));
         let trailer = sending.seal(datagram);
         datagram.extend_from_slice(&trailer);
         self.used += 1;

@@ -44,6 +44,7 @@ pub use group::Group;
 pub use io::classify::MAX_VIPS;
 pub use io::conflict::ConflictingHost;
 pub use io::frames;
+pub use io::port::LINK_HASH_MODULUS;
 pub use layout::{Layout, PORTS_PER_GROUP, Split};
 #[cfg(feature = "dpdk")]
 pub use nic::dpdk::DpdkNic;

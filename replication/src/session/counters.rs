@@ -73,6 +73,10 @@ counters! {
     frames_sent,
     /// Payload bytes of the log frames sent, excluding retransmissions.
     bytes_sent,
+    /// Bundles sent. A bundle carries several log frames and is segmented by the NIC.
+    bundles_sent,
+    /// Bundles whose frames had to be retransmitted.
+    bundles_lost,
     /// Log frames retransmitted.
     frames_retransmitted,
     /// Expirations of the log's retransmission timer.

@@ -5,17 +5,19 @@
 pub(super) struct Rtt {
     smoothed_us: Option<u64>,
     variation_us: u64,
+    min_us: Option<u64>,
     min_timeout_us: u64,
     max_timeout_us: u64,
 }
 
 impl Rtt {
     pub(super) fn new(min_timeout_us: u64, max_timeout_us: u64) -> Rtt {
-        Rtt { smoothed_us: None, variation_us: 0, min_timeout_us, max_timeout_us }
+        Rtt { smoothed_us: None, variation_us: 0, min_us: None, min_timeout_us, max_timeout_us }
     }
 
     /// Adds a sample (RFC 6298 2.2, 2.3). The caller must not sample retransmitted frames (Karn's algorithm).
     pub(super) fn sample(&mut self, rtt_us: u64) {
+        self.min_us = Some(self.min_us.map_or(rtt_us, |min_us| min_us.min(rtt_us)));
         match self.smoothed_us {
             None => {
                 self.smoothed_us = Some(rtt_us);
@@ -31,6 +33,11 @@ impl Rtt {
 
     pub(super) fn smoothed_us(&self) -> Option<u64> {
         self.smoothed_us
+    }
+
+    /// Returns the shortest sample, or 0 if there is none.
+    pub(super) fn min_us(&self) -> u64 {
+        self.min_us.unwrap_or(0)
     }
 
     /// Returns the timeout after `backoff` consecutive expirations. Before the first sample, the base timeout is twice

@@ -1,5 +1,6 @@
 //! Session tests in virtual time, over a link that drops, delays, duplicates, corrupts, truncates and replays.
 
+mod bundles;
 mod pair;
 
 use proptest::prelude::*;
@@ -97,6 +98,7 @@ fn link_faults_delay_but_do_not_corrupt_the_log() {
                 truncated: lost / 5,
                 replayed: lost / 2,
                 jitter_us: 200,
+                mtu: None,
             };
             exchange(faults, seed, 150, seed % 2 == 0, [1_000, 1_000]);
         }

@@ -130,7 +130,9 @@ impl Process {
         let links = Link::ALL.into_iter().take(machine.links());
         let (links, link_ends): (Vec<_>, Vec<_>) = links
             .map(|link| {
-                SimNic::new(link_mac(link, index), machine.link_mtu, true, Rc::clone(&trigger))
+                let (mac, trigger) = (link_mac(link, index), Rc::clone(&trigger));
+                let (nic, end) = SimNic::new(mac, machine.link_mtu, true, trigger);
+                (nic.with_offloads(machine.link_offloads), end)
             })
             .unzip();
         let without_queues = |_| Shares {

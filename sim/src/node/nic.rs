@@ -214,7 +214,7 @@ impl Nic for SimNic {
 
     fn allocate_gso(&mut self) -> Option<NicFrame> {
         let mut frame = self.allocate()?;
-        frame.capacity = offloads::MAX_GSO_FRAME;
+        frame.capacity = offloads::GSO_BUFFER;
         Some(frame)
     }
 

@@ -6,10 +6,12 @@ use crate::check::segment::flags::ACK;
 use crate::wire::{LINK_HEADER, Packet, TCP, be32, fix_tcp, sum};
 
 const PSH: u8 = 8;
-/// Maximum length of a GSO frame in bytes.
+/// Maximum length of a coalesced frame in bytes.
 pub const MAX_GSO_FRAME: usize = 65_400;
+/// Size of the buffer for an outgoing GSO frame in bytes.
+pub const GSO_BUFFER: usize = 65_407;
 
-/// The offloads that a NIC on the service LAN supports.
+/// The offloads that a NIC supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities {
     /// Whether the NIC computes TCP checksums and splits GSO segments.

@@ -7,6 +7,7 @@ use super::{
     Fault, FencePlan, Level, Plan, Register, divergence, groups, offload, relays, reload, replay,
 };
 use crate::net::{Direction, Station};
+use crate::node::offloads::Capabilities;
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
@@ -30,7 +31,16 @@ pub(super) fn plan(seed: u64) -> Plan {
     // Our engine drops unread data when TIME-WAIT ends, so TIME-WAIT must outlast a client's pauses.
     plan.hosts.iter_mut().for_each(|host| host.msl_us = Some(2_000_000));
     plan.finalize_faults(random);
+    add_link_offloads(&mut plan, &mut stream(5));
     plan
+}
+
+/// Gives most link NICs offloads, so that nodes send their logs in bundles.
+fn add_link_offloads(plan: &mut Plan, random: &mut Random) {
+    for machine in &mut plan.machines {
+        machine.link_offloads =
+            Capabilities { tso: random.permille(700), lro: random.permille(500) };
+    }
 }
 
 fn add_register(plan: &mut Plan, random: &mut Random) {

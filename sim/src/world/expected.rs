@@ -24,6 +24,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
     ("faults", &["divergence detected", "fenced while alive", "client permanently lost"]),
     ("backends", &["found down"]),
     ("service", &["forwarded segment", "segment dispatched to its group"]),
+    ("session counters", &["bundles_sent", "bundles_lost"]),
     ("replay", &["replayed", "diverged", "ranges"]),
 ];
 

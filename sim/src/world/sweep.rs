@@ -157,6 +157,9 @@ impl World {
             for (name, count) in summary.counters.iter() {
                 self.coverage.add("worker counters", name, count);
             }
+            for (name, count) in summary.sessions.iter().flat_map(|it| it.counters.iter()) {
+                self.coverage.add("session counters", name, count);
+            }
             for shard in &summary.shards {
                 for (name, count) in shard.counters.iter() {
                     self.coverage.add("shard counters", name, count);

@@ -20,6 +20,7 @@ impl LongFrames {
     /// Number of received GSO frames that each user of a port can hold.
     pub const RECEIVED: u32 = 512;
     const SENT: u32 = 256;
+    const SMALL: [u32; 2] = [128, 128];
 
     /// Creates the pools that `profile` enables, sized for `users` users of the port `device`. Call this only once per
     /// process.
@@ -32,31 +33,66 @@ impl LongFrames {
         device: &str,
         users: u16,
     ) -> Result<Self, MempoolError> {
-        let make = |name, config: Option<MempoolConfig>| {
-            config.map(|config| Mempool::near(eal, name, &config, device)).transpose()
-        };
-        let [send, receive] = Self::configs(profile, users);
-        Ok(Self { send: make("long-send", send)?, receive: make("long-receive", receive)? })
+        Self::create(eal, "long", device, Self::configs(profile, users, Self::held(profile)))
     }
 
     #[must_use]
     pub fn bytes(profile: &Profile, users: u16) -> u64 {
-        Self::configs(profile, users).iter().flatten().map(MempoolConfig::bytes).sum()
+        total_bytes(Self::configs(profile, users, Self::held(profile)))
     }
 
-    fn configs(profile: &Profile, users: u16) -> [Option<MempoolConfig>; 2] {
+    /// Like [`new`](Self::new), but creates small pools for a port whose users do not hold on to frames. `name` must be
+    /// unique in the process.
+    ///
+    /// # Errors
+    /// Fails if EAL has too little memory. [`small_bytes`](Self::small_bytes) returns the amount required.
+    pub fn small(
+        eal: &Eal,
+        name: &str,
+        profile: &Profile,
+        device: &str,
+        users: u16,
+    ) -> Result<Self, MempoolError> {
+        Self::create(eal, name, device, Self::configs(profile, users, Self::SMALL))
+    }
+
+    #[must_use]
+    pub fn small_bytes(profile: &Profile, users: u16) -> u64 {
+        total_bytes(Self::configs(profile, users, Self::SMALL))
+    }
+
+    fn create(eal: &Eal, name: &str, device: &str, pools: Pools) -> Result<Self, MempoolError> {
+        let make = |direction, config: Option<MempoolConfig>| {
+            let name = format!("{name}-{direction}");
+            config.map(|config| Mempool::near(eal, &name, &config, device)).transpose()
+        };
+        let [send, receive] = pools;
+        Ok(Self { send: make("send", send)?, receive: make("receive", receive)? })
+    }
+
+    /// Returns the number of sent and of received frames that each user can hold.
+    fn held(profile: &Profile) -> [u32; 2] {
         // A NIC holds on to a forwarded frame until its transmit descriptor is reused.
         let in_nic =
             if profile.device.attach == Attach::Pci { profile.queues.tx_descriptors } else { 0 };
-        let wanted = profile.long_segments;
-        [(wanted.tso, Self::SENT), (wanted.lro, Self::RECEIVED + u32::from(in_nic))].map(
-            |(on, per_user)| {
-                on.then_some(MempoolConfig {
-                    mbufs: per_user * u32::from(users),
-                    cache: 32,
-                    data_room: u16::MAX,
-                })
-            },
-        )
+        [Self::SENT, Self::RECEIVED + u32::from(in_nic)]
     }
+
+    fn configs(profile: &Profile, users: u16, [sent, received]: [u32; 2]) -> Pools {
+        let wanted = profile.long_segments;
+        [(wanted.tso, sent), (wanted.lro, received)].map(|(on, per_user)| {
+            on.then_some(MempoolConfig {
+                mbufs: per_user * u32::from(users),
+                cache: 32,
+                data_room: u16::MAX,
+            })
+        })
+    }
+}
+
+/// The send pool and the receive pool, if enabled.
+type Pools = [Option<MempoolConfig>; 2];
+
+fn total_bytes(pools: Pools) -> u64 {
+    pools.iter().flatten().map(MempoolConfig::bytes).sum()
 }

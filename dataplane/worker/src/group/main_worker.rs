@@ -62,8 +62,8 @@ impl<S: ControlPlane> MainWorker<S> {
         let Io { ports, counters, node, .. } = io;
         let directive =
             self.control_plane.poll(now_us, &report, &mut |path: Path, peer, datagram| {
-                let to = Destination { peer, port: node.control_port_of(group) };
-                ports.at(path).send_datagram(now_us, to, datagram, counters);
+                let to = Destination::control(peer, node.control_port_of(group));
+                ports.at(path).send_control(now_us, to, datagram, counters);
             });
         replica.mailbox.publish(now_us, &directive, &replica.directive);
         directive

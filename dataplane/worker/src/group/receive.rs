@@ -257,14 +257,14 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     None => io.hand_off(MAIN_WORKER, path, frame),
                 }
             }
-            Class::Session { peer, channel, payload, .. } => {
+            Class::Session { peer, channel, payload, bundle, .. } => {
                 let owner = worker_of_channel(channel, io.workers);
                 if owner != io.index {
                     return io.hand_off(owner, path, frame);
                 }
                 let datagram = &mut frame.bytes_mut()[payload];
-                let accepted = replica.log.receive(now_us, peer, channel, datagram);
-                io.counters.drop_session_datagram += u64::from(!accepted);
+                let dropped = &mut io.counters.drop_session_datagram;
+                replica.log.receive(now_us, (peer, channel), datagram, bundle, dropped);
             }
             Class::ToNode { flow, packet } => {
                 self.monitor.receive(&flow, packet, frame, io);

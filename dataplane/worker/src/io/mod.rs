@@ -2,6 +2,7 @@
 //! state is common to all groups, each of which passes in only its [`Ownership`].
 
 pub(crate) mod announce;
+pub(crate) mod bundle;
 pub(crate) mod classify;
 pub(crate) mod conflict;
 mod discovery;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
-use replication::{MAX_LINKS, Path, PeerIndex};
+use replication::{Link, MAX_LINKS, Path, PeerIndex};
 
 use crate::config::WorkerConfig;
 use crate::counters::Counters;
@@ -67,7 +68,7 @@ pub(crate) struct Io<N: Nic> {
 /// A worker's share of each of the node's ports.
 pub(crate) struct Ports<N: Nic> {
     pub lan: Port<N>,
-    /// The ports of the one or two replication links, indexed by [`Link`](replication::Link).
+    /// The ports of the one or two replication links, indexed by [`Link`].
     pub links: ArrayVec<Port<N>, MAX_LINKS>,
     /// Whether the last poll drained the receive queues of all links.
     pub links_idle: bool,
@@ -103,6 +104,10 @@ impl<N: Nic> Ports<N> {
     /// log may switch links at any time.
     pub fn max_datagram(&self, peer: PeerIndex) -> usize {
         self.links.iter().map(|port| port.max_datagram(peer)).min().unwrap_or(0)
+    }
+
+    pub fn sends_bundles(&self, link: Link, peer: PeerIndex) -> bool {
+        self.links.get(link.index()).is_some_and(|port| port.sends_bundles(peer))
     }
 }
 

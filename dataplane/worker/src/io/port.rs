@@ -3,6 +3,7 @@
 //!
 //! Service frames are identified by their source IP address, because their source MAC may be the node's own.
 
+mod datagrams;
 mod received;
 mod resolution;
 
@@ -12,9 +13,8 @@ use arrayvec::ArrayVec;
 use engine::addr::Addr;
 use engine::egress::Outgoing;
 use engine::wire::ethernet::{self, Mac};
-use engine::wire::segment::ip_header_len;
-use engine::wire::{arp, ipv4, ipv6, udp};
-use replication::{MAX_PEERS, OutgoingFrame, PeerIndex};
+use engine::wire::{arp, ipv4, ipv6};
+use replication::MAX_PEERS;
 
 use crate::capture::{Direction, Tap};
 use crate::config::NetworkConfig;
@@ -27,15 +27,8 @@ use super::neighbors::{Lookup, MAX_WAITING, Neighbors, Waiting};
 use super::rings::{Handoff, Rings};
 use crate::nic::{BURST, Frame, Nic};
 
-/// Maximum combined length of the Ethernet, IP and UDP headers of an outgoing datagram.
-const MAX_DATAGRAM_HEADER_LEN: usize = ethernet::HEADER_LEN + ipv6::HEADER_LEN + udp::HEADER_LEN;
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Destination {
-    pub peer: PeerIndex,
-    /// The UDP port, used as both source and destination.
-    pub port: u16,
-}
+pub(crate) use self::datagrams::Destination;
+pub use self::datagrams::LINK_HASH_MODULUS;
 
 #[derive(Debug)]
 pub(crate) struct Port<N: Nic> {
@@ -51,6 +44,10 @@ pub(crate) struct Port<N: Nic> {
     /// Number of frames at the start of `burst` that the NIC did not accept. The remaining frames have not been offered
     /// yet and count as queued.
     refused: usize,
+    /// Control messages that are sent before all other queued frames.
+    urgent: ArrayVec<N::Frame, BURST>,
+    /// Number of bundles sent so far.
+    bundles: u32,
     /// The cached next hop of the most recently sent packet.
     last: Option<Recipient>,
     /// The time, IP address and MAC address of the most recently observed sender.
@@ -100,6 +97,8 @@ impl<N: Nic> Port<N> {
             capacity,
             burst: ArrayVec::new(),
             refused: 0,
+            urgent: ArrayVec::new(),
+            bundles: 0,
             last: None,
             last_seen: None,
             single_requests: RateLimit::per_second(SINGLE_REQUESTS_PER_SECOND),
@@ -137,7 +136,14 @@ impl<N: Nic> Port<N> {
     }
 
     pub fn has_backlog(&self) -> bool {
-        self.waiting() > 0
+        self.waiting() > 0 || !self.urgent.is_empty()
+    }
+
+    /// Moves the frame that was queued last ahead of the others.
+    fn expedite_newest(&mut self) {
+        if !self.urgent.is_full() {
+            self.urgent.extend(self.queue.pop_back().or_else(|| self.burst.pop()));
+        }
     }
 
     #[inline(always)]
@@ -260,124 +266,6 @@ impl<N: Nic> Port<N> {
         true
     }
 
-    pub fn send_datagram(
-        &mut self,
-        now_us: u64,
-        to: Destination,
-        bytes: &[u8],
-        counters: &mut Counters,
-    ) -> bool {
-        let fill = |frame: &mut N::Frame| frame.append(bytes);
-        self.build_datagram(now_us, to, UdpChecksum::Filled, bytes.len(), fill, counters)
-    }
-
-    /// Sends a log datagram, which is assembled and sealed directly in the NIC's frame buffer.
-    pub fn send_sealed(
-        &mut self,
-        now_us: u64,
-        to: Destination,
-        sending: OutgoingFrame<'_>,
-        counters: &mut Counters,
-    ) -> bool {
-        // The authentication tag is stronger than the UDP checksum, so the checksum is omitted.
-        let (sum, max_len) = (UdpChecksum::Zero, sending.max_bytes());
-        let fill = |frame: &mut N::Frame| {
-            let start = frame.bytes().len();
-            sending.parts().into_iter().all(|part| frame.append(part)) && {
-                let trailer = sending.seal(&mut frame.bytes_mut()[start..]);
-                frame.append(&trailer)
-            }
-        };
-        self.build_datagram(now_us, to, sum, max_len, fill, counters)
-    }
-
-    /// Sends a datagram whose payload of at most `max_len` bytes is appended by `fill`. Returns `false` without sending
-    /// if no frame is available, the payload does not fit, or the source or destination address is missing.
-    fn build_datagram(
-        &mut self,
-        now_us: u64,
-        to: Destination,
-        sum: UdpChecksum,
-        max_len: usize,
-        fill: impl FnOnce(&mut N::Frame) -> bool,
-        counters: &mut Counters,
-    ) -> bool {
-        let Some(&destination) = self.net.peers.get(to.peer.as_usize()) else { return false };
-        let Some(own) = self.net.own_address_for(destination) else { return false };
-        let source = own.address;
-        if max_len > self.max_datagram(to.peer) {
-            counters.drop_too_long += 1;
-            return false;
-        }
-        let Some(mut frame) = self.nic.allocate() else {
-            counters.drop_no_frame += 1;
-            return false;
-        };
-        let mut header = [0; MAX_DATAGRAM_HEADER_LEN];
-        let header = &mut header[..ethernet::HEADER_LEN + ip_header_len(source) + udp::HEADER_LEN];
-        if !frame.append(header) || !fill(&mut frame) {
-            counters.drop_too_long += 1;
-            return false;
-        }
-        let payload = &frame.bytes()[header.len()..];
-        self.write_header((source, destination), to.port, sum, payload, header);
-        frame.bytes_mut()[..header.len()].copy_from_slice(header);
-        self.send_ip(now_us, frame, destination, counters);
-        true
-    }
-
-    /// Returns the maximum datagram payload for `peer`, in bytes. Both nodes compute the same value, because they use
-    /// the same IP version with each other.
-    pub fn max_datagram(&self, peer: PeerIndex) -> usize {
-        let address = self.net.peers.get(peer.as_usize());
-        let headers =
-            address.map_or(ipv6::HEADER_LEN, |peer| ip_header_len(*peer)) + udp::HEADER_LEN;
-        usize::from(self.nic.mtu()).saturating_sub(headers)
-    }
-
-    fn write_header(
-        &self,
-        (source, destination): (Addr, Addr),
-        port: u16,
-        sum: UdpChecksum,
-        payload: &[u8],
-        header: &mut [u8],
-    ) {
-        let ethertype = match source.is_ipv4() {
-            true => ethernet::ETHERTYPE_IPV4,
-            false => ethernet::ETHERTYPE_IPV6,
-        };
-        let (link, rest) = header.split_at_mut(ethernet::HEADER_LEN);
-        let unknown = Mac::default();
-        let frame = ethernet::Header { destination: unknown, source: self.local.mac, ethertype };
-        link.copy_from_slice(&frame.to_bytes());
-        let ports = (port, port);
-        match (source.as_ipv4(), destination.as_ipv4()) {
-            (Some(source), Some(destination)) => {
-                let (protocol, ttl) = (ipv4::PROTOCOL_UDP, ipv4::DEFAULT_TTL);
-                let ip = ipv4::Header { source, destination, protocol, ttl };
-                match sum {
-                    UdpChecksum::Filled => {
-                        udp::emit(&ip, ports, &[payload], rest);
-                    }
-                    UdpChecksum::Zero => emit_without_checksum(&ip, ports, payload.len(), rest),
-                }
-            }
-            // The UDP checksum is mandatory in IPv6 (RFC 8200 8.1).
-            _ => {
-                let ip = ipv6::Header {
-                    source: source.octets().into(),
-                    destination: destination.octets().into(),
-                    protocol: ipv6::PROTOCOL_UDP,
-                    hop_limit: ipv6::DEFAULT_HOP_LIMIT,
-                    traffic_class: 0,
-                    flow_label: 0,
-                };
-                udp::emit_ipv6(&ip, ports, &[payload], rest);
-            }
-        }
-    }
-
     /// Returns whether a service packet of `group` is waiting for the NIC. VIP announcements do not count.
     pub fn holds_service_packet(&self, group: u8) -> bool {
         self.queue.iter().chain(&self.burst).any(|frame| {
@@ -425,6 +313,12 @@ impl<N: Nic> Port<N> {
 
     /// Passes as many queued frames to the NIC as it accepts.
     pub fn flush(&mut self, rings: &mut Rings<N::Frame>) {
+        if !self.urgent.is_empty() {
+            self.nic.transmit(&mut self.urgent);
+            if !self.urgent.is_empty() {
+                return;
+            }
+        }
         self.offer(rings);
         self.refused = self.burst.len();
     }
@@ -469,24 +363,6 @@ impl<N: Nic> Port<N> {
         }
         self.burst = kept;
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum UdpChecksum {
-    Filled,
-    /// The checksum is zero, meaning absent (RFC 768). Only for IPv4, and for payloads with their own checksum.
-    Zero,
-}
-
-fn emit_without_checksum(ip: &ipv4::Header, ports: (u16, u16), len: usize, out: &mut [u8]) {
-    let udp_len = u16::try_from(udp::HEADER_LEN + len)
-        .expect("the caller checked the length against the MTU");
-    out[..ipv4::HEADER_LEN].copy_from_slice(&ip.to_bytes(udp_len));
-    let udp = &mut out[ipv4::HEADER_LEN..];
-    udp[0..2].copy_from_slice(&ports.0.to_be_bytes());
-    udp[2..4].copy_from_slice(&ports.1.to_be_bytes());
-    udp[4..6].copy_from_slice(&udp_len.to_be_bytes());
-    udp[6..8].fill(0);
 }
 
 /// Returns whether a frame is a packet from one of `vips` or an announcement for one of them.

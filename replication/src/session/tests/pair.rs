@@ -58,6 +58,8 @@ pub struct LinkFaults {
     pub truncated: usize,
     pub replayed: usize,
     pub jitter_us: usize,
+    /// The length in bytes above which every datagram is lost.
+    pub mtu: Option<usize>,
 }
 
 /// The simulated link. Datagrams in flight are ordered by arrival time, then by send order.
@@ -78,7 +80,7 @@ impl Wire {
         if self.history.len() < 200 {
             self.history.push((to, datagram.clone()));
         }
-        if random.percent(faults.lost) {
+        if random.percent(faults.lost) || faults.mtu.is_some_and(|mtu| datagram.len() > mtu) {
             return;
         }
         if random.percent(faults.duplicated) {

@@ -2,7 +2,7 @@ use std::net::Ipv4Addr;
 
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
-use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
+use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{Checksums, checksum, ndp};
 use replication::Path;
@@ -204,4 +204,23 @@ fn ipv6_frames_skip_offloads_on_an_ipv4_only_nic() {
     assert!(
         matches!(&frames[..], [one] if one.tx_request.is_some_and(|work| work.mss == Some(1000)))
     );
+}
+
+#[test]
+fn heartbeats_overtake_the_queued_log_on_a_link() {
+    let ((mut port, wire), counters) = (port(), &mut Counters::default());
+    port.local.path = Path::Link(replication::Link::First);
+    port.last = Some(Recipient { at_us: 0, destination: PEER, hop: PEER, mac: Mac([2; 6]) });
+    let rings = &mut Rings::mesh(1).remove(0);
+    wire.set_plugged(false);
+    (0..50).for_each(|_| send(&mut port, NODE, ipv4::PROTOCOL_TCP, PEER));
+    for heartbeat in [1, 2] {
+        let to = Destination::control(replication::PeerIndex(0), 7400);
+        port.send_control(0, to, &[heartbeat], counters);
+        port.flush(rings);
+    }
+    wire.set_plugged(true);
+    port.flush(rings);
+    let sent: Vec<_> = std::iter::from_fn(|| wire.take()).collect();
+    assert_eq!((sent.len(), sent[0].last(), sent[1].last()), (52, Some(&1), Some(&2)));
 }

@@ -10,6 +10,7 @@ use replication::{
 };
 
 use crate::config::{ConfirmLimits, WorkerConfig};
+use crate::io::bundle::Reassembly;
 use crate::mailbox::worker_of_channel;
 
 #[derive(Debug)]
@@ -20,6 +21,7 @@ pub(crate) struct Channel {
     /// The link on which this node sends.
     pub link: Link,
     pub session: Session,
+    pub reassembly: Reassembly,
     pub log: ReceivedLog,
     /// On a primary: packets to clients are held until this log is confirmed.
     pub required: bool,
@@ -48,7 +50,8 @@ impl Channel {
         let progress = Progress::new(config.window_frames);
         let (link, session) = (Link::default(), Session::new(config));
         let (tail, exchange) = (Tail::disabled(), None);
-        Channel { peer, number, link, session, log, required: false, progress, tail, exchange }
+        let (reassembly, required) = (Reassembly::new(), false);
+        Channel { peer, number, link, session, reassembly, log, required, progress, tail, exchange }
     }
 
     /// Reuses an idle channel if possible, because allocating one during a role change would delay clients.
@@ -72,6 +75,7 @@ impl Channel {
     /// Resets the channel and adds it to `idle` for reuse.
     pub fn retire(mut self, idle: &mut Vec<Channel>) {
         self.session.close();
+        self.reassembly.clear();
         self.log.reset();
         self.progress.reset();
         self.tail.begin(None);
@@ -96,13 +100,17 @@ pub(crate) struct ChannelOpener<'a> {
     pub log: &'a PeerLog,
     /// Maximum datagram size on the path to the peer, in bytes.
     pub max_datagram: usize,
+    /// Whether the NIC of the log's link can send bundles.
+    pub bundles: bool,
 }
 
 impl ChannelOpener<'_> {
     fn channel(&mut self, number: u16) -> Channel {
-        let ChannelOpener { node, protection, idle, peer, log, max_datagram } = self;
+        let ChannelOpener { node, protection, idle, peer, log, max_datagram, bundles } = self;
         let channel = Channel::acquire(idle, (*peer, number), node, *max_datagram);
-        channel.open(log, node.incarnation, protection)
+        let mut channel = channel.open(log, node.incarnation, protection);
+        channel.session.allow_bundles(*bundles);
+        channel
     }
 
     /// Opens the channel to which one of the primary's workers writes its log.

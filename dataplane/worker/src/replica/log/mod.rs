@@ -98,7 +98,7 @@ impl<P> WorkerLog<P> {
         for Channel { peer, number, link, session, log, .. } in &mut self.channels {
             let link = &mut links[link.index()];
             let port = node.control_port_of(self.group).wrapping_add(1).wrapping_add(*number);
-            let to = Destination { peer: *peer, port };
+            let to = Destination { peer: *peer, port, channel: *number };
             session.poll_transmit(now_us, *links_idle, log, &mut self.nonces, &mut |sending| {
                 link.free_space() > CONTROL_FRAMES
                     && link.send_sealed(now_us, to, sending, counters)
@@ -126,7 +126,7 @@ impl<P> WorkerLog<P> {
     }
 
     /// Moves each log to the link that the directive selects, and retransmits data that the old link may have lost.
-    pub fn change_links(&mut self, directive: &Directive, counters: &mut Counters) {
+    pub fn change_links<N: Nic>(&mut self, directive: &Directive, io: &mut Io<N>) {
         for channel in &mut self.channels {
             let logs = match channel.exchange {
                 None => &directive.logs,
@@ -136,7 +136,8 @@ impl<P> WorkerLog<P> {
             if log.link != channel.link {
                 channel.link = log.link;
                 channel.session.retransmit_all();
-                counters.logs_moved += 1;
+                channel.session.allow_bundles(io.ports.sends_bundles(log.link, channel.peer));
+                io.counters.logs_moved += 1;
             }
         }
     }
@@ -199,6 +200,7 @@ impl<P> WorkerLog<P> {
     ) -> ChannelOpener<'a> {
         let WorkerLog { protection, idle, .. } = self;
         let max_datagram = io.ports.max_datagram(peer);
-        ChannelOpener { node: &io.node, protection, idle, peer, log, max_datagram }
+        let bundles = io.ports.sends_bundles(log.link, peer);
+        ChannelOpener { node: &io.node, protection, idle, peer, log, max_datagram, bundles }
     }
 }

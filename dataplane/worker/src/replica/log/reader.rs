@@ -8,6 +8,7 @@
 use replication::{Epoch, MAX_PEERS, PeerIndex, Tail};
 
 use crate::io::Io;
+use crate::io::bundle::Position;
 use crate::nic::Nic;
 
 use super::channel::{Channel, exchange_at};
@@ -40,19 +41,25 @@ impl<P> WorkerLog<P> {
         }
     }
 
-    /// Passes a datagram from a peer to its channel. Returns whether a channel accepted it.
+    /// Passes a datagram from a peer, or a segment of a bundle, to its channel. Adds what is rejected to `dropped`.
     pub fn receive(
         &mut self,
         now_us: u64,
-        peer: PeerIndex,
-        number: u16,
-        datagram: &mut [u8],
-    ) -> bool {
+        (peer, number): (PeerIndex, u16),
+        payload: &mut [u8],
+        bundle: Option<Position>,
+        dropped: &mut u64,
+    ) {
         let mut channels = self.channels.iter_mut();
         let channel = channels.find(|own| own.number == number && own.peer == peer);
-        channel.is_some_and(|channel| {
-            channel.session.receive(now_us, datagram, &mut channel.log).is_ok()
-        })
+        let Some(Channel { session, log, reassembly, .. }) = channel else { return *dropped += 1 };
+        let datagram = match bundle {
+            Some(position) => reassembly.add(position, payload, dropped),
+            None => Some(payload),
+        };
+        if let Some(datagram) = datagram {
+            *dropped += u64::from(session.receive(now_us, datagram, log).is_err());
+        }
     }
 
     /// Returns whether all received records have been applied.

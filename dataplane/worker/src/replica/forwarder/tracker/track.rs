@@ -253,7 +253,7 @@ impl Track {
         };
         self.track_fins(segment, plausible || !connection.is_direct(), fins_acked);
         // Retransmissions do not count as activity, because they continue after the other endpoint has disappeared.
-        // While the numbers are being learned, they cannot be told from new data, so only acknowledgments count.
+        // While the numbers are being learned, a retransmission looks like new data, so only acknowledgments count.
         let is_new = segment.end != segment.seq
             && segment.end.gt(before.sent)
             && self.confidence != Confidence::Learning;

@@ -1,0 +1,40 @@
+//! Limits the unconfirmed bytes to what the link delivers in a few milliseconds.
+//!
+//! Heartbeats share the queues of both NICs with the log. On a slow link, a full send window would delay them for longer
+//! than the detection timeout.
+
+/// The longest time that the log may spend in queues, unless the link's round trip is longer.
+const MAX_QUEUE_DELAY_US: u64 = 4_000;
+/// The lower bound of the limit, which is about 2 ms at 1 Gbit/s.
+const MIN_LIMIT_BYTES: u64 = 256 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Flight {
+    bytes: u64,
+    /// The bytes confirmed in the previous period, and so far in the current one.
+    previous_bytes: u64,
+    confirmed_bytes: u64,
+    period_start_us: u64,
+}
+
+impl Flight {
+    pub(super) fn has_room(&self) -> bool {
+        self.bytes < MIN_LIMIT_BYTES.max(self.previous_bytes).max(self.confirmed_bytes)
+    }
+
+    pub(super) fn on_sent(&mut self, bytes: u64) {
+        self.bytes += bytes;
+    }
+
+    pub(super) fn on_confirmed(&mut self, now_us: u64, bytes: u64, min_rtt_us: u64) {
+        self.bytes -= bytes;
+        self.confirmed_bytes += bytes;
+        // A period of two round trips lets the limit double until a queue builds up.
+        let period_us = MAX_QUEUE_DELAY_US.max(2 * min_rtt_us);
+        let elapsed_us = now_us.saturating_sub(self.period_start_us);
+        if elapsed_us >= period_us {
+            self.previous_bytes = self.confirmed_bytes.saturating_mul(period_us) / elapsed_us;
+            (self.confirmed_bytes, self.period_start_us) = (0, now_us);
+        }
+    }
+}

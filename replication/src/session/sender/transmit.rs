@@ -1,0 +1,191 @@
+//! Sends new frames, singly or in bundles, and retransmits lost ones.
+
+use arrayvec::ArrayVec;
+
+use super::{Sender, SessionCounters};
+use crate::frame::{Frames, MAX_BUNDLE_BYTES};
+
+/// Maximum number of frames in a bundle. With an MTU of 1500, this is enough for [`MAX_BUNDLE_BYTES`].
+const MAX_BUNDLE_FRAMES: usize = 48;
+
+impl Sender {
+    /// Returns whether [`poll`](Self::poll) has frames to send for the first time.
+    pub(in crate::session) fn has_new(&self) -> bool {
+        self.unsent < self.finished.min(self.limit) && self.flight.has_room()
+    }
+
+    pub(in crate::session) fn may_bundle(&self, now_us: u64) -> bool {
+        self.bundling.as_ref().is_some_and(|bundling| bundling.is_allowed(now_us))
+    }
+
+    pub(in crate::session) fn next_deadline_us(&self) -> Option<u64> {
+        if self.has_new() {
+            return Some(0);
+        }
+        let timer_us = self.timer_us.map(|from_us| from_us + self.rtt.timeout_us(self.backoff));
+        let missing_us = (self.missing > 0).then_some(self.missing_due_us);
+        [timer_us, missing_us].into_iter().flatten().min()
+    }
+
+    /// Sends the frames that are due: first lost frames, then new frames, then retransmissions after a timeout. `send`
+    /// returns `false` if it cannot accept a frame right now.
+    pub(in crate::session) fn poll(
+        &mut self,
+        now_us: u64,
+        counters: &mut SessionCounters,
+        send: &mut impl FnMut(&Frames<'_>) -> bool,
+    ) {
+        if self.oldest == self.unsent && self.unsent < self.finished {
+            let index = self.index(self.unsent);
+            self.slots[index].due_since_us.get_or_insert(now_us);
+        }
+        let all_accepted =
+            self.send_missing(now_us, counters, send) && self.send_new(now_us, counters, send);
+        if !all_accepted {
+            return;
+        }
+        let pending = self.oldest < self.finished;
+        match self.timer_us {
+            // Frames are pending but none is in flight, so the peer has granted no credit. Its credit update may be
+            // lost, so start the timer to send a probe.
+            None if pending => self.timer_us = Some(now_us),
+            Some(from_us) if now_us >= from_us + self.rtt.timeout_us(self.backoff) => {
+                self.timer_us = Some(now_us);
+                self.backoff = self.backoff.saturating_add(1);
+                counters.timeouts += 1;
+                self.send_on_timeout(now_us, counters, send);
+            }
+            _ => {}
+        }
+    }
+
+    fn send_missing(
+        &mut self,
+        now_us: u64,
+        counters: &mut SessionCounters,
+        send: &mut impl FnMut(&Frames<'_>) -> bool,
+    ) -> bool {
+        if self.missing == 0 || now_us < self.missing_due_us {
+            return true;
+        }
+        let delay_us = self.rtt.loss_delay_us();
+        let mut next_due_us = u64::MAX;
+        for sequence in self.oldest..self.unsent {
+            let slot = self.slots[self.index(sequence)];
+            if !slot.missing {
+                continue;
+            }
+            let due_us = slot.sent_us.saturating_add(delay_us);
+            if now_us < due_us {
+                next_due_us = next_due_us.min(due_us);
+            } else if !self.send_one(now_us, sequence, counters, send) {
+                return false;
+            }
+        }
+        self.missing_due_us = next_due_us;
+        true
+    }
+
+    fn send_new(
+        &mut self,
+        now_us: u64,
+        counters: &mut SessionCounters,
+        send: &mut impl FnMut(&Frames<'_>) -> bool,
+    ) -> bool {
+        while self.has_new() {
+            let sent = self.may_bundle(now_us) && self.send_bundle(now_us, counters, send)
+                || self.send_one(now_us, self.unsent, counters, send);
+            if !sent {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Sends the next new frames of one batch as a bundle. Returns `false` if there is only one, or `send` refuses.
+    fn send_bundle(
+        &mut self,
+        now_us: u64,
+        counters: &mut SessionCounters,
+        send: &mut impl FnMut(&Frames<'_>) -> bool,
+    ) -> bool {
+        let mut payloads = ArrayVec::<_, MAX_BUNDLE_FRAMES>::new();
+        let (first, mut batch_end, mut bytes) = (self.unsent, false, 0);
+        for sequence in first..self.finished.min(self.limit) {
+            let payload = self.payload(sequence);
+            bytes += payload.len();
+            if bytes > MAX_BUNDLE_BYTES || payloads.try_push(payload).is_err() {
+                break;
+            }
+            batch_end = self.slots[self.index(sequence)].batch_end;
+            if batch_end {
+                break;
+            }
+        }
+        let count = payloads.len() as u64;
+        if count < 2 || !send(&Frames { sequence: first, batch_end, payloads: &payloads }) {
+            return false;
+        }
+        drop(payloads);
+        (first..first + count).for_each(|sequence| self.record_sent(now_us, sequence, counters));
+        self.slots[self.index(first)].starts_bundle = true;
+        self.bundling.iter_mut().for_each(|bundling| bundling.on_sent(now_us));
+        counters.bundles_sent += 1;
+        true
+    }
+
+    /// Handles a timeout by sending the oldest frame, whose loss blocks all later ones, and the newest frame, whose
+    /// arrival makes the peer report all gaps immediately.
+    fn send_on_timeout(
+        &mut self,
+        now_us: u64,
+        counters: &mut SessionCounters,
+        send: &mut impl FnMut(&Frames<'_>) -> bool,
+    ) {
+        let newest = self.unsent.saturating_sub(1);
+        let sent = self.send_one(now_us, self.oldest, counters, send);
+        if sent && newest > self.oldest && !self.slots[self.index(newest)].held {
+            self.send_one(now_us, newest, counters, send);
+        }
+    }
+
+    fn send_one(
+        &mut self,
+        now_us: u64,
+        sequence: u64,
+        counters: &mut SessionCounters,
+        send: &mut impl FnMut(&Frames<'_>) -> bool,
+    ) -> bool {
+        let batch_end = self.slots[self.index(sequence)].batch_end;
+        let sent = send(&Frames { sequence, batch_end, payloads: &[self.payload(sequence)] });
+        if sent {
+            self.record_sent(now_us, sequence, counters);
+        }
+        sent
+    }
+
+    fn payload(&self, sequence: u64) -> &[u8] {
+        let slot = &self.slots[self.index(sequence)];
+        &self.payloads[slot.buffer as usize * self.payload_bytes..][..slot.length as usize]
+    }
+
+    fn record_sent(&mut self, now_us: u64, sequence: u64, counters: &mut SessionCounters) {
+        let index = self.index(sequence);
+        let slot = &mut self.slots[index];
+        slot.sent_us = now_us;
+        slot.sends = slot.sends.saturating_add(1);
+        self.missing -= usize::from(std::mem::take(&mut slot.missing));
+        if sequence == self.unsent {
+            slot.due_since_us.get_or_insert(now_us);
+            self.unsent += 1;
+            self.flight.on_sent(slot.length.into());
+            counters.frames_sent += 1;
+            counters.bytes_sent += u64::from(slot.length);
+            if sequence == self.oldest {
+                self.timer_us = Some(now_us);
+            }
+        } else {
+            counters.frames_retransmitted += 1;
+        }
+    }
+}

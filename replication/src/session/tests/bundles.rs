@@ -1,0 +1,118 @@
+//! Tests of bundles and of the limit on bytes in flight.
+
+use std::collections::VecDeque;
+
+use super::pair::{LinkFaults, Pair, config};
+use super::*;
+
+/// Sends batches from A to B for `ticks` iterations, and checks that B applies them all. Returns A's counters.
+fn transfer(pair: &mut Pair, ticks: usize) -> SessionCounters {
+    let mut sent = Vec::new();
+    pair.nodes[1].applied.clear();
+    for _ in 0..ticks {
+        pair.append_batch(0, &mut sent);
+        pair.tick([0, 1_000]);
+    }
+    while !pair.settled([0, 1]) {
+        pair.tick([0, 1_000]);
+        assert!(pair.now_us < 60_000_000, "the transfer did not finish in time");
+    }
+    assert!(pair.nodes[1].applied == sent, "B received different records than A sent");
+    *pair.nodes[0].session.counters()
+}
+
+fn bundling_pair(faults: LinkFaults, seed: u64) -> Pair {
+    let mut pair = Pair::new(config(), faults, seed);
+    pair.nodes[0].session.allow_bundles(true);
+    pair
+}
+
+#[test]
+fn bundles_reduce_the_number_of_datagrams() {
+    let mut pair = bundling_pair(LinkFaults::default(), 1);
+    let counters = transfer(&mut pair, 500);
+    assert_eq!((counters.frames_retransmitted, counters.bundles_lost), (0, 0));
+    assert!(counters.confirms_received + counters.frames_sent / 3 > pair.wire.sent, "{counters:?}");
+}
+
+#[test]
+fn link_faults_do_not_corrupt_a_bundled_log() {
+    for seed in 0..30 {
+        let lost = 1 + seed as usize;
+        let faults =
+            LinkFaults { lost, duplicated: 3, replayed: 3, jitter_us: 200, ..Default::default() };
+        let counters = transfer(&mut bundling_pair(faults, seed), 1_000);
+        assert!(counters.bundles_sent > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn only_trials_are_sent_while_the_path_drops_bundles() {
+    let mut pair = bundling_pair(LinkFaults { mtu: Some(400), ..LinkFaults::default() }, 2);
+    let blocked = transfer(&mut pair, 10_000);
+    assert!((2..=5).contains(&blocked.bundles_sent), "{blocked:?}");
+    assert_eq!(blocked.bundles_lost, blocked.bundles_sent);
+
+    pair.wire.faults.mtu = None;
+    let open = transfer(&mut pair, 10_000);
+    assert!(open.bundles_sent > 1_000 && open.bundles_lost == blocked.bundles_lost, "{open:?}");
+
+    pair.wire.faults.mtu = Some(400);
+    let blocked_again = transfer(&mut pair, 10_000);
+    assert!(blocked_again.bundles_sent - open.bundles_sent < 40, "{blocked_again:?}");
+}
+
+#[test]
+fn refused_bundle_is_sent_as_single_frames() {
+    let mut pair = bundling_pair(LinkFaults::default(), 3);
+    let node = &mut pair.nodes[0];
+    node.session.append(0, RecordKind::Input, &[&[0; 1_000]]).expect("the window has space");
+    node.session.close_batch();
+    node.session.poll_transmit(0, true, &node.log, &mut node.nonces, &mut |it| !it.is_bundle());
+    let counters = node.session.counters();
+    assert_eq!((counters.frames_sent, counters.bundles_sent), (4, 0));
+}
+
+/// Saturates a link of `bytes_per_us` with an unbounded queue for 100 ms. Returns the longest time that a datagram spent
+/// in that queue, and the percentage of the link's capacity that was used.
+fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
+    const DURATION_US: u64 = 100_000;
+    let config = SessionConfig::for_datagrams(0, 8_972);
+    let [mut a, mut b] = Pair::new(config, LinkFaults::default(), 0).nodes;
+    b.log = ReceivedLog::new(16 << 20, config.max_batch_bytes);
+    let (mut to_a, mut to_b) =
+        (VecDeque::<(u64, Vec<u8>)>::new(), VecDeque::<(u64, Vec<u8>)>::new());
+    let (mut free_us, mut longest_us) = (0, 0);
+    for now_us in (0..DURATION_US).step_by(50) {
+        while a.session.available_bytes() > 100_000 {
+            a.session.append(0, RecordKind::Input, &[&[0; 60_000]]).expect("it has space");
+            a.session.close_batch();
+        }
+        a.session.poll_transmit(now_us, true, &a.log, &mut a.nonces, &mut |sending| {
+            longest_us = longest_us.max(free_us.max(now_us) - now_us);
+            free_us = free_us.max(now_us) + sending.max_bytes() as u64 / bytes_per_us;
+            to_b.push_back((free_us + rtt_us, sending.to_vec()));
+            true
+        });
+        for (queue, node) in [(&mut to_b, &mut b), (&mut to_a, &mut a)] {
+            while let Some((_, mut datagram)) = queue.pop_front_if(|(at_us, _)| *at_us <= now_us) {
+                // A retransmission after a timeout may be a duplicate.
+                let _ = node.session.receive(now_us, &mut datagram, &mut node.log);
+            }
+        }
+        while b.log.pop_record().is_some() {}
+        b.session.poll_transmit(now_us, true, &b.log, &mut b.nonces, &mut |sending| {
+            to_a.push_back((now_us, sending.to_vec()));
+            true
+        });
+    }
+    (longest_us, b.session.counters().bytes_received * 100 / (DURATION_US * bytes_per_us))
+}
+
+#[test]
+fn log_fills_a_slow_link_without_building_a_long_queue() {
+    for (bytes_per_us, rtt_us) in [(125, 50), (500, 50), (250, 5_000)] {
+        let (longest_us, used) = saturate(bytes_per_us, rtt_us);
+        assert!(longest_us < 10_000 && used > 75, "{bytes_per_us} B/us: {longest_us} us, {used} %");
+    }
+}
