@@ -160,7 +160,7 @@ fn start(
     let shares = lan.into_iter().map(with_links).collect();
     let mut worker_config = config.worker(incarnation, content);
     worker_config.vmac = Mac(ports.service_mac);
-    let built = worker::build(worker_config, shares, members)?;
+    let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
 
     let history = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the node.claim thread")?;

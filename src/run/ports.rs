@@ -4,11 +4,12 @@ use anyhow::Context;
 use config::{IngressSettings, NodeConfig};
 use dpdk::{
     Eal, EalConfig, LongFrames, MacFilter, Mempool, MempoolConfig, Port, PortConfig, PortError,
+    Steering,
 };
 use engine::hash::RSS_KEY;
 use hw_profiles::{Attach, Profile};
 use replication::MAX_LINKS;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::{machine::nic::is_cloud_nic, machine::system::System};
 
@@ -76,6 +77,8 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
 
 /// Memory for queues, driver tables and alignment overhead, in MiB.
 const DRIVERS_MIB: u32 = 128;
+/// The size of the RSS table that nearly all NICs have or exceed.
+const RSS_TABLE_ENTRIES: u16 = 128;
 /// The names of the link ports in log messages and pool names.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 
@@ -129,6 +132,7 @@ struct PortSpec<'a> {
     mtu: u16,
     /// Number of frames that each worker may hold in addition to those the profile accounts for.
     extra_frames: u32,
+    steering: Steering,
 }
 
 /// Returns the settings of all ports: the service LAN port first, then the links.
@@ -145,11 +149,14 @@ fn port_specs(config: &NodeConfig) -> impl Iterator<Item = PortSpec<'_>> {
     let extra_frames = groups * flood_frames + (groups - 1) * gate;
     let (profile, device) = (&profiles.lan, node.lan.device.as_str());
     let (vlan, mtu) = (node.lan.vlan, config.cluster.mtu);
-    let lan = PortSpec { profile, device, vlan, index: 0, name: "lan", workers, mtu, extra_frames };
+    let steering = Steering::new(&RSS_KEY, config.cluster.layout().shards, workers);
+    let (index, name) = (0, "lan");
+    let lan = PortSpec { profile, device, vlan, index, name, workers, mtu, extra_frames, steering };
+    let steering = Steering::new(&RSS_KEY, worker::LINK_HASH_MODULUS, workers).with_udp();
     let links = (1..).zip(node.links.iter().zip(&profiles.links).zip(LINK_NAMES));
     let links = links.map(move |(index, ((link, profile), name))| {
         let (device, vlan, mtu) = (link.device.as_str(), link.vlan, link.mtu);
-        PortSpec { profile, device, vlan, index, name, workers, mtu, extra_frames: 0 }
+        PortSpec { profile, device, vlan, index, name, workers, mtu, extra_frames: 0, steering }
     });
     [lan].into_iter().chain(links)
 }
@@ -187,7 +194,14 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
         true => LongFrames::new(eal, spec.profile, &config.device, spec.workers)?,
         false => LongFrames::small(eal, spec.name, spec.profile, &config.device, spec.workers)?,
     };
-    let mut port = Port::open_with(eal, &config, &pool, long)?;
+    let mut port = Port::open_steered(eal, &config, &pool, long, Some(spec.steering))?;
+    if spec.is_lan() && port.offloads().rss && !fits_rss_table(&spec.steering) {
+        warn!(
+            "the NIC cannot steer {} shards to {} cores, so most frames will cross between cores; set cluster.shards \
+             to a power of two up to {RSS_TABLE_ENTRIES}",
+            spec.steering.buckets, spec.workers
+        );
+    }
     if let Some(vlan) = spec.vlan {
         port.set_vlan(vlan);
     }
@@ -202,6 +216,12 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
         "port opened"
     );
     Ok(OpenPort { port, pool })
+}
+
+/// Returns whether the bits of the hash that index an RSS table are enough to select a frame's worker.
+fn fits_rss_table(steering: &Steering) -> bool {
+    let worker_of = |hash| steering.queue_of(hash, steering.workers);
+    (0..=u16::MAX).all(|hash| worker_of(hash) == worker_of(hash % RSS_TABLE_ENTRIES))
 }
 
 fn offload_names(port: &Port) -> String {
@@ -242,6 +262,13 @@ mod tests {
             let text = GOOD.replace("profile = \"af_packet\"", &lines).replace("mtu = 9000", "");
             assert_eq!(keeps_own_address(&read(&text).unwrap()), expected, "{lines}");
         }
+    }
+
+    #[test]
+    fn rss_table_needs_a_power_of_two_of_shards_or_cores() {
+        let fits = |(shards, cores)| fits_rss_table(&Steering::new(&RSS_KEY, shards, cores));
+        assert_eq!([(32, 6), (24, 8), (4096, 16)].map(fits), [true; 3]);
+        assert_eq!([(20, 8), (6, 6), (256, 6)].map(fits), [false; 3]);
     }
 
     #[test]

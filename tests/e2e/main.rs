@@ -20,6 +20,7 @@ mod keys;
 mod lab;
 mod lan;
 mod latency;
+mod link_offload;
 mod links;
 mod machine;
 mod metrics;

@@ -34,6 +34,10 @@ impl<N> WithBackends<N> {
         WithBackends { node, next, responses: Vec::new(), output: Vec::new() }
     }
 
+    pub fn into_inner(self) -> N {
+        self.node
+    }
+
     /// Handles a frame addressed to a backend. Returns the frame if it has another destination.
     fn handle_frame(&mut self, frame: PoolFrame) -> Option<PoolFrame> {
         if let Some(reply) = clients::arp_reply(&frame) {
@@ -102,5 +106,9 @@ impl<N: Node> Node for WithBackends<N> {
 
     fn now_us(&self) -> u64 {
         self.node.now_us()
+    }
+
+    fn burst(&self) -> usize {
+        self.node.burst()
     }
 }

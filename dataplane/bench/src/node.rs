@@ -4,10 +4,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crossbeam::channel::{Sender, bounded};
+use crossbeam::channel::{Sender, TryRecvError, bounded, unbounded};
+use dpdk::Steering;
 use engine::addr::Addr;
 use engine::content::{Content, SourceFile};
 use engine::egress::{Egress, Outgoing};
+use engine::hash::RSS_KEY;
 use engine::shard::Shard;
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -19,14 +21,19 @@ use replication::{
     Report, Role, Votes,
 };
 use worker::nic::Frame;
+use worker::query::Summary;
 use worker::{
-    AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, NetworkConfig, Query, Shares, Worker,
-    WorkerConfig, build, capture,
+    AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, LINK_HASH_MODULUS, NetworkConfig,
+    Query, Shares, Worker, WorkerConfig, Workers, build, capture,
 };
 
 use crate::clients;
-use crate::nic::{PoolFrame, PoolNic, Queue};
+use crate::nic::{PoolFrame, PoolNic};
+use crate::rss::Queues;
 use crate::{ITERATION_US, LAN_MTU, LINK_MTU, Meter, SMALL_FILE, VMAC, shard_config};
+
+/// The maximum number of workers of a node.
+pub const MAX_WORKERS: u16 = 16;
 
 /// A system under test that serves the benchmark clients.
 pub trait Node {
@@ -35,6 +42,10 @@ pub trait Node {
     fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter);
     /// Returns the node's simulated time in microseconds.
     fn now_us(&self) -> u64;
+    /// Returns the number of frames that the node can receive in one iteration.
+    fn burst(&self) -> usize {
+        worker::nic::BURST
+    }
 }
 
 /// Entry points for instruction counting. The profiler's `--toggle-collect` option matches them by name.
@@ -57,17 +68,29 @@ mod counted {
         shard.step(now, &segments, egress);
     }
 
-    #[inline(never)]
-    pub fn counted_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) {
-        worker.run_once(&mut At(now_us));
+    /// Defines one function per worker, so that the profiler counts each worker separately.
+    macro_rules! worker_loops {
+        ($($name:ident)*) => {
+            $(#[inline(never)]
+            fn $name(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) {
+                // The name keeps the linker from merging the functions.
+                std::hint::black_box(stringify!($name));
+                worker.run_once(&mut At(now_us));
+            })*
+            pub const LOOPS: [fn(&mut Worker<PoolNic, StubControl>, u64); MAX_WORKERS as usize] = [$($name),*];
+        };
     }
+    worker_loops!(
+        counted_loop_0 counted_loop_1 counted_loop_2 counted_loop_3 counted_loop_4 counted_loop_5 counted_loop_6
+        counted_loop_7 counted_loop_8 counted_loop_9 counted_loop_10 counted_loop_11 counted_loop_12 counted_loop_13
+        counted_loop_14 counted_loop_15
+    );
 
     #[inline(never)]
     pub fn counted_takeover_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) {
         std::hint::black_box(worker.run_once(&mut At(std::hint::black_box(now_us))));
     }
 
-    /// Must differ from `counted_loop`, or the linker would merge the two functions.
     #[inline(never)]
     pub fn counted_backup_loop(worker: &mut Worker<PoolNic, StubControl>, now_us: u64) -> bool {
         worker.run_once(&mut At(now_us)).busy
@@ -152,16 +175,22 @@ impl ControlPlane for StubControl {
     }
 }
 
-/// A worker and the receive and transmit queues of its NICs.
+/// The dimensions of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
+    pub connections: u32,
+    pub shards: u16,
+    pub workers: u16,
+}
+
+/// A node's workers and the queues of its NICs.
 #[derive(Debug)]
 struct BenchNode {
-    worker: Worker<PoolNic, StubControl>,
-    queries: Sender<Query>,
+    workers: Vec<Worker<PoolNic, StubControl>>,
+    queries: Vec<Sender<Query>>,
     control: StubControl,
-    to_lan: Queue,
-    from_lan: Queue,
-    to_link: Queue,
-    from_link: Queue,
+    lan: Queues,
+    link: Queues,
 }
 
 impl BenchNode {
@@ -169,18 +198,27 @@ impl BenchNode {
         index: u8,
         role: Role,
         peer: Option<u64>,
-        size: (u32, u16),
+        size: Size,
         protection: Protection,
     ) -> BenchNode {
-        let mac = |port| Mac([2, 0, 0, 0, port, index]);
-        let (lan, to_lan, from_lan) = PoolNic::new(mac(1), LAN_MTU);
-        let (link, to_link, from_link) = PoolNic::new(mac(2), LINK_MTU);
+        let lan = Queues::new(Steering::new(&RSS_KEY, size.shards, size.workers));
+        let link = Queues::new(Steering::new(&RSS_KEY, LINK_HASH_MODULUS, size.workers).with_udp());
+        let nic = |queues: &Queues, worker: usize, port, mtu| PoolNic {
+            to_nic: Rc::clone(&queues.receive[worker]),
+            from_nic: Rc::clone(&queues.transmit),
+            mac: Mac([2, 0, 0, 0, port, index]),
+            mtu,
+        };
+        let shares = (0..size.workers.into()).map(|worker| Shares {
+            lan: nic(&lan, worker, 1, LAN_MTU),
+            links: [nic(&link, worker, 2, LINK_MTU)].into_iter().collect(),
+        });
         let counts = role == Role::Primary(GateMode::Confirmed);
         let epoch = Epoch(1);
         let log = |incarnation| PeerLog {
             epoch,
             incarnation,
-            workers: 1,
+            workers: size.workers,
             link: Link::First,
             required: counts,
             carries_state: false,
@@ -190,18 +228,13 @@ impl BenchNode {
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };
         let config = node_config(index, size, protection);
         let control = StubControl(Rc::new(Cell::new(directive)));
-        let built = build(
-            config,
-            vec![Shares { lan, links: [link].into_iter().collect() }],
-            [control.clone()],
-        );
-        let mut built = built.expect("a single worker has a valid queue layout");
-        let (worker, queries) = (built.workers.remove(0), built.queries.remove(0));
-        BenchNode { worker, queries, control, to_lan, from_lan, to_link, from_link }
+        let built = build(config, shares.collect(), [control.clone()]);
+        let Workers { workers, queries, .. } = built.expect("every worker has its own queues");
+        BenchNode { workers, queries, control, lan, link }
     }
 }
 
-fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerConfig {
+fn node_config(index: u8, size: Size, protection: Protection) -> WorkerConfig {
     let port = |net| {
         let address = |index| Addr::from_ipv4_octets([10, net, 0, index]);
         let own = AddressConfig { address: address(index), prefix_len: 24, gateway: None };
@@ -230,7 +263,7 @@ fn node_config(index: u8, size: (u32, u16), protection: Protection) -> WorkerCon
         split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
             pool_options: Arc::default(),
-            shard: Arc::new(shard_config(size.0, size.1)),
+            shard: Arc::new(shard_config(size.connections, size.shards)),
             content: content(),
             checks: Arc::default(),
         }],
@@ -245,7 +278,7 @@ fn content() -> Arc<Content> {
 /// Simulated time per iteration during a pause, in microseconds.
 const PAUSE_STEP_US: u64 = 10_000;
 
-/// A primary worker on in-memory NICs, either with a backup or with its gate open.
+/// A primary on in-memory NICs, either with a backup or with its gate open.
 #[derive(Debug)]
 pub struct BenchCluster {
     primary: BenchNode,
@@ -257,24 +290,54 @@ impl BenchCluster {
     /// Creates a single node without a peer.
     #[must_use]
     pub fn solo(connections: u32, shards: u16) -> BenchCluster {
-        let role = Role::Primary(GateMode::Open);
-        let primary = BenchNode::new(1, role, None, (connections, shards), crate::sealed());
-        BenchCluster::started(primary, None)
+        BenchCluster::new(Size { connections, shards, workers: 1 }, None)
     }
 
     /// Creates a primary and a backup that applies and confirms its log.
     #[must_use]
     pub fn pair(connections: u32, shards: u16) -> BenchCluster {
-        BenchCluster::protected_pair(connections, shards, &crate::sealed())
+        BenchCluster::new(Size { connections, shards, workers: 1 }, Some(&crate::sealed()))
     }
 
-    /// Like [`pair`](Self::pair), with the given log protection.
+    /// Creates a single node, or a pair if the `log` has a protection.
     #[must_use]
-    pub fn protected_pair(connections: u32, shards: u16, protection: &Protection) -> BenchCluster {
-        let (role, size) = (Role::Primary(GateMode::Confirmed), (connections, shards));
+    pub fn new(size: Size, log: Option<&Protection>) -> BenchCluster {
+        let Some(protection) = log else {
+            let role = Role::Primary(GateMode::Open);
+            return BenchCluster::started(
+                BenchNode::new(1, role, None, size, crate::sealed()),
+                None,
+            );
+        };
+        let role = Role::Primary(GateMode::Confirmed);
         let primary = BenchNode::new(1, role, Some(2), size, protection.clone());
         let backup = BenchNode::new(2, Role::Backup, Some(1), size, protection.clone());
         BenchCluster::started(primary, Some(backup))
+    }
+
+    /// Returns the percentage of all received frames that were handed off to another worker.
+    pub fn handed_off_percent(&mut self) -> f64 {
+        let nodes = [&self.primary].into_iter().chain(&self.backup);
+        let (response, summaries) = unbounded();
+        for queries in nodes.flat_map(|node| &node.queries) {
+            queries.send(Query::Summary(response.clone())).expect("the worker is alive");
+        }
+        drop(response);
+        let (mut handed_off, mut received) = (0, 0);
+        loop {
+            match summaries.try_recv() {
+                Ok(Summary { counters, .. }) => {
+                    handed_off += counters.handed_over;
+                    received += counters.lan_rx_frames + counters.link_rx_frames;
+                }
+                Err(TryRecvError::Empty) => {
+                    self.poll(&mut Vec::new(), &mut Vec::new(), &mut Meter::default());
+                }
+                Err(TryRecvError::Disconnected) => {
+                    return 100.0 * handed_off as f64 / received as f64;
+                }
+            }
+        }
     }
 
     /// Starts a packet capture on the primary, with a filter that matches no packets.
@@ -285,7 +348,7 @@ impl BenchCluster {
         let wanted = capture::CaptureConfig { condition, snap_len: 2000, capacity: 1 << 20 };
         let (response, receiver) = bounded(1);
         let query = Query::Capture(Some(Box::new(capture::channel(&wanted).0)), response);
-        self.primary.queries.send(query).expect("the worker is alive");
+        self.primary.queries[0].send(query).expect("the worker is alive");
         while receiver.is_empty() {
             self.poll(&mut Vec::new(), &mut Vec::new(), &mut Meter::default());
         }
@@ -295,7 +358,7 @@ impl BenchCluster {
     fn started(primary: BenchNode, backup: Option<BenchNode>) -> BenchCluster {
         let mut serving = BenchCluster { primary, backup, now_us: 0 };
         let (mut input, mut output) = (Vec::new(), Vec::new());
-        for _ in 0..10 {
+        for _ in 0..10 * serving.primary.workers.len() {
             serving.poll(&mut input, &mut output, &mut Meter::default());
         }
         serving
@@ -303,16 +366,18 @@ impl BenchCluster {
 
     fn run_backup(&mut self, meter: &mut Meter) {
         let Some(backup) = &mut self.backup else { return };
-        move_all(&self.primary.from_link, &backup.to_link);
-        let (worker, now_us) = (&mut backup.worker, self.now_us);
-        if meter.enabled {
-            std::hint::black_box(meter.backup(|| counted::counted_backup_loop(worker, now_us)));
-        } else {
-            worker.run_once(&mut At(now_us));
+        move_all(&self.primary.link, &backup.link);
+        for worker in &mut backup.workers {
+            let now_us = self.now_us;
+            if meter.enabled {
+                std::hint::black_box(meter.backup(|| counted::counted_backup_loop(worker, now_us)));
+            } else {
+                worker.run_once(&mut At(now_us));
+            }
         }
-        move_all(&backup.from_link, &self.primary.to_link);
+        move_all(&backup.link, &self.primary.link);
         reply_to_arp(backup);
-        move_all(&backup.from_lan, &self.primary.to_lan);
+        move_all(&backup.lan, &self.primary.lan);
     }
 
     /// Advances simulated time by `time_us` without any client traffic.
@@ -338,21 +403,21 @@ impl BenchCluster {
     pub(crate) fn backup_loop(&mut self) {
         self.now_us += ITERATION_US;
         let Some(backup) = &mut self.backup else { return };
-        counted::counted_takeover_loop(&mut backup.worker, self.now_us);
+        counted::counted_takeover_loop(&mut backup.workers[0], self.now_us);
     }
 
     /// Moves the frames that the backup sent on the LAN to `output`.
     pub(crate) fn take_from_backup(&mut self, output: &mut Vec<PoolFrame>) {
         let Some(backup) = &mut self.backup else { return };
         reply_to_arp(backup);
-        output.extend(backup.from_lan.borrow_mut().drain(..));
+        output.extend(backup.lan.transmit.borrow_mut().drain(..));
     }
 }
 
 /// Replies to ARP requests on behalf of the clients.
 fn reply_to_arp(station: &BenchNode) {
-    let mut to_lan = station.to_lan.borrow_mut();
-    station.from_lan.borrow_mut().retain(|frame| {
+    let mut to_lan = station.lan.receive[0].borrow_mut();
+    station.lan.transmit.borrow_mut().retain(|frame| {
         let reply = clients::arp_reply(frame);
         let kept = reply.is_none();
         to_lan.extend(reply);
@@ -360,25 +425,49 @@ fn reply_to_arp(station: &BenchNode) {
     });
 }
 
-fn move_all(from: &Queue, to: &Queue) {
-    to.borrow_mut().append(&mut from.borrow_mut());
+fn move_all(from: &Queues, to: &Queues) {
+    to.deliver(from.transmit.borrow_mut().drain(..));
 }
 
 impl Node for BenchCluster {
     fn poll(&mut self, input: &mut Vec<PoolFrame>, output: &mut Vec<PoolFrame>, meter: &mut Meter) {
         self.now_us += ITERATION_US;
-        self.primary.to_lan.borrow_mut().extend(input.drain(..));
-        let (worker, now_us) = (&mut self.primary.worker, self.now_us);
-        if meter.enabled {
-            meter.node(|| counted::counted_loop(worker, now_us));
-        } else {
-            worker.run_once(&mut At(now_us));
+        self.primary.lan.deliver(input.drain(..));
+        for (worker, counted_loop) in self.primary.workers.iter_mut().zip(counted::LOOPS) {
+            let now_us = self.now_us;
+            if meter.enabled {
+                meter.node(|| counted_loop(worker, now_us));
+            } else {
+                worker.run_once(&mut At(now_us));
+            }
         }
-        output.extend(self.primary.from_lan.borrow_mut().drain(..));
+        output.extend(self.primary.lan.transmit.borrow_mut().drain(..));
         self.run_backup(meter);
     }
 
     fn now_us(&self) -> u64 {
         self.now_us
+    }
+
+    fn burst(&self) -> usize {
+        worker::nic::BURST * self.primary.workers.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Clients, WithBackends, Workload};
+
+    #[test]
+    fn rss_keeps_the_frames_of_a_pair_on_their_own_workers() {
+        for (workers, shards) in [(2, 2), (3, 8), (8, 8)] {
+            let size = Size { connections: 256, shards, workers };
+            let mut node = WithBackends::new(BenchCluster::new(size, Some(&crate::sealed())));
+            let mut clients = Clients::new(Workload::Relay, size.connections, &mut node);
+            clients.run(2_000, &mut node, &mut Meter::default());
+            let percent = node.into_inner().handed_off_percent();
+            assert!(percent < 1.0, "{workers} workers handed off {percent} % of the frames");
+        }
     }
 }

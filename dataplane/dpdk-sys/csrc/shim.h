@@ -50,5 +50,6 @@ extern const uint64_t shim_rx_offload_scatter;
 extern const uint64_t shim_tx_offload_tcp_tso;
 extern const uint64_t shim_tx_offload_multi_segs;
 extern const uint64_t shim_rss_tcp;
+extern const uint64_t shim_rss_udp;
 
 #endif

@@ -51,7 +51,7 @@ pub use mbuf::{ChecksumStatus, Mbuf, TxChecksum, free_burst};
 pub use mempool::{Mempool, MempoolConfig};
 pub use port::{
     Link, LongFrames, MacFilter, Offloads, Port, PortConfig, QueueCounters, QueuePair, RxQueue,
-    Stats, TxQueue,
+    Stats, Steering, TxQueue,
 };
 pub use system::KERNEL_DRIVERS;
 pub use thread::ThreadRegistration;

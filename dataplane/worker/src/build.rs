@@ -13,7 +13,7 @@ use engine::shard::EndRecord;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
 use replication::{Link, MAX_LINKS, Path};
-use rustix::thread::set_current_timer_slack;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity, set_current_timer_slack};
 
 use crate::clock::Clock;
 use crate::config::{NetworkConfig, WorkerConfig};
@@ -101,6 +101,20 @@ pub enum BuildError {
 /// # Errors
 /// Returns a [`BuildError`] if the shares or the addresses are not valid for the node.
 pub fn build<N: Nic, S: ControlPlane>(
+    node: WorkerConfig,
+    shares: Vec<Shares<N>>,
+    control_planes: impl IntoIterator<Item = S>,
+) -> Result<Workers<N, S>, BuildError> {
+    build_on(&[], node, shares, control_planes)
+}
+
+/// Like [`build`], but allocates each worker's memory while running on its element of `cores`. Linux places a page on
+/// the NUMA node that first writes to it.
+///
+/// # Errors
+/// Fails under the same conditions as [`build`].
+pub fn build_on<N: Nic, S: ControlPlane>(
+    cores: &[u16],
     mut node: WorkerConfig,
     shares: Vec<Shares<N>>,
     control_planes: impl IntoIterator<Item = S>,
@@ -142,6 +156,7 @@ pub fn build<N: Nic, S: ControlPlane>(
     let capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
     let mut parts = Vec::with_capacity(shares.len());
     for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
+        let _on_core = cores.get(usize::from(index)).and_then(|core| OnCore::enter(*core));
         let port = |path, nic: N, net: &NetworkConfig, vips, queues: usize, capacity| {
             let local = local(path, nic.mac(), layout, net, &node, vips);
             Port::new(nic, local, net.clone(), index % queues as u16, capacity)
@@ -182,6 +197,7 @@ pub fn build<N: Nic, S: ControlPlane>(
             .into_iter()
             .zip(Unserved::shared(workers.into()));
         for ((io, groups), (mailbox, unserved)) in parts.iter_mut().zip(shared) {
+            let _on_core = cores.get(usize::from(io.index)).and_then(|core| OnCore::enter(*core));
             let (sender, receiver) = query::channel();
             let replica = Replica::new(group, config.clone(), mailbox, io);
             groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
@@ -190,6 +206,26 @@ pub fn build<N: Nic, S: ControlPlane>(
     }
     let workers = parts.into_iter().map(|(io, groups)| Worker::new(io, groups.into())).collect();
     Ok(Workers { workers, queries, events, ends })
+}
+
+/// Pins the calling thread to a core, and restores its previous affinity when dropped.
+struct OnCore(CpuSet);
+
+impl OnCore {
+    /// Returns `None` if the core is unavailable, which [`spawn`] reports.
+    fn enter(core: u16) -> Option<OnCore> {
+        let previous = sched_getaffinity(None).ok()?;
+        core_affinity::set_for_current(core_affinity::CoreId { id: core.into() })
+            .then(|| OnCore(previous))
+    }
+}
+
+impl Drop for OnCore {
+    fn drop(&mut self) {
+        if let Err(error) = sched_setaffinity(None, &self.0) {
+            tracing::warn!(%error, "cannot restore the main thread's CPU affinity");
+        }
+    }
 }
 
 fn check_versions<'a>(

@@ -32,7 +32,7 @@ mod replica;
 mod settings;
 pub mod worker;
 
-pub use build::{BuildError, Shares, Workers, build, spawn};
+pub use build::{BuildError, Shares, Workers, build, build_on, spawn};
 pub use clock::{At, Clock, MonotonicClock};
 pub use config::{
     AddressConfig, ConfirmLimits, FloodLimits, GroupConfig, Ingress, NetworkConfig, WorkerConfig,

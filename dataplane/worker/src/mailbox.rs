@@ -14,6 +14,10 @@ use triple_buffer::{Input, Output, triple_buffer};
 /// Flag in an entry of `Shared::owners`, set if the shard's flows are divided by [`Division::Range`].
 const BY_RANGE: u16 = 1 << 15;
 
+/// Minimum interval at which the main worker reads the other workers' state. Each read moves cache lines between cores,
+/// which would slow down every worker if it happened in each iteration.
+const COLLECT_INTERVAL_US: u64 = 50;
+
 /// One worker's handle to the shared state.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
@@ -22,13 +26,26 @@ pub(crate) struct Mailbox {
     report: WorkerReport,
     /// On the main worker, the triple buffers to and from each of the other workers.
     others: Vec<(Input<Directive>, Output<WorkerReport>)>,
+    /// On the main worker, the state of the other workers when it was last read.
+    collected: Option<Collected>,
     /// On any other worker, the triple buffers from and to the main worker.
     main: Option<(Output<Directive>, Input<WorkerReport>)>,
 }
 
+#[derive(Debug)]
+struct Collected {
+    at_us: u64,
+    /// The merged report of the other workers.
+    report: WorkerReport,
+    /// When the least recently active worker started an iteration.
+    alive_us: Option<u64>,
+    /// Whether the main worker has used this state again since it was read.
+    reused: bool,
+}
+
 #[derive(Debug, Default)]
 struct Shared {
-    /// Time at which the main worker last polled the control plane.
+    /// Time at which the main worker last polled the control plane with the current state of all workers.
     published_us: CachePadded<AtomicOption>,
     /// The epoch in which the main worker claimed the VIP.
     serving_epoch: AtomicOption,
@@ -50,6 +67,13 @@ struct WorkerState {
     clients_logged_us: AtomicOption,
     /// The epoch of the takeover for which the worker has applied the entire log.
     applied_epoch: AtomicOption,
+}
+
+impl WorkerState {
+    fn take_stall_us(&self) -> u64 {
+        // Load first, because a swap takes the cache line away from its worker even if nothing changes.
+        if self.stalled_us.load(Relaxed) == 0 { 0 } else { self.stalled_us.swap(0, Relaxed) }
+    }
 }
 
 /// An atomic `Option<u64>` that holds a timestamp or an epoch.
@@ -132,6 +156,7 @@ impl Mailbox {
             shared: Arc::clone(&shared),
             report,
             others: Vec::new(),
+            collected: None,
             main,
         };
         let mut all = vec![mailbox(0, None)];
@@ -148,7 +173,10 @@ impl Mailbox {
         if !self.others.is_empty() && directive != previous {
             self.others.iter_mut().for_each(|(to, _)| to.write(*directive));
         }
-        self.shared.published_us.set(Some(now_us));
+        // A worker that has stalled must not trust a directive that was computed without knowing about the stall.
+        if self.collected.as_ref().is_none_or(|collected| !collected.reused) {
+            self.shared.published_us.set(Some(now_us));
+        }
     }
 
     /// Returns the latest directive and a time at which no older directive was still in effect. The main worker must
@@ -167,13 +195,36 @@ impl Mailbox {
 
     /// Returns the merged report of all workers and their longest stall, ended or ongoing. Main worker only.
     pub fn collect_reports(&mut self, now_us: u64) -> (WorkerReport, u64) {
+        let mut stalled_us = 0;
+        match &mut self.collected {
+            Some(last) if now_us.saturating_sub(last.at_us) < COLLECT_INTERVAL_US => {
+                last.reused = true;
+            }
+            _ => {
+                self.collected = self.collect(now_us);
+                let stalls = self.shared.workers.iter().map(|worker| worker.take_stall_us());
+                stalled_us = stalls.max().unwrap_or(0);
+            }
+        }
         let mut all = self.report;
-        self.others.iter_mut().for_each(|(_, from)| all.merge(from.read()));
-        let stalls = self.shared.workers.iter().map(|worker| {
-            let inactive_us = worker.alive_us.get().map_or(0, |at_us| now_us.saturating_sub(at_us));
-            inactive_us.max(worker.stalled_us.swap(0, Relaxed))
-        });
-        (all, stalls.max().unwrap_or(0))
+        let Some(others) = &self.collected else { return (all, stalled_us) };
+        all.merge(&others.report);
+        (all, stalled_us.max(others.alive_us.map_or(0, |at_us| now_us.saturating_sub(at_us))))
+    }
+
+    /// Reads the state of the other workers. Returns `None` if there are none.
+    fn collect(&mut self, at_us: u64) -> Option<Collected> {
+        let mut reports = self.others.iter_mut().map(|(_, from)| from.read());
+        let mut report = *reports.next()?;
+        reports.for_each(|other| report.merge(other));
+        let alive_us = self.shared.workers.iter().filter_map(|worker| worker.alive_us.get()).min();
+        Some(Collected { at_us, report, alive_us, reused: false })
+    }
+
+    /// Returns when the main worker must run again to read reports that it may have missed.
+    pub fn next_deadline_us(&self) -> Option<u64> {
+        let last = self.collected.as_ref().filter(|last| last.reused)?;
+        Some(last.at_us + COLLECT_INTERVAL_US)
     }
 
     /// Records that this worker has started an iteration of the poll loop.
@@ -290,13 +341,26 @@ mod tests {
         mailboxes[1].tick(40);
         assert_eq!(mailboxes[0].collect_reports(100).1, 60);
         mailboxes[1].record_stall(77);
-        mailboxes[1].tick(100);
+        mailboxes[1].tick(200);
         assert_eq!(
-            mailboxes[0].collect_reports(100).1,
+            mailboxes[0].collect_reports(200).1,
             77,
             "the stall is still reported after the worker resumes"
         );
-        assert_eq!(mailboxes[0].collect_reports(100).1, 0, "a stall is reported only once");
+        assert_eq!(mailboxes[0].collect_reports(200).1, 0, "a stall is reported only once");
+    }
+
+    #[test]
+    fn directive_is_dated_by_the_last_collection() {
+        let mut mailboxes = Mailbox::all(2, 1);
+        let mut poll = |now_us| {
+            mailboxes[0].collect_reports(now_us);
+            mailboxes[0].publish(now_us, &Directive::SPARE, &Directive::SPARE);
+            (mailboxes[1].read().map(|(at_us, _)| at_us), mailboxes[0].next_deadline_us())
+        };
+        assert_eq!(poll(100), (Some(100), None));
+        assert_eq!(poll(110), (Some(100), Some(150)));
+        assert_eq!(poll(150), (Some(150), None));
     }
 
     #[test]

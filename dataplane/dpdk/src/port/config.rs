@@ -3,7 +3,7 @@
 use dpdk_sys as sys;
 
 use super::quirks::{Quirks, driver_name};
-use super::{ENOTSUP, LongFrames, OpenPort, try_step};
+use super::{ENOTSUP, LongFrames, OpenPort, Steering, try_step};
 use crate::error::PortError;
 use crate::mempool::{Mempool, MempoolConfig};
 use crate::system;
@@ -113,6 +113,7 @@ pub(super) struct Configured {
     pub queues: u16,
     /// Whether the device drops tagged frames whose VLAN is not in its filter.
     pub filters_vlans: bool,
+    pub steering: Option<Steering>,
 }
 
 pub(super) fn configure(
@@ -121,6 +122,7 @@ pub(super) fn configure(
     config: &PortConfig,
     pool: &Mempool,
     long: LongFrames,
+    steering: Option<Steering>,
 ) -> Result<Configured, PortError> {
     let device = config.name();
     let max_queues = info.max_rx_queues.min(info.max_tx_queues);
@@ -149,7 +151,7 @@ pub(super) fn configure(
         conf.rxmode.mq_mode = sys::RTE_ETH_MQ_RX_RSS;
         conf.rx_adv_conf.rss_conf.rss_key = key.as_mut_ptr();
         conf.rx_adv_conf.rss_conf.rss_key_len = key.len() as u8;
-        conf.rx_adv_conf.rss_conf.rss_hf = rss_types(info);
+        conf.rx_adv_conf.rss_conf.rss_hf = rss_types(info, steering.is_some_and(|it| it.udp));
     }
     // SAFETY: the port is attached and stopped. The call copies the configuration, including the pointer to the RSS
     // key, which some drivers read when the port starts. The key is leaked, so it remains valid.
@@ -161,7 +163,32 @@ pub(super) fn configure(
     }
     set_up_queues(open, config, pool)?;
     let filters_vlans = vlan_filter != 0;
-    Ok(Configured { offloads, long, mtu: config.mtu, queues: config.queues, filters_vlans })
+    Ok(Configured {
+        offloads,
+        long,
+        mtu: config.mtu,
+        queues: config.queues,
+        filters_vlans,
+        steering,
+    })
+}
+
+/// Programs the RSS table of a started port, if it uses RSS and has a [`Steering`].
+pub(super) fn program_rss_table(
+    open: &OpenPort,
+    device: &str,
+    configured: &Configured,
+) -> Result<(), PortError> {
+    let Some(steering) = configured.steering.filter(|_| configured.offloads.rss) else {
+        return Ok(());
+    };
+    // Some drivers know the table's size only once the port is configured.
+    let entries = super::dev_info(open.id, device)?.reta_size;
+    let mut table = steering.reta(entries, configured.queues);
+    // SAFETY: the port is started, and `table` holds `entries` entries in groups of 64.
+    try_step(device, "programming the RSS table", || unsafe {
+        sys::rte_eth_dev_rss_reta_update(open.id, table.as_mut_ptr(), entries)
+    })
 }
 
 fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result<(), PortError> {
@@ -226,7 +253,8 @@ fn supported_offloads(info: &sys::rte_eth_dev_info, config: &PortConfig) -> (Off
     };
     let wanted = config.offloads;
     let has = |wanted: bool, capable: u64, flags: u64| wanted && capable & flags == flags;
-    let rss = wanted.rss && config.rss_key.is_some() && config.queues > 1 && rss_types(info) != 0;
+    let rss =
+        wanted.rss && config.rss_key.is_some() && config.queues > 1 && rss_types(info, false) != 0;
     let offloads = Offloads {
         rx_checksum: has(wanted.rx_checksum, info.rx_offload_capa, rx_l4),
         tx_ipv4_checksum: has(wanted.tx_ipv4_checksum, info.tx_offload_capa, tx_ipv4),
@@ -277,10 +305,11 @@ fn vlan_filter(info: &sys::rte_eth_dev_info) -> u64 {
     if is_virtio { info.rx_offload_capa & flag } else { 0 }
 }
 
-/// Returns the TCP flow types that the device can hash for RSS.
-fn rss_types(info: &sys::rte_eth_dev_info) -> u64 {
-    // SAFETY: this shim constant is never written.
-    info.flow_type_rss_offloads & unsafe { sys::shim_rss_tcp }
+/// Returns the TCP flow types, and optionally the UDP flow types, that the device can hash for RSS.
+fn rss_types(info: &sys::rte_eth_dev_info, udp: bool) -> u64 {
+    // SAFETY: these shim constants are never written.
+    let (tcp_types, udp_types) = unsafe { (sys::shim_rss_tcp, sys::shim_rss_udp) };
+    info.flow_type_rss_offloads & (tcp_types | if udp { udp_types } else { 0 })
 }
 
 fn rss_key(info: &sys::rte_eth_dev_info, config: &PortConfig) -> Vec<u8> {
@@ -326,6 +355,14 @@ mod tests {
         assert_eq!(supported_offloads(&info, &config(Offloads::default())).2, 0);
         let one_queue = PortConfig { queues: 1, ..config(all) };
         assert!(!supported_offloads(&info, &one_queue).0.rss);
+    }
+
+    #[test]
+    fn udp_is_hashed_only_on_request() {
+        let info = sys::rte_eth_dev_info { flow_type_rss_offloads: u64::MAX, ..Default::default() };
+        // SAFETY: these shim constants are never written.
+        let (tcp, udp) = unsafe { (sys::shim_rss_tcp, sys::shim_rss_udp) };
+        assert_eq!((rss_types(&info, false), rss_types(&info, true)), (tcp, tcp | udp));
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod queue;
 mod quirks;
 mod socket;
 mod stats;
+mod steering;
 mod vlan;
 
 use std::ffi::CStr;
@@ -28,6 +29,7 @@ pub use config::{Offloads, PortConfig};
 pub use gso::LongFrames;
 pub use queue::{QueueCounters, QueuePair, RxQueue, TxQueue};
 pub use stats::Stats;
+pub use steering::Steering;
 
 /// A started port. Its queues can be taken once with [`Port::take_queues`], and may outlive the port.
 #[derive(Debug)]
@@ -96,14 +98,29 @@ impl Port {
     /// # Errors
     /// Fails under the same conditions as [`open`](Self::open).
     pub fn open_with(
-        _eal: &Eal,
+        eal: &Eal,
         config: &PortConfig,
         pool: &Mempool,
         long: LongFrames,
     ) -> Result<Self, PortError> {
+        Self::open_steered(eal, config, pool, long, None)
+    }
+
+    /// Like `open_with`, but distributes received frames among the queues according to `steering`. A NIC also needs
+    /// [`PortConfig::rss_key`] for this.
+    ///
+    /// # Errors
+    /// Fails under the same conditions as [`open`](Self::open).
+    pub fn open_steered(
+        _eal: &Eal,
+        config: &PortConfig,
+        pool: &Mempool,
+        long: LongFrames,
+        steering: Option<Steering>,
+    ) -> Result<Self, PortError> {
         let mut port = match config.name().starts_with(hw_profiles::PACKET_SOCKET) {
-            true => Self::open_interface(config, pool, long)?,
-            false => Self::open_ethdev(config, pool, long)?,
+            true => Self::open_interface(config, pool, long, steering)?,
+            false => Self::open_ethdev(config, pool, long, steering)?,
         };
         // Accept priority-tagged frames, which have VLAN ID 0 (IEEE 802.1Q).
         if port.filters_vlans
@@ -130,9 +147,10 @@ impl Port {
         config: &PortConfig,
         pool: &Mempool,
         long: LongFrames,
+        steering: Option<Steering>,
     ) -> Result<Self, PortError> {
         attach::check(config)?;
-        let configured = socket::configure(config, long);
+        let configured = socket::configure(config, long, steering);
         let (interface, halves) = Interface::open(config, pool, &configured)?;
         let queues = halves
             .into_iter()
@@ -146,6 +164,7 @@ impl Port {
         config: &PortConfig,
         pool: &Mempool,
         long: LongFrames,
+        steering: Option<Steering>,
     ) -> Result<Self, PortError> {
         let device = config.name();
         let attached = match port_of(device) {
@@ -161,12 +180,16 @@ impl Port {
             detach: attached.by_us,
         });
         let info = dev_info(attached.id, device)?;
-        let configured = config::configure(&open, &info, config, pool, long)?;
+        let configured = config::configure(&open, &info, config, pool, long, steering)?;
 
         // SAFETY: the port is configured and not yet started.
         let start = || unsafe { sys::rte_eth_dev_start(open.id) };
         try_step(device, "start", start)?;
         open.started.store(true, Ordering::SeqCst);
+        // The default table still works, because workers hand off the frames that belong to another one.
+        if let Err(error) = config::program_rss_table(&open, device, &configured) {
+            tracing::warn!(%error, "cannot program the RSS table; more frames will cross between cores");
+        }
 
         let driver = driver_name(&info);
         let queues = (0..configured.queues)

@@ -111,11 +111,12 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 
     pub(crate) fn next_deadline_us(&self, io: &Io<N>) -> Option<u64> {
-        let Replica { ownership, log, shards, .. } = &self.replica;
+        let Replica { ownership, log, shards, mailbox, .. } = &self.replica;
         let serves = ownership.serves();
         let sessions = log.channels.iter().map(|channel| channel.session.next_deadline_us());
         let others = [
             shards.next_deadline_us().filter(|_| serves),
+            mailbox.next_deadline_us(),
             self.main.as_ref().and_then(|main| main.control_plane.next_deadline_us()),
             ownership.claim.map(|claim| claim.announcer.next_deadline_us()),
             ownership.conflict.as_ref().map(|conflict| conflict.next_deadline_us(serves)),

@@ -27,23 +27,23 @@ pub enum Handoff<F> {
 #[derive(Debug)]
 pub struct Rings<F> {
     to: Vec<Option<Producer<Handoff<F>>>>,
-    from: Vec<Option<Consumer<Handoff<F>>>>,
+    from: Vec<Consumer<Handoff<F>>>,
+    /// The index in `from` of the ring that is served next.
+    next: usize,
 }
 
 impl<F> Rings<F> {
     /// Creates a full mesh of rings between `workers` workers. Element `w` of the result belongs to worker `w`.
     #[must_use]
     pub fn mesh(workers: usize) -> Vec<Rings<F>> {
-        let unconnected = || Rings {
-            to: (0..workers).map(|_| None).collect(),
-            from: (0..workers).map(|_| None).collect(),
-        };
+        let unconnected =
+            || Rings { to: (0..workers).map(|_| None).collect(), from: Vec::new(), next: 0 };
         let mut mesh: Vec<Rings<F>> = (0..workers).map(|_| unconnected()).collect();
         for writer in 0..workers {
             for reader in (0..workers).filter(|&reader| reader != writer) {
                 let (to, from) = RingBuffer::new(RING_CAPACITY);
                 mesh[writer].to[reader] = Some(to);
-                mesh[reader].from[writer] = Some(from);
+                mesh[reader].from.push(from);
             }
         }
         mesh
@@ -65,8 +65,16 @@ impl<F> Rings<F> {
         }
     }
 
+    /// Takes one handoff. The rings are served in turn, so that a busy worker cannot starve the others.
     pub fn receive(&mut self) -> Option<Handoff<F>> {
-        self.from.iter_mut().flatten().find_map(|ring| ring.pop().ok())
+        for _ in 0..self.from.len() {
+            let index = self.next;
+            self.next = if index + 1 == self.from.len() { 0 } else { index + 1 };
+            if let Ok(handoff) = self.from[index].pop() {
+                return Some(handoff);
+            }
+        }
+        None
     }
 }
 
@@ -81,6 +89,20 @@ mod tests {
         assert!(mesh[1].receive().is_none());
         assert!(matches!(mesh[2].receive(), Some(Handoff::Received(Path::Lan, 7))));
         assert!(mesh[2].receive().is_none());
+    }
+
+    #[test]
+    fn busy_worker_does_not_starve_the_others() {
+        let mut mesh: Vec<Rings<usize>> = Rings::mesh(4);
+        for (writer, count) in [(1, 100), (2, 1), (3, 2)] {
+            (0..count)
+                .for_each(|_| mesh[writer].send(0, Handoff::Received(Path::Lan, writer)).unwrap());
+        }
+        let writers = std::iter::from_fn(|| match mesh[0].receive()? {
+            Handoff::Received(_, writer) => Some(writer),
+            _ => None,
+        });
+        assert_eq!(writers.take(6).collect::<Vec<_>>(), [1, 2, 3, 1, 3, 1]);
     }
 
     #[test]

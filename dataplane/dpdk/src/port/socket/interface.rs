@@ -68,7 +68,11 @@ impl Interface {
             let receiver = step(name, "creating the receive ring (framecnt x framesz)", receiver)?;
             step(name, "binding a packet socket", socket.bind(index))?;
             if configured.queues > 1 {
-                step(name, "joining the fanout group", socket.join(sockets.first()))?;
+                step(
+                    name,
+                    "joining the fanout group",
+                    socket.join(sockets.first(), configured.steering),
+                )?;
             }
             queues.push((receiver, Sender(Arc::clone(&socket))));
             sockets.push(socket);

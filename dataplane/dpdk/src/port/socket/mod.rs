@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use libc::{SOL_PACKET, SOL_SOCKET, c_int};
 
 use super::config::Configured;
-use super::{LongFrames, Offloads, PortConfig};
+use super::{LongFrames, Offloads, PortConfig, Steering};
 pub(super) use interface::Interface;
 pub(super) use receive::Receiver;
 pub(super) use send::Sender;
@@ -26,6 +26,8 @@ const RECEIVE_BUFFER: c_int = 8 << 20;
 const SEND_BUFFER: c_int = 512 << 10;
 /// Defined in linux/if_packet.h. Kernels before 6.2 accept the flag but ignore it.
 const PACKET_FANOUT_FLAG_IGNORE_OUTGOING: u32 = 0x4000;
+/// Defined in linux/if_packet.h.
+const PACKET_FANOUT_DATA: c_int = 22;
 
 /// `struct virtio_net_hdr` in native byte order (virtio 1.1, 5.1.6).
 #[derive(Debug, Clone, Copy, Default)]
@@ -76,7 +78,11 @@ struct Counts {
 }
 
 /// Returns the subset of the requested settings that a packet socket supports.
-pub(super) fn configure(config: &PortConfig, long: LongFrames) -> Configured {
+pub(super) fn configure(
+    config: &PortConfig,
+    long: LongFrames,
+    steering: Option<Steering>,
+) -> Configured {
     let Offloads { rx_checksum, tx_tcp_checksum, .. } = config.offloads;
     Configured {
         offloads: Offloads { rx_checksum, tx_tcp_checksum, ..Offloads::default() },
@@ -87,6 +93,7 @@ pub(super) fn configure(config: &PortConfig, long: LongFrames) -> Configured {
         mtu: config.mtu,
         queues: config.queues.max(1),
         filters_vlans: false,
+        steering,
     }
 }
 
@@ -142,8 +149,9 @@ impl Socket {
         self.counts.rx_missed.fetch_add(drops.into(), Relaxed);
     }
 
-    /// Joins the fanout group of `first`, or creates a group if it is `None`. The group distributes frames by flow.
-    fn join(&self, first: Option<&Arc<Socket>>) -> io::Result<()> {
+    /// Joins the fanout group of `first`, or creates a group if it is `None`. The group distributes frames by flow,
+    /// using the kernel's own hash if there is no `steering`.
+    fn join(&self, first: Option<&Arc<Socket>>, steering: Option<Steering>) -> io::Result<()> {
         let [group] = match first {
             Some(first) => first.get(libc::PACKET_FANOUT)?.map(|group| group & 0xffff),
             None => [libc::PACKET_FANOUT_FLAG_UNIQUEID << 16],
@@ -151,8 +159,15 @@ impl Socket {
         // `PACKET_IGNORE_OUTGOING` has no effect in a fanout group. The filter works on all kernels, and the flag also
         // avoids cloning each frame where it is supported.
         self.filter_outgoing()?;
-        let kind = libc::PACKET_FANOUT_HASH | PACKET_FANOUT_FLAG_IGNORE_OUTGOING;
-        self.set(SOL_PACKET, libc::PACKET_FANOUT, &(group | kind << 16))
+        let mode = steering.map_or(libc::PACKET_FANOUT_HASH, |_| libc::PACKET_FANOUT_CBPF);
+        let kind = mode | PACKET_FANOUT_FLAG_IGNORE_OUTGOING;
+        self.set(SOL_PACKET, libc::PACKET_FANOUT, &(group | kind << 16))?;
+        match steering.filter(|_| first.is_none()) {
+            Some(steering) => {
+                self.set_program(SOL_PACKET, PACKET_FANOUT_DATA, &mut steering.fanout_program())
+            }
+            None => Ok(()),
+        }
     }
 
     /// Attaches a BPF filter that drops the frames that the host itself sends on the interface.
@@ -166,8 +181,20 @@ impl Socket {
             op(BPF_RET | BPF_K, 0, 0),
             op(BPF_RET | BPF_K, 0, u32::MAX),
         ];
-        let program = libc::sock_fprog { len: ops.len() as u16, filter: ops.as_mut_ptr() };
-        self.set(SOL_SOCKET, libc::SO_ATTACH_FILTER, &program)
+        self.set_program(SOL_SOCKET, libc::SO_ATTACH_FILTER, &mut ops)
+    }
+
+    fn set_program(
+        &self,
+        level: c_int,
+        option: c_int,
+        ops: &mut [libc::sock_filter],
+    ) -> io::Result<()> {
+        self.set(
+            level,
+            option,
+            &libc::sock_fprog { len: ops.len() as u16, filter: ops.as_mut_ptr() },
+        )
     }
 
     fn set<T>(&self, level: c_int, option: c_int, value: &T) -> io::Result<()> {
