@@ -128,7 +128,7 @@ impl Sender {
         }
         drop(payloads);
         (first..first + count).for_each(|sequence| self.record_sent(now_us, sequence, counters));
-        self.slots[self.index(first)].starts_bundle = true;
+        self.slots[self.index(first + count / 2)].marks_bundle = true;
         self.bundling.iter_mut().for_each(|bundling| bundling.on_sent(now_us));
         counters.bundles_sent += 1;
         true

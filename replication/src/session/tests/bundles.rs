@@ -73,6 +73,28 @@ fn refused_bundle_is_sent_as_single_frames() {
     assert_eq!((counters.frames_sent, counters.bundles_sent), (4, 0));
 }
 
+#[test]
+fn late_confirmation_does_not_count_as_a_lost_bundle() {
+    let mut pair = bundling_pair(LinkFaults::default(), 4);
+    let [a, b] = &mut pair.nodes;
+    a.session.append(0, RecordKind::Input, &[&[0; 1_000]]).expect("the window has space");
+    a.session.close_batch();
+    let late_us = 1_000_000;
+    for now_us in [0, late_us] {
+        a.session.poll_transmit(now_us, true, &a.log, &mut a.nonces, &mut |sending| {
+            // The retransmissions are rejected as duplicates.
+            let _ = b.session.receive(now_us, &mut sending.to_vec(), &mut b.log);
+            true
+        });
+    }
+    b.session.poll_transmit(late_us, true, &b.log, &mut b.nonces, &mut |sending| {
+        a.session.receive(late_us, &mut sending.to_vec(), &mut a.log).is_ok()
+    });
+    let counters = a.session.counters();
+    assert_eq!((counters.batches_confirmed, counters.frames_retransmitted), (1, 2));
+    assert_eq!((counters.bundles_sent, counters.bundles_lost), (1, 0));
+}
+
 /// Saturates a link of `bytes_per_us` with an unbounded queue for 100 ms. Returns the longest time that a datagram spent
 /// in that queue, and the percentage of the link's capacity that was used.
 fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
