@@ -109,7 +109,7 @@ fn commit(cluster: &config::Cluster) -> String {
 fn register(register: &Register) -> String {
     match register {
         Register::Pair(None) => {
-            "pair without a fence: both nodes become primary if they lose contact".into()
+            "no witness, etcd or fence, so both nodes become primary if they lose contact".into()
         }
         Register::Pair(Some(fence)) => {
             format!("pair; an unresponsive peer is fenced with: {}", fence.command.join(" "))
@@ -147,7 +147,7 @@ fn render(config: &NodeConfig, content: &Content) -> String {
         line("peer", format!("{} at {} (LAN) and {links} (link)", peer.name, peer.lan));
     }
     let vmacs: Vec<String> = cluster.vmacs().map(|vmac| vmac.to_string()).collect();
-    line("serves", format!("{} from {}", vips.join(", "), vmacs.join(", ")));
+    line("vip", format!("{} with MAC {}", vips.join(", "), vmacs.join(", ")));
     for number in (0..cluster.groups).filter(|_| cluster.groups > 1) {
         line(&format!("group {number}"), group(config, number));
     }
@@ -203,7 +203,7 @@ fn group(config: &NodeConfig, group: u8) -> String {
         return format!("home {home}, by flow hash");
     }
     let vips: Vec<String> = cluster.vips_of(group).map(|vip| vip.to_string()).collect();
-    format!("home {home}, {} from {}", vips.join(", "), cluster.vmac_of(group))
+    format!("home {home}, {} with MAC {}", vips.join(", "), cluster.vmac_of(group))
 }
 
 fn services(config: &NodeConfig) -> String {
@@ -218,9 +218,9 @@ fn services(config: &NodeConfig) -> String {
 
 fn ingress(ingress: IngressSettings) -> String {
     match ingress {
-        IngressSettings::Switch => "learning switch".into(),
+        IngressSettings::Switch => "switch mode; only the primary receives client frames".into(),
         IngressSettings::Flood { keep_ms, keep_frames } => format!(
-            "flooding switch; the flood buffer holds the last {keep_ms} ms, up to {} frames per worker",
+            "flood mode; a backup buffers the last {keep_ms} ms of client frames, up to {} per worker",
             text::count(keep_frames.into())
         ),
     }
