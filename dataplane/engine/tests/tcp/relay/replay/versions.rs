@@ -1,4 +1,4 @@
-//! Tests that replay continues identical content and never combines two different versions.
+//! Checks that replay resumes a response only if the next backend has the same content, and never mixes versions.
 
 use engine::config::Replay;
 use engine::shard::{Coverage, End, ReplayCause};
