@@ -48,6 +48,8 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 
+use std::mem::discriminant;
+
 use contract::{
     Directive, Epoch, GateMode, KeyRing, MAX_PEERS, Majority, Path, PeerIndex, PeerLog, Report,
     Role, Votes,
@@ -88,6 +90,8 @@ pub struct Member<R = PairRegister> {
     peers: Peers,
     phase: Phase,
     phase_since_us: u64,
+    /// When the role last changed. A primary also enters a new phase whenever its backups change.
+    role_since_us: u64,
     /// Whether an operator has drained this node.
     drained: bool,
     /// A change that the register has not decided yet. No other decision is made while it is pending.
@@ -206,6 +210,7 @@ impl<R: Register> Member<R> {
             register,
             phase: Phase::Starting { unpaired_since_us: None },
             phase_since_us: now_us,
+            role_since_us: now_us,
             drained: false,
             pending_change: None,
             quarantine: None,
@@ -355,6 +360,9 @@ impl<R: Register> Member<R> {
     }
 
     fn enter(&mut self, now_us: u64, phase: Phase) {
+        if discriminant(&phase) != discriminant(&self.phase) {
+            self.role_since_us = now_us;
+        }
         self.phase = phase;
         self.phase_since_us = now_us;
         self.majority.enter(&phase);

@@ -32,7 +32,7 @@ impl<R: Register> Member<R> {
             node: self.me.name.to_string(),
             incarnation: self.me.incarnation.to_string(),
             state,
-            since_us: self.phase_since_us,
+            since_us: self.role_since_us,
             reason: self.reason(now_us),
             gate,
             silent,

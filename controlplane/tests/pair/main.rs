@@ -108,6 +108,22 @@ fn primary_opens_its_gate_when_the_backup_dies() {
 }
 
 #[test]
+fn time_in_role_restarts_only_when_the_role_changes() {
+    for_seeds(4, |world| {
+        let (a, b) = formed(world);
+        let backup_since_us = world.role_since_us(b);
+        world.inject(Fault::Crash(a));
+        world.run_us(DETECTION_US);
+        let primary_since_us = world.role_since_us(b);
+        assert!(primary_since_us > backup_since_us);
+        world.start(a);
+        world.run_us(1_200_000);
+        assert_eq!(world.role(b), Role::Primary(GateMode::Confirmed));
+        assert_eq!(world.role_since_us(b), primary_since_us);
+    });
+}
+
+#[test]
 fn restarted_node_rejoins_and_can_take_over() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);

@@ -370,6 +370,11 @@ impl World {
         self.node(side).directive.role
     }
 
+    pub fn role_since_us(&self, side: Side) -> u64 {
+        let node = self.node(side);
+        node.member.status(node.last_poll_us).since_us
+    }
+
     pub fn silent(&self, side: Side) -> bool {
         self.node(side).directive.silent
     }
