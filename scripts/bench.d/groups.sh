@@ -86,6 +86,12 @@ keep_lan_of() {
         --core "${GROUP_CORES[$1]}" --file-prefix hf-bench-keeper --quiet
     until_true 10 "an idle client to connect to node $node (see $WORK/keeper.log)" has_client "$node" $address:$port
 }
+# finish_keeper CORE-INDEX: ends the idle client on another core than its node's. DPDK's memif driver unmaps the rings when
+# its peer disconnects, which crashes a node that has been preempted in the middle of a burst.
+finish_keeper() {
+    ! runs keeper || taskset -apc "${GROUP_CORES[$1]}" "$(pid_of keeper)" >/dev/null
+    finish keeper
+}
 has_client() { "$HOLDFAST" conns --json -s "$WORK/$1.sock" | grep -F "$2"; }
 
 # take_turns memif|kernel GROUPS LOAD DIRECTORY: loads one group at a time, and prints the CPU time per request of both nodes.
@@ -96,7 +102,7 @@ take_turns() {
         ask_both "$4" --latency --reset >/dev/null
         load_group "$1" "$3" $group >/dev/null
         ask_both "$4" --latency | jq -cs "map($BUSY_NS / $(jq .requests "$RESULT"))"
-        finish keeper
+        finish_keeper $group
     done
 }
 
