@@ -177,7 +177,7 @@ pub fn relays(sections: &[ServiceSection], connections: u32, check: &mut Checker
     for (index, section) in relays() {
         let clients = section.max_connections.unwrap_or(0);
         let message = format!(
-            "a limit of {clients} clients does not fit into cluster.max_connections = {connections}"
+            "a limit of {clients} clients exceeds what cluster.max_connections = {connections} allows"
         );
         let hint = format!(
             "expected at most {max_clients}, or cluster.max_connections = {}, since each client needs two connections",

@@ -68,7 +68,7 @@ pub enum ConfigError {
     Heartbeat(u64),
     #[error(
         "invalid detection timeout of {timeout_us} µs: expected at least four heartbeat intervals of {heartbeat_us} \
-         µs, or two lost heartbeats would look like a crash; raise the timeout or shorten the heartbeat interval"
+         µs to avoid false failovers; raise the timeout or shorten the heartbeat interval"
     )]
     Detection { timeout_us: u64, heartbeat_us: u64 },
     #[error(

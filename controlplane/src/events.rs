@@ -318,7 +318,7 @@ fn removal_text(backup: NodeName, removal: Removal) -> String {
     match removal {
         Removal::AllPathsSilent => "unresponsive on all paths".into(),
         Removal::Restarted => "its process exited".into(),
-        Removal::Left => "it left the set itself; see its log".into(),
+        Removal::Left => "it was drained or has discarded its state; see its log".into(),
         Removal::Switchover => {
             "a switchover to another backup is in progress, after which it will rejoin".into()
         }

@@ -45,7 +45,7 @@ pub enum RoleCommandError {
     #[error("a role change is in progress; check `holdfast status` and retry when it has finished")]
     Busy,
     #[error(
-        "cannot switch over to {peer}: it is not reachable on both the link and the service LAN; check both paths"
+        "cannot switch over to {peer}: it is unreachable on the link, the service LAN or both; check that it is running, and check both paths"
     )]
     PeerUnreachable { peer: NodeName },
     #[error(

@@ -83,7 +83,9 @@ impl<'a> Plan<'a> {
 fn commit(cluster: &config::Cluster) -> String {
     let commit = &cluster.commit;
     let rule = match commit.rule {
-        config::Rule::Swmu | config::Rule::Quorum => "packets wait for all in-sync nodes",
+        config::Rule::Swmu | config::Rule::Quorum => {
+            "packets wait until all in-sync nodes have confirmed the log"
+        }
         config::Rule::None => {
             "packets do NOT wait for confirmation, so a crash can lose acknowledged data"
         }
@@ -178,7 +180,8 @@ fn render(config: &NodeConfig, content: &Content) -> String {
         Encryption::Aes256Gcm => "log encrypted",
         Encryption::None => "log NOT encrypted",
     };
-    line("keys", format!("{} (the first key encrypts); {log}", keys.join(", ")));
+    let order = if keys.len() > 1 { " (the first key encrypts)" } else { "" };
+    line("keys", format!("{}{order}; {log}", keys.join(", ")));
     line("admin", config.admin_socket.display().to_string());
     let mut text = table.render(0) + "\n";
     text.push_str(&services(config));
@@ -218,9 +221,9 @@ fn services(config: &NodeConfig) -> String {
 
 fn ingress(ingress: IngressSettings) -> String {
     match ingress {
-        IngressSettings::Switch => "switch mode; only the primary receives client frames".into(),
+        IngressSettings::Switch => "switch: only the primary receives client frames".into(),
         IngressSettings::Flood { keep_ms, keep_frames } => format!(
-            "flood mode; a backup buffers the last {keep_ms} ms of client frames, up to {} per worker",
+            "flood: a backup buffers the last {keep_ms} ms of client frames, up to {} per worker",
             text::count(keep_frames.into())
         ),
     }

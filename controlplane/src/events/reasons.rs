@@ -18,7 +18,7 @@ pub enum Suspicion {
 pub enum Removal {
     AllPathsSilent,
     Restarted,
-    /// The backup left the set itself, because its state diverged or it holds none.
+    /// The backup left the set itself, because it was drained, its state diverged or it holds none.
     Left,
     /// A switchover to another backup is in progress. The removed backup rejoins afterwards.
     Switchover,

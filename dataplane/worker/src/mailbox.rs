@@ -289,7 +289,8 @@ impl Mailbox {
         self.own_state().clients_logged_us.set(Some(now_us));
     }
 
-    /// Returns when any worker last received client frames, and last applied any from the log. Main worker only.
+    /// Returns two timestamps: the last time a worker received client frames, and the last time one applied client
+    /// frames from the log. Main worker only.
     pub fn clients_seen_and_logged(&self) -> (Option<u64>, Option<u64>) {
         self.shared.workers.iter().fold((None, None), |(seen, logged), worker| {
             (seen.max(worker.clients_seen_us.get()), logged.max(worker.clients_logged_us.get()))

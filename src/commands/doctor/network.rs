@@ -27,8 +27,8 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
                 cidr.address
             );
             let fix = format!(
-                "remove the address from the host's network configuration, such as /etc/network/interfaces\nuntil the \
-                 next reboot: ip address del {cidr} dev DEVICE    # find DEVICE with: ip address show"
+                "remove the address from the host's network configuration, such as /etc/network/interfaces\nto remove it \
+                 until the next reboot: ip address del {cidr} dev DEVICE    # find DEVICE with: ip address show"
             );
             report.error(ADDRESSES, message, fix);
         }
@@ -129,8 +129,8 @@ pub fn peer(config: &NodeConfig, system: &System, report: &mut Report) {
     }
     if !skipped.is_empty() {
         let message = format!(
-            "cannot ping {}; only the node has an address in these networks. Once the node is running, `holdfast \
-             status` shows the state of each path",
+            "skipped pinging {} because the kernel has no address in these networks. Once the node is running, \
+             `holdfast status` shows the state of each path",
             skipped.join(", ")
         );
         report.note(PEER, message);

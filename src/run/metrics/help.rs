@@ -30,7 +30,7 @@ fn other(name: &str) -> Option<&'static str> {
         "link_gate_released" => "Packets released from the gate for transmission.",
         "pool_covered" => "Client connections that started with replay coverage.",
         "pool_diverged" => "Client connections reset because the new backend's response differed.",
-        "pool_no_backend" => "Clients reset because no backend accepted their connection.",
+        "pool_no_backend" => "Client connections that were reset because no backend accepted them.",
         "pool_no_port" => "Clients reset because no source port or connection slot was free.",
         "pool_no_route" => "Clients reset because no route matched their TLS server name.",
         "pool_opened" => "Connections opened to the pool's backends.",
