@@ -21,6 +21,8 @@ use super::setup;
 const PEERS: usize = 12;
 /// The maximum number of steps at the same instant before a shard that sends nothing must be idle.
 const MAX_IDLE_STEPS: usize = 200;
+/// A time that no clock reaches, about 146,000 years after startup. Only a mutated snapshot has later deadlines.
+const END_OF_TIME: Instant = Instant::from_micros(1 << 62);
 
 pub struct World {
     config: Arc<Config>,
@@ -165,7 +167,7 @@ impl World {
 
     /// Advances to the next deadline and runs everything that is due.
     fn advance_to_deadline(&mut self) {
-        let Some(at) = self.shard.next_deadline() else { return };
+        let Some(at) = self.shard.next_deadline().filter(|at| *at < END_OF_TIME) else { return };
         self.now = self.now.max(at);
         let mut sent = self.step_and_count(&[]);
         for _ in 0..MAX_IDLE_STEPS {

@@ -108,6 +108,16 @@ fn timer_of_missing_connection_is_rejected() {
 }
 
 #[test]
+fn clock_near_the_end_of_its_range_is_rejected() {
+    let shard = busy(1).server;
+    let (mut bytes, now) = (saved(&shard), shard.now().as_micros().to_le_bytes());
+    let at = bytes.windows(8).position(|field| field == now).expect("the snapshot has the time");
+    bytes[at..at + 8].copy_from_slice(&(u64::MAX - 1).to_le_bytes());
+    let result = Shard::restore(Arc::new(small()), content(), &bytes);
+    assert!(matches!(result, Err(SnapshotError::Invalid { what: "time", .. })));
+}
+
+#[test]
 fn sections_of_a_later_release_are_skipped() {
     let original = saved(&Shard::new(0, Arc::new(small()), content()));
     let (mut counters, mut extended) = (Vec::new(), original.clone());
