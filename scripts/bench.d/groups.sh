@@ -86,8 +86,8 @@ keep_lan_of() {
         --core "${GROUP_CORES[$1]}" --file-prefix hf-bench-keeper --quiet
     until_true 10 "an idle client to connect to node $node (see $WORK/keeper.log)" has_client "$node" $address:$port
 }
-# finish_keeper CORE-INDEX: ends the idle client on another core than its node's. DPDK's memif driver unmaps the rings when
-# its peer disconnects, which crashes a node that has been preempted in the middle of a burst.
+# finish_keeper CORE-INDEX: moves the idle client off its node's core and ends it. Otherwise it would preempt the node
+# while disconnecting (see pin_interrupt_thread).
 finish_keeper() {
     ! runs keeper || taskset -apc "${GROUP_CORES[$1]}" "$(pid_of keeper)" >/dev/null
     finish keeper
