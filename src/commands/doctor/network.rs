@@ -204,7 +204,7 @@ mod tests {
         let mut report = Report::default();
         peer(&read(GOOD).unwrap(), &System::under(root.path()), &mut report);
         let [finding] = &report.findings[..] else { panic!("{report:?}") };
-        assert!(finding.message.contains("10.77.0.2 (LAN), 10.78.0.2 (link);"), "{finding:?}");
+        assert!(finding.message.contains("10.77.0.2 (LAN), 10.78.0.2 (link) "), "{finding:?}");
     }
 
     #[test]
