@@ -147,17 +147,28 @@ impl Pair {
         let wire = &mut self.wires[1 - side];
         let Endpoint { session, nonces, log, .. } = &mut self.endpoints[side];
         let mut capacity = capacity;
-        session.poll_transmit(self.now_us, idle, log, nonces, &mut |sending| {
-            assert!(frame::parse(&sending.parts().collect::<Vec<_>>().concat()).is_ok());
-            let (is_bundle, datagram) = (sending.is_bundle(), sending.to_vec());
-            assert!(is_bundle || datagram.len() <= CONFIG.max_datagram, "{} bytes", datagram.len());
-            if capacity == 0 {
-                return false;
-            }
-            capacity -= 1;
-            wire.push_back(datagram);
-            true
-        });
+        session.poll_transmit(
+            self.now_us,
+            idle,
+            log,
+            replication::NO_LOANS,
+            nonces,
+            &mut |sending| {
+                assert!(frame::parse(&sending.parts().collect::<Vec<_>>().concat()).is_ok());
+                let (is_bundle, datagram) = (sending.is_bundle(), sending.to_vec());
+                assert!(
+                    is_bundle || datagram.len() <= CONFIG.max_datagram,
+                    "{} bytes",
+                    datagram.len()
+                );
+                if capacity == 0 {
+                    return false;
+                }
+                capacity -= 1;
+                wire.push_back(datagram);
+                true
+            },
+        );
     }
 
     fn deliver(&mut self, side: usize, selector: usize) {

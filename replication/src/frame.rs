@@ -106,14 +106,17 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Consecutive frames of one batch, for sending. All payloads but the last have the same length.
+/// Consecutive frames of one batch, for sending.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Frames<'a> {
     /// The sequence number of the first frame.
     pub sequence: u64,
     /// Whether the last frame ends its batch.
     pub batch_end: bool,
-    pub payloads: &'a [&'a [u8]],
+    /// If there are several frames, the payload length of all but the last one.
+    pub bundled_bytes: Option<u16>,
+    /// The concatenated payloads, in parts of any length.
+    pub parts: &'a [&'a [u8]],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -148,7 +151,8 @@ pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'
     let frames = data.map(|Data { sequence, batch_end, payload }| Frames {
         sequence: *sequence,
         batch_end: *batch_end,
-        payloads: std::slice::from_ref(payload),
+        bundled_bytes: None,
+        parts: std::slice::from_ref(payload),
     });
     encode_frames(address, confirm, frames.as_ref())
 }
@@ -159,7 +163,7 @@ pub(crate) fn encode_frames(
     confirm: Option<&Confirm>,
     data: Option<&Frames<'_>>,
 ) -> Header {
-    let bundle = data.filter(|data| data.payloads.len() > 1);
+    let bundle = data.and_then(|data| data.bundled_bytes);
     debug_assert!(bundle.is_none() || confirm.is_none());
     let mut header = Header::new();
     let mut put =
@@ -182,11 +186,11 @@ pub(crate) fn encode_frames(
             put(&gap.held.to_le_bytes());
         }
     }
-    if let Some(bundle) = bundle {
-        put(&(bundle.payloads[0].len() as u16).to_le_bytes());
+    if let Some(frame_bytes) = bundle {
+        put(&frame_bytes.to_le_bytes());
     }
     if let Some(data) = data {
-        let length: usize = data.payloads.iter().map(|payload| payload.len()).sum();
+        let length: usize = data.parts.iter().map(|part| part.len()).sum();
         let length = u16::try_from(length).expect("payload fits in a datagram");
         put(&data.sequence.to_le_bytes());
         put(&length.to_le_bytes());
@@ -385,9 +389,14 @@ mod tests {
         let (sender, receiver) = (Incarnation(1), Incarnation(2));
         let address = Address { channel: 0, epoch: Epoch(1), sender, receiver };
         for last in [&b"g"[..], b"ghi"] {
-            let frames = Frames { sequence: 7, batch_end: true, payloads: &[b"abc", b"def", last] };
+            let frames = Frames {
+                sequence: 7,
+                batch_end: true,
+                bundled_bytes: Some(3),
+                parts: &[b"abcd", b"ef", last],
+            };
             let header = encode_frames(&address, None, Some(&frames));
-            let mut bytes = [&header[..], &frames.payloads.concat()].concat();
+            let mut bytes = [&header[..], &frames.parts.concat()].concat();
             let parsed = parse(&bytes).unwrap().data_frames();
             let parsed: Vec<_> = parsed.map(|it| (it.sequence, it.batch_end, it.payload)).collect();
             assert_eq!(parsed, [(7, false, &b"abc"[..]), (8, false, b"def"), (9, true, last)]);

@@ -15,6 +15,7 @@
 
 pub mod frame;
 pub mod gate;
+pub mod loans;
 pub mod progress;
 pub mod received;
 pub mod record;
@@ -29,6 +30,7 @@ pub use contract::{
     PeerLog, Report, Role, Transfer, Votes, keys, majority_of,
 };
 pub use gate::{Gate, GateCounters, GateQueue};
+pub use loans::{Loan, Loans, NO_LOANS};
 pub use progress::{Lsn, Progress, confirmed_by_all, held_by_majority};
 pub use received::ReceivedLog;
 pub use record::{Record, RecordKind, Watermark};

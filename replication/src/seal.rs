@@ -26,7 +26,7 @@ use arrayvec::ArrayVec;
 use contract::aead::Aead;
 use contract::{Address, KeyId, KeyRing};
 
-use crate::frame::{CLEAR_BYTES, KEY_ID_BYTES, NUMBER_BYTES, SEAL_BYTES};
+use crate::frame::{CLEAR_BYTES, Frames, KEY_ID_BYTES, NUMBER_BYTES, SEAL_BYTES};
 use window::Window;
 
 const CHECKSUM_BYTES: usize = 4;
@@ -224,7 +224,8 @@ fn verify_checksum(datagram: &[u8]) -> Result<(), SealError> {
 #[derive(Debug)]
 pub struct OutgoingFrame<'a> {
     header: &'a [u8],
-    payloads: &'a [&'a [u8]],
+    payload: &'a [&'a [u8]],
+    is_bundle: bool,
     sealer: &'a mut Sealer,
     nonces: &'a mut Nonces,
 }
@@ -232,22 +233,24 @@ pub struct OutgoingFrame<'a> {
 impl<'a> OutgoingFrame<'a> {
     pub(crate) fn new(
         header: &'a [u8],
-        payloads: &'a [&'a [u8]],
+        data: Option<&Frames<'a>>,
         sealer: &'a mut Sealer,
         nonces: &'a mut Nonces,
     ) -> OutgoingFrame<'a> {
-        OutgoingFrame { header, payloads, sealer, nonces }
+        let payload = data.map_or(&[][..], |data| data.parts);
+        let is_bundle = data.is_some_and(|data| data.bundled_bytes.is_some());
+        OutgoingFrame { header, payload, is_bundle, sealer, nonces }
     }
 
-    /// Iterates over the header and the payloads.
+    /// Iterates over the header and the parts of the payload.
     pub fn parts(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        std::iter::once(self.header).chain(self.payloads.iter().copied())
+        std::iter::once(self.header).chain(self.payload.iter().copied())
     }
 
     /// Returns whether this is a bundle, which may exceed the MTU.
     #[must_use]
     pub fn is_bundle(&self) -> bool {
-        self.payloads.len() > 1
+        self.is_bundle
     }
 
     /// Returns the maximum size of the datagram in bytes, including the trailer.

@@ -27,6 +27,7 @@ pub use counters::{Rejected, SessionCounters};
 use contract::{Address, BatchNumber, Epoch, Incarnation};
 
 use crate::frame;
+use crate::loans::{Loan, Loans};
 use crate::received::ReceivedLog;
 use crate::record::RecordKind;
 use crate::seal::{Nonces, Opener, OutgoingFrame, Protection, Sealer};
@@ -148,10 +149,32 @@ impl Session {
         kind: RecordKind,
         parts: &[&[u8]],
     ) -> Result<BatchNumber, AppendError> {
+        self.append_lent(shard, kind, parts, None)
+    }
+
+    /// Like [`append`](Self::append), but if `first` is set, the [large](crate::loans::is_lent) parts are not copied.
+    /// They become consecutive loans, starting at `first`, which must be in the caller's [`Loans`] before the next
+    /// [`poll_transmit`](Self::poll_transmit).
+    ///
+    /// # Errors
+    /// Returns an [`AppendError`] if the record cannot be appended. Nothing is appended in that case.
+    pub fn append_lent(
+        &mut self,
+        shard: u16,
+        kind: RecordKind,
+        parts: &[&[u8]],
+        first: Option<Loan>,
+    ) -> Result<BatchNumber, AppendError> {
         if !self.is_open() {
             return Err(AppendError::Closed);
         }
-        self.sender.append(shard, kind, parts, &mut self.counters)
+        self.sender.append(shard, kind, parts, first, &mut self.counters)
+    }
+
+    /// Returns the oldest loan that may still have to be sent.
+    #[must_use]
+    pub fn oldest_loan(&self) -> Option<Loan> {
+        self.sender.oldest_loan()
     }
 
     /// Closes the open batch, so that all of it can be sent, and returns its number. Returns `None` if it is empty.
@@ -267,6 +290,7 @@ impl Session {
         now_us: u64,
         idle: bool,
         log: &ReceivedLog,
+        loans: &Loans<impl AsRef<[u8]>>,
         nonces: &mut Nonces,
         emit: &mut impl FnMut(OutgoingFrame<'_>) -> bool,
     ) {
@@ -277,7 +301,7 @@ impl Session {
         let can_piggyback = self.sender.has_new() && !self.sender.may_bundle(now_us);
         if let Some(standalone) = confirm.take_if(|c| !c.gaps.is_empty() || !can_piggyback) {
             let header = frame::encode(address, Some(&standalone), None);
-            if !emit(OutgoingFrame::new(&header, &[], sealer, nonces)) {
+            if !emit(OutgoingFrame::new(&header, None, sealer, nonces)) {
                 return;
             }
             self.receiver.confirm_sent(now_us, &standalone);
@@ -285,9 +309,9 @@ impl Session {
         }
         let Session { sender, receiver, counters, .. } = self;
         let mut confirms_sent = 0;
-        sender.poll(now_us, counters, &mut |data| {
+        sender.poll(now_us, loans, counters, &mut |data| {
             let header = frame::encode_frames(address, confirm.as_ref(), Some(data));
-            let accepted = emit(OutgoingFrame::new(&header, data.payloads, sealer, nonces));
+            let accepted = emit(OutgoingFrame::new(&header, Some(data), sealer, nonces));
             if let Some(piggybacked) = confirm.take_if(|_| accepted) {
                 receiver.confirm_sent(now_us, &piggybacked);
                 confirms_sent += 1;

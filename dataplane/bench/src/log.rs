@@ -133,8 +133,14 @@ fn run_primary(log: &mut Log) {
         log.primary.close_batch();
         log.batches += 1;
         let Log { primary, empty_log, to_backup, nonces: [nonces, _], now_us, .. } = log;
-        primary
-            .poll_transmit(*now_us, true, empty_log, nonces, &mut |sending| to_backup.put(sending));
+        primary.poll_transmit(
+            *now_us,
+            true,
+            empty_log,
+            replication::NO_LOANS,
+            nonces,
+            &mut |sending| to_backup.put(sending),
+        );
     }
 }
 
@@ -144,7 +150,9 @@ fn run_backup(log: &mut Log) -> u64 {
         receive(&mut log.backup, log.now_us, datagram, &mut log.pending);
     }
     let Log { backup, pending, to_primary, nonces: [_, nonces], now_us, .. } = log;
-    backup.poll_transmit(*now_us, true, pending, nonces, &mut |sending| to_primary.put(sending));
+    backup.poll_transmit(*now_us, true, pending, replication::NO_LOANS, nonces, &mut |sending| {
+        to_primary.put(sending)
+    });
     let mut records = 0;
     while let Some((_, record)) = log.pending.pop_record() {
         std::hint::black_box(record.body);

@@ -1,11 +1,13 @@
 //! Session tests in virtual time, over a link that drops, delays, duplicates, corrupts, truncates and replays.
 
 mod bundles;
+mod loans;
 mod pair;
 
 use proptest::prelude::*;
 
 use super::*;
+use crate::NO_LOANS;
 use crate::frame::{Confirm, Data};
 use crate::record::header;
 use crate::seal::SealError;
@@ -237,10 +239,12 @@ fn sender_probes_when_the_credit_update_is_lost() {
     sender.append(0, RecordKind::Kick, &[]).expect("the window has space");
     sender.close_batch();
     let nonces = &mut Nonces::default();
-    sender.poll_transmit(10, true, &empty, nonces, &mut |_| panic!("sent a frame without credit"));
+    sender.poll_transmit(10, true, &empty, NO_LOANS, nonces, &mut |_| {
+        panic!("sent a frame without credit")
+    });
     let deadline_us = sender.next_deadline_us().expect("the probe timer is running");
     let mut probes = 0;
-    sender.poll_transmit(deadline_us, true, &empty, nonces, &mut |sending| {
+    sender.poll_transmit(deadline_us, true, &empty, NO_LOANS, nonces, &mut |sending| {
         probes += 1;
         receiver.receive(deadline_us, &mut sending.to_vec(), &mut log).is_ok()
     });
@@ -451,7 +455,7 @@ fn torn_batch_causes_out_of_sync_until_next_epoch() {
     let mut good = forged(address(), None, Some(&good));
     assert_eq!(session.receive(0, &mut good, &mut log), Err(Rejected::OutOfSync));
     let nonces = &mut Nonces::default();
-    session.poll_transmit(1_000, true, &log, nonces, &mut |_| {
+    session.poll_transmit(1_000, true, &log, NO_LOANS, nonces, &mut |_| {
         panic!("an out-of-sync session sent a confirmation")
     });
     assert!(log.is_empty());
@@ -516,7 +520,7 @@ fn frame_refused_by_the_nic_is_offered_again() {
     let mut delivered = 0;
     let mut now_us = 5;
     let nonces = &mut Nonces::default();
-    sender.poll_transmit(now_us, false, &empty, nonces, &mut |_| false);
+    sender.poll_transmit(now_us, false, &empty, NO_LOANS, nonces, &mut |_| false);
     assert_eq!(
         sender.unconfirmed_since_us(),
         Some(5),
@@ -526,7 +530,7 @@ fn frame_refused_by_the_nic_is_offered_again() {
         now_us += 10;
         let mut budget = 1;
         let mut wire = Vec::new();
-        sender.poll_transmit(now_us, false, &empty, nonces, &mut |sending| {
+        sender.poll_transmit(now_us, false, &empty, NO_LOANS, nonces, &mut |sending| {
             if budget == 0 {
                 return false;
             }
@@ -541,7 +545,7 @@ fn frame_refused_by_the_nic_is_offered_again() {
             delivered += 1;
         }
         let mut responses = Vec::new();
-        receiver.poll_transmit(now_us, true, &log, nonces, &mut |sending| {
+        receiver.poll_transmit(now_us, true, &log, NO_LOANS, nonces, &mut |sending| {
             responses.push(sending.to_vec());
             true
         });
@@ -565,18 +569,18 @@ fn deadline_covers_retransmission_and_delayed_confirmation() {
     assert_eq!(sender.next_deadline_us(), Some(0));
     let mut datagram = Vec::new();
     let nonces = &mut Nonces::default();
-    sender.poll_transmit(100, false, &smallest_log(&config()), nonces, &mut |sending| {
+    sender.poll_transmit(100, false, &smallest_log(&config()), NO_LOANS, nonces, &mut |sending| {
         datagram = sending.to_vec();
         true
     });
     assert_eq!(sender.next_deadline_us(), Some(100 + 2 * config().retransmit_min_us));
     receiver.receive(150, &mut datagram, &mut log).expect("the datagram is valid");
     assert_eq!(receiver.next_deadline_us(), Some(150 + config().confirm_delay_us));
-    receiver.poll_transmit(160, false, &log, nonces, &mut |_| {
+    receiver.poll_transmit(160, false, &log, NO_LOANS, nonces, &mut |_| {
         panic!("confirmed before the delay expired while not idle")
     });
     let mut confirms = 0;
-    receiver.poll_transmit(350, false, &log, nonces, &mut |_| {
+    receiver.poll_transmit(350, false, &log, NO_LOANS, nonces, &mut |_| {
         confirms += 1;
         true
     });
@@ -619,7 +623,7 @@ proptest! {
             let _ = session.append(1, RecordKind::Input, &[&[9; 250]]);
             session.close_batch();
             let _ = session.receive(turn * 50, &mut datagram.clone(), &mut log);
-            session.poll_transmit(turn * 50, turn % 2 == 0, &log, nonces, &mut |_| true);
+            session.poll_transmit(turn * 50, turn % 2 == 0, &log, NO_LOANS, nonces, &mut |_| true);
             prop_assert!(session.confirmed() >= last && session.confirmed() < session.position());
             last = session.confirmed();
             for _ in 0..pops {
@@ -637,10 +641,17 @@ fn encrypted_session_counts_and_ignores_forged_frames() {
         session.append(0, RecordKind::Kick, &[]).expect("the window has space");
         session.close_batch();
         let mut sent = Vec::new();
-        session.poll_transmit(0, true, &smallest_log(&config()), nonces, &mut |sending| {
-            sent = sending.to_vec();
-            true
-        });
+        session.poll_transmit(
+            0,
+            true,
+            &smallest_log(&config()),
+            NO_LOANS,
+            nonces,
+            &mut |sending| {
+                sent = sending.to_vec();
+                true
+            },
+        );
         sent
     };
     let mut impostor = Session::new(config());

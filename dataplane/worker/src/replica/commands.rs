@@ -106,6 +106,6 @@ impl<N: Nic> Replica<N> {
             return false;
         }
         self.shards.slots[index].reset_forwarded(command, now.local_us, self.ownership.source, io);
-        self.step_of(index).0.run(now, input, io)
+        self.step_of(index).0.run(now, input, None, io)
     }
 }

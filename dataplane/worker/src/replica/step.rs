@@ -3,14 +3,14 @@
 use engine::shard::{Arrival, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::Mac;
-use replication::GateMode;
+use replication::{GateMode, Loan};
 
 use crate::io::Io;
 use crate::nic::Nic;
 
 use super::Replica;
 use super::early::LastSent;
-use super::egress::{FrameEgress, Held, Output};
+use super::egress::{FrameEgress, Output};
 use super::input::Input;
 use super::log::WorkerLog;
 use super::shards::{Slot, Waiting};
@@ -29,22 +29,25 @@ pub(super) struct Step<'a, N: Nic> {
     shard: &'a mut Shard,
     last_sent: &'a mut LastSent,
     touched: &'a mut bool,
-    log: &'a mut WorkerLog<Held<N::Frame>>,
+    log: &'a mut WorkerLog<N::Frame>,
 }
 
 impl<N: Nic> Step<'_, N> {
-    /// Logs the input and steps the shard. Returns false, with no effect, if the log is full.
+    /// Logs the input and steps the shard. Returns false, with no effect, if the log is full. If `loan` is set,
+    /// the caller must add the frames of the large segments to the log's loans.
     #[inline(always)]
     pub fn run<'i>(
         self,
         now: Now,
         input: Input<'i, impl Iterator<Item = Arrival<'i>> + Clone>,
+        loan: Option<Loan>,
         io: &mut Io<N>,
     ) -> bool {
         let Step { index: slot_index, source, shard, last_sent, touched, log } = self;
         let index = shard.index();
         if log.needs_records(slot_index)
-            && !input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts))
+            && !input
+                .encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, loan))
         {
             return false;
         }
@@ -73,7 +76,7 @@ impl<N: Nic> Replica<N> {
         io: &mut Io<N>,
     ) -> bool {
         self.has_capacity(index, input.body_len(), input.may_send(), io)
-            && self.step_of(index).0.run(now, input, io)
+            && self.step_of(index).0.run(now, input, None, io)
     }
 
     /// Returns the next step of the shard at `index`, and the segments that are queued for it.

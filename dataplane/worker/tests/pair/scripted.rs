@@ -58,10 +58,17 @@ fn datagrams_of(mut session: Session) -> Vec<Vec<u8>> {
     session.close_batch();
     let mut datagrams = Vec::new();
     let empty_log = ReceivedLog::new(1 << 18, 1 << 10);
-    session.poll_transmit(0, true, &empty_log, &mut Nonces::default(), &mut |sending| {
-        datagrams.push(sending.to_vec());
-        true
-    });
+    session.poll_transmit(
+        0,
+        true,
+        &empty_log,
+        replication::NO_LOANS,
+        &mut Nonces::default(),
+        &mut |sending| {
+            datagrams.push(sending.to_vec());
+            true
+        },
+    );
     datagrams
 }
 

@@ -1,12 +1,14 @@
 //! Sends new frames, singly or in bundles, and retransmits lost ones.
 
-use arrayvec::ArrayVec;
+use std::ops::Range;
 
+use super::payload::Parts;
 use super::{Sender, SessionCounters};
 use crate::frame::{Frames, MAX_BUNDLE_BYTES};
+use crate::loans::Loans;
 
 /// Maximum number of frames in a bundle. With an MTU of 1500, this is enough for [`MAX_BUNDLE_BYTES`].
-const MAX_BUNDLE_FRAMES: usize = 48;
+pub(super) const MAX_BUNDLE_FRAMES: usize = 48;
 
 impl Sender {
     /// Returns whether [`poll`](Self::poll) has frames to send for the first time.
@@ -27,14 +29,23 @@ impl Sender {
         [timer_us, missing_us].into_iter().flatten().min()
     }
 
-    /// Sends the frames that are due: first lost frames, then new frames, then retransmissions after a timeout. `send`
+    /// Sends the frames that are due: first lost frames, then new frames, then retransmissions after a timeout. `emit`
     /// returns `false` if it cannot accept a frame right now.
     pub(in crate::session) fn poll(
         &mut self,
         now_us: u64,
+        loans: &Loans<impl AsRef<[u8]>>,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Frames<'_>) -> bool,
+        emit: &mut impl FnMut(&Frames<'_>) -> bool,
     ) {
+        let send = &mut |sender: &Sender, frames: Range<u64>| {
+            let (sequence, is_bundle) = (frames.start, frames.end - frames.start > 1);
+            let batch_end = sender.slots[sender.index(frames.end - 1)].batch_end;
+            let bundled_bytes = is_bundle.then_some(sender.payload_bytes as u16);
+            let mut parts = Parts::new();
+            sender.gather(frames, loans, &mut parts);
+            emit(&Frames { sequence, batch_end, bundled_bytes, parts: &parts })
+        };
         if self.oldest == self.unsent && self.unsent < self.finished {
             let index = self.index(self.unsent);
             self.slots[index].due_since_us.get_or_insert(now_us);
@@ -63,7 +74,7 @@ impl Sender {
         &mut self,
         now_us: u64,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Frames<'_>) -> bool,
+        send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
     ) -> bool {
         if self.missing == 0 || now_us < self.missing_due_us {
             return true;
@@ -90,7 +101,7 @@ impl Sender {
         &mut self,
         now_us: u64,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Frames<'_>) -> bool,
+        send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
     ) -> bool {
         while self.has_new() {
             let sent = self.may_bundle(now_us) && self.send_bundle(now_us, counters, send)
@@ -107,26 +118,20 @@ impl Sender {
         &mut self,
         now_us: u64,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Frames<'_>) -> bool,
+        send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
     ) -> bool {
-        let mut payloads = ArrayVec::<_, MAX_BUNDLE_FRAMES>::new();
-        let (first, mut batch_end, mut bytes) = (self.unsent, false, 0);
-        for sequence in first..self.finished.min(self.limit) {
-            let payload = self.payload(sequence);
-            bytes += payload.len();
-            if bytes > MAX_BUNDLE_BYTES || payloads.try_push(payload).is_err() {
-                break;
-            }
-            batch_end = self.slots[self.index(sequence)].batch_end;
-            if batch_end {
+        let (first, mut count, mut bytes) = (self.unsent, 0, 0);
+        for sequence in (first..self.finished.min(self.limit)).take(MAX_BUNDLE_FRAMES) {
+            let slot = &self.slots[self.index(sequence)];
+            bytes += slot.length as usize;
+            count += u64::from(bytes <= MAX_BUNDLE_BYTES);
+            if bytes > MAX_BUNDLE_BYTES || slot.batch_end {
                 break;
             }
         }
-        let count = payloads.len() as u64;
-        if count < 2 || !send(&Frames { sequence: first, batch_end, payloads: &payloads }) {
+        if count < 2 || !send(self, first..first + count) {
             return false;
         }
-        drop(payloads);
         (first..first + count).for_each(|sequence| self.record_sent(now_us, sequence, counters));
         self.slots[self.index(first + count / 2)].marks_bundle = true;
         self.bundling.iter_mut().for_each(|bundling| bundling.on_sent(now_us));
@@ -140,7 +145,7 @@ impl Sender {
         &mut self,
         now_us: u64,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Frames<'_>) -> bool,
+        send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
     ) {
         let newest = self.unsent.saturating_sub(1);
         let sent = self.send_one(now_us, self.oldest, counters, send);
@@ -154,19 +159,13 @@ impl Sender {
         now_us: u64,
         sequence: u64,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Frames<'_>) -> bool,
+        send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
     ) -> bool {
-        let batch_end = self.slots[self.index(sequence)].batch_end;
-        let sent = send(&Frames { sequence, batch_end, payloads: &[self.payload(sequence)] });
+        let sent = send(self, sequence..sequence + 1);
         if sent {
             self.record_sent(now_us, sequence, counters);
         }
         sent
-    }
-
-    fn payload(&self, sequence: u64) -> &[u8] {
-        let slot = &self.slots[self.index(sequence)];
-        &self.payloads[slot.buffer as usize * self.payload_bytes..][..slot.length as usize]
     }
 
     fn record_sent(&mut self, now_us: u64, sequence: u64, counters: &mut SessionCounters) {

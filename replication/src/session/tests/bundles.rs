@@ -68,7 +68,8 @@ fn refused_bundle_is_sent_as_single_frames() {
     let node = &mut pair.nodes[0];
     node.session.append(0, RecordKind::Input, &[&[0; 1_000]]).expect("the window has space");
     node.session.close_batch();
-    node.session.poll_transmit(0, true, &node.log, &mut node.nonces, &mut |it| !it.is_bundle());
+    node.session
+        .poll_transmit(0, true, &node.log, NO_LOANS, &mut node.nonces, &mut |it| !it.is_bundle());
     let counters = node.session.counters();
     assert_eq!((counters.frames_sent, counters.bundles_sent), (4, 0));
 }
@@ -81,13 +82,13 @@ fn late_confirmation_does_not_count_as_a_lost_bundle() {
     a.session.close_batch();
     let late_us = 1_000_000;
     for now_us in [0, late_us] {
-        a.session.poll_transmit(now_us, true, &a.log, &mut a.nonces, &mut |sending| {
+        a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, &mut a.nonces, &mut |sending| {
             // The retransmissions are rejected as duplicates.
             let _ = b.session.receive(now_us, &mut sending.to_vec(), &mut b.log);
             true
         });
     }
-    b.session.poll_transmit(late_us, true, &b.log, &mut b.nonces, &mut |sending| {
+    b.session.poll_transmit(late_us, true, &b.log, NO_LOANS, &mut b.nonces, &mut |sending| {
         a.session.receive(late_us, &mut sending.to_vec(), &mut a.log).is_ok()
     });
     let counters = a.session.counters();
@@ -110,7 +111,7 @@ fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
             a.session.append(0, RecordKind::Input, &[&[0; 60_000]]).expect("it has space");
             a.session.close_batch();
         }
-        a.session.poll_transmit(now_us, true, &a.log, &mut a.nonces, &mut |sending| {
+        a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, &mut a.nonces, &mut |sending| {
             longest_us = longest_us.max(free_us.max(now_us) - now_us);
             free_us = free_us.max(now_us) + sending.max_bytes() as u64 / bytes_per_us;
             to_b.push_back((free_us + rtt_us, sending.to_vec()));
@@ -123,7 +124,7 @@ fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
             }
         }
         while b.log.pop_record().is_some() {}
-        b.session.poll_transmit(now_us, true, &b.log, &mut b.nonces, &mut |sending| {
+        b.session.poll_transmit(now_us, true, &b.log, NO_LOANS, &mut b.nonces, &mut |sending| {
             to_a.push_back((now_us, sending.to_vec()));
             true
         });

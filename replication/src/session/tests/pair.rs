@@ -1,5 +1,6 @@
 //! A test harness that connects two sessions over a simulated link, in virtual time.
 
+use crate::loans::is_lent;
 use crate::record::HEADER_BYTES;
 use std::collections::BTreeMap;
 
@@ -110,6 +111,7 @@ impl Wire {
 pub struct Node {
     pub session: Session,
     pub nonces: Nonces,
+    pub loans: Loans<Vec<u8>>,
     pub log: ReceivedLog,
     pub applied: Vec<(u64, u16, Vec<u8>)>,
 }
@@ -127,7 +129,7 @@ impl Pair {
             let mut session = Session::new(config);
             session.open(Epoch(1), local, peer, &sealed());
             let (nonces, log) = (Nonces::default(), smallest_log(&config));
-            Node { session, nonces, log, applied: Vec::new() }
+            Node { session, nonces, loans: Loans::new(8), log, applied: Vec::new() }
         };
         Pair {
             nodes: [node(A, B), node(B, A)],
@@ -158,17 +160,18 @@ impl Pair {
             }
             let (wire, random, now_us) = (&mut self.wire, &mut self.random, self.now_us);
             let idle = received[i] == 0;
-            let Node { session, nonces, log, .. } = node;
-            session.poll_transmit(now_us, idle, log, nonces, &mut |sending| {
+            let Node { session, nonces, loans, log, .. } = node;
+            session.poll_transmit(now_us, idle, log, loans, nonces, &mut |sending| {
                 wire.send(random, now_us, 1 - i, sending.to_vec());
                 true
             });
+            loans.release(session.oldest_loan());
         }
     }
 
     /// Appends a random batch at node `from`, as far as the window allows, and adds its records to `all`.
     pub fn append_batch(&mut self, from: usize, all: &mut Vec<(u64, u16, Vec<u8>)>) {
-        let session = &mut self.nodes[from].session;
+        let Node { session, loans, .. } = &mut self.nodes[from];
         for _ in 0..1 + self.random.below(6) {
             let size = match self.random.below(10) {
                 0 => 0,
@@ -181,9 +184,13 @@ impl Pair {
             let body: Vec<u8> = (0..size).map(|_| self.random.next() as u8).collect();
             let shard = self.random.below(7) as u16;
             let (first, second) = body.split_at(size / 3);
+            let loan = loans.next(2).filter(|_| self.random.percent(70));
             let position = session
-                .append(shard, RecordKind::Input, &[first, second])
+                .append_lent(shard, RecordKind::Input, &[first, second], loan)
                 .expect("available_bytes() reported enough space");
+            for part in [first, second].into_iter().filter(|part| loan.is_some() && is_lent(part)) {
+                loans.push(part.to_vec());
+            }
             all.push((position.0, shard, body));
         }
         session.close_batch();

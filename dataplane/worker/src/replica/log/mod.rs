@@ -10,29 +10,32 @@ pub(super) mod transfer;
 mod watermarks;
 mod writer;
 
+use replication::loans::MAX_LOANS;
 use replication::{
-    Directive, Gate, GateMode, KeyRing, Lsn, MAX_PEERS, Nonces, PeerIndex, PeerLog, Protection,
-    confirmed_by_all,
+    Directive, Gate, GateMode, KeyRing, Loans, Lsn, MAX_PEERS, Nonces, PeerIndex, PeerLog,
+    Protection, confirmed_by_all,
 };
 
-use crate::config::{GroupConfig, WorkerConfig};
+use crate::config::GroupConfig;
 use crate::counters::Counters;
 use crate::io::port::Destination;
 use crate::io::{Io, Ports};
 use crate::latency::Recorder;
-use crate::nic::Nic;
+use crate::nic::{Frame, Nic};
 
 use self::channel::{Channel, ChannelOpener};
 use self::transfer::StateTransfer;
 use self::watermarks::Watermarks;
+use super::egress::Held;
+use super::shards::Waiting;
 
 /// Transmit queue entries reserved for heartbeats, so that a busy link is not mistaken for a failed one.
 const CONTROL_FRAMES: usize = 16;
 
 pub(crate) type PeerLogs = [Option<PeerLog>; MAX_PEERS];
 
-/// The logs that a worker writes or follows, and the packets of type `P` that are waiting for confirmation.
-pub(crate) struct WorkerLog<P> {
+/// The logs that a worker writes or follows, and the frames that are waiting for confirmation.
+pub(crate) struct WorkerLog<F> {
     group: u8,
     pub channels: Vec<Channel>,
     /// Channels of logs that have ended, kept so that their memory can be reused.
@@ -40,7 +43,9 @@ pub(crate) struct WorkerLog<P> {
     protection: Protection,
     /// Nonce source for all datagrams that this incarnation sends on session channels.
     nonces: Nonces,
-    pub gate: Gate<P>,
+    pub gate: Gate<Held<F>>,
+    /// The received frames that unconfirmed records refer to.
+    pub loans: Loans<Waiting<F>>,
     /// The logs for which channels are open.
     logs: PeerLogs,
     /// On a frozen backup, the tail exchanges for which channels are open.
@@ -68,8 +73,9 @@ pub(crate) fn followed_log(logs: &PeerLogs) -> Option<(PeerIndex, PeerLog)> {
     PeerIndex::all().find_map(|peer| Some((peer, logs[peer.as_usize()]?)))
 }
 
-impl<P> WorkerLog<P> {
-    pub fn new(node: &WorkerConfig, group: u8, config: &GroupConfig) -> WorkerLog<P> {
+impl<F: Frame> WorkerLog<F> {
+    pub fn new<N: Nic>(io: &Io<N>, group: u8, config: &GroupConfig) -> WorkerLog<F> {
+        let (node, groups) = (&io.node, io.ports.lan.local.layout.groups);
         WorkerLog {
             group,
             channels: Vec::new(),
@@ -80,6 +86,7 @@ impl<P> WorkerLog<P> {
             },
             nonces: Nonces::default(),
             gate: Gate::new(config.gate_packets(node), node.commit.waits),
+            loans: Loans::new(MAX_LOANS / usize::from(groups)),
             logs: PeerLogs::default(),
             tails: PeerLogs::default(),
             lsn: Lsn::START.next(),
@@ -99,10 +106,21 @@ impl<P> WorkerLog<P> {
             let link = &mut links[link.index()];
             let port = node.control_port_of(self.group).wrapping_add(1).wrapping_add(*number);
             let to = Destination { peer: *peer, port, channel: *number };
-            session.poll_transmit(now_us, *links_idle, log, &mut self.nonces, &mut |sending| {
-                link.free_space() > CONTROL_FRAMES
-                    && link.send_sealed(now_us, to, sending, counters)
-            });
+            session.poll_transmit(
+                now_us,
+                *links_idle,
+                log,
+                &self.loans,
+                &mut self.nonces,
+                &mut |sending| {
+                    link.free_space() > CONTROL_FRAMES
+                        && link.send_sealed(now_us, to, sending, counters)
+                },
+            );
+        }
+        if !self.loans.is_empty() {
+            let needed = self.channels.iter().filter_map(|channel| channel.session.oldest_loan());
+            self.loans.release(needed.min());
         }
         for port in links {
             port.poll_neighbors(now_us, false, counters);

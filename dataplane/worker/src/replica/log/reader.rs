@@ -9,7 +9,7 @@ use replication::{Epoch, MAX_PEERS, PeerIndex, Tail};
 
 use crate::io::Io;
 use crate::io::bundle::Position;
-use crate::nic::Nic;
+use crate::nic::{Frame, Nic};
 
 use super::channel::{Channel, exchange_at};
 use super::{PeerLogs, WorkerLog, followed_log, is_same};
@@ -20,7 +20,7 @@ const TAIL_BYTES: usize = 17 << 20;
 /// Maximum number of iterations that a session window can span, plus a margin.
 const TAIL_ITERATIONS: usize = 4096 + 16;
 
-impl<P> WorkerLog<P> {
+impl<F: Frame> WorkerLog<F> {
     /// Opens the channels that receive the primary's log. The log starts at `position` or, if that is `None`, at the
     /// position that a later watermark announces.
     pub fn follow<N: Nic>(&mut self, logs: PeerLogs, position: Option<u64>, io: &mut Io<N>) {

@@ -11,12 +11,12 @@
 //! remaining logs.
 
 use replication::{
-    GateMode, GateQueue, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all,
+    GateMode, GateQueue, Loan, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all,
     held_by_majority,
 };
 
 use crate::io::Io;
-use crate::nic::Nic;
+use crate::nic::{Frame, Nic};
 
 use super::channel::Channel;
 use super::transfer::StateTransfer;
@@ -35,7 +35,7 @@ pub(crate) struct Overflow {
     pub joining: bool,
 }
 
-impl<P> WorkerLog<P> {
+impl<F: Frame> WorkerLog<F> {
     /// Ends the followed log and starts this node's own logs. Returns the result of [`change`](Self::change).
     pub fn begin<N: Nic>(
         &mut self,
@@ -155,7 +155,7 @@ impl<P> WorkerLog<P> {
     }
 
     /// Appends a record of the shard at `index` to all required logs, and to the log of a joining node that already has
-    /// the shard.
+    /// the shard. If `loan` is set, the required logs refer to the large parts instead of copying them.
     #[inline]
     pub fn append(
         &mut self,
@@ -163,12 +163,13 @@ impl<P> WorkerLog<P> {
         shard: u16,
         kind: RecordKind,
         parts: &[&[u8]],
+        loan: Option<Loan>,
     ) -> Overflow {
         let recipient = self.transfer.as_ref().and_then(|transfer| transfer.recipient(index));
         let mut overflow = Overflow::default();
         for channel in &mut self.channels {
             if channel.required {
-                overflow.required |= channel.session.append(shard, kind, parts).is_err();
+                overflow.required |= channel.session.append_lent(shard, kind, parts, loan).is_err();
             } else if recipient == Some(channel.peer) {
                 overflow.joining |= channel.session.append(shard, kind, parts).is_err();
             }
@@ -179,8 +180,15 @@ impl<P> WorkerLog<P> {
     /// Logs an input of the shard at `index`. Returns false if a required log is full and the input must wait. A
     /// joining node never blocks input: if its log is full, the state transfer fails.
     #[inline]
-    pub fn record(&mut self, index: usize, shard: u16, kind: RecordKind, parts: &[&[u8]]) -> bool {
-        let overflow = self.append(index, shard, kind, parts);
+    pub fn record(
+        &mut self,
+        index: usize,
+        shard: u16,
+        kind: RecordKind,
+        parts: &[&[u8]],
+        loan: Option<Loan>,
+    ) -> bool {
+        let overflow = self.append(index, shard, kind, parts, loan);
         if let (true, Some(transfer)) = (overflow.joining, &mut self.transfer) {
             transfer.fail();
         }
