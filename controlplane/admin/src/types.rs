@@ -423,7 +423,7 @@ pub struct ConnStats {
     /// Replay coverage. Present only for client connections whose pool has replay enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<Coverage>,
-    /// The method, header field or limit that caused the connection to become uncovered or to diverge.
+    /// The method, header field or limit that made the connection ineligible for replay, or caused a mismatch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_cause: Option<String>,
 }

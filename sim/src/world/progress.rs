@@ -151,8 +151,8 @@ impl World {
     }
 
     /// Returns whether a forwarded connection overflows its client's queue. Endpoints without congestion control
-    /// retransmit whole windows in lockstep, so the same connection loses every time. Only the client's own lines
-    /// count, so a packet storm from the nodes is not excused.
+    /// retransmit whole windows in lockstep, so the same connection's packets are dropped every time. Only the
+    /// client's own links are checked, so a packet storm from the nodes still fails the test.
     fn overflows_client_queue(&self, host: usize, job: &Job) -> bool {
         let was_full = |direction| {
             self.network.full_ns((Station::Host(host), direction))

@@ -30,7 +30,7 @@ impl Quirks {
         }
     }
 
-    /// Returns the number of queue pairs to use, given that `possible` are both requested and available.
+    /// Returns the number of queue pairs to use: `possible`, rounded down to a power of two if the driver requires it.
     pub fn queues(self, possible: u16) -> u16 {
         match possible.checked_ilog2() {
             Some(bits) if self.power_of_two_queues => 1 << bits,
