@@ -6,8 +6,9 @@
 
 use std::collections::VecDeque;
 
-/// The minimum length of a lent part, in bytes. Copying a shorter one is cheaper than tracking it.
-pub(crate) const MIN_LOAN_BYTES: usize = 1024;
+/// The minimum length of a lent part, in bytes. It selects jumbo and coalesced packets. Copying a packet of 1500 bytes
+/// is cheaper than holding its buffer, which then drops out of the CPU cache.
+pub(crate) const MIN_LOAN_BYTES: usize = 2048;
 /// The maximum number of outstanding loans. The NIC needs the rest of its buffers to keep receiving.
 pub const MAX_LOANS: usize = 256;
 

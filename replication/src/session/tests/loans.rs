@@ -7,10 +7,10 @@ use super::*;
 fn lent_part_is_read_from_its_buffer_which_is_kept_until_it_is_confirmed() {
     let mut pair = Pair::new(config(), LinkFaults { lost: 100, ..LinkFaults::default() }, 1);
     let Node { session, loans, .. } = &mut pair.nodes[0];
-    let parts: [&[u8]; 3] = [b"head", &[0; 2_000], b"tail"];
+    let parts: [&[u8]; 3] = [b"head", &[0; 3_000], b"tail"];
     session.append_lent(0, RecordKind::Input, &parts, loans.next(1)).unwrap();
     // The contents differ from the appended part, which reveals a copy.
-    let lent: Vec<u8> = (0..2_000).map(|offset| (offset % 251) as u8).collect();
+    let lent: Vec<u8> = (0..3_000).map(|offset| (offset % 251) as u8).collect();
     loans.push(lent.clone());
     session.close_batch();
     (0..500).for_each(|_| pair.tick([0, 1]));
