@@ -410,7 +410,7 @@ pub enum BackendsAction {
     Undrain,
     /// Stop sending new connections to the backend, and reset its existing connections
     Disable,
-    /// Alias for undrain
+    /// Restore the backend's configured weight, and declare a stale backend up to date
     Enable,
     /// Set the backend's weight
     Weight,

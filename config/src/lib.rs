@@ -27,6 +27,7 @@ pub mod reload;
 mod replay;
 mod schema;
 mod services;
+mod standby;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

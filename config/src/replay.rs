@@ -7,39 +7,60 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::{checker::Checker, schema::PoolSection};
 
-/// The value of the `replay` key. `true` means `"http"`, which replays only safe requests.
+/// The value of the `replay` and `standby` keys.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct ReplaySetting(Replay);
+pub enum ProtocolSetting {
+    #[default]
+    Off,
+    On,
+    Named(Replay),
+}
 
-impl<'de> Deserialize<'de> for ReplaySetting {
+impl ProtocolSetting {
+    /// Returns the protocol, or `None` if the feature is off. `true` selects `default`.
+    pub fn protocol(self, default: Replay) -> Option<Replay> {
+        match self {
+            ProtocolSetting::Off => None,
+            ProtocolSetting::On => Some(default),
+            ProtocolSetting::Named(protocol) => Some(protocol),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for ProtocolSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct ReplayVisitor;
-        impl de::Visitor<'_> for ReplayVisitor {
-            type Value = Replay;
+        struct ProtocolVisitor;
+        impl de::Visitor<'_> for ProtocolVisitor {
+            type Value = ProtocolSetting;
 
             fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
                 out.write_str("true, false, \"http\" or \"plain\"")
             }
 
-            fn visit_bool<E: de::Error>(self, replays: bool) -> Result<Replay, E> {
-                Ok(if replays { Replay::Http } else { Replay::Off })
+            fn visit_bool<E: de::Error>(self, is_on: bool) -> Result<ProtocolSetting, E> {
+                Ok(if is_on { ProtocolSetting::On } else { ProtocolSetting::Off })
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Replay, E> {
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<ProtocolSetting, E> {
                 match text {
-                    "http" => Ok(Replay::Http),
-                    "plain" => Ok(Replay::Plain),
+                    "http" => Ok(ProtocolSetting::Named(Replay::Http)),
+                    "plain" => Ok(ProtocolSetting::Named(Replay::Plain)),
                     _ => Err(E::invalid_value(de::Unexpected::Str(text), &self)),
                 }
             }
         }
-        deserializer.deserialize_any(ReplayVisitor).map(ReplaySetting)
+        deserializer.deserialize_any(ProtocolVisitor)
     }
+}
+
+/// Returns the value of `replay`. `true` means `"http"`, which replays only safe requests.
+fn protocol(section: &PoolSection) -> Replay {
+    section.replay.protocol(Replay::Http).unwrap_or_default()
 }
 
 /// Sets `replay` and `replay_kib` in `pool`. `pool.forward` must already be set.
 pub fn read(section: &PoolSection, key: &str, pool: &mut PoolConfig, check: &mut Checker) {
-    pool.replay = section.replay.0;
+    pool.replay = protocol(section);
     let is_on = !pool.replay.is_off();
     let message = "forwarded connections are not buffered, so they cannot be replayed";
     let hint = "remove forward or replay";
@@ -60,15 +81,17 @@ pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String
             let key = format!("cluster.pool[{index}].replay_validators");
             let hint = "add replay = true, or remove replay_validators";
             let message = "has no effect without HTTP replay";
-            check.require(section.replay.0 == Replay::Http, &key, message, hint);
+            check.require(protocol(section) == Replay::Http, &key, message, hint);
             options.replay_validators = compares;
         }
         if let Some(ms) = section.replay_pause_ms {
             let key = format!("cluster.pool[{index}].replay_pause_ms");
             let hint = "add replay = true, or remove replay_pause_ms";
-            check.require(!section.replay.0.is_off(), &key, "has no effect without replay", hint);
+            check.require(!protocol(section).is_off(), &key, "has no effect without replay", hint);
             options.replay_pause_us = u64::from(check.range(&key, ms, 1000, 3_600_000)) * 1000;
         }
+        options.standby =
+            super::standby::options(section, &format!("cluster.pool[{index}]"), check);
         if options != PoolOptions::default() {
             all.insert(section.name.clone(), options);
         }

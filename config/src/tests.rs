@@ -9,6 +9,7 @@ mod reload;
 mod replay;
 mod services;
 mod size;
+mod standby;
 mod typing;
 mod warnings;
 
@@ -256,6 +257,10 @@ fn majority_rule_is_set_per_service_or_by_default() {
 
 /// Parses the base configuration with an additional peer for each node number in `more`.
 fn with_nodes(more: &[u8], register: &str) -> Result<NodeConfig, ConfigError> {
+    read(&text_with_nodes(more, register))
+}
+
+fn text_with_nodes(more: &[u8], register: &str) -> String {
     let peer = |number: u8| {
         let name = char::from(b'a' + number - 1);
         format!(
@@ -263,7 +268,7 @@ fn with_nodes(more: &[u8], register: &str) -> Result<NodeConfig, ConfigError> {
         )
     };
     let more: String = more.iter().copied().map(peer).collect();
-    read(&(GOOD.replace("[peer]", "[[peer]]") + &more + register))
+    GOOD.replace("[peer]", "[[peer]]") + &more + register
 }
 
 const THREE_VOTERS: &str = r#"

@@ -164,6 +164,8 @@ fn cluster(
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
     let pools = pools::pools(&section.pools, vips.as_deref(), shards, check);
     let pool_options = super::replay::options(&section.pools, check);
+    let is_partial = groups > 1 && copies.is_some_and(|copies| usize::from(copies) <= peers);
+    super::standby::check_copies(&pool_options, is_partial, check);
     let checks = checks::checks(&section.pools, &pools, base, check);
     let known = (vips.as_deref(), &pools::PoolIndex::new(&pools));
     let (services, roots) = services::services(&section.services, known, rule, base, check);

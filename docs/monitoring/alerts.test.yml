@@ -244,3 +244,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pool: files}
             exp_annotations: {summary: "Backend failover failed: the backends of pool files returned different responses."}
+  - name: a standby becomes stale
+    interval: 30s
+    input_series:
+      - {series: 'holdfast_backend_stale{job="shop",instance="left",pool="disk",backend="one"}', values: '0x16'}
+      - {series: 'holdfast_backend_stale{job="shop",instance="left",pool="disk",backend="two"}', values: '0 1x15'}
+      - {series: 'holdfast_pool_unprotected_connections{job="shop",instance="left",pool="disk"}', values: '0 3x15'}
+      - {series: 'holdfast_pool_unprotected_connections{job="shop",instance="left",pool="web"}', values: '0 1 0x14'}
+    alert_rule_test:
+      - alertname: HoldfastBackendStale
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop, pool: disk, backend: two}
+            exp_annotations: {summary: "Backend disk/two has missed writes, so the pool has no standby."}
+      - {alertname: HoldfastConnectionsUnprotected, eval_time: 2m, exp_alerts: []}
+      - alertname: HoldfastConnectionsUnprotected
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, pool: disk}
+            exp_annotations: {summary: Connections to pool disk have no standby and would not survive a backend failure.}

@@ -106,6 +106,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} reports backend {{ $labels.pool }}/{{ $labels.backend }} as down."
+      - alert: HoldfastBackendStale
+        expr: max by (job, pool, backend) (holdfast_backend_stale) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Backend {{ $labels.pool }}/{{ $labels.backend }} has missed writes, so the pool has no standby."
+      - alert: HoldfastConnectionsUnprotected
+        expr: max by (job, pool) (holdfast_pool_unprotected_connections) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Connections to pool {{ $labels.pool }} have no standby and would not survive a backend failure."
       - alert: HoldfastAnswersDiffer
         expr: sum by (job, pool) (increase(holdfast_pool_diverged_total[10m])) > 0
         labels: {severity: warning}

@@ -6,7 +6,7 @@ use std::{
 };
 
 use admin::{
-    AdminClient, BackendCommand, BackendHealth, BackendStatus, GroupStatus, PoolStatus,
+    AdminClient, BackendCommand, BackendHealth, BackendStatus, Counters, GroupStatus, PoolStatus,
     UnreachedGroup,
 };
 use anyhow::{Context, bail, ensure};
@@ -63,11 +63,12 @@ fn backend_command(args: &BackendsArgs) -> anyhow::Result<Option<BackendCommand>
         name.context("missing or invalid backend: expected POOL/BACKEND, e.g. postgres/pg1")?;
     let (pool, backend) = (pool.to_owned(), backend.to_owned());
     let reset = args.action == Disable;
-    Ok(Some(BackendCommand { pool, backend, weight, reset, elsewhere: Vec::new() }))
+    let clear_stale = args.action == Enable;
+    Ok(Some(BackendCommand { pool, backend, weight, reset, clear_stale, elsewhere: Vec::new() }))
 }
 
 fn describe(command: &BackendCommand) -> String {
-    let BackendCommand { pool, backend, weight, reset, elsewhere } = command;
+    let BackendCommand { pool, backend, weight, reset, elsewhere, .. } = command;
     let clients = match weight.unwrap_or_default() {
         0 => "receives no new connections".to_owned(),
         weight => format!("receives new connections with weight {weight}"),
@@ -135,7 +136,11 @@ fn render(pools: &[PoolStatus]) -> String {
             text::bytes(backend.bytes_from),
         ]);
     }
-    table.render(0) + &pools.iter().map(|pool| replays(pool) + &refused(pool)).collect::<String>()
+    table.render(0)
+        + &pools
+            .iter()
+            .map(|pool| replays(pool) + &standby(pool) + &refused(pool))
+            .collect::<String>()
 }
 
 /// Returns a line with the pool's replay totals, or an empty string if replay is off.
@@ -144,21 +149,43 @@ fn replays(pool: &PoolStatus) -> String {
     let totals: Option<Vec<_>> =
         ["covered", "replayed", "uncovered", "diverged"].into_iter().map(total).collect();
     let Some(totals) = totals else { return String::new() };
+    format!("replay of {}: {}{}\n", pool.name, totals.join(", "), causes(&pool.replay_causes))
+}
+
+/// Returns a line with the pool's protected and unprotected connections and one for each stale backend, or an empty
+/// string if the pool has no standby.
+fn standby(pool: &PoolStatus) -> String {
+    let Some(standby) = &pool.standby else { return String::new() };
+    let [protected, unprotected] = [standby.protected, standby.unprotected].map(text::count);
+    let (pool_name, causes) = (&pool.name, causes(&standby.causes));
+    let remedy = |BackendStatus { name, .. }: &BackendStatus| {
+        format!(
+            "{pool_name}/{name} has missed writes and gets no clients. Resynchronize its data, then run: \
+             holdfast backends enable {pool_name}/{name}\n"
+        )
+    };
+    format!("standby of {pool_name}: {protected} protected, {unprotected} unprotected{causes}\n")
+        + &pool.backends.iter().filter(|it| it.stale.is_some()).map(remedy).collect::<String>()
+}
+
+fn causes(counts: &Counters) -> String {
     let cause = |(cause, count): (&String, &u64)| {
         format!("{} {}", text::count(*count), text::printable(cause))
     };
-    let causes: Vec<_> = pool.replay_causes.iter().map(cause).collect();
-    let causes =
-        if causes.is_empty() { String::new() } else { format!("; causes: {}", causes.join(", ")) };
-    format!("replay of {}: {}{causes}\n", pool.name, totals.join(", "))
+    let causes: Vec<_> = counts.iter().map(cause).collect();
+    if causes.is_empty() { String::new() } else { format!("; causes: {}", causes.join(", ")) }
 }
 
 fn weight(backend: &BackendStatus) -> String {
     format!("{}{}", backend.weight, if backend.backup { " backup" } else { "" })
 }
 
-/// Returns the health state and any failure reason, or `-` if the backend has no health check.
+/// Returns the health state and any failure reason, or `-` if the backend has no health check. A stale backend is
+/// shown as such, whatever its health.
 pub fn health(backend: &BackendStatus) -> String {
+    if let Some(cause) = &backend.stale {
+        return format!("stale: {}", text::printable(cause));
+    }
     match &backend.health {
         None => "-".into(),
         Some(BackendHealth { state, reason: None, .. }) => state.clone(),
@@ -231,6 +258,8 @@ mod tests {
         assert_eq!((&*drained.pool, &*drained.backend, drained.weight), ("db", "pg1", Some(0)));
         assert!(!drained.reset && command_for("disable db/pg1").unwrap().unwrap().reset);
         assert_eq!(command_for("enable db/pg1").unwrap().unwrap().weight, None);
+        let clears = |line| command_for(line).unwrap().unwrap().clear_stale;
+        assert!(clears("enable db/pg1") && !clears("undrain db/pg1") && !clears("weight db/pg1 1"));
         assert_eq!(command_for("weight db/pg1 7").unwrap().unwrap().weight, Some(7));
         for (line, part) in [
             ("drain", "POOL/BACKEND"),
@@ -258,6 +287,7 @@ mod tests {
             bytes_to: 2048,
             bytes_from: 5,
             health: None,
+            stale: None,
         });
         let (state, reason) = ("down".into(), Some("HTTP 503".into()));
         let health = Some(BackendHealth { state, reason, for_us: Some(3_000_000) });
@@ -295,6 +325,32 @@ mod tests {
         let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged; causes: 1 ETag, 2 POST\n";
         assert!(text.contains(totals) && text.contains("clients of web: 1 reset"), "{text}");
         assert_eq!(text.matches("clients of").count(), 1, "{text}");
+    }
+
+    #[test]
+    fn stale_backend_is_shown_with_its_cause_and_remedy() {
+        let standby = admin::StandbyStatus {
+            protected: 1,
+            unprotected: 2,
+            causes: [("body".to_owned(), 3)].into(),
+        };
+        let backend = BackendStatus {
+            name: "b".into(),
+            stale: Some("body".into()),
+            ..BackendStatus::default()
+        };
+        let (name, backends) = ("disk".into(), vec![backend]);
+        let text = render(&[PoolStatus {
+            name,
+            backends,
+            standby: Some(standby),
+            ..PoolStatus::default()
+        }]);
+        for part in
+            ["stale: body", "disk: 1 protected, 2 unprotected; causes: 3 body\n", "enable disk/b\n"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, ConnPage, ConnRow, ConnStats, Coverage, Filter};
+use admin::{AdminClient, ConnPage, ConnRow, ConnStandby, ConnStats, Coverage, Filter};
 
 use crate::{
     cli::ConnsArgs,
@@ -68,12 +68,13 @@ fn render(page: &ConnPage) -> String {
     let replays = page.rows.iter().any(|row| row.stats.replay.is_some());
     let columns = [
         "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
-        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY",
+        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY",
     ];
     let shown = |column: &&str| match *column {
         "BACKEND" => relayed,
         "GROUP" => grouped,
         "REPLAY" => replays,
+        "STANDBY" => page.rows.iter().any(|row| row.stats.standby.is_some()),
         "IN" | "OUT" => forwarded,
         "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => terminated,
         _ => true,
@@ -100,6 +101,7 @@ fn render(page: &ConnPage) -> String {
             row.stats.idle_us.map_or("-".into(), text::duration_us),
             row.group.unwrap_or(0).to_string(),
             replay(&row.stats),
+            row.stats.standby.as_ref().map_or("-".into(), standby),
         ];
         let named = columns.iter().zip(cells);
         table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
@@ -131,6 +133,14 @@ fn replay(stats: &ConnStats) -> String {
     let state = stats.replay.map_or("-", coverage);
     let cause = stats.replay_cause.as_ref();
     cause.map_or_else(|| state.into(), |cause| format!("{state}:{}", text::printable(cause)))
+}
+
+fn standby(standby: &ConnStandby) -> String {
+    text::printable(&match standby {
+        ConnStandby::Protected { backend: None } => "protected".into(),
+        ConnStandby::Protected { backend: Some(name) } => format!("protected:{name}"),
+        ConnStandby::Unprotected { cause } => format!("unprotected:{cause}"),
+    })
 }
 
 fn coverage(coverage: Coverage) -> &'static str {
@@ -178,6 +188,7 @@ mod tests {
                 idle_us: None,
                 replay: None,
                 replay_cause: None,
+                standby: None,
             },
             client: None,
             backend: None,
@@ -205,6 +216,7 @@ mod tests {
                 idle_us: Some(1),
                 replay: None,
                 replay_cause: None,
+                standby: None,
             },
         };
         ConnRow { backend: Some(Box::new(backend)), ..row() }

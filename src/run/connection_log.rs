@@ -7,7 +7,7 @@ use std::{
 };
 
 use crossbeam::channel::Receiver;
-use engine::shard::{Coverage, EndRecord, ReplayCause};
+use engine::shard::{Coverage, EndRecord, Protection, ReplayCause};
 use tracing::info;
 
 use super::reload::ConfigStore;
@@ -76,5 +76,7 @@ fn write(record: &EndRecord, names: &Names) {
         reason = ended.why.name(),
         replay = ended.coverage.map(Coverage::name),
         replay_cause = record.replay_cause.map(ReplayCause::name),
+        standby = record.protection.map(Protection::name),
+        standby_cause = record.protection.and_then(Protection::cause).map(ReplayCause::name),
     );
 }

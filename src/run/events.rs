@@ -139,6 +139,9 @@ fn worker_event(
             "{} is up and accepting new connections", backend_name(pool, backend)),
         Event::BackendDown { pool, backend, fault } => health!(Warning "backend_down":
             "{} is down: {fault}; new clients go to other backends", backend_name(pool, backend)),
+        Event::BackendStale { pool, backend, cause } => health!(Error "backend_stale":
+            "{0} is stale ({1}) and gets no clients, so connections are unprotected; resynchronize its data, then run \
+             `holdfast backends enable {0}`", backend_name(pool, backend), cause.name()),
         Event::PoolDown { pool } => health!(Error "pool_down":
             "all backends of pool \"{}\" are down, so its clients are refused; run `holdfast backends` to see the \
              cause for each", pool_name(pool)),

@@ -15,6 +15,7 @@ backend_down: Action: See `holdfast backends` for the cause. The backend must ac
 backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. \
     Action: Check the name and `/etc/resolv.conf`.
 backends_left_out: A DNS name has more addresses than the backend's `servers` setting. Action: Raise `servers`.
+backend_stale: Action: Copy the data from the other backend, then run `holdfast backends enable`.
 backends_unreachable: Action: Check that this node can reach the backends and that they accept connections from it.
 claim_called_off: The `node.claim` command was canceled by a role change.
 claim_done: The `node.claim` command succeeded. Repeats are logged at level `debug`.

@@ -32,6 +32,7 @@ mod reload;
 mod replay;
 mod scale;
 mod services;
+mod standby;
 mod supervisor;
 mod switchover;
 mod takeover;

@@ -11,12 +11,12 @@ use crate::relay::relay;
 use crate::upgrade::{build, upgrade};
 
 const BACKEND: &str = "10.77.0.10:9000";
-const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
+pub const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
 const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123456789";
 const DIFFERENT_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0x23456789";
 const PARTIAL_LEN: usize = RESPONSE.len() - 5;
 
-fn accept(listener: &TcpListener) -> TcpStream {
+pub fn accept(listener: &TcpListener) -> TcpStream {
     let mut accepted = None;
     wait_for("the relay to connect", 10, || {
         accepted = listener.accept().ok();
@@ -33,7 +33,7 @@ fn respond(mut backend: &TcpStream, bytes: &[u8]) {
     backend.write_all(bytes).unwrap();
 }
 
-fn expect(mut client: &TcpStream, bytes: &[u8]) {
+pub fn expect(mut client: &TcpStream, bytes: &[u8]) {
     let mut received = vec![0; bytes.len()];
     client.read_exact(&mut received).unwrap();
     assert_eq!(received, bytes);

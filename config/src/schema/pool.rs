@@ -5,7 +5,7 @@ use strict_toml::OneOrMore;
 
 use super::super::checks::{Payload, StatusSpec};
 use super::super::direct::Forward;
-use super::super::replay::ReplaySetting;
+use super::super::replay::ProtocolSetting;
 
 /// `[[cluster.pool]]`: the backends of `relay` services.
 #[derive(Debug, Clone, Deserialize)]
@@ -27,13 +27,26 @@ pub struct PoolSection {
     pub forward: Forward,
     /// [Backend failover](backend-failover.md): `false`, `true` (or `"http"`) or `"plain"`. Default: false.
     #[serde(default)]
-    pub replay: ReplaySetting,
+    pub replay: ProtocolSetting,
     /// Per-connection limit on pending requests kept for replay, 1 to 1024 KiB. Default: 64.
     pub replay_kib: Option<u32>,
     /// Whether a replayed response's `ETag` or `Last-Modified` must match. Default: true.
     pub replay_validators: Option<bool>,
     /// Time allowed for the next backend to resend what the client already has, 1000 to 3600000 ms. Default: 5000.
     pub replay_pause_ms: Option<u32>,
+    /// [Hot standby](backend-failover.md#hot-standby): `false`, `true` (or `"plain"`) to compare responses byte for
+    /// byte, or `"http"`. Default: false.
+    #[serde(default)]
+    pub standby: ProtocolSetting,
+    /// Whether a byte is sent to the client once the `active` backend has produced it, or only once `both` have.
+    /// Default: `active`.
+    pub standby_release: Option<String>,
+    /// How far the standby may fall behind before the client is paused, 64 to 1048576 KiB. Default: 1024.
+    pub standby_lag_kib: Option<u32>,
+    /// How long one backend may delay a client before it is dropped, 100 to 3600000 ms. Default: 5000.
+    pub standby_wait_ms: Option<u32>,
+    /// Whether the backends keep no state, so that clients are balanced and no backend becomes stale. Default: false.
+    pub standby_stateless: Option<bool>,
     /// Connect timeout per backend, 100 to 600000 ms. Default: 5000.
     pub connect_timeout_ms: Option<u32>,
     /// Maximum concurrent connections per backend, from one per shard to 16777216. Further clients are queued. Default:

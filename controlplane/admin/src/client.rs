@@ -116,10 +116,12 @@ impl AdminClient {
     /// # Errors
     /// See [`AdminError`]. Fails with status 409 if the node is not the primary or the backend is unknown.
     pub fn backend_command(&self, command: &BackendCommand) -> Result<BackendCommand, AdminError> {
-        let BackendCommand { pool, backend, weight, reset, .. } = command;
+        let BackendCommand { pool, backend, weight, reset, clear_stale, .. } = command;
+        let clear = if *clear_stale { "&clear_stale=true" } else { "" };
         let (pool, backend) = (percent_encoded(pool), percent_encoded(backend));
         let weight = weight.map(|weight| format!("&weight={weight}")).unwrap_or_default();
-        let path = format!("/v1/backends?pool={pool}&backend={backend}{weight}&reset={reset}");
+        let path =
+            format!("/v1/backends?pool={pool}&backend={backend}{weight}&reset={reset}{clear}");
         self.request(Method::POST, &path)
     }
 

@@ -21,8 +21,8 @@ pub use server::{AdminSource, CommandError, RequestError, Unavailable, router, s
 pub use socket::{AdminSocket, BindError};
 pub use types::{
     ApiError, BackendCommand, BackendHealth, BackendLeg, BackendStatus, ConnPage, ConnRow,
-    ConnStats, ConnectionCounts, Counters, Coverage, EtcdStatus, EventRecord, GroupStatus,
-    KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadMismatch,
-    ReloadReport, ServiceStatus, StateTransferStatus, Status, TcpState, UnreachedGroup, VipStatus,
-    VoterStatus, VotingStatus, WorkerStatus,
+    ConnStandby, ConnStats, ConnectionCounts, Counters, Coverage, EtcdStatus, EventRecord,
+    GroupStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus,
+    ReloadMismatch, ReloadReport, ServiceStatus, StandbyStatus, StateTransferStatus, Status,
+    TcpState, UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
 };

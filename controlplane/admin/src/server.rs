@@ -313,7 +313,7 @@ async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
 
 /// Sets a backend's weight. Returns the command with the effective weight, and lists any groups that were not reached
 /// in `elsewhere`. Parameters: `pool` and `backend` (required), `weight` (0 to 256; default: as configured), `reset`
-/// (`true` resets its connections).
+/// (`true` resets its connections), `clear_stale` (`true` declares a stale backend up to date).
 async fn backend_command<S: AdminSource>(
     State(source): State<Arc<S>>,
     ApiQuery(command): ApiQuery<BackendCommand>,

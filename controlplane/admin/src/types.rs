@@ -150,6 +150,19 @@ pub struct PoolStatus {
     /// Uncovered and diverged client connections, by cause (method, header field or limit).
     #[serde(default, skip_serializing_if = "Counters::is_empty")]
     pub replay_causes: Counters,
+    /// Present only if the pool has `standby` enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyStatus>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyStatus {
+    /// Open client connections that have a standby.
+    pub protected: u64,
+    /// Open client connections that have only one backend.
+    pub unprotected: u64,
+    /// All client connections that have lost their standby or started without one, by cause.
+    pub causes: Counters,
 }
 
 /// The status of a backend. Counters start when the pair begins to serve.
@@ -174,6 +187,9 @@ pub struct BackendStatus {
     /// The result of this node's health checks. `None` if no check is configured.
     #[serde(default)]
     pub health: Option<BackendHealth>,
+    /// If the backend has missed writes and therefore gets no clients, the cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stale: Option<String>,
 }
 
 /// The result of a node's health checks of a backend.
@@ -197,6 +213,9 @@ pub struct BackendCommand {
     /// Whether to reset the backend's connections.
     #[serde(default)]
     pub reset: bool,
+    /// Whether the backend has been resynchronized, so that it is no longer stale.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clear_stale: bool,
     /// The groups that the command did not reach. Set only in responses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<UnreachedGroup>,
@@ -426,6 +445,22 @@ pub struct ConnStats {
     /// The method, header field or limit that made the connection ineligible for replay, or caused a mismatch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay_cause: Option<String>,
+    /// Present only for client connections whose pool has `standby` enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<ConnStandby>,
+}
+
+/// Whether a client connection has a second backend.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum ConnStandby {
+    /// `backend` is the name of the standby.
+    Protected {
+        backend: Option<String>,
+    },
+    Unprotected {
+        cause: String,
+    },
 }
 
 /// Whether a client connection would survive the failure of its backend.

@@ -121,6 +121,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
             idle_us: None,
             replay: None,
             replay_cause: None,
+            standby: None,
         },
         client: None,
         backend: None,

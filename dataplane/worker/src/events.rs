@@ -94,6 +94,15 @@ pub enum Event {
         /// The reason for the most recent failed check.
         fault: Fault,
     },
+    /// A backend of a standby pool has missed writes, and gets no clients until an operator enables it.
+    BackendStale {
+        /// Index of the pool in the configuration.
+        pool: u16,
+        /// Index of the backend in the pool.
+        backend: u16,
+        /// The reason why a connection continued without the backend.
+        cause: engine::shard::ReplayCause,
+    },
     /// All backends of a pool are down while this node is active.
     PoolDown {
         /// Index of the pool in the configuration.

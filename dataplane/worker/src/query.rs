@@ -8,7 +8,10 @@ use engine::addr::Endpoint;
 use engine::counters::Counters as ShardCounters;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
-use engine::shard::{ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, ReplayCause, ServerOrder};
+use engine::shard::{
+    ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Protection, ReplayCause, ServerOrder,
+    Staleness, StandbyCounts,
+};
 use engine::tcp::State;
 use replication::{Directive, GateCounters, KeyRing, PeerIndex, SessionCounters};
 
@@ -35,6 +38,9 @@ pub enum Query {
     Settings(Arc<Settings>, Sender<()>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(ServerOrder, Sender<bool>),
+    /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,
+    /// or `None` if the worker is not active.
+    ClearStaleness((u16, u16), Sender<Option<Staleness>>),
     /// Starts or stops capturing frames on the service LAN. The response is the previous tap, because the worker must
     /// not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),
@@ -89,6 +95,10 @@ pub struct ListedConnection {
     pub coverage: Option<Coverage>,
     /// The reason why the connection would not survive a backend failure.
     pub replay_cause: Option<ReplayCause>,
+    /// `None` if the pool has no standby.
+    pub protection: Option<Protection>,
+    /// The index of a protected client's standby within its pool.
+    pub standby: Option<u16>,
 }
 
 #[derive(Clone, Debug)]
@@ -115,8 +125,10 @@ pub struct ShardSummary {
     pub services: Vec<ServiceSummary>,
     /// The counters of each pool and its backends, in configuration order.
     pub pools: Vec<(PoolCounts, Vec<BackendCounts>)>,
-    /// For each pool, the number of clients that lost replay coverage or diverged, by cause.
+    /// For each pool, the number of clients that lost replay coverage or their standby, or diverged, by cause.
     pub replay_causes: Vec<Vec<(ReplayCause, u64)>>,
+    /// For each pool, its connections with and without a standby, and the staleness of its backends.
+    pub standbys: Vec<(StandbyCounts, Vec<Staleness>)>,
 }
 
 #[derive(Clone, Debug)]

@@ -95,7 +95,8 @@ pub fn peers(peers: &[PeerStatus]) -> Vec<Line<'static>> {
 
 pub fn backends(pools: &[PoolStatus]) -> Vec<Line<'static>> {
     let row = |pool: &PoolStatus, backend: &BackendStatus| {
-        let is_up = backend.health.as_ref().is_none_or(|health| health.state == "up");
+        let is_up = backend.health.as_ref().is_none_or(|health| health.state == "up")
+            && backend.stale.is_none();
         let cells = vec![
             format!("{}/{}", pool.name, backend.name),
             backend.address.clone(),

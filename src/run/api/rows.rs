@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use admin::{BackendLeg, ConnRow, ConnStats, Coverage, TcpState};
+use admin::{BackendLeg, ConnRow, ConnStandby, ConnStats, Coverage, TcpState};
 use config::Cluster;
 use engine::{
     addr::Endpoint,
@@ -24,6 +24,7 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
         stats: ConnStats {
             replay: listed.coverage.map(coverage),
             replay_cause: listed.replay_cause.map(|cause| cause.name().to_owned()),
+            standby: standby(listed, cluster),
             ..stats(info)
         },
         client: listed.original_client.as_ref().map(socket_address),
@@ -94,7 +95,18 @@ fn stats(info: &ConnectionInfo) -> ConnStats {
         idle_us: Some(info.idle_us),
         replay: None,
         replay_cause: None,
+        standby: None,
     }
+}
+
+fn standby(listed: &ListedConnection, cluster: &Cluster) -> Option<ConnStandby> {
+    let index = listed.backend_index.map(|(pool, _)| pool).zip(listed.standby);
+    Some(match listed.protection?.cause() {
+        None => {
+            ConnStandby::Protected { backend: index.and_then(|index| backend_name(index, cluster)) }
+        }
+        Some(cause) => ConnStandby::Unprotected { cause: cause.name().to_owned() },
+    })
 }
 
 fn coverage(coverage: shard::Coverage) -> Coverage {

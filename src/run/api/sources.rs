@@ -455,15 +455,23 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
         for shard in served_last.iter().flat_map(|summary| &summary.shards) {
             let Some((counts, backends)) = shard.pools.get(index) else { continue };
             add(&mut all.counters, "", counts.iter());
+            let causes =
+                shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
+            let (open, staleness) = &shard.standbys[index];
             if !config.replay.is_off() {
                 add(&mut all.counters, "", counts.replay.iter());
-                let causes =
-                    shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
                 add(&mut all.replay_causes, "", causes);
+            } else if cluster.pool_options.get(&config.name).is_some_and(|it| it.standby.is_some())
+            {
+                let standby = all.standby.get_or_insert_default();
+                standby.protected += u64::from(open.protected);
+                standby.unprotected += u64::from(open.unprotected);
+                add(&mut standby.causes, "", causes);
             }
             for (backend_index, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate()
             {
                 sum.weight = counts.weight;
+                sum.stale = staleness[backend_index].cause().map(|cause| cause.name().to_owned());
                 if let Some(addr) = counts.addr {
                     let configured = config.backends[backend_index].endpoint;
                     sum.address = format_endpoint(Endpoint { addr, ..configured });

@@ -331,11 +331,37 @@ fn services(status: &Status, metrics: &mut Metrics) {
 fn pools(status: &Status, metrics: &mut Metrics) {
     for pool in &status.pools {
         metrics.counters("pool", &[("pool", &pool.name)], &pool.counters);
+        if let Some(standby) = &pool.standby {
+            let labels = [("pool", &*pool.name)];
+            let help = "Number of client connections that have a standby backend.";
+            metrics.gauge("pool_protected_connections", help, &labels, standby.protected as f64);
+            let help = "Number of client connections that have only one backend, in a pool with a standby.";
+            metrics.gauge(
+                "pool_unprotected_connections",
+                help,
+                &labels,
+                standby.unprotected as f64,
+            );
+            for (cause, count) in &standby.causes {
+                let help = "Client connections that lost one of their two backends or started with only one.";
+                metrics.add(
+                    "counter",
+                    "pool_unprotected_total",
+                    help,
+                    &[labels[0], ("cause", cause)],
+                    *count as f64,
+                );
+            }
+        }
         for backend in &pool.backends {
             let labels = [("pool", &*pool.name), ("backend", &backend.name)];
             if let Some(health) = &backend.health {
                 let help = "Whether the backend passes this node's health checks.";
                 metrics.gauge("backend_up", help, &labels, number(health.state == "up"));
+            }
+            if pool.standby.is_some() {
+                let help = "Whether the backend has missed writes and therefore gets no clients.";
+                metrics.gauge("backend_stale", help, &labels, number(backend.stale.is_some()));
             }
             let help = "Weight of the backend, which determines its share of new clients.";
             metrics.gauge("backend_weight", help, &labels, backend.weight.into());

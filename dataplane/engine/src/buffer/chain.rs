@@ -141,6 +141,17 @@ impl Chain {
         copied
     }
 
+    pub(crate) fn starts_with(&self, pool: &Pool, mut prefix: &[u8]) -> bool {
+        for slice in self.slices(pool, 0) {
+            if slice.len() >= prefix.len() {
+                return slice.starts_with(prefix);
+            }
+            let Some(rest) = prefix.strip_prefix(slice) else { return false };
+            prefix = rest;
+        }
+        prefix.is_empty()
+    }
+
     /// Drops the first `n` bytes and frees any blocks that become empty.
     ///
     /// # Panics

@@ -1,6 +1,6 @@
 //! Connection end reasons, and the log of ended connections.
 
-use super::{Coverage, ReplayCause};
+use super::{Coverage, Protection, ReplayCause};
 use crate::addr::{Endpoint, Flow};
 use crate::config::Config;
 use crate::service::relay::Why;
@@ -39,6 +39,8 @@ pub struct EndRecord {
     pub ended: Ended,
     /// The reason why the connection lost replay coverage or diverged.
     pub replay_cause: Option<ReplayCause>,
+    /// The connection's final standby state, if its pool had `standby` enabled.
+    pub protection: Option<Protection>,
 }
 
 /// A buffer of connection log entries that have not been collected yet.
@@ -60,13 +62,8 @@ impl EndLog {
     }
 
     /// Adds an entry if `service` has connection logging enabled.
-    pub fn record(
-        &mut self,
-        config: &Config,
-        service: u16,
-        ended: Ended,
-        replay_cause: Option<ReplayCause>,
-    ) {
+    pub fn record(&mut self, config: &Config, service: u16, record: EndRecord) {
+        let ended = &record.ended;
         let service = config.services.get(usize::from(service));
         let Some(clients) = service.map(|service| &service.clients).filter(|settings| settings.log)
         else {
@@ -81,7 +78,7 @@ impl EndLog {
             self.dropped += 1;
             return;
         }
-        self.entries.push(EndRecord { ended, replay_cause });
+        self.entries.push(record);
     }
 }
 

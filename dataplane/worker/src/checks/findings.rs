@@ -1,4 +1,5 @@
-//! Health check state shared by the workers of a node. All mutable state is atomic and written by the main worker.
+//! Backend state shared by the workers of a node. All mutable state is atomic. Only the main worker writes the results
+//! of health checks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,6 +8,7 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::config::{BackendConfig, PoolConfig, ProxyHeader};
+use engine::shard::Staleness;
 use engine::wire::proxy;
 
 use super::config::{CheckKind, PoolCheck};
@@ -34,6 +36,8 @@ pub struct Findings {
     flows: Box<[AtomicU32]>,
     /// The thread that performs TLS for `https` checks, if there are any.
     pub(super) tls_thread: Option<TlsThread>,
+    /// For each pool, the latest [`Staleness`] of each backend in any of the node's shards.
+    staleness: Box<[Box<[AtomicU32]>]>,
 }
 
 /// The destination of a backend's health checks.
@@ -119,7 +123,36 @@ impl Findings {
                 .map(|_| AtomicU32::new(0))
                 .collect(),
             checks,
+            staleness: pools
+                .iter()
+                .map(|pool| pool.backends.iter().map(|_| AtomicU32::new(0)).collect())
+                .collect(),
         }
+    }
+
+    fn staleness_cell(&self, pool: u16, backend: u16) -> Option<&AtomicU32> {
+        self.staleness.get(usize::from(pool))?.get(usize::from(backend))
+    }
+
+    pub(crate) fn staleness(&self, pool: u16, backend: u16) -> Staleness {
+        let cell = self.staleness_cell(pool, backend);
+        Staleness::from_bits(cell.map_or(0, |cell| cell.load(Ordering::Relaxed)))
+    }
+
+    /// Stores `new` unless a later value is known, and returns the previous value.
+    pub(crate) fn raise_staleness(&self, pool: u16, backend: u16, new: Staleness) -> Staleness {
+        let known = self.staleness(pool, backend);
+        // A write would take the cache line away from the other workers.
+        let cell = self.staleness_cell(pool, backend).filter(|_| new > known);
+        cell.map_or(known, |cell| {
+            Staleness::from_bits(cell.fetch_max(new.bits(), Ordering::Relaxed))
+        })
+    }
+
+    /// Discards all values, because some may come from shards that the node has dropped. The remaining shards publish
+    /// theirs again.
+    pub(crate) fn forget_staleness(&self) {
+        self.staleness.iter().flatten().for_each(|cell| cell.store(0, Ordering::Relaxed));
     }
 
     /// Returns each check along with the health of the backends in its pool.

@@ -46,6 +46,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     let accepted = self.replica.queue_command(command);
                     let _gone = reply_to.try_send(accepted);
                 }
+                Query::ClearStaleness(backend, reply_to) => {
+                    let _gone =
+                        reply_to.try_send(self.replica.clear_staleness(now_us, backend, io));
+                }
                 Query::Settings(settings, reply_to) => {
                     self.replica.register_settings(settings);
                     let _gone = reply_to.try_send(());
@@ -86,6 +90,12 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             replay_causes: (0..)
                 .zip(slot.shard.pools())
                 .map(|(pool, _)| slot.shard.replay_causes(pool).collect())
+                .collect(),
+            standbys: (0..)
+                .zip(slot.shard.pools())
+                .map(|(pool, _)| {
+                    (slot.shard.standby_counts(pool), slot.shard.staleness(pool).collect())
+                })
                 .collect(),
         });
         let sessions = self.replica.log.channels.iter().map(|channel| SessionSummary {
@@ -166,6 +176,8 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     backend_index,
                     coverage,
                     replay_cause,
+                    protection: slot.shard.protection(id),
+                    standby: slot.shard.standby_of(id),
                 };
                 connections.push((slot.index, listed));
             }

@@ -10,7 +10,7 @@ use std::{
 use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
 use crossbeam::channel::Receiver;
 use engine::config::PoolConfig;
-use engine::shard::{ServerChange, ServerOrder};
+use engine::shard::{ServerChange, ServerOrder, Staleness};
 use tracing::{info, warn};
 use worker::{Query, query::Summary};
 
@@ -52,8 +52,15 @@ impl Sources {
                  status'";
             return Err(RequestError::Conflict(message.into()));
         }
-        let BackendCommand { pool, backend, reset, .. } = &command;
-        info!(pool, backend, weight = resolved.weight, reset, "backend command executed");
+        let BackendCommand { pool, backend, reset, clear_stale, .. } = &command;
+        info!(
+            pool,
+            backend,
+            weight = resolved.weight,
+            reset,
+            clear_stale,
+            "backend command executed"
+        );
         let members = self.members()?;
         let missed = |group: usize| UnreachedGroup {
             group: group as u8,
@@ -97,6 +104,15 @@ impl Sources {
     fn execute(&self, group: usize, command: &BackendCommand) -> Result<bool, RequestError> {
         let resolved = self.resolve(group, command)?;
         let Resolved { pool, backend, weight } = resolved;
+        // The other groups adopt the first group's change. Repeating it could remove a newer mark.
+        let mut staleness = Staleness::default();
+        if command.clear_stale && group == 0 {
+            let clear = |reply| Query::ClearStaleness((pool, backend), reply);
+            let Some(cleared) = send_query(&self.workers_of(group)[0], clear)? else {
+                return Ok(false);
+            };
+            staleness = cleared;
+        }
         let change = ServerChange::Weight(weight);
         let shard_command = ServerOrder { pool, server: backend, change, ends: command.reset };
         for worker in self.workers_of(group) {
@@ -104,7 +120,7 @@ impl Sources {
                 return Ok(false);
             }
         }
-        Ok(self.wait_for(group, resolved)?)
+        Ok(self.wait_for(group, resolved, staleness)?)
     }
 
     fn resolve(&self, group: usize, command: &BackendCommand) -> Result<Resolved, RequestError> {
@@ -112,21 +128,28 @@ impl Sources {
         resolve(&loaded.config.cluster, command).map_err(RequestError::Conflict)
     }
 
-    /// Waits until all shards of a group have the new weight. Returns false if this node stops being primary first.
-    fn wait_for(&self, group: usize, resolved: Resolved) -> Result<bool, Unavailable> {
+    /// Waits until all shards of a group have the new weight and at least `staleness`. Returns false if this node stops
+    /// being primary first.
+    fn wait_for(
+        &self,
+        group: usize,
+        resolved: Resolved,
+        staleness: Staleness,
+    ) -> Result<bool, Unavailable> {
         let deadline = Instant::now() + QUERY_TIMEOUT;
         let (pool, backend) = (usize::from(resolved.pool), usize::from(resolved.backend));
-        let has_weight = |summary: &Summary| {
-            let mut backends =
-                summary.shards.iter().filter_map(|shard| shard.pools.get(pool)?.1.get(backend));
-            backends.all(|counts| counts.weight == resolved.weight)
+        let is_applied = |summary: &Summary| {
+            let mut backends = summary.shards.iter().filter_map(|shard| {
+                shard.pools.get(pool)?.1.get(backend).zip(shard.standbys[pool].1.get(backend))
+            });
+            backends.all(|(counts, own)| counts.weight == resolved.weight && *own >= staleness)
         };
         loop {
             let summaries = self.summaries_of(group)?;
             if !summaries.iter().all(|summary| summary.serving) {
                 return Ok(false);
             }
-            if summaries.iter().all(has_weight) {
+            if summaries.iter().all(is_applied) {
                 return Ok(true);
             }
             if Instant::now() > deadline {

@@ -3,7 +3,7 @@
 //! The primary periodically logs these statistics as [`ForwardReport`]s, so that they survive a takeover.
 
 use super::super::Shard;
-use super::super::ended::Ended;
+use super::super::ended::{EndRecord, Ended};
 use super::ForwardChange;
 use super::connection::{Account, ForwardReport, Forwarded, REMOVED};
 use crate::addr::Flow;
@@ -124,6 +124,10 @@ impl Shard {
             waited_ms,
             why: reason,
         };
-        self.end_log.record(&self.config, old.service, ended, None);
+        self.end_log.record(
+            &self.config,
+            old.service,
+            EndRecord { ended, replay_cause: None, protection: None },
+        );
     }
 }

@@ -1,5 +1,9 @@
 //! Parses the framing of a response body to find its payload and its end (RFC 9112 6.3, 7.1).
 
+use std::fmt::Write as _;
+
+use arrayvec::ArrayString;
+
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +86,23 @@ impl Body {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the framing that a client at this position needs before the next byte of a backend at another position,
+    /// if any, and advances past it.
+    pub fn realign(&mut self, backend: &Body) -> Option<ArrayString<18>> {
+        let mut framing = ArrayString::new();
+        let left = backend.payload_left();
+        if *self == Body::CHUNKED && left > 0 {
+            write!(framing, "{left:x}").ok()?;
+            *self = Body::in_chunk(left);
+        } else if *self == Body::CHUNK_END {
+            *self = Body::CHUNKED;
+        } else {
+            return None;
+        }
+        framing.push_str("\r\n");
+        Some(framing)
     }
 
     /// Parses `bytes` and returns how many of them belong to the body, or `None` if the body is malformed.

@@ -1,8 +1,8 @@
-//! The reasons why a client loses replay coverage or a replay fails.
+//! The reasons why a client loses replay coverage or its standby, or a replay fails.
 
 macro_rules! causes {
     ($($(#[doc = $doc:literal])* $cause:ident = $name:literal,)*) => {
-        /// The method, header field or limit that caused a client to become `uncovered` or `diverged`.
+        /// The method, header field, limit or failure that made a client `uncovered`, `diverged` or `unprotected`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum ReplayCause {
@@ -47,7 +47,7 @@ causes! {
     JournalLimit = "replay_kib",
     /// The buffers are nearly exhausted.
     Memory = "memory",
-    /// A reload has changed the pool's `replay` setting.
+    /// A reload has changed the pool's `replay` or `standby` setting.
     Reload = "reload",
     /// No other backend has accepted the connection.
     NoBackend = "no_backend",
@@ -79,4 +79,18 @@ causes! {
     Digest = "Digest",
     /// The new response has a different payload.
     Body = "body",
+    /// The active backend has ended the connection, but the standby has not.
+    ActiveLost = "active_lost",
+    /// The standby has ended the connection, but the active backend has not.
+    StandbyLost = "standby_lost",
+    /// The active backend has not responded in time, although the standby has.
+    ActiveStalled = "active_stalled",
+    /// The standby has delayed the client for too long.
+    StandbySlow = "standby_slow",
+    /// No second backend was available when the client connected.
+    NoStandby = "no_standby",
+    /// Another connection has made one of the backends stale.
+    Stale = "stale",
+    /// A client has sent data that the backend did not receive.
+    MissedWrite = "missed_write",
 }

@@ -4,8 +4,6 @@
 //! whole elements, so the client is always either inside a chunk or between chunks. After a failover, the client's
 //! current chunk is completed, and one inserted size line realigns the client with the new backend's chunks.
 
-use std::fmt::Write as _;
-
 use arrayvec::ArrayString;
 
 use super::ReplayCause as Cause;
@@ -102,7 +100,7 @@ impl Delivery {
         }
         if self.catch_up.is_none()
             && self.body != *backend
-            && let Some(framing) = self.realign(backend)
+            && let Some(framing) = self.body.realign(backend)
         {
             return Ok(Action::Insert(framing));
         }
@@ -121,22 +119,6 @@ impl Delivery {
             return Err(Cause::Body);
         }
         self.process_payload(&bytes[..len as usize])
-    }
-
-    /// Returns the framing that must be sent to the client before the backend's next byte, if any.
-    fn realign(&mut self, backend: &Body) -> Option<ArrayString<18>> {
-        let mut framing = ArrayString::new();
-        let left = backend.payload_left();
-        if self.body == Body::CHUNKED && left > 0 {
-            write!(framing, "{left:x}").ok()?;
-            self.body = Body::in_chunk(left);
-        } else if self.body == Body::CHUNK_END {
-            self.body = Body::CHUNKED;
-        } else {
-            return None;
-        }
-        framing.push_str("\r\n");
-        Some(framing)
     }
 
     fn read_framing(

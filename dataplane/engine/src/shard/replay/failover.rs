@@ -103,19 +103,14 @@ impl Shard {
     }
 
     /// Detaches and ends the backend leg, but keeps the client connection open.
-    fn drop_backend(&mut self, client: u32, backend: u32) {
+    pub(in crate::shard) fn drop_backend(&mut self, client: u32, backend: u32) {
         // Enqueue the client first, so that it takes precedence over the clients in the pool's queue.
         self.enqueue(client);
-        self.counts_of(client, backend).into_iter().for_each(|counts| counts.connections -= 1);
-        if let Some((pool, _)) = self.backend_of(client, backend) {
-            self.wake_first(pool);
-        }
+        self.detach_backend(backend);
         if let Some((_, relay)) = self.slots.leg(client) {
             relay.other = NONE;
         }
-        let Some((tcb, relay)) = self.slots.leg(backend) else { return };
-        relay.detach();
-        tcb.deadlines.service = NEVER;
+        let Some(tcb) = self.slots.tcb_mut(backend) else { return };
         self.shared.buffers.blocks.bill(tcb.service);
         tcb.recv.clear(&mut self.shared.buffers.blocks);
         if is_closed(tcb) {
@@ -129,6 +124,18 @@ impl Shard {
             self.enqueue(backend);
         } else {
             self.abort(backend);
+        }
+    }
+
+    /// Detaches a backend leg from its client, and releases its share of the backend's connection limit.
+    pub(super) fn detach_backend(&mut self, leg: u32) {
+        self.counts_of(leg, leg).into_iter().for_each(|counts| counts.connections -= 1);
+        if let Some((pool, _)) = self.backend_of(leg, leg) {
+            self.wake_first(pool);
+        }
+        if let Some((tcb, relay)) = self.slots.leg(leg) {
+            relay.detach();
+            tcb.deadlines.service = NEVER;
         }
     }
 
@@ -182,7 +189,7 @@ impl Shard {
     }
 
     /// Ends a client that has no backend, by sending a FIN or a RST after its queued data.
-    fn end_client(&mut self, client: u32, fin: bool, reason: Why) {
+    pub(super) fn end_client(&mut self, client: u32, fin: bool, reason: Why) {
         self.leave_queue(client);
         self.drop_journal(client);
         self.slots.set_end_reason(client, reason);

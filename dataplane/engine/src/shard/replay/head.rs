@@ -7,6 +7,7 @@ use crate::digest::Digest;
 use crate::wire::http;
 
 pub(super) const MAX_BYTES: usize = 16 * 1024;
+pub(super) const SWITCHING_PROTOCOLS: u16 = 101;
 /// The prefixes of requests that are safe to send twice.
 const SAFE: &[&[u8]] = &[b"GET ", b"HEAD ", b"OPTIONS "];
 const UNSAFE: [(&[u8], Cause); 5] = [
@@ -74,6 +75,21 @@ pub(super) struct Request {
 }
 
 impl Request {
+    /// Returns a placeholder for a request whose head is no longer available.
+    pub fn unseen(is_head: bool) -> Request {
+        Request { len: 0, is_get: false, is_head, closes: false }
+    }
+
+    /// Returns the framing of the body that follows any request head, or `None` if the head is malformed or ambiguous.
+    pub fn body_of(head: &[u8]) -> Option<Body> {
+        let (line, fields) = Fields::parse(head)?;
+        fields.closes(http::split_request_line(line)?.2?)?;
+        match (fields.chunked, fields.length) {
+            (true, length) => length.is_none().then_some(Body::CHUNKED),
+            (false, length) => Some(Body::of_length(length.unwrap_or(0))),
+        }
+    }
+
     pub fn may_begin_with(bytes: &[u8]) -> bool {
         SAFE.iter().any(|method| either_is_prefix(method, bytes))
     }
@@ -132,7 +148,7 @@ impl Response<'_> {
         let status = status.ok_or(Cause::BadResponse)? as u16;
         // RFC 9112 6.3.
         let body = match status {
-            101 => return Err(Cause::Upgrade),
+            SWITCHING_PROTOCOLS => Some(Body::UNTIL_CLOSE),
             ..100 | 600.. => return Err(Cause::BadResponse),
             100..200 => None,
             204 | 304 => Some(Body::DONE),

@@ -237,6 +237,9 @@ impl Journal {
             };
         };
         let response = Response::parse(head, request)?;
+        if response.status == head::SWITCHING_PROTOCOLS {
+            return Err(Cause::Upgrade);
+        }
         let action = match (response.body, &mut self.delivery) {
             (None, delivery) if delivery.is_some() || self.drops_interim => {
                 Action::Skip(head.len())

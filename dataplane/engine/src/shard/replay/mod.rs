@@ -9,6 +9,9 @@
 //! happen while a new backend is still catching up with the client; the connection is ended instead.
 //!
 //! `transfer` moves the data, and `failover` detects and handles the loss of a backend.
+//!
+//! `standby` is a second strategy, in which two backends receive the requests at the same time. It uses the same
+//! parsers (`head`, `body`), header comparison (`version`) and causes.
 
 mod body;
 mod cause;
@@ -17,6 +20,7 @@ mod failover;
 mod hash;
 mod head;
 mod journal;
+mod standby;
 mod table;
 mod transfer;
 mod version;
@@ -24,6 +28,7 @@ mod version;
 use std::sync::Arc;
 
 pub use cause::ReplayCause;
+pub use standby::{Protection, Staleness, StandbyCounts};
 pub(super) use table::Replays;
 
 use super::{ConnectionId, Shard};
@@ -86,6 +91,9 @@ impl Shard {
     ///
     /// All replicas must agree. Call this on a new or restored shard, and before each [`reload`](Self::reload).
     pub fn set_pool_options(&mut self, options: Arc<[PoolOptions]>) {
+        if options.iter().any(|options| options.standby.is_some()) {
+            self.replays.standbys.reserve(self.config.max_connections as usize);
+        }
         self.replays.options = options;
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::journal::Journal;
+use super::standby::Standbys;
 use super::{Coverage, ReplayCause, head};
 use crate::buffer::{BufferUsage, Pool};
 use crate::config::{Config, PoolOptions, Replay};
@@ -16,6 +17,7 @@ use crate::time::Instant;
 pub(in crate::shard) struct Replays {
     entries: Vec<Option<Entry>>,
     scratch: Vec<u8>,
+    pub standbys: Standbys,
     /// The options of each pool. Like the configuration, they are not part of the snapshot.
     pub options: Arc<[PoolOptions]>,
 }
@@ -69,10 +71,15 @@ impl Replays {
             self.entries.reserve_exact(config.max_connections as usize - self.entries.len());
             self.scratch.resize(head::MAX_BYTES, 0);
         }
+        if self.standbys.was_used() {
+            self.standbys.reserve(config.max_connections as usize);
+        }
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<Option<Entry>>() + self.scratch.len()
+        self.entries.capacity() * size_of::<Option<Entry>>()
+            + self.scratch.len()
+            + self.standbys.memory_bytes()
     }
 
     /// Returns false only if there are no entries. Use only as an optimization, since replicas may disagree on it.
@@ -163,12 +170,14 @@ impl Replays {
         journal.iter().for_each(|journal| journal.fold_into(digest));
     }
 
-    /// Adds the blocks of a connection's journal to `held`.
+    /// Adds the blocks of a connection's journal or mirror to `held`.
     pub fn count(&self, id: u32, pool: &Pool, held: &mut BufferUsage) {
         self.journal(id).into_iter().for_each(|journal| journal.requests().count(pool, held));
+        self.standbys.count(id, pool, held);
     }
 
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
+        self.standbys.check(slots)?;
         self.live().try_for_each(|(id, Entry { status, journal })| {
             let is_client = slots.relay(id).is_some() && !slots.has(id, TcbFlags::ACTIVE);
             ensure(is_client, "replay journal owner")?;

@@ -3,7 +3,7 @@
 use super::delivery::Action;
 use super::table::Covered;
 use super::{Coverage, ReplayCause};
-use crate::buffer::{BLOCK_BYTES, Buffers};
+use crate::buffer::{BLOCK_BYTES, Buffers, Chain, SendQueue};
 use crate::config::Replay;
 use crate::shard::{Shard, Why, context};
 use crate::tcp::State;
@@ -176,7 +176,7 @@ pub(super) fn is_closed(tcb: &Tcb) -> bool {
     matches!(tcb.state, State::Closed | State::TimeWait)
 }
 
-fn accepts_data(tcb: &Tcb) -> bool {
+pub(super) fn accepts_data(tcb: &Tcb) -> bool {
     tcb.state.can_send() && !tcb.has(TcbFlags::CLOSING)
 }
 
@@ -206,14 +206,9 @@ fn pump(
                 }
             }
             Ok(Action::Pass(len)) => {
-                let rest = len - client.send.take_blocks(buffers, &mut backend.recv, len as u64);
-                if rest > 0 {
-                    backend.recv.peek(&buffers.blocks, 0, &mut scratch[..rest]);
-                    let copied = client.send.push_bytes(buffers, &scratch[..rest]);
-                    backend.recv.consume(&mut buffers.blocks, copied);
-                    if copied < rest {
-                        return Stop::Failed(ReplayCause::Memory);
-                    }
+                if let Err(cause) = pass(&mut backend.recv, len, &mut client.send, buffers, scratch)
+                {
+                    return Stop::Failed(cause);
                 }
             }
             Ok(Action::Wait) if journal.is_behind() => return Stop::Drained,
@@ -230,4 +225,23 @@ fn pump(
         }
     }
     Stop::Finished
+}
+
+/// Moves the first `len` bytes of `from` to a send queue. Only the part of a block that is split is copied.
+#[inline]
+pub(super) fn pass(
+    from: &mut Chain,
+    len: usize,
+    to: &mut SendQueue,
+    buffers: &mut Buffers,
+    scratch: &mut [u8],
+) -> Result<(), ReplayCause> {
+    let rest = len - to.take_blocks(buffers, from, len as u64);
+    if rest == 0 {
+        return Ok(());
+    }
+    from.peek(&buffers.blocks, 0, &mut scratch[..rest]);
+    let copied = to.push_bytes(buffers, &scratch[..rest]);
+    from.consume(&mut buffers.blocks, copied);
+    if copied == rest { Ok(()) } else { Err(ReplayCause::Memory) }
 }

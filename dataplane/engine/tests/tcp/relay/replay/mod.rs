@@ -1,6 +1,7 @@
 //! Tests of replay, which fails a relay over to another backend.
 
 mod scenario;
+mod standby;
 mod transparency;
 mod versions;
 

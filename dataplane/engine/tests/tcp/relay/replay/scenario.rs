@@ -208,6 +208,10 @@ impl Scenario {
         out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
     }
 
+    pub fn relay(&self) -> &Shard {
+        &self.relays[0]
+    }
+
     pub fn received(&self) -> &str {
         str::from_utf8(&self.client.received).expect("the scripts must contain only UTF-8 text")
     }

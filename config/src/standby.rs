@@ -1,0 +1,127 @@
+//! Validates a pool's `standby` keys, which give each client a connection to a second backend.
+
+use std::collections::BTreeMap;
+
+use engine::config::{PoolOptions, Replay, StandbyOptions};
+
+use super::{
+    backend_address::BackendAddress, checker::Checker, direct::Forward, schema::PoolSection,
+};
+
+/// Returns the pool's standby settings, or `None` if it has no standby.
+pub fn options(section: &PoolSection, key: &str, check: &mut Checker) -> Option<StandbyOptions> {
+    let Some(protocol) = section.standby.protocol(Replay::Plain) else {
+        for (name, is_set) in [
+            ("standby_release", section.standby_release.is_some()),
+            ("standby_lag_kib", section.standby_lag_kib.is_some()),
+            ("standby_wait_ms", section.standby_wait_ms.is_some()),
+            ("standby_stateless", section.standby_stateless.is_some()),
+        ] {
+            let hint = format!("add standby = true, or remove {name}");
+            check.require(
+                !is_set,
+                &format!("{key}.{name}"),
+                "has no effect without standby",
+                &hint,
+            );
+        }
+        return None;
+    };
+    let mut options = StandbyOptions::default();
+    options.is_http = protocol == Replay::Http;
+    options.is_stateless = section.standby_stateless.unwrap_or(false);
+    if let Some(word) = &section.standby_release {
+        let choices = [("active", false), ("both", true)];
+        options.waits_for_both =
+            check.choice(&format!("{key}.standby_release"), word, &choices).unwrap_or(false);
+    }
+    if let Some(kib) = section.standby_lag_kib {
+        options.max_lag_bytes =
+            check.range(&format!("{key}.standby_lag_kib"), kib, 64, 1 << 20) * 1024;
+    }
+    if let Some(ms) = section.standby_wait_ms {
+        options.wait_us =
+            u64::from(check.range(&format!("{key}.standby_wait_ms"), ms, 100, 3_600_000)) * 1000;
+    }
+    check_pool(section, key, options.is_stateless, check);
+    Some(options)
+}
+
+/// Rejects the settings that contradict a standby.
+fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut Checker) {
+    let (standby_key, backends_key) = (format!("{key}.standby"), format!("{key}.backend"));
+    let message = "forwarded connections are not buffered, so they cannot have a standby";
+    check.require(
+        section.forward == Forward::No,
+        &standby_key,
+        message,
+        "remove forward or standby",
+    );
+    let has_replay = section.replay.protocol(Replay::Http).is_some();
+    let hint = "remove replay or standby; see docs/backend-failover.md";
+    check.require(!has_replay, &standby_key, "a pool cannot use both replay and a standby", hint);
+    let count = super::pools::backend_count(section);
+    if is_stateless {
+        return check.require(
+            count >= 2,
+            &backends_key,
+            "a pool with a standby needs at least two backends",
+            "add a backend",
+        );
+    }
+    let opt_out = "set standby_stateless = true if the backends keep no state";
+    let message =
+        format!("a pool with a standby needs exactly two backends, but this one has {count}");
+    check.require(
+        count == 2,
+        &backends_key,
+        message,
+        &format!("list the active backend and then the standby, or {opt_out}"),
+    );
+    let message = "has no effect with a standby, because all clients use the same backends";
+    check.require(
+        section.balance.is_none(),
+        &format!("{key}.balance"),
+        message,
+        &format!("remove balance, or {opt_out}"),
+    );
+    let addresses: Vec<_> =
+        section.backends.iter().map(|it| BackendAddress::read(&it.address).ok()).collect();
+    let is_repeated = matches!(&addresses[..], [first @ Some(_), second] if first == second);
+    let message =
+        "both backends have the same address, so that server would receive every write twice";
+    check.require(!is_repeated, &backends_key, message, "use two different servers");
+    for (index, backend) in section.backends.iter().enumerate() {
+        let key = format!("{backends_key}[{index}]");
+        let hint = "remove backup; the second backend is the standby";
+        check.require(
+            !backend.backup,
+            &format!("{key}.backup"),
+            "both backends must receive every connection",
+            hint,
+        );
+        let is_name = addresses[index].as_ref().is_some_and(|address| !address.host.is_empty());
+        let message = "a DNS name could resolve to a server that has missed earlier writes";
+        check.require(
+            !is_name,
+            &format!("{key}.address"),
+            message,
+            &format!("use an IP address, or {opt_out}"),
+        );
+    }
+}
+
+/// Rejects a stateful pool if `is_partial` is set, which means that some nodes do not hold every group. A node learns
+/// of a stale backend only from the groups that it holds.
+pub fn check_copies(
+    options: &BTreeMap<String, PoolOptions>,
+    is_partial: bool,
+    check: &mut Checker,
+) {
+    for (name, _) in options.iter().filter(|(_, it)| it.standby.is_some_and(|it| !it.is_stateless))
+    {
+        let message = format!("pool \"{name}\" has a standby, so every node must hold every group");
+        let hint = "remove copies, or set standby_stateless = true if the backends keep no state";
+        check.require(!is_partial, "cluster.copies", message, hint);
+    }
+}

@@ -1,0 +1,214 @@
+//! Hot standby: a relay with two backend connections, either of which can continue alone.
+//!
+//! A protected client has a *mirror* (`table`). `transfer` sends the client's data to both backends and collects their
+//! output, `comparison` delivers one copy of it, and `failover` decides when to drop a backend. The relay then becomes
+//! an ordinary relay. `stale` keeps a backend that has missed writes away from clients.
+
+mod comparison;
+mod cursor;
+mod failover;
+mod stale;
+mod table;
+mod transfer;
+
+pub use stale::Staleness;
+pub(in crate::shard) use table::Standbys;
+
+use super::ReplayCause;
+use crate::config::StandbyOptions;
+use crate::renumbering::PoolMap;
+use crate::service::relay::{Relay, Side};
+use crate::shard::{ConnectionId, Shard};
+use comparison::Comparison;
+use table::{Leg, Mirror};
+
+/// The standby state of a client connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Protection {
+    /// The connection has two backends, and would survive the loss of either.
+    Protected,
+    /// The connection has only one backend, for this reason.
+    Unprotected(ReplayCause),
+}
+
+impl Protection {
+    /// Returns the name used in listings and logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        if self.is_protected() { "protected" } else { "unprotected" }
+    }
+
+    #[must_use]
+    pub fn is_protected(self) -> bool {
+        self == Protection::Protected
+    }
+
+    #[must_use]
+    pub fn cause(self) -> Option<ReplayCause> {
+        if let Protection::Unprotected(cause) = self { Some(cause) } else { None }
+    }
+}
+
+/// The number of open client connections in each [`Protection`] state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StandbyCounts {
+    pub protected: u32,
+    pub unprotected: u32,
+}
+
+impl StandbyCounts {
+    fn of(&mut self, protection: Protection) -> &mut u32 {
+        if protection.is_protected() { &mut self.protected } else { &mut self.unprotected }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Active,
+    Standby,
+}
+
+impl Role {
+    const BOTH: [Role; 2] = [Role::Active, Role::Standby];
+
+    fn other(self) -> Role {
+        Role::BOTH[1 - self as usize]
+    }
+}
+
+impl Shard {
+    /// Returns the standby state of a relay's client. Returns `None` if the connection started without `standby`, has
+    /// not been assigned a backend yet, or has ended.
+    #[must_use]
+    pub fn protection(&self, client: ConnectionId) -> Option<Protection> {
+        self.replays.standbys.protection(client.0)
+    }
+
+    /// Returns the index of a protected client's standby in its pool.
+    #[must_use]
+    pub fn standby_of(&self, client: ConnectionId) -> Option<u16> {
+        let mirror = self.replays.standbys.mirror(client.0).filter(|mirror| !mirror.promoted)?;
+        Some(mirror.leg(Role::Standby).backend)
+    }
+
+    #[must_use]
+    pub fn standby_counts(&self, pool: u16) -> StandbyCounts {
+        self.pools.get(usize::from(pool)).map(|pool| pool.standby).unwrap_or_default()
+    }
+
+    pub(in crate::shard) fn standby_options(&self, pool: usize) -> Option<StandbyOptions> {
+        self.replays.options.get(pool)?.standby
+    }
+
+    /// Returns the connection that holds the standby state for a leg: its client, or else the leg itself.
+    pub(in crate::shard) fn owner_of(&self, id: u32) -> u32 {
+        let leg = self.slots.relay(id).filter(|relay| relay.side == Side::Backend);
+        leg.and_then(Relay::other).unwrap_or(id)
+    }
+
+    fn pool_of(&self, id: u32) -> Option<usize> {
+        self.slots.relay(id)?.pool()
+    }
+
+    /// Opens the standby's leg for a client whose active leg has just been opened. Returns false if the client must be
+    /// rejected, because this node lacks the resources and serving the client would make the standby stale.
+    pub(in crate::shard) fn open_standby(&mut self, client: u32, pool: usize, active: u16) -> bool {
+        let Some(options) = self.standby_options(pool) else {
+            self.forget_protection(client);
+            return true;
+        };
+        let backend = self.pools[pool].standby_for(active, options.is_stateless, self.now);
+        let opened =
+            backend.and_then(|backend| Some((self.connect_leg(client, pool, backend)?, backend)));
+        let Some((id, backend)) = opened else {
+            self.set_protection(client, Protection::Unprotected(ReplayCause::NoStandby));
+            return backend.is_none() || options.is_stateless;
+        };
+        self.pools[pool].counts.opened += 1;
+        let active_id = self.slots.relay(client).and_then(Relay::other);
+        let legs = [(active_id, active), (Some(id), backend)];
+        self.set_protection(client, Protection::Protected);
+        self.replays.standbys.entry(client).mirror = Some(Mirror {
+            legs: legs.map(|(id, backend)| Leg { id, backend, ..Leg::default() }),
+            comparison: Comparison::new(options.is_http),
+            started: false,
+            promoted: false,
+            throttled: false,
+            awaited: None,
+        });
+        true
+    }
+
+    /// Processes one leg of a relay in a standby pool. Returns false if the ordinary relay code must run.
+    #[inline(never)]
+    pub(in crate::shard) fn relay_with_standby(&mut self, id: u32) -> bool {
+        let owner = self.owner_of(id);
+        if let Some(mirror) = self.replays.standbys.take_mirror(owner) {
+            self.run_mirror(owner, mirror);
+        }
+        self.guard_unprotected(owner);
+        self.replays.standbys.mirrors(owner, id)
+    }
+
+    fn set_protection(&mut self, client: u32, protection: Protection) {
+        self.forget_protection(client);
+        self.replays.standbys.entry(client).protection = Some(protection);
+        let Some(pool) = self.pool_of(client).and_then(|pool| self.pools.get_mut(pool)) else {
+            return;
+        };
+        *pool.standby.of(protection) += 1;
+        protection.cause().into_iter().for_each(|cause| pool.replay_causes[cause as usize] += 1);
+    }
+
+    /// Removes the standby state of a client that has no mirror.
+    pub(in crate::shard) fn forget_protection(&mut self, client: u32) {
+        let Some(protection) = self.replays.standbys.protection(client) else { return };
+        self.replays.standbys.entry(client).protection = None;
+        if let Some(pool) = self.pool_of(client).and_then(|pool| self.pools.get_mut(pool)) {
+            *pool.standby.of(protection) -= 1;
+        }
+    }
+
+    /// Recomputes the counts of each pool after a restore or reload.
+    pub(in crate::shard) fn recount_standbys(&mut self) {
+        self.pools.iter_mut().for_each(|pool| pool.standby = StandbyCounts::default());
+        for id in 0..self.slots.all().len() as u32 {
+            let pool = self.pool_of(id).and_then(|pool| self.pools.get_mut(pool));
+            if let Some((pool, protection)) = pool.zip(self.replays.standbys.protection(id)) {
+                *pool.standby.of(protection) += 1;
+            }
+        }
+    }
+
+    /// Updates the mirrors' backend indices for a reload. The relays must still have their old pool indices.
+    pub(in crate::shard) fn renumber_mirrors(&mut self, old_to_new: &PoolMap) {
+        for id in 0..self.slots.all().len() as u32 {
+            let Some(mut mirror) = self.replays.standbys.take_mirror(id) else { continue };
+            let pool = self.pool_of(id).and_then(|pool| old_to_new.get(pool));
+            for leg in &mut mirror.legs {
+                leg.backend = pool.and_then(|pool| pool.backend(leg.backend)).unwrap_or(u16::MAX);
+            }
+            self.replays.standbys.entry(id).mirror = Some(mirror);
+        }
+    }
+
+    /// Wakes the connections with standby state, so that they notice a change to their pool or backends.
+    pub(in crate::shard) fn wake_standbys(&mut self) {
+        for id in 0..self.slots.all().len() as u32 {
+            if self.replays.standbys.has_mirror(id)
+                || self.replays.standbys.protection(id).is_some()
+            {
+                self.wake(id);
+            }
+        }
+    }
+
+    /// Schedules a connection, unless it is closed. A closed connection is already scheduled or is being removed.
+    fn wake(&mut self, id: u32) {
+        if !self.slots.tcb(id).is_none_or(super::transfer::is_closed) {
+            self.enqueue(id);
+        }
+    }
+}

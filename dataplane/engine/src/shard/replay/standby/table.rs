@@ -1,0 +1,237 @@
+//! The standby state of a shard's connections, by slot.
+
+use super::comparison::{Comparison, SCRATCH_BYTES};
+use super::{Protection, Role};
+use crate::buffer::{BufferUsage, Pool};
+use crate::digest::Digest;
+use crate::service::relay::{Side, Why};
+use crate::shard::replay::ReplayCause;
+use crate::shard::slots::Slots;
+use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::tcp::tcb::TcbFlags;
+use crate::time::Instant;
+
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Standbys {
+    entries: Vec<Entry>,
+    pub(super) scratch: Vec<u8>,
+}
+
+/// The state of a client. If a client has ended while its standby was behind, the standby's leg holds the mirror.
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    pub protection: Option<Protection>,
+    /// `None` once the relay has become an ordinary relay.
+    pub mirror: Option<Mirror>,
+}
+
+/// The two backend connections of a client.
+#[derive(Debug)]
+pub(super) struct Mirror {
+    pub legs: [Leg; 2],
+    pub comparison: Comparison,
+    /// Whether both backends have accepted the connection. No data is forwarded before then.
+    pub started: bool,
+    /// Whether the active backend has been dropped, and the standby is catching up with the client.
+    pub promoted: bool,
+    /// Whether the client is paused because the standby has exceeded its maximum lag.
+    pub throttled: bool,
+    /// The backend that is delaying the client, and since when.
+    pub awaited: Option<(Role, Instant)>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Leg {
+    /// The slot of the backend connection, or `None` once it has closed.
+    pub id: Option<u32>,
+    /// The index of the backend in its pool. It is out of range if the backend was removed.
+    pub backend: u16,
+    /// Whether all output up to a FIN has been moved to the comparison.
+    pub fin: bool,
+    /// Why the connection closed, unless it closed normally.
+    pub failure: Option<Why>,
+}
+
+impl Leg {
+    pub fn has_ended(&self) -> bool {
+        self.fin || self.id.is_none()
+    }
+}
+
+impl Standbys {
+    pub fn reserve(&mut self, connections: usize) {
+        self.entries.reserve_exact(connections - self.entries.len());
+        self.scratch.resize(SCRATCH_BYTES, 0);
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Entry>() + self.scratch.len()
+    }
+
+    /// Returns false only if there are no entries. Use only as an optimization, since replicas may disagree on it.
+    #[inline(always)]
+    pub fn was_used(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.live().next().is_none()
+    }
+
+    pub fn protection(&self, client: u32) -> Option<Protection> {
+        self.entries.get(client as usize)?.protection
+    }
+
+    pub fn has_mirror(&self, id: u32) -> bool {
+        self.mirror(id).is_some()
+    }
+
+    pub(super) fn mirror(&self, id: u32) -> Option<&Mirror> {
+        self.entries.get(id as usize)?.mirror.as_ref()
+    }
+
+    pub(super) fn take_mirror(&mut self, id: u32) -> Option<Mirror> {
+        self.entries.get_mut(id as usize)?.mirror.take()
+    }
+
+    pub(super) fn entry(&mut self, id: u32) -> &mut Entry {
+        self.entries.resize_with(self.entries.len().max(id as usize + 1), Entry::default);
+        &mut self.entries[id as usize]
+    }
+
+    fn live(&self) -> impl Iterator<Item = (u32, &Entry)> {
+        let is_live =
+            |(_, entry): &(u32, &Entry)| entry.protection.is_some() || entry.mirror.is_some();
+        (0..).zip(&self.entries).filter(is_live)
+    }
+
+    /// Adds the blocks of a connection's mirror to `held`.
+    pub fn count(&self, id: u32, pool: &Pool, held: &mut BufferUsage) {
+        let chains = self.mirror(id).into_iter().flat_map(|mirror| mirror.comparison.chains());
+        chains.for_each(|chain| chain.count(pool, held));
+    }
+
+    /// Checks that each mirror and its legs refer to each other.
+    pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
+        let what = "standby connection";
+        for (id, Entry { protection, mirror }) in self.live() {
+            let (owner, tcb) = slots.relay(id).zip(slots.tcb(id)).ok_or(what)?;
+            let is_client = !tcb.has(TcbFlags::ACTIVE);
+            ensure(protection.is_some() == is_client, what)?;
+            let Some(mirror) = mirror else { continue };
+            let [active, standby] = mirror.legs.map(|leg| leg.id);
+            let is_linked = match is_client {
+                true => owner.side == Side::Client && owner.other() == active.or(standby),
+                false => (active, standby) == (None, Some(id)),
+            };
+            ensure(is_linked && (active.is_none() || active != standby && !mirror.promoted), what)?;
+            for leg in [active, standby].into_iter().flatten() {
+                let (relay, own) = slots.relay(leg).zip(slots.tcb(leg)).ok_or(what)?;
+                let is_owned =
+                    relay.other() == is_client.then_some(id) && own.service == tcb.service;
+                ensure(relay.side == Side::Backend && is_owned, what)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether connection `id` is `owner` or one of the legs of its mirror.
+    pub fn mirrors(&self, owner: u32, id: u32) -> bool {
+        let has_leg = |mirror: &Mirror| mirror.legs.iter().any(|leg| leg.id == Some(id));
+        self.mirror(owner).is_some_and(|mirror| owner == id || has_leg(mirror))
+    }
+
+    pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
+        out.u32(self.live().count() as u32);
+        self.live().for_each(|(id, _)| out.u32(id));
+        for (_, Entry { protection, mirror }) in self.live() {
+            out.bool(protection.is_some());
+            out.bool(protection.is_some_and(Protection::is_protected));
+            protection
+                .and_then(Protection::cause)
+                .into_iter()
+                .for_each(|cause| out.u8(cause as u8));
+            out.bool(mirror.is_some());
+            mirror.iter().for_each(|mirror| mirror.save(pool, out));
+        }
+    }
+
+    /// Restores the entries, after the connections.
+    pub fn restore(
+        &mut self,
+        slots: &Slots,
+        pool: &mut Pool,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let what = "standby state";
+        for id in input.ids(slots.all().len())? {
+            pool.bill(slots.tcb(id).ok_or_else(|| input.invalid(what, id.into()))?.service);
+            let protection = match (input.bool(what)?, input.bool(what)?) {
+                (false, _) => None,
+                (true, true) => Some(Protection::Protected),
+                (true, false) => {
+                    Some(Protection::Unprotected(input.one_of(ReplayCause::ALL, what)?))
+                }
+            };
+            let mirror = input.bool(what)?.then(|| Mirror::restore(pool, input)).transpose()?;
+            *self.entry(id) = Entry { protection, mirror };
+        }
+        Ok(())
+    }
+}
+
+impl Mirror {
+    pub fn leg(&self, role: Role) -> &Leg {
+        &self.legs[role as usize]
+    }
+
+    /// Returns whether a backend that is being dropped becomes stale. It does not if it has received no data, or if it
+    /// has closed because the client canceled a response.
+    pub fn may_have_missed_writes(&self, role: Role, cause: ReplayCause) -> bool {
+        self.started
+            && !(cause == role.lost() && self.leg(role).fin && self.comparison.is_canceled(role))
+    }
+
+    pub fn fold_into(&self, digest: &mut Digest) {
+        self.comparison.chains().for_each(|chain| digest.fold(chain.len() as u64));
+        digest.fold(self.awaited.map_or(0, |(role, since)| since.as_micros() ^ role as u64));
+    }
+
+    fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
+        for Leg { id, backend, fin, failure } in self.legs {
+            out.u32(id.unwrap_or(u32::MAX));
+            out.u16(backend);
+            out.bool(fin);
+            out.u8(failure.unwrap_or(Why::Unknown) as u8);
+        }
+        self.comparison.save(pool, out);
+        [self.started, self.promoted, self.throttled].iter().for_each(|flag| out.bool(*flag));
+        out.option_u64(self.awaited.map(|(_, since)| since.as_micros()));
+        self.awaited.iter().for_each(|(role, _)| out.u8(*role as u8));
+    }
+
+    fn restore(pool: &mut Pool, input: &mut Reader<'_>) -> Result<Mirror, SnapshotError> {
+        let what = "standby connection";
+        let mut leg = || -> Result<Leg, SnapshotError> {
+            Ok(Leg {
+                id: Some(input.u32(what)?).filter(|id| *id != u32::MAX),
+                backend: input.u16(what)?,
+                fin: input.bool(what)?,
+                failure: Why::from_number(input.u8(what)?).filter(|why| *why != Why::Unknown),
+            })
+        };
+        Ok(Mirror {
+            legs: [leg()?, leg()?],
+            comparison: Comparison::restore(pool, input)?,
+            started: input.bool(what)?,
+            promoted: input.bool(what)?,
+            throttled: input.bool(what)?,
+            awaited: match input.option_u64(what)? {
+                Some(since) => {
+                    Some((input.one_of(&Role::BOTH, what)?, Instant::from_micros(since)))
+                }
+                None => None,
+            },
+        })
+    }
+}

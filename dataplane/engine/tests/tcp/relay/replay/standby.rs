@@ -1,0 +1,544 @@
+//! Tests of pools with a hot standby. The first script is the active backend, and the second one is the standby.
+
+use engine::config::{Config, PoolOptions, Replay, StandbyOptions};
+use engine::shard::ReplayCause::{self, *};
+use engine::shard::{ConnectionId, End, Protection, ServerChange};
+
+use super::scenario::Then::{self, Fin, Reset, Stay, Vanish};
+use super::scenario::{Scenario, Script, replay_config, serves};
+use super::{CHUNKED, GET, HALF, OTHER, WHOLE, command};
+use crate::support::link::{Link, Quality};
+use crate::support::{Rng, pattern};
+
+const WAIT_MS: u64 = 5_000;
+const LAG: usize = 64 << 10;
+const PLAIN: fn(&mut StandbyOptions) = |_| {};
+const HTTP: fn(&mut StandbyOptions) = |options| options.is_http = true;
+
+fn config() -> Config {
+    let mut config = Config { pool_blocks: 1024, ..replay_config(Replay::Off) };
+    let service = &mut config.services[0];
+    (service.send_buffer_bytes, service.recv_buffer_bytes) = (32 << 10, 64 << 10);
+    config
+}
+
+fn prepare(change: impl Fn(&mut StandbyOptions), request: &str, backends: [Script; 2]) -> Scenario {
+    let mut scenario = Scenario::new(config(), request, backends);
+    let mut standby = StandbyOptions::default();
+    standby.max_lag_bytes = LAG as u32;
+    change(&mut standby);
+    scenario.set_options(|options| options.standby = Some(standby));
+    scenario
+}
+
+fn run(change: impl Fn(&mut StandbyOptions), request: &str, backends: [Script; 2]) -> Scenario {
+    let mut scenario = prepare(change, request, backends);
+    scenario.run_ms(100);
+    scenario
+}
+
+fn bytes(len: usize) -> Vec<u8> {
+    (0..len as u64).map(pattern).collect()
+}
+
+impl Scenario {
+    /// Returns why the client is unprotected, and why each backend is stale.
+    fn causes(&self) -> (Option<ReplayCause>, Vec<Option<ReplayCause>>) {
+        let own = self.relay().protection(ConnectionId(0)).and_then(Protection::cause);
+        (own, self.relay().staleness(0).map(|staleness| staleness.cause()).collect())
+    }
+
+    fn assert_protected(&self) {
+        assert_eq!(self.relay().protection(ConnectionId(0)), Some(Protection::Protected));
+        assert_eq!(self.causes().1, [None, None]);
+    }
+
+    #[track_caller]
+    fn assert_dropped(&self, backend: usize, cause: ReplayCause) {
+        let stale = (0..2).map(|index| (index == backend).then_some(cause)).collect();
+        assert_eq!(self.causes(), (Some(cause), stale));
+    }
+
+    /// Stops the client from closing in response to a FIN.
+    fn keep_client_open(&mut self) {
+        self.client.awaits = usize::MAX;
+    }
+
+    fn send(&mut self, backend: usize, bytes: impl AsRef<[u8]>, then: Then) {
+        self.backends[backend].unsent.extend(bytes.as_ref());
+        self.backends[backend].then = then;
+        self.run_ms(100);
+    }
+}
+
+#[test]
+fn both_backends_receive_the_data_and_the_client_receives_one_copy() {
+    let mut scenario = run(PLAIN, "ping", [serves("pong", Stay), serves("pong", Stay)]);
+    assert_eq!(scenario.received(), "pong");
+    assert!(scenario.backends.iter().all(|backend| backend.received == b"ping"));
+    assert_eq!(scenario.relay().standby_counts(0).protected, 1);
+    scenario.run_ms(3 * WAIT_MS);
+    scenario.assert_protected();
+    scenario.client.then = Fin;
+    scenario.run_ms(100);
+    assert!(scenario.client.fin_received && scenario.backends.iter().all(|it| it.fin_received));
+    assert_eq!(scenario.causes().1, [None, None]);
+    assert_eq!(scenario.relay().standby_counts(0).protected, 0);
+    scenario.finish();
+}
+
+#[test]
+fn connection_continues_on_either_backend_from_the_same_byte() {
+    for (lost, cause, stalled) in [(0, ActiveLost, ActiveStalled), (1, StandbyLost, StandbyLost)] {
+        for failure in [Fin, Reset, Vanish].into_iter().filter(|it| lost == 0 || *it != Vanish) {
+            for survivor_has in ["a", "abc", "abcd"] {
+                let mut backends = [serves(survivor_has, Stay), serves(survivor_has, Stay)];
+                backends[lost] = serves("abc", failure);
+                let mut scenario = run(PLAIN, "x", backends);
+                scenario.send(1 - lost, &"abcdef"[survivor_has.len()..], Stay);
+                if failure == Vanish {
+                    assert_eq!(scenario.received(), "abc");
+                    scenario.run_ms(WAIT_MS);
+                }
+                assert_eq!(scenario.received(), "abcdef", "{lost} {failure:?} {survivor_has}");
+                scenario.assert_dropped(lost, if failure == Vanish { stalled } else { cause });
+                scenario.client.unsent.push(b'y');
+                scenario.run_ms(100);
+                assert!(
+                    scenario.backends[1 - lost].received == b"xy" && !scenario.client.fin_received
+                );
+                scenario.finish();
+            }
+        }
+    }
+}
+
+#[test]
+fn end_of_both_backends_is_forwarded_and_makes_neither_stale() {
+    for then in [Fin, Reset] {
+        let mut scenario = run(PLAIN, "x", [serves("bye", then), serves("b", Stay)]);
+        assert!(!scenario.client.fin_received && scenario.client.end.is_none());
+        scenario.send(1, "ye", then);
+        assert_eq!(scenario.received(), "bye");
+        assert_eq!(scenario.client.fin_received, then == Fin);
+        assert_eq!(scenario.client.end, Some(if then == Fin { End::Closed } else { End::Reset }));
+        scenario.run_ms(2 * WAIT_MS);
+        assert_eq!(scenario.causes().1, [None, None]);
+        scenario.finish();
+    }
+}
+
+#[test]
+fn backends_that_have_sent_a_fin_still_receive_data() {
+    let mut scenario = run(PLAIN, "x", [serves("", Stay), serves("", Stay)]);
+    scenario.keep_client_open();
+    (0..2).for_each(|backend| scenario.send(backend, "", Fin));
+    assert!(scenario.client.fin_received);
+    (scenario.client.unsent, scenario.client.awaits) = (b"y".into(), 0);
+    scenario.run_ms(100);
+    assert!(
+        scenario.client.fin_received && scenario.backends.iter().all(|it| it.received == b"xy")
+    );
+    scenario.finish();
+}
+
+#[test]
+fn backend_that_closes_an_idle_connection_alone_is_dropped_after_the_wait() {
+    let mut scenario = run(PLAIN, "x", [serves("a", Fin), serves("a", Stay)]);
+    scenario.run_ms(WAIT_MS - 200);
+    scenario.assert_protected();
+    scenario.run_ms(200);
+    scenario.assert_dropped(0, ActiveLost);
+    assert!(!scenario.client.fin_received);
+    scenario.finish();
+}
+
+#[test]
+fn backend_on_a_failed_host_does_not_replace_one_that_closes_normally() {
+    for (dead, cause) in [(0, ActiveLost), (1, StandbyLost)] {
+        let mut scenario = run(PLAIN, "x", [serves("a", Stay), serves("a", Stay)]);
+        scenario.keep_client_open();
+        scenario.send(dead, "", Vanish);
+        scenario.run_ms(1_000);
+        scenario.send(1 - dead, "", Fin);
+        scenario.run_ms(WAIT_MS);
+        scenario.assert_dropped(dead, cause);
+        assert!(scenario.client.fin_received);
+    }
+}
+
+#[test]
+fn client_receives_one_interim_response_across_a_failover() {
+    let interim = "HTTP/1.1 100 Continue\r\n\r\n";
+    for active in ["", interim] {
+        let mut scenario = run(HTTP, GET, [serves(active, Reset), serves("", Stay)]);
+        scenario.run_ms(WAIT_MS);
+        scenario.send(1, interim, Stay);
+        assert_eq!(scenario.received(), interim);
+        scenario.send(1, WHOLE, Stay);
+        assert_eq!(scenario.received(), format!("{interim}{WHOLE}"));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn idle_timeout_closes_both_backends_and_makes_neither_stale() {
+    let mut config = config();
+    config.services[0].idle_timeout_us = Some(20_000_000);
+    let mut scenario = Scenario::new(config, "x", [serves("", Stay), serves("", Stay)]);
+    scenario.set_options(|options| options.standby = Some(StandbyOptions::default()));
+    scenario.send(0, "a", Stay);
+    scenario.run_ms(2 * WAIT_MS);
+    scenario.send(1, "a", Stay);
+    scenario.run_ms(40_000);
+    assert!(scenario.backends.iter().all(|backend| backend.fin_received));
+    assert_eq!(scenario.causes().1, [None, None]);
+    scenario.finish();
+}
+
+#[test]
+fn standby_whose_output_differs_is_dropped() {
+    for active_first in [true, false] {
+        let mut scenario = run(PLAIN, "x", [serves("", Stay), serves("", Stay)]);
+        let mut order = [(0, "abc"), (1, "aXcdef")];
+        order.rotate_left(active_first.into());
+        order.into_iter().for_each(|(backend, text)| scenario.send(backend, text, Stay));
+        scenario.assert_dropped(1, Body);
+        assert_eq!(scenario.backends[1].end, Some(End::Reset));
+        scenario.send(0, "", Reset);
+        assert_eq!((scenario.received(), scenario.client.end), ("abc", Some(End::Reset)));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn client_is_reset_if_the_standby_differs_after_its_promotion() {
+    let mut scenario = run(PLAIN, "x", [serves("abc", Reset), serves("a", Stay)]);
+    scenario.run_ms(WAIT_MS);
+    scenario.assert_dropped(0, ActiveLost);
+    scenario.send(1, "Xcdef", Stay);
+    assert_eq!((scenario.received(), scenario.client.end), ("abc", Some(End::Reset)));
+    scenario.finish();
+}
+
+#[test]
+fn both_rule_releases_only_what_both_backends_have_produced() {
+    let mut scenario =
+        run(|it| it.waits_for_both = true, "x", [serves("abcdef", Stay), serves("ab", Stay)]);
+    assert_eq!(scenario.received(), "ab");
+    scenario.run_ms(WAIT_MS - 1_000);
+    scenario.send(1, "c", Stay);
+    scenario.run_ms(WAIT_MS - 1_000);
+    assert_eq!(scenario.received(), "abc");
+    scenario.run_ms(1_000);
+    assert_eq!(scenario.received(), "abcdef");
+    scenario.assert_dropped(1, StandbySlow);
+    scenario.finish();
+}
+
+#[test]
+fn slow_standby_lags_then_pauses_the_download_and_then_is_dropped() {
+    let data = bytes(8 * LAG);
+    let mut scenario = run(PLAIN, "x", [serves(&data[..LAG], Stay), serves("", Stay)]);
+    scenario.run_ms(3 * WAIT_MS);
+    scenario.assert_protected();
+    scenario.send(0, &data[LAG..], Stay);
+    let paused_at = scenario.client.received.len();
+    assert!((LAG..LAG + 4096).contains(&paused_at) && scenario.used_blocks() < 160, "{paused_at}");
+
+    // Halving the lag ends the pause, but less progress does not prolong it.
+    scenario.run_ms(WAIT_MS - 1_000);
+    scenario.send(1, &data[..LAG], Stay);
+    assert!(scenario.client.received.len() > 2 * LAG);
+    scenario.run_ms(WAIT_MS - 1_000);
+    scenario.send(1, &data[LAG..][..1_000], Stay);
+    scenario.assert_protected();
+    scenario.run_ms(1_200);
+    scenario.assert_dropped(1, StandbySlow);
+    assert!(scenario.client.received == data);
+    scenario.finish();
+}
+
+#[test]
+fn backend_that_stops_reading_pauses_the_upload_until_it_is_dropped() {
+    for (stalled, cause) in [(0, ActiveStalled), (1, StandbySlow)] {
+        let mut scenario = run(PLAIN, "", [serves("", Stay), serves("", Stay)]);
+        (scenario.client.unsent, scenario.backends[stalled].is_stalled) = (bytes(16 * LAG), true);
+        scenario.run_ms(WAIT_MS - 500);
+        scenario.assert_protected();
+        assert!(
+            scenario.backends[1 - stalled].received.len() < 4 * LAG && scenario.used_blocks() < 160
+        );
+        scenario.run_ms(2_000);
+        scenario.assert_dropped(stalled, cause);
+        assert!(scenario.backends[1 - stalled].received == bytes(16 * LAG));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn client_that_does_not_read_costs_neither_backend() {
+    let data = bytes(8 * LAG);
+    let mut scenario = prepare(PLAIN, "x", [serves(&data, Fin), serves(&data, Fin)]);
+    (scenario.client.is_stalled, scenario.client.then) = (true, Fin);
+    scenario.run_ms(3 * WAIT_MS);
+    scenario.assert_protected();
+    scenario.client.is_stalled = false;
+    scenario.run_ms(2_000);
+    assert!(scenario.client.received == data && scenario.client.fin_received);
+    assert_eq!(scenario.causes().1, [None, None]);
+    scenario.finish();
+}
+
+#[test]
+fn standby_that_is_behind_when_the_client_resets_must_catch_up() {
+    for (rest, cause) in [("k", None), ("X", Some(Body)), ("", Some(StandbySlow))] {
+        let mut scenario = run(PLAIN, "write", [serves("ok", Stay), serves("o", Stay)]);
+        scenario.client.then = Reset;
+        scenario.run_ms(1_000);
+        assert_eq!((scenario.backends[0].end, scenario.backends[1].end), (Some(End::Reset), None));
+        scenario.send(1, rest, Stay);
+        scenario.run_ms(WAIT_MS);
+        assert_eq!(
+            (scenario.causes().1, scenario.backends[1].end),
+            (vec![None, cause], Some(End::Reset))
+        );
+        scenario.finish();
+    }
+}
+
+#[test]
+fn standby_receives_the_fin_only_after_it_has_caught_up() {
+    let mut scenario = run(PLAIN, "x", [serves("abc", Stay), serves("a", Stay)]);
+    scenario.client.then = Fin;
+    scenario.send(0, "", Stay);
+    assert!(scenario.backends[0].fin_received && !scenario.backends[1].fin_received);
+    scenario.send(1, "bc", Stay);
+    assert!(scenario.backends[1].fin_received && scenario.client.fin_received);
+    assert_eq!(scenario.causes().1, [None, None]);
+    scenario.finish();
+}
+
+#[test]
+fn backends_may_stop_at_different_points_only_if_the_client_cancels_a_response() {
+    for (shorter, cause) in [(0, ActiveLost), (1, StandbyLost)] {
+        for before_fin in ["a", ""] {
+            let mut scenario =
+                run(PLAIN, "x", [serves(before_fin, Stay), serves(before_fin, Stay)]);
+            (scenario.client.then, scenario.backends[1 - shorter].awaits) = (Fin, usize::MAX);
+            scenario.run_ms(100);
+            scenario.backends[1 - shorter].awaits = 0;
+            scenario.send(1 - shorter, "b", Fin);
+            assert_eq!(scenario.received(), format!("{before_fin}b"));
+            let stale = scenario.causes().1;
+            assert_eq!(
+                (stale[shorter], stale[1 - shorter]),
+                (before_fin.is_empty().then_some(cause), None)
+            );
+            scenario.finish();
+        }
+    }
+}
+
+#[test]
+fn http_rules_ignore_other_fields_and_interim_responses() {
+    let put = "PUT / HTTP/1.1\r\nContent-Length: 21\r\n\r\nHEAD / HTTP/1.1\r\n\r\n..";
+    let requests = format!("{put}HEAD / HTTP/1.1\r\n\r\n{GET}");
+    let head = |name| format!("HTTP/1.1 200 OK\r\nContent-Length: 9\r\nETag: \"{name}\"\r\n\r\n");
+    let active = format!("{WHOLE}{}{HALF}", head("a"));
+    let standby = format!("HTTP/1.1 100 Continue\r\n\r\n{OTHER}{}{OTHER}", head("bb"));
+    for active_first in [true, false] {
+        let mut scenario = run(HTTP, &requests, [serves("", Stay), serves("", Stay)]);
+        let mut order = [(0, &active), (1, &standby)];
+        order.rotate_left(active_first.into());
+        order.into_iter().for_each(|(backend, text)| scenario.send(backend, text, Stay));
+        scenario.assert_protected();
+        scenario.send(0, "", Fin);
+        assert_eq!(scenario.received(), format!("{active}def"));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn http_difference_names_the_field() {
+    let stateless: fn(&mut StandbyOptions) = |it| (it.is_http, it.is_stateless) = (true, true);
+    let tagged = |tag| format!("HTTP/1.1 200 OK\r\nETag: \"{tag}\"\r\nContent-Length: 0\r\n\r\n");
+    for (options, active, standby, cause) in [
+        (HTTP, WHOLE.into(), WHOLE.replace("200", "500"), Status),
+        (HTTP, WHOLE.into(), WHOLE.replace('6', "7"), ContentLength),
+        (HTTP, format!("{CHUNKED}1\r\na\r\n0\r\n\r\n"), format!("{CHUNKED}2\r\nab\r\n"), Body),
+        (stateless, tagged("a"), tagged("b"), ETag),
+    ] {
+        let scenario = run(options, GET, [serves(&active, Stay), serves(standby, Stay)]);
+        assert_eq!((scenario.causes().0, scenario.received()), (Some(cause), &*active));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn switched_protocol_is_compared_byte_for_byte() {
+    let head = |date| format!("HTTP/1.1 101 Switching Protocols\r\nDate: {date}\r\n\r\n");
+    let scripts = [serves(head("1") + "ab", Stay), serves(head("22") + "abc", Stay)];
+    let mut scenario = run(HTTP, GET, scripts);
+    scenario.assert_protected();
+    scenario.send(0, "", Reset);
+    assert_eq!(scenario.received(), head("1") + "abc");
+    scenario.finish();
+}
+
+/// Returns the payload of a complete chunked response.
+fn unchunk(response: &str) -> String {
+    let mut lines = response.strip_prefix(CHUNKED).expect(response).split("\r\n");
+    let mut payload = String::new();
+    while let len @ 1.. = usize::from_str_radix(lines.next().expect(response), 16).expect(response)
+    {
+        payload += lines.next().filter(|chunk| chunk.len() == len).expect(response);
+    }
+    assert_eq!(lines.collect::<Vec<_>>(), ["", ""]);
+    payload
+}
+
+#[test]
+fn chunked_response_survives_the_loss_of_the_active_backend_at_any_byte() {
+    let active = format!("{CHUNKED}4\r\nabcd\r\n1\r\ne\r\n5\r\nfghij\r\n0\r\n\r\n");
+    let standby = format!("{CHUNKED}2\r\nab\r\n3\r\ncde\r\n1\r\nf\r\n4\r\nghij\r\n0\r\n\r\n");
+    for (cut, waits) in
+        (CHUNKED.len() - 3..active.len()).flat_map(|cut| [(cut, false), (cut, true)])
+    {
+        let options = |it: &mut StandbyOptions| (it.is_http, it.waits_for_both) = (true, waits);
+        let mut scenario = run(options, GET, [serves(&active[..cut], Fin), serves("", Stay)]);
+        scenario.max_write = 1 + cut % 5;
+        scenario.send(1, &standby, Stay);
+        scenario.run_ms(500);
+        assert_eq!(unchunk(scenario.received()), "abcdefghij", "{cut} {waits}");
+        scenario.assert_dropped(0, ActiveLost);
+    }
+}
+
+#[test]
+fn backend_that_was_down_becomes_stale_only_when_a_client_sends_data() {
+    let mut scenario = prepare(PLAIN, "", [serves("", Stay), serves("", Stay)]);
+    command(&mut scenario, 0, ServerChange::Down, false);
+    scenario.run_ms(100);
+    assert_eq!(scenario.causes(), (Some(NoStandby), vec![None, None]));
+    command(&mut scenario, 0, ServerChange::Up, false);
+    for _ in 0..2 {
+        scenario.client.unsent.push(b'x');
+        scenario.run_ms(100);
+        assert_eq!(scenario.causes().1, [Some(MissedWrite), None]);
+        // The unprotected connection makes the backend stale again after an operator has enabled it.
+        let cleared = scenario.relay().staleness(0).next().unwrap().cleared();
+        scenario.input(|shard, now, out| shard.raise_staleness(now, (0, 0), cleared, out));
+        assert_eq!(scenario.causes().1, [None, None]);
+    }
+    scenario.finish();
+}
+
+#[test]
+fn mark_from_another_shard_moves_connections_and_keeps_new_ones_away() {
+    let mut marked = run(PLAIN, "x", [serves("a", Reset), serves("ab", Stay)]);
+    let mark = marked.relay().staleness(0).next().unwrap();
+    marked.input(|shard, now, out| shard.raise_staleness(now, (0, 0), Default::default(), out));
+    assert_eq!(marked.causes().1[0], Some(ActiveLost), "an older value must not remove a mark");
+
+    let mut scenario = run(PLAIN, "x", [serves("abc", Stay), serves("a", Stay)]);
+    scenario.input(|shard, now, out| shard.raise_staleness(now, (0, 0), mark, out));
+    scenario.send(1, "bcd", Stay);
+    assert_eq!((scenario.received(), scenario.causes().0), ("abcd", Some(Stale)));
+    assert_eq!(scenario.backends[0].end, Some(End::Reset));
+    scenario.backends.push(Script::default());
+    scenario.connect_another_client();
+    scenario.run_ms(100);
+    assert_eq!(scenario.backends[2].addr, scenario.backends[1].addr);
+
+    scenario.input(|shard, now, out| shard.raise_staleness(now, (0, 1), mark, out));
+    scenario.run_ms(100);
+    assert_eq!(scenario.client.end, Some(End::Reset), "no client may use a stale backend");
+}
+
+#[test]
+fn all_clients_of_a_stateful_pool_have_the_same_roles() {
+    for is_stateless in [false, true] {
+        let mut scenario = run(|it| it.is_stateless = is_stateless, "", Default::default());
+        scenario.backends.extend([Script::default(), Script::default()]);
+        scenario.connect_another_client();
+        scenario.run_ms(100);
+        assert_eq!(scenario.backends[2].addr == scenario.backends[0].addr, !is_stateless);
+        scenario.backends[1].then = Reset;
+        scenario.run_ms(WAIT_MS + 100);
+        let unprotected = scenario.relay().standby_counts(0).unprotected;
+        assert_eq!(scenario.causes().1[1].is_some(), !is_stateless);
+        assert_eq!(unprotected, if is_stateless { 1 } else { 2 });
+    }
+}
+
+#[test]
+fn reload_follows_reordered_and_replaced_backends() {
+    let mut scenario = run(PLAIN, "x", [serves("a", Stay), serves("ab", Stay)]);
+    let mut config = config();
+    config.pools[0].backends.reverse();
+    scenario.reload(config.clone());
+    scenario.send(0, "", Reset);
+    assert_eq!((scenario.received(), scenario.causes().1), ("ab", vec![None, Some(ActiveLost)]));
+    config.pools[0].backends[1].endpoint.port += 1;
+    scenario.reload(config);
+    assert_eq!(scenario.causes().1, [None, Some(MissedWrite)]);
+    scenario.finish();
+}
+
+#[test]
+fn reload_without_standby_leaves_an_ordinary_relay() {
+    let mut scenario = run(PLAIN, "x", [serves("ab", Stay), serves("a", Stay)]);
+    scenario.set_options(|options| *options = PoolOptions::default());
+    scenario.reload(config());
+    scenario.send(0, "c", Stay);
+    assert_eq!((scenario.received(), scenario.causes()), ("abc", (Some(Reload), vec![None, None])));
+    scenario.finish();
+}
+
+/// Random streams, endings and limits on a lossy link. The scenario checks the invariants and snapshots at every step.
+#[test]
+fn client_receives_a_prefix_of_the_output_whatever_happens() {
+    for seed in 0..60 {
+        let mut rng = Rng(seed);
+        let mut below = |end: usize| rng.below(end as u64) as usize;
+        let data = bytes(below(3 * LAG));
+        let ends = [Stay, Fin, Reset, Vanish];
+        let (failing, has_memory) = (below(2), below(4) > 0);
+        let mut backends = [serves(&data, Stay), serves(&data, Stay)];
+        backends[failing] = serves(&data[..below(data.len() + 1)], ends[below(4)]);
+        let mut scenario = Scenario::new(
+            Config { pool_blocks: if has_memory { 1024 } else { 48 }, ..config() },
+            "",
+            backends,
+        );
+        let mut options = StandbyOptions::default();
+        (options.is_http, options.waits_for_both, options.is_stateless) =
+            (below(2) == 0, below(2) == 0, below(2) == 0);
+        (options.max_lag_bytes, options.wait_us) = (LAG as u32, 20_000_000);
+        scenario.set_options(|all| all.standby = Some(options));
+        let quality = Quality {
+            delay_us: 1_000,
+            loss_permille: 10,
+            reorder_permille: 20,
+            duplicate_permille: 10,
+        };
+        (scenario.link, scenario.client.unsent) =
+            (Link::new(quality, seed), bytes(1 + below(2 * LAG)));
+        let (upload, is_orderly) = (scenario.client.unsent.clone(), below(4) > 0);
+        scenario.client.then = if is_orderly { Stay } else { Reset };
+        scenario.run_ms(60_000);
+        assert!(data.starts_with(&scenario.client.received), "seed {seed}");
+        assert!(
+            scenario.backends.iter().all(|backend| upload.starts_with(&backend.received)),
+            "seed {seed}"
+        );
+        if is_orderly && has_memory {
+            assert!(
+                scenario.client.received == data
+                    && scenario.backends[1 - failing].received == upload,
+                "seed {seed}"
+            );
+        }
+    }
+}
