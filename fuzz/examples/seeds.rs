@@ -323,6 +323,7 @@ fn snapshots() -> io::Result<()> {
         )?;
     }
     write_seed("snapshot", "forwarded", &[&[snapshot::FORWARDED, 1, 0, 3, 1], &after])?;
+    write_seed("snapshot", "mirrored", &[&[snapshot::MIRRORED, 0], &fuzz::standby::seed()])?;
     write_seed("snapshot", "replayed", &[&[snapshot::REPLAYED, 0], &fuzz::replay::seed()])?;
     write_seed("snapshot", "unchanged", &[&[0, 0], &after])
 }

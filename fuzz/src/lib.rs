@@ -18,3 +18,4 @@ pub mod options;
 pub mod packets;
 pub mod replay;
 pub mod snapshot;
+pub mod standby;

@@ -17,18 +17,21 @@ use crate::packets::Segment;
 /// The number of clients. Even peers are clients, and each next odd peer is that client's backend. The last client uses
 /// raw replay.
 const CLIENTS: u8 = 5;
-const DATA: u8 = 0;
-const FIN: u8 = 1;
-const RST: u8 = 2;
-const SYN: u8 = 3;
-const WAIT: u8 = 4;
+pub(crate) const DATA: u8 = 0;
+pub(crate) const FIN: u8 = 1;
+pub(crate) const RST: u8 = 2;
+pub(crate) const SYN: u8 = 3;
+pub(crate) const WAIT: u8 = 4;
 const COMMAND: u8 = 5;
+
+/// The kind, peer and payload of an action.
+pub(crate) type Action = (u8, u8, &'static str);
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: h\r\n\r\n";
 const SIZED: &str = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nabc";
 /// The actions before the snapshot. They leave a replacement backend catching up, an incomplete chunk, a partial
 /// header, a parked client, and a raw connection whose replacement backend is catching up.
-const BEFORE: &[(u8, u8, &str)] = &[
+const BEFORE: &[Action] = &[
     (DATA, 0, GET),
     (DATA, 1, SIZED),
     (RST, 1, ""),
@@ -42,7 +45,7 @@ const BEFORE: &[(u8, u8, &str)] = &[
     (RST, 9, ""),
 ];
 /// The actions that continue each of those connections after the snapshot.
-const AFTER: &[(u8, u8, &str)] = &[
+const AFTER: &[Action] = &[
     (DATA, 1, SIZED),
     (DATA, 1, "def"),
     (DATA, 3, "cd\r\n0;x\r\nDigest: d\r\n\r\n"),
@@ -83,28 +86,47 @@ pub fn snapshot() -> Vec<u8> {
 
 #[must_use]
 pub fn seed() -> Vec<u8> {
-    let bytes = |&(kind, peer, text): &(u8, u8, &str)| {
-        [&[kind, peer, text.len() as u8], text.as_bytes()].concat()
-    };
-    AFTER.iter().flat_map(bytes).collect()
+    encode(AFTER)
 }
 
-/// Restores a shard, unless the snapshot is rejected, and runs `actions` on it. The shard must stay consistent.
-pub fn restore_and_run(snapshot: &[u8], mut actions: &[u8]) {
+pub(crate) fn encode(actions: &[Action]) -> Vec<u8> {
+    let bytes =
+        |&(kind, peer, text): &Action| [&[kind, peer, text.len() as u8], text.as_bytes()].concat();
+    actions.iter().flat_map(bytes).collect()
+}
+
+/// Decodes a sequence of actions.
+pub(crate) fn actions(mut encoded: &[u8]) -> impl Iterator<Item = (u8, u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let [kind, peer, len, rest @ ..] = encoded else { return None };
+        let payload;
+        (payload, encoded) = rest.split_at(rest.len().min(usize::from(*len)));
+        Some((kind % (COMMAND + 1), *peer, payload))
+    })
+}
+
+/// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
+/// consistent.
+pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
     let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
     };
-    while let [kind, peer, len, rest @ ..] = actions {
-        let payload;
-        (payload, actions) = rest.split_at(rest.len().min(usize::from(*len)));
-        act(&mut shard, kind % (COMMAND + 1), *peer, payload);
-    }
+    actions(encoded).for_each(|(kind, peer, payload)| act(&mut shard, kind, peer, payload));
     assert_restorable(&shard, &CONFIG);
 }
 
 fn act(shard: &mut Shard, kind: u8, peer: u8, payload: &[u8]) {
+    act_on(shard, flow_of(shard, peer), (kind, peer, payload));
+}
+
+/// Runs an action whose peer uses `flow`.
+pub(crate) fn act_on(
+    shard: &mut Shard,
+    flow: Option<Flow>,
+    (kind, peer, payload): (u8, u8, &[u8]),
+) {
     let egress = &mut CountingEgress::default();
-    match (kind, flow_of(shard, peer)) {
+    match (kind, flow) {
         (WAIT, _) => shard.step(shard.now().plus_us(u64::from(peer) * 100_000), &[], egress),
         (COMMAND, _) => shard.take_order(shard.now(), &backend_command(peer), egress),
         (_, Some(flow)) => {

@@ -8,7 +8,7 @@ use engine::snapshot::SnapshotError;
 
 use crate::engine::action::{Action, Kind};
 use crate::engine::{World, actions};
-use crate::{forwarding, replay};
+use crate::{forwarding, replay, standby};
 
 /// The scenario for which the input after the first two bytes is the snapshot itself.
 const RAW: u8 = 0xff;
@@ -16,6 +16,8 @@ const RAW: u8 = 0xff;
 pub const FORWARDED: u8 = 0x80;
 /// The first scenario with replay relays instead of forwarded connections.
 pub const REPLAYED: u8 = 0xc0;
+/// The first scenario with a hot standby.
+pub const MIRRORED: u8 = 0xe0;
 const MAX_MUTATIONS: usize = 16;
 
 pub fn run(input: &[u8]) {
@@ -27,6 +29,7 @@ pub fn run(input: &[u8]) {
         let kind = *scenario;
         let scenario = &SCENARIOS[usize::from(*scenario) % SCENARIOS.len()];
         let mut bytes = match kind {
+            MIRRORED.. => MIRRORING.clone(),
             REPLAYED.. => REPLAYING.clone(),
             FORWARDED.. => FORWARDING.clone(),
             _ => scenario.1.clone(),
@@ -41,6 +44,7 @@ pub fn run(input: &[u8]) {
         }
         action_bytes = after.as_flattened();
         match kind {
+            MIRRORED.. => return standby::restore_and_run(&bytes, action_bytes),
             REPLAYED.. => return replay::restore_and_run(&bytes, action_bytes),
             FORWARDED.. => return forwarding::restore_and_run(&bytes, action_bytes),
             _ => (scenario.0, bytes),
@@ -58,6 +62,7 @@ pub(crate) fn is_counter_overflow(error: &SnapshotError) -> bool {
 }
 
 static FORWARDING: LazyLock<Vec<u8>> = LazyLock::new(forwarding::snapshot);
+static MIRRORING: LazyLock<Vec<u8>> = LazyLock::new(standby::snapshot);
 static REPLAYING: LazyLock<Vec<u8>> = LazyLock::new(replay::snapshot);
 
 /// Pairs of a configuration variant and a snapshot of a shard with that configuration.

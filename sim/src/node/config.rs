@@ -66,9 +66,11 @@ pub(super) fn config(
     // Lossy lines stall a backend for longer than any realistic limit, but the checker expects the replay to succeed.
     let mut options = engine::config::PoolOptions::default();
     options.replay_pause_us = 3_600_000_000;
+    let mut pool_options = vec![options; machine.shard.pools.len()];
+    machine.standby.iter().for_each(|(pool, standby)| pool_options[*pool].standby = Some(*standby));
     let group = |group| worker::GroupConfig {
         shard: machine.shard_of(group),
-        pool_options: vec![options; machine.shard.pools.len()].into(),
+        pool_options: pool_options.as_slice().into(),
         content: Arc::clone(&machine.content),
         checks: Arc::clone(&checks),
     };

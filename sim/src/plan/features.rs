@@ -33,6 +33,10 @@ pub const FEATURES: &[Feature] = &[
     ("forwarding", Plan::forwards),
     ("direct forwarding", Plan::is_direct),
     ("replay", |plan| plan.replay_pool().is_some()),
+    ("a standby", |plan| plan.machines[0].standby.is_some()),
+    ("a standby, groups and a reload", |plan| {
+        plan.machines[0].standby.is_some() && plan.groups().len() > 1 && reloads(plan)
+    }),
     ("health checks", Plan::has_health_checks),
     ("a reload", reloads),
     ("groups and a diverging backup", |plan| plan.groups().len() > 1 && plan.diverges.is_some()),

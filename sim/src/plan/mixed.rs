@@ -5,20 +5,25 @@ use replication::Link;
 
 use super::{
     Fault, FencePlan, Level, Plan, Register, divergence, groups, offload, relays, reload, replay,
+    standby,
 };
 use crate::net::{Direction, Station};
 use crate::node::offloads::Capabilities;
 use crate::random::Random;
 use crate::time::{MS, S, US};
 
-pub(super) fn plan(seed: u64) -> Plan {
+/// Generates a world. If `has_standby` is set, it has a pool with a standby in place of the optional pool with replay.
+pub(super) fn plan(seed: u64, has_standby: bool) -> Plan {
     let mut plan = Plan::at(Level::ServedAlone, seed);
     let stream = |nth: u64| Random::new(seed, 30 + nth);
     add_register(&mut plan, &mut stream(0));
     offload(&mut plan, &mut stream(1));
+    if has_standby {
+        plan.remove_divergence();
+    }
     divergence::only_in_timers(&mut plan);
     if plan.diverges.is_none() {
-        add_pools(&mut plan, &mut stream(2));
+        add_pools(&mut plan, &mut stream(2), has_standby);
         add_partition(&mut plan, &mut stream(3));
     }
     let random = &mut stream(4);
@@ -27,6 +32,12 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     if random.permille(600) {
         groups::divide(&mut plan, random);
+    }
+    // `holdfast check` rejects a stateful standby pool unless every node holds every group.
+    for machine in
+        plan.machines.iter_mut().filter(|it| it.standby.is_some_and(|(_, it)| !it.is_stateless))
+    {
+        machine.member.copies = None;
     }
     // Our engine drops unread data when TIME-WAIT ends, so TIME-WAIT must outlast a client's pauses.
     plan.hosts.iter_mut().for_each(|host| host.msl_us = Some(2_000_000));
@@ -69,7 +80,7 @@ fn add_register(plan: &mut Plan, random: &mut Random) {
     }
 }
 
-fn add_pools(plan: &mut Plan, random: &mut Random) {
+fn add_pools(plan: &mut Plan, random: &mut Random, has_standby: bool) {
     if random.permille(800) {
         relays::add_pool(plan, random);
         relays::add_client_aborts(plan, random);
@@ -79,7 +90,9 @@ fn add_pools(plan: &mut Plan, random: &mut Random) {
             _ => {}
         }
     }
-    if random.permille(600) {
+    if has_standby {
+        standby::add_pool(plan, random, |job| job % 3 != 2);
+    } else if random.permille(600) {
         replay::add_pool(plan, random, |job| job % 2 == 1);
     }
     if random.permille(600) {

@@ -44,8 +44,11 @@ pub enum Symptom {
     Silence,
 }
 
-/// Makes all clients use a pool with replay.
-pub(super) fn add(plan: &mut Plan, random: &mut Random) {
+/// A function that adds a pool. Its last argument selects the connections that use the pool, by index.
+pub(super) type AddPool = fn(&mut Plan, &mut Random, fn(usize) -> bool);
+
+/// Makes all clients use a pool whose backends crash.
+pub(super) fn add(plan: &mut Plan, random: &mut Random, add_pool: AddPool) {
     plan.remove_divergence();
     add_pool(plan, random, |_| true);
     // Vanishing clients and black holes take a long time to simulate, and are irrelevant to replay.
@@ -62,7 +65,17 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 
 /// Adds a pool with replay. `uses` selects the connections that use it, by index.
 pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> bool) {
-    let (proxy_header, count) = (random.permille(300), random.pick(&[1, 2, 2, 2, 3, 3]));
+    add_pool_of(plan, random, &[1, 2, 2, 2, 3, 3], uses);
+}
+
+/// Like [`add_pool`], but picks the number of backends from `counts`.
+pub(super) fn add_pool_of(
+    plan: &mut Plan,
+    random: &mut Random,
+    counts: &[u64],
+    uses: fn(usize) -> bool,
+) {
+    let (proxy_header, count) = (random.permille(300), random.pick(counts));
     let pool = plan.machines[0].shard.pools.len();
     let port = relays::add_backends(plan, random, count, proxy_header);
     let backends = plan.backends_of(pool);

@@ -1,6 +1,7 @@
 //! Runs the backends, injects their faults, and checks that both sides of each exchange received all data.
 
 mod replay;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -243,6 +244,9 @@ impl World {
     /// Returns whether a backend failure excuses the loss of a client's connection.
     pub(super) fn is_excused(&self, job: &Job) -> bool {
         match &job.plan().work {
+            Work::Session(session) if self.plan.machines[0].standby.is_some() => {
+                self.excuse_mirrored(job, session).is_some()
+            }
             Work::Session(session) => self.excuse_session(job, session).is_some(),
             Work::Exchange(exchange) => self.excuse_exchange(job, exchange),
             _ => false,
@@ -318,7 +322,9 @@ impl World {
     /// Checks at the end that each exchange reached exactly one backend, which received all of it unless the client
     /// aborted.
     pub(super) fn validate_exchanges(&mut self) -> CheckResult {
-        if self.plan.replay_pool() == Some(0) {
+        if self.plan.replay_pool() == Some(0)
+            || matches!(self.plan.machines[0].standby, Some((0, _)))
+        {
             return Ok(());
         }
         let mut jobs = BTreeMap::new();

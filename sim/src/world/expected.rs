@@ -26,6 +26,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
     ("service", &["forwarded segment", "segment dispatched to its group"]),
     ("session counters", &["bundles_sent", "bundles_lost"]),
     ("replay", &["replayed", "diverged", "ranges"]),
+    ("standby", &["active_lost", "standby_lost", "body", "stale"]),
 ];
 
 /// Registers all expected entries in the table, so that it shows those that were never reached.

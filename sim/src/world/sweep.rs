@@ -42,6 +42,7 @@ impl World {
                 None => {
                     self.validate_exchanges()?;
                     self.validate_sessions()?;
+                    self.validate_standby()?;
                     self.validate_acked_data()?;
                     self.note_summaries(&node_summaries);
                     return self.check_divergence_detected(&node_summaries);

@@ -1,0 +1,133 @@
+//! Relays with a hot standby for the `snapshot` target. The actions are those of [`replay`](crate::replay), but each
+//! client has three peers: itself, its active backend and its standby.
+
+use std::sync::{Arc, LazyLock};
+
+use engine::addr::{Endpoint, Flow};
+use engine::config::{Config, PoolConfig, PoolOptions, ServiceConfig, ServiceKind, StandbyOptions};
+use engine::shard::{ConnectionId, Shard};
+
+use crate::forwarding::{CLIENT, VIP, assert_restorable, save};
+use crate::replay::{Action, DATA, FIN, RST, SYN, WAIT, act_on, actions, encode};
+
+/// The number of clients. Each pool has a third of them.
+const CLIENTS: u8 = 6;
+const BACKEND_PORTS: [u16; 2] = [8001, 8002];
+
+const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nab";
+/// The actions before the snapshot. They leave a standby that is behind, one that is ahead, an incomplete head, an
+/// active backend that has closed, and a standby whose client has reset its connection.
+const BEFORE: &[Action] = &[
+    (DATA, 0, "HEAD / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\n\r\nPUT / HT"),
+    (DATA, 1, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n"),
+    (DATA, 1, CHUNKED),
+    (DATA, 4, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 2"),
+    (DATA, 5, CHUNKED),
+    (DATA, 7, "reply"),
+    (FIN, 7, ""),
+    (DATA, 16, "done"),
+    (RST, 15, ""),
+];
+/// The actions that continue each of those connections after the snapshot.
+const AFTER: &[Action] = &[
+    (RST, 1, ""),
+    (WAIT, 20, ""),
+    (DATA, 2, "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n"),
+    (
+        DATA,
+        2,
+        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n",
+    ),
+    (DATA, 8, "reply, and more"),
+    (DATA, 17, "done"),
+];
+
+static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
+    let backends = BACKEND_PORTS.map(|port| Endpoint::new(CLIENT, port));
+    let names = ["http", "both", "plain"];
+    let service = |(pool, name)| ServiceConfig::new(name, 80 + pool, ServiceKind::Relay { pool });
+    Arc::new(Config {
+        vips: vec![VIP.into()],
+        max_connections: 24,
+        pool_blocks: 48,
+        tx_segments: 64,
+        services: (0..).zip(names).map(service).collect(),
+        pools: names.map(|name| PoolConfig::new(name, &backends)).into(),
+        ..Config::default()
+    })
+});
+
+fn with_options(mut shard: Shard) -> Shard {
+    let options = [0, 1, 2].map(|pool| {
+        let (mut all, mut standby) = (PoolOptions::default(), StandbyOptions::default());
+        (standby.is_http, standby.waits_for_both, standby.is_stateless) =
+            (pool < 2, pool == 1, pool == 1);
+        (standby.max_lag_bytes, standby.wait_us) = (300, 1_000_000);
+        all.standby = Some(standby);
+        all
+    });
+    shard.set_pool_options(options.into());
+    shard
+}
+
+#[must_use]
+pub fn snapshot() -> Vec<u8> {
+    let mut shard = with_options(Shard::new(0, Arc::clone(&CONFIG), Arc::default()));
+    for client in 0..CLIENTS {
+        [SYN, DATA].into_iter().for_each(|kind| act(&mut shard, kind, 3 * client, &[]));
+    }
+    BEFORE.iter().for_each(|&(kind, peer, text)| act(&mut shard, kind, peer, text.as_bytes()));
+    assert_eq!((0..3).map(|pool| shard.standby_counts(pool).protected).sum::<u32>(), 5);
+    save(&shard)
+}
+
+#[must_use]
+pub fn seed() -> Vec<u8> {
+    encode(AFTER)
+}
+
+/// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
+/// consistent.
+pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
+    let Ok(shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else { return };
+    let mut shard = with_options(shard);
+    actions(encoded).for_each(|(kind, peer, payload)| act(&mut shard, kind, peer, payload));
+    assert_restorable(&shard, &CONFIG);
+}
+
+fn act(shard: &mut Shard, kind: u8, peer: u8, payload: &[u8]) {
+    act_on(shard, flow_of(shard, peer), (kind, peer, payload));
+}
+
+fn flow_of(shard: &Shard, peer: u8) -> Option<Flow> {
+    let (client, role) = (u16::from(peer / 3 % CLIENTS), u32::from(peer % 3));
+    let flow = Flow {
+        local: Endpoint::new(VIP, 80 + client % 3),
+        remote: Endpoint::new(CLIENT, 40_000 + client),
+    };
+    // The clients connected in order, and each one's legs took the next two slots.
+    let leg = || Some(shard.connection_info(ConnectionId(3 * u32::from(client) + role))?.flow);
+    if role == 0 { Some(flow) } else { leg() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shard_stays_consistent_in_any_order_of_events() {
+        let (snapshot, texts) = (snapshot(), [BEFORE, AFTER].concat());
+        let mut state = 1u64;
+        let mut below = |end: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) as usize % end
+        };
+        for _ in 0..500 {
+            let event = |_| {
+                let kind = if below(2) == 0 { DATA } else { below(6) as u8 };
+                (kind, below(3 * usize::from(CLIENTS)) as u8, texts[below(texts.len())].2)
+            };
+            restore_and_run(&snapshot, &encode(&(0..60).map(event).collect::<Vec<_>>()));
+        }
+    }
+}
