@@ -20,6 +20,8 @@ memif-upload        | pair_up:pair_up_busy | memif_up:memif_up_busy | 0.85 | upl
 tap-upload          | tap_up               | tap_down               | 0.8  | single node over net_tap: upload / download
 forward-download    | forward_pair_down    | stream_down            | -    | forwarded download: pair / nginx stream
 forward-packets     | forward_packets_pair | csum_packets           | 0.8  | forwarded 64 B packets over memif: pair / testpmd csum
+standby-requests    | standby_pair_rpc     | relay_pair_rpc         | -    | relayed 64 B requests: with a standby / without
+standby-download    | standby_pair_down    | relay_pair_down        | -    | relayed download: with a standby / without
 two-groups          | veth_g2_relay        | veth_g1_relay          | -    | relayed requests per core-second of the busier node over af_packet: two groups / pair
 '
 
