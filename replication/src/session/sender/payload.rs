@@ -89,7 +89,25 @@ impl Sender {
     }
 
     /// Adds the payloads of `frames`, which must be finished and belong to one batch, to `parts`.
+    #[inline]
     pub(super) fn gather<'a>(
+        &'a self,
+        frames: Range<u64>,
+        loans: &'a Loans<impl AsRef<[u8]>>,
+        parts: &mut Parts<'a>,
+    ) {
+        if !self.holes.is_empty() {
+            return self.gather_with_holes(frames, loans, parts);
+        }
+        for sequence in frames {
+            let slot = &self.slots[self.index(sequence)];
+            parts.push(
+                &self.payloads[slot.buffer as usize * self.payload_bytes..][..slot.length as usize],
+            );
+        }
+    }
+
+    fn gather_with_holes<'a>(
         &'a self,
         frames: Range<u64>,
         loans: &'a Loans<impl AsRef<[u8]>>,

@@ -18,6 +18,7 @@ pub(in crate::shard) struct Replays {
     entries: Vec<Option<Entry>>,
     scratch: Vec<u8>,
     pub standbys: Standbys,
+    was_used: bool,
     /// The options of each pool. Like the configuration, they are not part of the snapshot.
     pub options: Arc<[PoolOptions]>,
 }
@@ -67,11 +68,12 @@ impl Replays {
 
     /// Reserves memory if replay is in use.
     pub fn reserve(&mut self, config: &Config) {
-        if self.was_used() || config.pools.iter().any(|pool| !pool.replay.is_off()) {
+        if !self.entries.is_empty() || config.pools.iter().any(|pool| !pool.replay.is_off()) {
             self.entries.reserve_exact(config.max_connections as usize - self.entries.len());
             self.scratch.resize(head::MAX_BYTES, 0);
         }
-        if self.standbys.was_used() {
+        if !self.standbys.is_empty() {
+            self.set_used();
             self.standbys.reserve(config.max_connections as usize);
         }
     }
@@ -82,10 +84,15 @@ impl Replays {
             + self.standbys.memory_bytes()
     }
 
-    /// Returns false only if there are no entries. Use only as an optimization, since replicas may disagree on it.
+    /// Returns false only if no connection has replay or standby state. Use only as an optimization, since replicas may
+    /// disagree on it.
     #[inline(always)]
     pub fn was_used(&self) -> bool {
-        !self.entries.is_empty()
+        self.was_used
+    }
+
+    pub(super) fn set_used(&mut self) {
+        self.was_used = true;
     }
 
     pub fn is_empty(&self) -> bool {
@@ -144,6 +151,7 @@ impl Replays {
     }
 
     fn put(&mut self, client: u32, entry: Entry) {
+        self.set_used();
         self.entries.resize_with(self.entries.len().max(client as usize + 1), || None);
         self.entries[client as usize] = Some(entry);
     }

@@ -119,6 +119,7 @@ impl Shard {
             self.forget_protection(client);
             return true;
         };
+        self.replays.set_used();
         let backend = self.pools[pool].standby_for(active, options.is_stateless, self.now);
         let opened =
             backend.and_then(|backend| Some((self.connect_leg(client, pool, backend)?, backend)));

@@ -68,12 +68,6 @@ impl Standbys {
         self.entries.capacity() * size_of::<Entry>() + self.scratch.len()
     }
 
-    /// Returns false only if there are no entries. Use only as an optimization, since replicas may disagree on it.
-    #[inline(always)]
-    pub fn was_used(&self) -> bool {
-        !self.entries.is_empty()
-    }
-
     pub fn is_empty(&self) -> bool {
         self.live().next().is_none()
     }
