@@ -305,6 +305,10 @@ impl Connection {
         Ok(Advance { acknowledged: self.max_ack > before.0, sent: self.max_sent > before.1 })
     }
 
+    pub fn restart_backoff(&mut self) {
+        self.unacked.clear();
+    }
+
     /// Sets aside an unacknowledged SYN-ACK. The service may have kept no state for it (RFC 4987 section 3.6), so the
     /// next SYN-ACK may have a different ISN.
     pub fn forget_unacked_offer(&mut self) {

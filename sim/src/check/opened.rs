@@ -20,6 +20,10 @@ pub struct ActiveOpens {
 }
 
 impl ActiveOpens {
+    pub fn connections_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.connections.values_mut()
+    }
+
     /// Records a segment that reaches the initiator, or a node that could take over from it.
     pub fn on_received(&mut self, now_ns: u64, segment: &Segment, sender: Sender) {
         // After a takeover, a node probes forwarded connections with arbitrary sequence numbers.
