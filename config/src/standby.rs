@@ -85,12 +85,6 @@ fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut 
         message,
         &format!("remove balance, or {opt_out}"),
     );
-    let addresses: Vec<_> =
-        section.backends.iter().map(|it| BackendAddress::read(&it.address).ok()).collect();
-    let is_repeated = matches!(&addresses[..], [first @ Some(_), second] if first == second);
-    let message =
-        "both backends have the same address, so that server would receive every write twice";
-    check.require(!is_repeated, &backends_key, message, "use two different servers");
     for (index, backend) in section.backends.iter().enumerate() {
         let key = format!("{backends_key}[{index}]");
         let hint = "remove backup; the second backend is the standby";
@@ -100,7 +94,8 @@ fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut 
             "both backends must receive every connection",
             hint,
         );
-        let is_name = addresses[index].as_ref().is_some_and(|address| !address.host.is_empty());
+        let is_name =
+            BackendAddress::read(&backend.address).is_ok_and(|address| !address.host.is_empty());
         let message = "a DNS name could resolve to a server that has missed earlier writes";
         check.require(
             !is_name,

@@ -56,7 +56,7 @@ fn settings_that_contradict_a_standby_are_rejected() {
         ("standby = true\nstandby_lag_kib = 1", TWO, ["standby_lag_kib", "64"]),
         ("standby = true\nstandby_release = \"any\"", TWO, ["standby_release", "both"]),
         ("standby = true\nbalance = \"least\"", TWO, ["same backends", "standby_stateless"]),
-        ("standby = true", &[TWO[0]; 2], ["same address", "two different servers"]),
+        ("standby = true", &[TWO[0]; 2], ["already the address", "list each backend once"]),
         ("standby = true", three, ["exactly two", "standby_stateless"]),
         ("standby = true", named, ["DNS name", "use an IP address"]),
         (

@@ -93,6 +93,7 @@ impl Shard {
     pub fn set_pool_options(&mut self, options: Arc<[PoolOptions]>) {
         if options.iter().any(|options| options.standby.is_some()) {
             self.replays.standbys.reserve(self.config.max_connections as usize);
+            self.replays.set_used();
         }
         self.replays.options = options;
     }

@@ -222,8 +222,10 @@ impl Shard {
         let ending = mirror.legs.map(|leg| (leg.failure.is_some(), leg.has_ended()));
         let queue = |id: Option<u32>| self.slots.tcb(id?).map(|tcb| tcb.send.len());
         match progress {
+            Progress::Behind(role) if mirror.leg(role.other()).failure.is_some() => {
+                Some(role.other())
+            }
             Progress::Behind(Role::Active) => Some(Role::Active),
-            Progress::Behind(Role::Standby) if active.failure.is_some() => Some(Role::Active),
             Progress::Behind(Role::Standby) => {
                 let is_needed = mirror.throttled || options.waits_for_both || active.fin || is_down;
                 is_needed.then_some(Role::Standby)
@@ -311,6 +313,11 @@ impl Shard {
             self.with_sink(client, &mut mirror.comparison, |_, sink| sink.is_full()),
         );
         if standby.has_ended() && !is_full {
+            if mirror.comparison.unverified_len() > 0
+                && mirror.may_have_missed_writes(Role::Standby, Role::Standby.lost())
+            {
+                self.mark_behind(self.pool_of(client).unwrap_or(usize::MAX), standby.backend);
+            }
             return Err(Verdict::Reset(standby.failure.unwrap_or(Why::Diverged)));
         }
         mirror.throttled = false;
@@ -375,7 +382,7 @@ impl Shard {
         }
         self.drain_role(client, &mut mirror, Role::Active);
         let is_stateful = self.pool_of(client).is_some_and(|pool| self.is_stateful(pool));
-        let standby = mirror.leg(Role::Standby).id.filter(|_| is_stateful && !mirror.promoted);
+        let standby = mirror.leg(Role::Standby).id.filter(|_| is_stateful);
         let standby = standby.filter(|_| mirror.comparison.unverified_len() > 0);
         if standby.is_none() {
             self.drain_role(client, &mut mirror, Role::Standby);
@@ -414,8 +421,10 @@ impl Shard {
             };
         }
         if let Err(cause) = result {
-            if mirror.may_have_missed_writes(role, cause) {
-                self.mark_stale(pool, mirror.leg(role).backend, cause);
+            match mirror.leg(role).backend {
+                _ if !mirror.may_have_missed_writes(role, cause) => {}
+                backend if cause == role.lost() => self.mark_behind(pool, backend),
+                backend => self.mark_stale(pool, backend, cause),
             }
             self.abort_role(id, &mut mirror, role);
         }
@@ -426,7 +435,9 @@ impl Shard {
     /// Detaches a backend's leg, which ends like the client did once it has sent its queued data.
     fn drain_role(&mut self, owner: u32, mirror: &mut Mirror, role: Role) {
         let leg = self.detach_role(owner, mirror, role).and_then(|id| self.slots.leg(id));
-        if let Some((_, relay)) = leg.filter(|(tcb, _)| !tcb.has(TcbFlags::CLOSING)) {
+        let Some((tcb, relay)) = leg else { return };
+        relay.backend = Some(mirror.leg(role).backend);
+        if !tcb.has(TcbFlags::CLOSING) {
             relay.detach_for_reset();
         }
     }

@@ -19,6 +19,7 @@ use crate::config::StandbyOptions;
 use crate::renumbering::PoolMap;
 use crate::service::relay::{Relay, Side};
 use crate::shard::{ConnectionId, Shard};
+use crate::tcp::tcb::TcbFlags;
 use comparison::Comparison;
 use table::{Leg, Mirror};
 
@@ -119,7 +120,11 @@ impl Shard {
             self.forget_protection(client);
             return true;
         };
-        self.replays.set_used();
+        // A replay that began before a reload must finish first, and needs a single backend leg.
+        if self.replays.covers(client) {
+            self.set_protection(client, Protection::Unprotected(ReplayCause::Reload));
+            return true;
+        }
         let backend = self.pools[pool].standby_for(active, options.is_stateless, self.now);
         let opened =
             backend.and_then(|backend| Some((self.connect_leg(client, pool, backend)?, backend)));
@@ -150,6 +155,7 @@ impl Shard {
             self.run_mirror(owner, mirror);
         }
         self.guard_unprotected(owner);
+        self.guard_drained(id);
         self.replays.standbys.mirrors(owner, id)
     }
 
@@ -183,11 +189,29 @@ impl Shard {
         }
     }
 
-    /// Updates the mirrors' backend indices for a reload. The relays must still have their old pool indices.
+    /// Registers the relays that were opened before their pool had a standby as unprotected.
+    fn adopt_relays(&mut self) {
+        for id in 0..self.slots.all().len() as u32 {
+            let client =
+                self.slots.relay(id).filter(|it| it.side == Side::Client && it.other().is_some());
+            let has_standby =
+                client.and_then(Relay::pool).and_then(|pool| self.standby_options(pool)).is_some();
+            if has_standby && self.replays.standbys.protection(id).is_none() {
+                self.set_protection(id, Protection::Unprotected(ReplayCause::Reload));
+            }
+        }
+    }
+
+    /// Updates the stored backend indices for a reload. The relays must still have their old pool indices.
     pub(in crate::shard) fn renumber_mirrors(&mut self, old_to_new: &PoolMap) {
         for id in 0..self.slots.all().len() as u32 {
-            let Some(mut mirror) = self.replays.standbys.take_mirror(id) else { continue };
             let pool = self.pool_of(id).and_then(|pool| old_to_new.get(pool));
+            if let Some((_, relay)) =
+                self.slots.leg(id).filter(|(tcb, _)| tcb.has(TcbFlags::ACTIVE))
+            {
+                relay.backend = relay.backend.and_then(|backend| pool?.backend(backend));
+            }
+            let Some(mut mirror) = self.replays.standbys.take_mirror(id) else { continue };
             for leg in &mut mirror.legs {
                 leg.backend = pool.and_then(|pool| pool.backend(leg.backend)).unwrap_or(u16::MAX);
             }

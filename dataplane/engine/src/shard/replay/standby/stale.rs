@@ -87,8 +87,10 @@ impl Shard {
         self.standby_options(pool).is_some_and(|options| !options.is_stateless)
     }
 
+    /// Returns whether a backend is stale, or has been removed from a stateful pool by a reload.
     pub(super) fn is_stale(&self, pool: usize, backend: u16) -> bool {
-        self.staleness(pool as u16).nth(backend.into()).is_some_and(Staleness::is_stale)
+        let staleness = self.staleness(pool as u16).nth(backend.into());
+        staleness.map_or_else(|| self.is_stateful(pool), Staleness::is_stale)
     }
 
     /// Marks a backend as stale. The last backend that is up to date is never marked, so that a failure of both
@@ -97,6 +99,14 @@ impl Shard {
         let is_current = |(index, own): (u16, Staleness)| index != backend && !own.is_stale();
         if self.is_stateful(pool) && (0..).zip(self.staleness(pool as u16)).any(is_current) {
             self.update_staleness(pool, backend, |own| own.marked(cause));
+        }
+    }
+
+    /// Marks a standby that has ended without producing all the output that a client received. It lacks a write whose
+    /// success was reported, so it is marked even if it is the last backend.
+    pub(super) fn mark_behind(&mut self, pool: usize, backend: u16) {
+        if self.is_stateful(pool) {
+            self.update_staleness(pool, backend, |own| own.marked(ReplayCause::StandbyLost));
         }
     }
 
@@ -135,17 +145,21 @@ impl Shard {
             .slots
             .tcb(client)
             .is_some_and(|tcb| !tcb.recv.is_empty() && (is_open || is_closed(tcb)));
-        if writes {
-            self.mark_others_stale(pool, own);
+        if writes && self.is_stateful(pool) {
+            let others = (0..self.staleness(pool as u16).count() as u16).filter(|it| *it != own);
+            others.for_each(|other| self.mark_stale(pool, other, ReplayCause::MissedWrite));
         }
     }
 
-    fn mark_others_stale(&mut self, pool: usize, own: u16) {
-        let count =
-            if self.is_stateful(pool) { self.staleness(pool as u16).count() as u16 } else { 0 };
-        // A backend that a reload has removed is no longer a reference for the others.
-        for other in (0..count).filter(|other| *other != own && own < count) {
-            self.mark_stale(pool, other, ReplayCause::MissedWrite);
+    /// Marks the backend of a leg that has failed before it could deliver the last data of a client that has ended.
+    pub(super) fn guard_drained(&mut self, id: u32) {
+        let Some((tcb, relay)) = self.slots.leg(id) else { return };
+        if tcb.has(TcbFlags::ACTIVE)
+            && is_closed(tcb)
+            && let Some((pool, backend)) = relay.pool().zip(relay.backend.take())
+            && !tcb.send.is_empty()
+        {
+            self.mark_stale(pool, backend, ReplayCause::MissedWrite);
         }
     }
 
@@ -168,6 +182,7 @@ impl Shard {
             }
         }
         self.recount_standbys();
+        self.adopt_relays();
         self.wake_standbys();
     }
 }

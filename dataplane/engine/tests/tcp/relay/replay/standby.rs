@@ -222,6 +222,19 @@ fn client_is_reset_if_the_standby_differs_after_its_promotion() {
 }
 
 #[test]
+fn promoted_standby_that_ends_before_it_has_caught_up_is_stale_too() {
+    for client in [Stay, Reset] {
+        let mut scenario = run(PLAIN, "x", [serves("abc", Reset), serves("a", Stay)]);
+        scenario.run_ms(WAIT_MS);
+        scenario.client.then = client;
+        scenario.run_ms(100);
+        scenario.send(1, "", Reset);
+        assert_eq!(scenario.causes().1, [Some(ActiveLost), Some(StandbyLost)], "{client:?}");
+        scenario.finish();
+    }
+}
+
+#[test]
 fn both_rule_releases_only_what_both_backends_have_produced() {
     let mut scenario =
         run(|it| it.waits_for_both = true, "x", [serves("abcdef", Stay), serves("ab", Stay)]);
@@ -483,6 +496,57 @@ fn reload_follows_reordered_and_replaced_backends() {
     config.pools[0].backends[1].endpoint.port += 1;
     scenario.reload(config);
     assert_eq!(scenario.causes().1, [None, Some(MissedWrite)]);
+    scenario.finish();
+}
+
+#[test]
+fn backend_that_a_reload_removes_loses_its_connections() {
+    let mut scenario = run(PLAIN, "x", [serves("a", Stay), serves("a", Stay)]);
+    let mut config = config();
+    for (backend, end) in [(1, None), (0, Some(End::Reset))] {
+        config.pools[0].backends[backend].endpoint.port += 1;
+        scenario.reload(config.clone());
+        scenario.run_ms(100);
+        assert_eq!((scenario.backends[backend].end, scenario.client.end), (Some(End::Reset), end));
+    }
+}
+
+#[test]
+fn relay_from_before_the_standby_makes_the_other_backend_stale() {
+    let mut scenario = Scenario::new(config(), "x", [serves("a", Stay)]);
+    scenario.run_ms(100);
+    scenario.set_options(|options| options.standby = Some(StandbyOptions::default()));
+    scenario.reload(config());
+    assert_eq!(scenario.causes(), (Some(Reload), vec![None, None]));
+    scenario.client.unsent.push(b'y');
+    scenario.run_ms(100);
+    assert_eq!(scenario.causes().1, [None, Some(MissedWrite)]);
+    scenario.finish();
+}
+
+#[test]
+fn backend_that_never_receives_the_last_data_of_a_reset_client_becomes_stale() {
+    for (lost, failure) in [(0, Vanish), (1, Vanish), (0, Reset), (1, Reset)] {
+        let mut scenario = run(PLAIN, "x", [serves("", Stay), serves("", Stay)]);
+        scenario.backends[lost].is_stalled = true;
+        scenario.send(lost, "", if failure == Vanish { Vanish } else { Stay });
+        (scenario.client.unsent, scenario.client.then) = (bytes(LAG + 10_000), Reset);
+        scenario.run_ms(1_000);
+        assert_eq!(scenario.relay().standby_counts(0).protected, 0);
+        scenario.send(lost, "", failure);
+        scenario.run_ms(2_000_000);
+        let stale = scenario.causes().1;
+        assert_eq!((stale[lost], stale[1 - lost]), (Some(MissedWrite), None), "{lost} {failure:?}");
+    }
+}
+
+#[test]
+fn slow_active_backend_is_not_replaced_by_a_standby_that_has_reset() {
+    let mut scenario = run(PLAIN, "x", [serves("", Stay), serves("a", Reset)]);
+    scenario.run_ms(2 * WAIT_MS);
+    scenario.assert_dropped(1, StandbyLost);
+    scenario.send(0, "ab", Stay);
+    assert_eq!(scenario.received(), "ab");
     scenario.finish();
 }
 
