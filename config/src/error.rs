@@ -25,7 +25,7 @@ impl Problem {
         Self { line: 1, key: key.into(), message: message.into(), hint: hint.into() }
     }
 
-    /// Returns the problem with the line number of its key.
+    /// Adds the line number of the offending key to the problem.
     pub fn located(self, lines: &Lines) -> Self {
         Self { line: lines.of(&self.key), ..self }
     }

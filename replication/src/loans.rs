@@ -31,7 +31,7 @@ pub struct Loans<B> {
     limit: usize,
 }
 
-/// For a caller that copies all its records.
+/// An empty set of loans, for callers that copy every record.
 pub const NO_LOANS: &Loans<Vec<u8>> =
     &Loans { buffers: VecDeque::new(), oldest: Loan(0), limit: 0 };
 

@@ -1,4 +1,4 @@
-//! Tests a single node iteration by iteration under a manual directive, to check what must not happen in between.
+//! Steps a single node one iteration at a time, with directives set by the test, and checks invariants after each one.
 
 use std::sync::Arc;
 

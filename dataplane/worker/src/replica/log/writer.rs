@@ -252,8 +252,8 @@ impl<F: Frame> WorkerLog<F> {
             || self.gate.last_released(GateQueue::Majority) <= self.held_by(|votes| votes.next)
     }
 
-    /// Returns whether all required logs are confirmed up to `lsn`, or true if watermarks are disabled. A newly
-    /// required node then has its log position, and no peer will request earlier records.
+    /// Returns whether all required logs are confirmed up to `lsn`, or true if watermarks are disabled. Once this is
+    /// true, a newly added peer knows its starting position in the log, so no peer will request earlier records.
     pub fn all_have_reached(&self, lsn: Lsn) -> bool {
         let mut required = self.channels.iter().filter(|channel| channel.required);
         !self.watermarks.enabled || required.all(|channel| lsn <= channel.progress.confirmed())
