@@ -56,6 +56,8 @@ impl World {
             Fault::ClockJump { node, by_ns } => {
                 if let Some(process) = &mut self.nodes[node].process {
                     process.clock.jump(now_ns, by_ns);
+                    // The jump shortens the node's pending timeouts on the checker's clock.
+                    self.checker.restart_backoff();
                     let impact = Impact::Stall { node, stalled: process.incarnation };
                     // Preserve the length of the stall, even if the jump is longer than the age of the world.
                     let start_ns = now_ns.saturating_sub(by_ns);
