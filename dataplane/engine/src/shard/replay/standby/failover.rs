@@ -316,7 +316,8 @@ impl Shard {
             if mirror.comparison.unverified_len() > 0
                 && mirror.may_have_missed_writes(Role::Standby, Role::Standby.lost())
             {
-                self.mark_behind(self.pool_of(client).unwrap_or(usize::MAX), standby.backend);
+                let pool = self.pool_of(client).unwrap_or(usize::MAX);
+                self.mark_behind(pool, standby.backend, Role::Standby.lost());
             }
             return Err(Verdict::Reset(standby.failure.unwrap_or(Why::Diverged)));
         }
@@ -423,7 +424,9 @@ impl Shard {
         if let Err(cause) = result {
             match mirror.leg(role).backend {
                 _ if !mirror.may_have_missed_writes(role, cause) => {}
-                backend if cause == role.lost() => self.mark_behind(pool, backend),
+                backend if cause == role.lost() || cause == role.stalled() => {
+                    self.mark_behind(pool, backend, cause);
+                }
                 backend => self.mark_stale(pool, backend, cause),
             }
             self.abort_role(id, &mut mirror, role);

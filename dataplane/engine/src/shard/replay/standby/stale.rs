@@ -102,11 +102,11 @@ impl Shard {
         }
     }
 
-    /// Marks a standby that has ended without producing all the output that a client received. It lacks a write whose
-    /// success was reported, so it is marked even if it is the last backend.
-    pub(super) fn mark_behind(&mut self, pool: usize, backend: u16) {
+    /// Marks a standby that has ended or stalled without producing all the output that a client received. It may lack
+    /// a write whose success was reported, so it is marked even if it is the last backend.
+    pub(super) fn mark_behind(&mut self, pool: usize, backend: u16, cause: ReplayCause) {
         if self.is_stateful(pool) {
-            self.update_staleness(pool, backend, |own| own.marked(ReplayCause::StandbyLost));
+            self.update_staleness(pool, backend, |own| own.marked(cause));
         }
     }
 

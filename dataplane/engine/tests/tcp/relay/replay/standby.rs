@@ -235,6 +235,18 @@ fn promoted_standby_that_ends_before_it_has_caught_up_is_stale_too() {
 }
 
 #[test]
+fn promoted_standby_that_never_catches_up_with_an_ended_client_is_stale_too() {
+    let mut scenario = run(PLAIN, "x", [serves("abc", Reset), serves("a", Stay)]);
+    scenario.run_ms(WAIT_MS);
+    scenario.client.then = Reset;
+    scenario.run_ms(100);
+    assert_eq!(scenario.causes().1, [Some(ActiveLost), None]);
+    scenario.run_ms(WAIT_MS);
+    assert_eq!(scenario.causes().1, [Some(ActiveLost), Some(StandbySlow)]);
+    scenario.finish();
+}
+
+#[test]
 fn both_rule_releases_only_what_both_backends_have_produced() {
     let mut scenario =
         run(|it| it.waits_for_both = true, "x", [serves("abcdef", Stay), serves("ab", Stay)]);
