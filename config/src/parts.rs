@@ -97,6 +97,7 @@ impl NodeConfig {
             copies: self.cluster.copies,
             home_after_us: Some(us(self.node.home_after_s) * 1000).filter(|after| *after > 0),
             backup_timeout_us: self.node.backup_timeout_ms.map(us),
+            forward_secrecy: false,
         }
     }
 

@@ -38,6 +38,9 @@ pub struct MemberConfig {
     /// How long packets wait for an unresponsive backup, if shorter than the detection timeout. This is safe only with
     /// a binding register, so other registers ignore it.
     pub backup_timeout_us: Option<u64>,
+    /// Whether the keys of all logs and snapshots must include an ephemeral key exchange. Nodes may differ in this
+    /// setting. It requires an encrypted link.
+    pub forward_secrecy: bool,
 }
 
 impl Default for MemberConfig {
@@ -56,6 +59,7 @@ impl Default for MemberConfig {
             copies: None,
             home_after_us: Some(60_000_000),
             backup_timeout_us: None,
+            forward_secrecy: false,
         }
     }
 }
