@@ -33,4 +33,5 @@ pub mod table;
 pub mod tcp;
 pub mod time;
 pub mod timer;
+pub mod tls;
 pub mod wire;

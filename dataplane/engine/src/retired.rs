@@ -93,6 +93,11 @@ impl Files {
         &self.of(service).bytes(FileId(file))[start..start + len]
     }
 
+    /// Like [`bytes`](Self::bytes), but returns `None` if this node is missing the file.
+    pub fn exact_bytes(&self, service: u16, file: u32, offset: u64, len: usize) -> Option<&[u8]> {
+        (!self.are_missing(service)).then(|| self.bytes(service, file, offset, len))
+    }
+
     /// Increments the connection count if the service is retired.
     #[inline(always)]
     pub fn enter(&mut self, service: u16) {

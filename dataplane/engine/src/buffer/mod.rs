@@ -21,7 +21,7 @@ pub use send::{MAX_PARTS, Part, SendQueue, resolve};
 use assembler::Range;
 use send::Extent;
 pub(crate) use send::{Span, resolve_up_to};
-use slab::Slab;
+pub(crate) use slab::{NONE, Slab};
 
 /// The buffer memory shared by all connections of a shard.
 #[derive(Debug)]

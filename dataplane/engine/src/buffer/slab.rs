@@ -1,11 +1,11 @@
 //! A fixed-capacity slab of small values that are linked into lists by index.
 
 /// The end-of-list marker.
-pub(super) const NONE: u32 = u32::MAX;
+pub(crate) const NONE: u32 = u32::MAX;
 
 /// Slots for at most `capacity` values. Freed slots are reused in LIFO order.
 #[derive(Debug)]
-pub(super) struct Slab<T> {
+pub(crate) struct Slab<T> {
     slots: Vec<Slot<T>>,
     capacity: u32,
     free: u32,
@@ -19,26 +19,26 @@ struct Slot<T> {
 }
 
 impl<T> Slab<T> {
-    pub(super) fn new(capacity: u32) -> Slab<T> {
+    pub(crate) fn new(capacity: u32) -> Slab<T> {
         assert!(capacity < NONE, "slab capacity must be less than the end-of-list marker");
         Slab { slots: Vec::with_capacity(capacity as usize), capacity, free: NONE, used: 0 }
     }
 
-    pub(super) fn used(&self) -> u32 {
+    pub(crate) fn used(&self) -> u32 {
         self.used
     }
 
-    pub(super) fn capacity(&self) -> u32 {
+    pub(crate) fn capacity(&self) -> u32 {
         self.capacity
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.capacity as usize * size_of::<Slot<T>>()
     }
 
     /// Stores an unlinked value and returns its ID, or `None` if the slab is full.
     #[inline]
-    pub(super) fn insert(&mut self, value: T) -> Option<u32> {
+    pub(crate) fn insert(&mut self, value: T) -> Option<u32> {
         let slot = Slot { next: NONE, value };
         let id = if self.free != NONE {
             let id = self.free;
@@ -58,7 +58,7 @@ impl<T> Slab<T> {
 
     /// Frees a slot and returns the next slot in its list.
     #[inline]
-    pub(super) fn remove(&mut self, id: u32) -> u32 {
+    pub(crate) fn remove(&mut self, id: u32) -> u32 {
         let next = self.next(id);
         self.slots[id as usize].next = self.free;
         self.free = id;
@@ -68,27 +68,27 @@ impl<T> Slab<T> {
 
     /// Returns the address of a slot, for prefetching.
     #[inline]
-    pub(super) fn address(&self, id: u32) -> *const u8 {
+    pub(crate) fn address(&self, id: u32) -> *const u8 {
         self.slots.as_ptr().wrapping_add(id as usize).cast()
     }
 
     #[inline]
-    pub(super) fn get(&self, id: u32) -> &T {
+    pub(crate) fn get(&self, id: u32) -> &T {
         &self.slots[id as usize].value
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, id: u32) -> &mut T {
+    pub(crate) fn get_mut(&mut self, id: u32) -> &mut T {
         &mut self.slots[id as usize].value
     }
 
     #[inline]
-    pub(super) fn next(&self, id: u32) -> u32 {
+    pub(crate) fn next(&self, id: u32) -> u32 {
         self.slots[id as usize].next
     }
 
     #[inline]
-    pub(super) fn link(&mut self, id: u32, next: u32) {
+    pub(crate) fn link(&mut self, id: u32, next: u32) {
         self.slots[id as usize].next = next;
     }
 }

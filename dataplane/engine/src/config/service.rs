@@ -240,3 +240,29 @@ impl ServiceConfig {
         check_range(&field("max_segment_bytes"), self.max_segment_bytes, between!(88, 9176))
     }
 }
+
+/// Service settings that were added after [`ServiceConfig`] was released. See
+/// [`Shard::set_service_options`](crate::shard::Shard::set_service_options).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ServiceOptions {
+    /// If set, the service terminates TLS. Must not be combined with forwarding or the early commit rule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsOptions>,
+}
+
+/// The limits on a service's TLS handshakes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct TlsOptions {
+    /// The maximum duration of a handshake.
+    pub handshake_us: u64,
+    /// The maximum number of concurrent handshakes per shard. Beyond it, the oldest one is reset.
+    pub max_handshakes: u32,
+}
+
+impl Default for TlsOptions {
+    fn default() -> TlsOptions {
+        TlsOptions { handshake_us: 10_000_000, max_handshakes: 4096 }
+    }
+}

@@ -27,6 +27,25 @@ pub(super) enum Routing {
     BadProxy,
 }
 
+impl Routing {
+    fn by_name(clients: &Clients, name: &str, default_pool: u16) -> Routing {
+        match clients.route(name) {
+            Some(pool) => Routing::Pool(pool),
+            None if clients.routes_only && !clients.routes.is_empty() => Routing::NoRoute,
+            None => Routing::Pool(default_pool),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProxyStatus {
+    Wait,
+    /// The header has been consumed, or none is expected.
+    Done,
+    /// The header is invalid, or names a denied client.
+    Invalid,
+}
+
 /// The clients that are waiting for a backend, and the addresses received in PROXY headers.
 #[derive(Debug)]
 pub(super) struct RelayClients {
@@ -72,7 +91,40 @@ impl RelayClients {
         self.queues[pool].unlink(slots, client);
     }
 
-    /// Selects a client's pool. Consumes a PROXY header, and peeks at the server name in a TLS ClientHello.
+    /// Consumes the PROXY header of a downstream proxy, unless that has been done.
+    pub fn read_proxy_header(
+        &mut self,
+        slots: &mut Slots,
+        mut context: Context<'_>,
+        client: u32,
+        clients: &Clients,
+    ) -> ProxyStatus {
+        let Some((tcb, relay)) = slots.leg(client).filter(|(tcb, _)| {
+            clients.is_proxy(tcb.flow.remote.addr) && !self.proxied.contains_key(&client)
+        }) else {
+            return ProxyStatus::Done;
+        };
+        context.charge_to(tcb);
+        let (flow, ended) = (tcb.flow, relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED));
+        let mut stream = Stream::new(tcb, context);
+        let is_final = copy_initial_bytes(&stream, &mut self.first_bytes) || ended;
+        let proxied = match proxy::read(&self.first_bytes) {
+            Told::Header(len, proxied) => {
+                stream.consume(len);
+                proxied.unwrap_or(flow)
+            }
+            Told::Partial if !is_final => return ProxyStatus::Wait,
+            Told::Partial | Told::Other => return ProxyStatus::Invalid,
+        };
+        if proxied != flow && !clients.may_come(proxied.remote.addr) {
+            return ProxyStatus::Invalid;
+        }
+        self.proxied.insert(client, proxied);
+        ProxyStatus::Done
+    }
+
+    /// Selects a client's pool by the server name of its TLS session, or of a ClientHello that is passed through.
+    /// Consumes a PROXY header first.
     pub fn route(
         &mut self,
         slots: &mut Slots,
@@ -81,42 +133,26 @@ impl RelayClients {
         clients: &Clients,
         default_pool: u16,
     ) -> Routing {
-        let Some((tcb, relay)) = slots.leg(client) else {
-            return Routing::Wait;
-        };
-        context.charge_to(tcb);
-        let (flow, ended) = (tcb.flow, relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED));
-        let mut stream = Stream::new(tcb, context);
-        let bytes = &mut self.first_bytes;
-        let mut is_final = copy_initial_bytes(&stream, bytes) || ended;
-        if clients.is_proxy(flow.remote.addr) && !self.proxied.contains_key(&client) {
-            let proxied = match proxy::read(bytes) {
-                Told::Header(len, proxied) => {
-                    stream.consume(len);
-                    proxied.unwrap_or(flow)
-                }
-                Told::Partial if !is_final => return Routing::Wait,
-                Told::Partial | Told::Other => return Routing::BadProxy,
-            };
-            if proxied != flow && !clients.may_come(proxied.remote.addr) {
-                return Routing::BadProxy;
-            }
-            self.proxied.insert(client, proxied);
-            is_final = copy_initial_bytes(&stream, bytes) || ended;
+        let details = context.shared.tls.get(client).and_then(|session| session.details.as_ref());
+        if let Some(details) = details {
+            return Routing::by_name(clients, &details.server_name, default_pool);
         }
-        if clients.routes.is_empty() {
-            return Routing::Pool(default_pool);
+        match self.read_proxy_header(slots, context.reborrow(), client, clients) {
+            ProxyStatus::Wait => return Routing::Wait,
+            ProxyStatus::Invalid => return Routing::BadProxy,
+            ProxyStatus::Done if clients.routes.is_empty() => return Routing::Pool(default_pool),
+            ProxyStatus::Done => {}
         }
-        let name = match hello::read(bytes) {
+        let Some((tcb, relay)) = slots.leg(client) else { return Routing::Wait };
+        let ended = relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED);
+        let is_final =
+            copy_initial_bytes(&Stream::new(tcb, context), &mut self.first_bytes) || ended;
+        let name = match hello::read(&mut self.first_bytes) {
             Hello::Server(name) => name,
             Hello::Partial if !is_final => return Routing::Wait,
             Hello::Partial | Hello::Other => "",
         };
-        match clients.route(name) {
-            Some(pool) => Routing::Pool(pool),
-            None if clients.routes_only => Routing::NoRoute,
-            None => Routing::Pool(default_pool),
-        }
+        Routing::by_name(clients, name, default_pool)
     }
 
     /// Makes queued clients select their pool again after the pools have changed.

@@ -8,6 +8,7 @@ use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::user_timeout_at;
 use crate::time::Instant;
+use crate::tls::{TlsFailure, Version};
 
 /// Maximum number of buffered entries. Further entries are dropped and counted.
 const CAPACITY: usize = 1024;
@@ -41,6 +42,9 @@ pub struct EndRecord {
     pub replay_cause: Option<ReplayCause>,
     /// The connection's final standby state, if its pool had `standby` enabled.
     pub protection: Option<Protection>,
+    /// The version of the connection's TLS session, if its handshake completed.
+    pub tls_version: Option<Version>,
+    pub tls_failure: Option<TlsFailure>,
 }
 
 /// A buffer of connection log entries that have not been collected yet.

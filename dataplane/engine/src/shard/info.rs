@@ -229,6 +229,7 @@ impl Shard {
             reserved_bytes: bytes_per_connection * connections
                 + shared.buffers.memory_bytes()
                 + shared.sent.memory_bytes()
+                + shared.tls.memory_bytes()
                 + self.forwarding.memory_bytes()
                 + self.replays.memory_bytes()
                 + self.usage.memory_bytes(),

@@ -77,6 +77,7 @@ impl Shard {
         self.files = files;
         self.renumber(&old, &numbers);
         self.reload_pools(&old);
+        self.relist_handshakes();
         for id in 0..self.slots.all().len() as u32 {
             self.migrate_http(id);
         }
@@ -109,13 +110,14 @@ impl Shard {
     /// request.
     #[cold]
     pub(super) fn migrate_http(&mut self, id: u32) {
+        let tls_blocks = self.tls_blocks(id);
         let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
         let Some(retired) = self.files.retired(tcb.service) else { return };
         let ready = service.is_between_responses()
             && matches!(tcb.state, State::Established | State::CloseWait)
-            && !tcb.has(TcbFlags::CLOSING)
+            && !tcb.has(TcbFlags::CLOSING | TcbFlags::HANDSHAKING)
             && !tcb.send.has_content(&self.shared.buffers);
-        let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::FIN_RECEIVED);
+        let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::INPUT_ENDED);
         let services = &self.config.services;
         let commit = services[usize::from(tcb.service)].commit;
         let serves_files = |service: &u16| {
@@ -126,7 +128,7 @@ impl Shard {
             _ if !ready => return,
             Some(successor) => {
                 let buffers = &mut self.shared.buffers;
-                let blocks = tcb.blocks(buffers);
+                let blocks = tcb.blocks(buffers) + tls_blocks;
                 let (from, to) = (tcb.service.into(), successor.into());
                 buffers.blocks.rebill_anyway(blocks, from, to);
                 self.move_to_service(id, successor);

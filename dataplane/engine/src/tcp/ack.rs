@@ -221,8 +221,12 @@ fn release(tcb: &mut Tcb, cx: &mut Context<'_>, ack: SeqNumber, info: &mut AckIn
     let fin = u32::from(tcb.has(TcbFlags::FIN_SENT) && ack == tcb.snd_nxt);
     let seq_len = ack.distance(tcb.snd_una).unsigned_abs();
     let bytes = u64::from(seq_len.saturating_sub(syn + fin));
-    info.bytes = bytes.min(tcb.send.len());
-    tcb.send.advance(&mut cx.shared.buffers, info.bytes);
+    info.bytes = bytes.min(tcb.queue_len());
+    if tcb.has(TcbFlags::TLS) {
+        super::tls::acknowledge(tcb, cx, info.bytes);
+    } else {
+        tcb.send.advance(&mut cx.shared.buffers, info.bytes);
+    }
     tcb.clear(TcbFlags::SYN_UNACKED);
     tcb.snd_una = ack;
     tcb.rack.advance(ack);

@@ -26,7 +26,7 @@ pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<
     )?;
     check_handshake(tcb)?;
     check_close(tcb)?;
-    ensure(u64::from(tcb.queue_sent()) <= tcb.send.len(), "send queue length")?;
+    ensure(u64::from(tcb.queue_sent()) <= tcb.queue_len(), "send queue length")?;
     ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data after the local FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
     ensure(

@@ -41,7 +41,7 @@ pub(crate) fn is_plausible_ack(
     let syn_sent = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
     is_inherited(tcb, shared, config, now)
         && syn_sent
-        && !tcb.has(TcbFlags::FIN_SENT)
+        && !tcb.has(TcbFlags::FIN_SENT | TcbFlags::HANDSHAKING | TcbFlags::TLS)
         && ack.distance(tcb.snd_nxt) <= MAX_AHEAD_BYTES
 }
 

@@ -164,7 +164,7 @@ pub(crate) fn retransmit_entry<E: Egress>(
     }
     let offset = u64::from(sent.seq.distance(tcb.queue_start()).max(0).unsigned_abs());
     let len = sent.payload_len();
-    if len > 0 && offset + u64::from(len) == tcb.send.len() {
+    if len > 0 && offset + u64::from(len) == tcb.queue_len() {
         flags |= Flags::PSH;
     }
     transmit::segment(tcb, cx, egress, sent.seq, flags, offset, len);

@@ -60,7 +60,8 @@ const SLOW_INPUT_FLAGS: TcbFlags = TcbFlags::FIN_AHEAD
     .union(TcbFlags::FIN_SENT)
     .union(TcbFlags::AHEAD)
     .union(TcbFlags::URGENT)
-    .union(TcbFlags::DSACK);
+    .union(TcbFlags::DSACK)
+    .union(TcbFlags::TLS);
 /// Flags that rule out the fast path for output.
 const SLOW_OUTPUT_FLAGS: TcbFlags = SLOW_INPUT_FLAGS
     .union(TcbFlags::KICK)
@@ -143,6 +144,7 @@ pub(crate) fn try_receive(
         }
     }
     if !payload.is_empty() && tcb.state != State::Closed {
+        receive::advance(tcb, cx, payload.len());
         receive::deliver(tcb, service, cx, payload);
     }
     true

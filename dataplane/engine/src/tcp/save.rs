@@ -18,7 +18,7 @@ use crate::time::Instant;
 pub(crate) fn save(tcb: &Tcb, shared: &Shared, out: &mut Writer<'_>) {
     out.flow(&tcb.flow);
     out.u16(tcb.service);
-    out.u32(tcb.flags.bits());
+    out.u32(tcb.flags.bits() as u32);
     for byte in [tcb.state as u8, tcb.snd_scale, tcb.rcv_scale, tcb.quick_acks] {
         out.u8(byte);
     }
@@ -82,7 +82,7 @@ pub(crate) fn restore(
     }
     shared.buffers.blocks.bill(service);
     let mut tcb = Tcb::active(flow, Instant::ZERO, config, service);
-    tcb.flags = TcbFlags::from_bits_retain(input.u32("connection flags")?);
+    tcb.flags = TcbFlags::from_bits_retain(input.u32("connection flags")?.into());
     restore_fields(&mut tcb, input)?;
     tcb.congestion = Congestion::restore(input)?;
     tcb.rtt = Rtt::restore(input)?;

@@ -34,7 +34,7 @@ pub(crate) const MAX_PENDING_DUP_ACKS: u8 = 8;
 bitflags::bitflags! {
     /// A connection's state flags. Their values are part of the snapshot format.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub(crate) struct TcbFlags: u32 {
+    pub(crate) struct TcbFlags: u64 {
         /// SACK is in use (RFC 2018 2).
         const SACK = 1;
         /// Timestamps are in use (RFC 7323 3.2).
@@ -100,6 +100,17 @@ bitflags::bitflags! {
         const ECN_REDUCED = 1 << 28;
         /// The peer has urgent data that the service has not read (RFC 9293 3.8.5).
         const URGENT = 1 << 29;
+
+        // A snapshot stores the flags above bit 31 with the TLS session.
+
+        /// The TLS handshake has not completed. The queues hold its records, and the service is not called.
+        const HANDSHAKING = 1 << 32;
+        /// The TLS record layer is in use, and the queues hold its plaintext.
+        const TLS = 1 << 33;
+        /// The peer has sent a TLS `close_notify`.
+        const CLOSE_NOTIFIED = 1 << 34;
+        /// Either flag means that no further data will arrive.
+        const INPUT_ENDED = Self::FIN_RECEIVED.bits() | Self::CLOSE_NOTIFIED.bits();
     }
 }
 
@@ -148,12 +159,17 @@ pub(crate) struct Tcb {
     pub max_window: u32,
     pub recv: Chain,
     pub send: SendQueue,
+    /// With TLS, the length of the records to send minus the length of `send`, in wrapping arithmetic. It does not
+    /// include the overhead of data that has been queued since the last output.
+    pub framing: u64,
     pub assembler: Assembler,
     pub rack: Rack,
 
     // Cold fields, which are rarely accessed.
     pub flow: Flow,
     pub service: u16,
+    /// The connection's slot. Set only if the connection has a TLS session.
+    pub slot: u32,
     /// The number of pure ACKs to send. A peer without SACK gets one per out-of-order segment.
     pub pending_dup_acks: u8,
     /// The number of probes and timeouts since the peer's last segment.
@@ -193,7 +209,7 @@ impl Tcb {
     /// Reads a few fields to pull their cache lines into the CPU cache. The return value is meaningless.
     #[inline]
     pub(crate) fn touch(&self) -> u32 {
-        self.flags.bits()
+        self.flags.bits() as u32
             ^ self.congestion.cwnd
             ^ self.sent.count
             ^ self.deadlines.armed.as_micros() as u32
@@ -246,10 +262,12 @@ impl Tcb {
             max_window: 0,
             recv: Chain::default(),
             send: SendQueue::default(),
+            framing: 0,
             assembler: Assembler::default(),
             rack: Rack::new(iss),
             flow,
             service: index,
+            slot: u32::MAX,
             pending_dup_acks: 0,
             unanswered: 0,
             urgent_at: SeqNumber(0),
@@ -356,6 +374,12 @@ impl Tcb {
         self.snd_una + u32::from(self.has(TcbFlags::SYN_UNACKED))
     }
 
+    /// Returns the length of the send queue in sequence space.
+    #[inline]
+    pub(crate) fn queue_len(&self) -> u64 {
+        self.send.len().wrapping_add(self.framing)
+    }
+
     /// Returns the number of bytes in the send queue that have already been sent.
     #[inline]
     pub(crate) fn queue_sent(&self) -> u32 {
@@ -367,7 +391,7 @@ impl Tcb {
     /// Returns the number of bytes in the send queue that have not been sent yet.
     #[inline]
     pub(crate) fn unsent(&self) -> u64 {
-        self.send.len() - u64::from(self.queue_sent())
+        self.queue_len() - u64::from(self.queue_sent())
     }
 
     /// Returns whether the service has closed the connection but our FIN has not been sent yet.

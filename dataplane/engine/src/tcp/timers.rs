@@ -7,8 +7,9 @@ use crate::service::ServiceState;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
-use crate::tcp::{Context, State, ack, path, recovery};
+use crate::tcp::{Context, State, ack, path, recovery, tls};
 use crate::time::Instant;
+use crate::tls::TlsFailure;
 
 /// How long the peer has to respond to our FIN after an idle timeout.
 const IDLE_CLOSE_TIMEOUT_US: u64 = 10_000_000;
@@ -105,6 +106,8 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
         if expired_in_outage && tcb.state == State::SynSent {
             // The kick has just retransmitted the SYN to the backend, so allow time for a reply.
             tcb.deadlines.service = now.plus_us(cx.config.tcp.initial_rto_us);
+        } else if tcb.has(TcbFlags::HANDSHAKING) {
+            tls::fail(tcb, cx, TlsFailure::Timeout);
         } else if tcb.state != State::Closed {
             dispatch(Event::Timer, tcb, service, cx, &[]);
         }
@@ -288,6 +291,9 @@ pub(crate) fn time_wait(tcb: &mut Tcb, cx: &mut Context<'_>) {
 
 /// Releases all buffers and scoreboard entries held by the connection.
 pub(crate) fn release_buffers(tcb: &mut Tcb, cx: &mut Context<'_>) {
+    if tcb.has(TcbFlags::HANDSHAKING | TcbFlags::TLS) {
+        tls::release(tcb, cx);
+    }
     let shared = &mut *cx.shared;
     tcb.sent.clear(&mut shared.sent);
     tcb.send.clear(&mut shared.buffers);

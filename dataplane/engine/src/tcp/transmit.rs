@@ -9,7 +9,7 @@ use crate::seq::SeqNumber;
 use crate::tcp::rack::timestamp;
 use crate::tcp::tcb::{Tcb, TcbFlags, advertised_mss};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ecn, inherited, receive};
+use crate::tcp::{Context, State, ecn, inherited, receive, tls};
 use crate::wire::segment::{
     MAX_HEADER_LEN, SegmentHeader, allow_marks, ip_header_len, set_ttl_and_dscp,
 };
@@ -75,7 +75,14 @@ fn emit<E: Egress, const PARTS: usize>(
     let mut parts: ArrayVec<Part<'_>, PARTS> = ArrayVec::new();
     let shared = &mut *cx.shared;
     let requested = len;
-    let len = tcb.send.gather_up_to(&shared.buffers, offset, requested.into(), &mut parts) as u16;
+    let len = if tcb.has(TcbFlags::TLS) && len > 0 {
+        let state = (&mut shared.tls, &shared.buffers, &mut shared.digest);
+        let files = E::WANTS_PAYLOAD.then_some(cx.files);
+        parts.push(Part::Bytes(tls::payload(tcb, state, files, (offset, len.into()))));
+        len
+    } else {
+        tcb.send.gather_up_to(&shared.buffers, offset, requested.into(), &mut parts) as u16
+    };
     // The FIN must wait for the data that did not fit.
     let flags = if len < requested { flags.without(Flags::FIN | Flags::PSH) } else { flags };
     let ack = if flags.ack() { acknowledged } else { SeqNumber(0) };

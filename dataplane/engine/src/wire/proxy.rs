@@ -8,6 +8,7 @@ use arrayvec::{ArrayString, ArrayVec};
 
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::config::ProxyHeader;
+use crate::tls::Details;
 
 /// The maximum header length, which is that of version 1 with IPv6 addresses.
 pub const MAX_LEN: usize = 107;
@@ -64,6 +65,43 @@ fn binary(Flow { local, remote }: &Flow) -> ArrayVec<u8, MAX_LEN> {
     let parts =
         [&SIGNATURE[..], &[PROXY, family], &len, &from[skip..], &to[skip..], &ports[0], &ports[1]];
     parts.into_iter().flatten().copied().collect()
+}
+
+/// Extends a version 2 header with the properties of a TLS session (sections 2.2.1, 2.2.2 and 2.2.6).
+pub(crate) fn with_tls(header: &[u8], details: &Details) -> Vec<u8> {
+    const ALPN: u8 = 0x01;
+    const AUTHORITY: u8 = 0x02;
+    const SSL: u8 = 0x20;
+    const SSL_VERSION: u8 = 0x21;
+    const SSL_CN: u8 = 0x22;
+    const SSL_CIPHER: u8 = 0x23;
+    const CLIENT_SSL: u8 = 0x01;
+    const CLIENT_CERT_CONN: u8 = 0x02;
+    const CLIENT_CERT_SESS: u8 = 0x04;
+    let append = |out: &mut Vec<u8>, kind: u8, value: &[u8]| {
+        if !value.is_empty() {
+            out.push(kind);
+            out.extend((value.len() as u16).to_be_bytes());
+            out.extend(value);
+        }
+    };
+    let client = match (&details.client_name, details.is_resumed) {
+        (None, _) => CLIENT_SSL,
+        (Some(_), true) => CLIENT_SSL | CLIENT_CERT_SESS,
+        (Some(_), false) => CLIENT_SSL | CLIENT_CERT_SESS | CLIENT_CERT_CONN,
+    };
+    // The `verify` field is zero only if the client has presented a valid certificate.
+    let mut ssl = vec![client, 0, 0, 0, details.client_name.is_none().into()];
+    append(&mut ssl, SSL_VERSION, details.version.name().as_bytes());
+    append(&mut ssl, SSL_CN, details.client_name.as_deref().unwrap_or_default().as_bytes());
+    append(&mut ssl, SSL_CIPHER, details.cipher_suite.as_bytes());
+    let mut header = header.to_vec();
+    append(&mut header, ALPN, details.alpn.as_bytes());
+    append(&mut header, AUTHORITY, details.server_name.as_bytes());
+    append(&mut header, SSL, &ssl);
+    let len = (header.len() - FIXED_LEN) as u16;
+    header[FIXED_LEN - 2..FIXED_LEN].copy_from_slice(&len.to_be_bytes());
+    header
 }
 
 /// The result of parsing a PROXY header.

@@ -127,7 +127,13 @@ impl Shard {
         self.end_log.record(
             &self.config,
             old.service,
-            EndRecord { ended, replay_cause: None, protection: None },
+            EndRecord {
+                ended,
+                replay_cause: None,
+                protection: None,
+                tls_version: None,
+                tls_failure: None,
+            },
         );
     }
 }

@@ -51,7 +51,7 @@ impl Shard {
         let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
         let Some((client_tcb, backend_tcb)) = self.slots.pair_mut(client, backend) else { return };
         let fin = backend_tcb.has(TcbFlags::FIN_RECEIVED);
-        let client_done = client_tcb.has(TcbFlags::FIN_RECEIVED) && client_tcb.recv.is_empty();
+        let client_done = client_tcb.has(TcbFlags::INPUT_ENDED) && client_tcb.recv.is_empty();
         let idle_timeout = backend_tcb.has(TcbFlags::CLOSING) && !client_done;
         let is_canceled = client_done && (fin || !backend_tcb.has(TcbFlags::RESET));
         let (idle, behind) = (journal.is_idle(), journal.is_behind());
@@ -119,7 +119,7 @@ impl Shard {
         // Without HTTP framing, a FIN would make the backend mistake partial client data for the complete stream.
         let framed =
             self.replays.journal(client).is_some_and(|journal| journal.protocol() == Replay::Http);
-        if tcb.has(TcbFlags::FIN_RECEIVED) && (framed || tcb.has(TcbFlags::CLOSING)) {
+        if tcb.has(TcbFlags::INPUT_ENDED) && (framed || tcb.has(TcbFlags::CLOSING)) {
             tcb.set(TcbFlags::CLOSING);
             self.enqueue(backend);
         } else {
@@ -149,7 +149,7 @@ impl Shard {
         };
         let Some((tcb, relay)) = self.slots.leg(client) else { return false };
         if status.parked && journal.is_idle() && tcb.recv.is_empty() {
-            if relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED) {
+            if relay.timer_fired || tcb.has(TcbFlags::INPUT_ENDED) {
                 self.end_client(client, true, Why::ServerClosed);
             }
             return false;

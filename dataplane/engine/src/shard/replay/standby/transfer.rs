@@ -100,7 +100,7 @@ impl Shard {
         if self
             .slots
             .tcb(client)
-            .is_some_and(|tcb| tcb.recv.is_empty() && tcb.has(TcbFlags::FIN_RECEIVED))
+            .is_some_and(|tcb| tcb.recv.is_empty() && tcb.has(TcbFlags::INPUT_ENDED))
         {
             mirror.comparison.record_client_fin();
             let due = Role::BOTH.into_iter().filter(|role| mirror.comparison.is_fin_due(*role));

@@ -1,0 +1,1 @@
+//! The example traces of RFC 8448.
