@@ -1,0 +1,54 @@
+//! The services and ticket keys that all workers of a node share.
+
+use std::collections::BTreeMap;
+use std::iter;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use engine::tls::TicketKey;
+
+use crate::tickets::TicketKeys;
+use crate::{Environment, Service};
+
+/// The number of generations that are kept, including the current one.
+const MAX_GENERATIONS: usize = 4;
+
+/// The services of one installation, by name.
+type Generation = BTreeMap<String, Service>;
+
+/// The TLS configuration of a node. No method takes a lock, so a stalled thread cannot block a worker.
+#[derive(Debug, Default)]
+pub struct Acceptor {
+    pub(crate) environment: Environment,
+    /// Newest first.
+    pub(crate) generations: ArcSwap<Vec<Arc<Generation>>>,
+    pub(crate) ticket_keys: ArcSwap<TicketKeys>,
+}
+
+impl Acceptor {
+    #[must_use]
+    pub fn new(environment: Environment) -> Acceptor {
+        Acceptor { environment, generations: ArcSwap::default(), ticket_keys: ArcSwap::default() }
+    }
+
+    /// Replaces the services. The previous three generations remain for handshakes in flight, and for connections of
+    /// removed services. Installing an unchanged configuration does not displace any of them.
+    pub fn install(&self, services: BTreeMap<String, Service>) {
+        let new = Arc::new(services);
+        self.generations.rcu(|generations| {
+            let older = generations.iter().filter(|old| !is_equivalent(old, &new));
+            iter::once(&new).chain(older).take(MAX_GENERATIONS).cloned().collect::<Vec<_>>()
+        });
+    }
+
+    /// Replaces the ticket keys of a group. `keys` lists the newest first.
+    ///
+    /// New tickets use the newest key of the lowest group that has one. Tickets of all installed keys are accepted.
+    pub fn set_ticket_keys(&self, group: u8, keys: &[TicketKey]) {
+        self.ticket_keys.rcu(|all| all.with_group(group, keys));
+    }
+}
+
+fn is_equivalent(a: &Generation, b: &Generation) -> bool {
+    a.keys().eq(b.keys()) && iter::zip(a.values(), b.values()).all(|(a, b)| a.is_equivalent(b))
+}

@@ -1,0 +1,177 @@
+//! The TLS configuration of one service.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use engine::tls::{MAX_FLIGHT_BYTES, Version};
+use rustls::ServerConfig;
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::CertifiedKey;
+use rustls::version::{TLS12, TLS13};
+
+use crate::client_auth::ClientVerifier;
+use crate::outcome::TrafficSecrets;
+use crate::provider::{Clock, recording_provider};
+use crate::resolver::Resolver;
+use crate::tickets::Ticketer;
+use crate::{CertificateInfo, Digest, Environment, LoadError, digest, pem};
+
+/// The space in a flight for the chain and the names of client authorities. The rest suffices for all other messages.
+const MAX_CERTIFICATE_BYTES: usize = MAX_FLIGHT_BYTES - (4 << 10);
+/// An upper bound on the length fields that accompany a certificate or a name.
+const ENTRY_OVERHEAD: usize = 5;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ServiceSettings {
+    /// PEM files with one certificate chain each.
+    pub cert_files: Vec<PathBuf>,
+    /// The private key for each of `cert_files`. If this is empty, the keys are in the certificate files.
+    pub key_files: Vec<PathBuf>,
+    pub min_version: Version,
+    /// The application protocols, most preferred first.
+    pub alpn: Vec<String>,
+    /// If this is set, clients must present a certificate from one of these authorities.
+    pub client_ca_file: Option<PathBuf>,
+    /// Revocation lists. If this is set, it must have one for every issuer in a client's chain.
+    pub crl_file: Option<PathBuf>,
+}
+
+/// The certificates and settings of a service, ready for [`Acceptor::install`](crate::Acceptor::install).
+#[derive(Clone)]
+pub struct Service {
+    pub(crate) config: Arc<ServerConfig>,
+    /// The digest of everything except the server's certificates. It does not depend on file names.
+    pub(crate) settings: Digest,
+    chains: Digest,
+    certificates: Vec<CertificateInfo>,
+}
+
+impl Service {
+    /// Reads and validates the files of a service. An expired certificate is accepted, so that the node can start.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or cannot be used for handshakes.
+    pub fn load(
+        settings: &ServiceSettings,
+        environment: &Environment,
+    ) -> Result<Service, LoadError> {
+        let ServiceSettings { cert_files, key_files, .. } = settings;
+        if !key_files.is_empty() && key_files.len() != cert_files.len() {
+            let (certificates, keys) = (cert_files.len(), key_files.len());
+            return Err(LoadError::KeyFileCount { certificates, keys });
+        }
+        let chains = cert_files.iter().enumerate().map(|(index, file)| {
+            let key_file = key_files.get(index).map(PathBuf::as_path);
+            let (key, info) = pem::load_chain(file, key_file, environment)?;
+            match chain_len(&key) {
+                ..=MAX_CERTIFICATE_BYTES => Ok((key, info)),
+                len => {
+                    let (file, limit) = (file.clone(), MAX_CERTIFICATE_BYTES);
+                    Err(LoadError::ChainTooLarge { file, len, limit })
+                }
+            }
+        });
+        let (keys, certificates) = chains.collect::<Result<_, _>>()?;
+        Service::new(keys, certificates, settings, environment)
+    }
+
+    /// Creates a service from `keys` instead of the certificate and key files in `settings`. The certificates are not
+    /// parsed, so they are chosen only by key type, and [`certificates`](Self::certificates) is empty.
+    ///
+    /// # Errors
+    /// Fails if `keys` is empty, or if the files for client certificates cannot be used.
+    pub fn from_keys(
+        keys: Vec<CertifiedKey>,
+        settings: &ServiceSettings,
+        environment: &Environment,
+    ) -> Result<Service, LoadError> {
+        Service::new(keys, Vec::new(), settings, environment)
+    }
+
+    /// Returns the server's certificates in configuration order, without their intermediates.
+    #[must_use]
+    pub fn certificates(&self) -> &[CertificateInfo] {
+        &self.certificates
+    }
+
+    /// Returns the problems that an operator should fix, but that do not prevent handshakes.
+    #[must_use]
+    pub fn warnings(&self, now_unix: u64) -> Vec<String> {
+        self.certificates.iter().flat_map(|certificate| certificate.warnings(now_unix)).collect()
+    }
+
+    pub(crate) fn is_equivalent(&self, other: &Service) -> bool {
+        (self.settings, self.chains) == (other.settings, other.chains)
+    }
+
+    fn new(
+        keys: Vec<CertifiedKey>,
+        certificates: Vec<CertificateInfo>,
+        settings: &ServiceSettings,
+        environment: &Environment,
+    ) -> Result<Service, LoadError> {
+        let longest_chain =
+            keys.iter().map(chain_len).max().ok_or(LoadError::NoCertificateFiles)?;
+        let verifier = client_verifier(settings, longest_chain, environment)?;
+        let client_auth = verifier.as_ref().map(|verifier| verifier.digest).unwrap_or_default();
+        let resolver = Resolver::new(keys, &certificates);
+        let chains = resolver.digest();
+
+        let provider = Arc::new(recording_provider(&environment.provider));
+        let versions: &[_] = match settings.min_version {
+            Version::Tls12 => &[&TLS13, &TLS12],
+            _ => &[&TLS13],
+        };
+        let builder = ServerConfig::builder_with_details(provider, Arc::new(Clock))
+            .with_protocol_versions(versions)
+            .map_err(LoadError::Provider)?;
+        let builder = match verifier {
+            Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
+            None => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_cert_resolver(Arc::new(resolver));
+        config.alpn_protocols = settings.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+        // A session cache would be local to this node, and it takes a lock.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.ticketer = Arc::new(Ticketer { client_auth });
+        config.send_tls13_tickets = 1;
+        config.key_log = Arc::new(TrafficSecrets);
+        config.enable_secret_extraction = true;
+
+        let version = settings.min_version.name().as_bytes();
+        let settings = digest([version, &digest(&settings.alpn), &client_auth]);
+        Ok(Service { config: Arc::new(config), settings, chains, certificates })
+    }
+}
+
+impl fmt::Debug for Service {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = formatter.debug_struct("Service");
+        fields.field("certificates", &self.certificates).finish_non_exhaustive()
+    }
+}
+
+fn chain_len(key: &CertifiedKey) -> usize {
+    key.cert.iter().map(|certificate| certificate.len() + ENTRY_OVERHEAD).sum()
+}
+
+fn client_verifier(
+    settings: &ServiceSettings,
+    longest_chain: usize,
+    environment: &Environment,
+) -> Result<Option<ClientVerifier>, LoadError> {
+    let (ca_file, crl_file) = match (&settings.client_ca_file, settings.crl_file.as_deref()) {
+        (Some(ca_file), crl_file) => (ca_file, crl_file),
+        (None, Some(crl_file)) => return Err(LoadError::CrlWithoutAuthorities(crl_file.into())),
+        (None, None) => return Ok(None),
+    };
+    let verifier = ClientVerifier::load(ca_file, crl_file, environment)?;
+    let names = verifier.root_hint_subjects().iter();
+    let names_len: usize = names.map(|name| name.as_ref().len() + ENTRY_OVERHEAD).sum();
+    if longest_chain + names_len > MAX_CERTIFICATE_BYTES {
+        return Err(LoadError::TooManyAuthorities(ca_file.clone()));
+    }
+    Ok(Some(verifier))
+}
