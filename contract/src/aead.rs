@@ -14,9 +14,7 @@ pub struct Aead(LessSafeKey);
 impl Aead {
     #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Aead {
-        let key =
-            UnboundKey::new(&AES_256_GCM, key).expect("KEY_BYTES matches the AES-256 key length");
-        Aead(LessSafeKey::new(key))
+        Aead(expand(key))
     }
 
     /// Encrypts `text` in place, and returns the tag that authenticates it together with `aad`. Never reuse a `counter`
@@ -35,6 +33,19 @@ impl Aead {
         let text = self.0.open_in_place(nonce(counter), Aad::from(aad), sealed).ok()?;
         Some(text)
     }
+}
+
+impl Drop for Aead {
+    fn drop(&mut self) {
+        // `ring` does not wipe its key schedule, so overwrite it. `black_box` keeps the compiler from removing the store.
+        self.0 = expand(&[0; KEY_BYTES]);
+        std::hint::black_box(&self.0);
+    }
+}
+
+fn expand(key: &[u8; KEY_BYTES]) -> LessSafeKey {
+    let key = UnboundKey::new(&AES_256_GCM, key).expect("KEY_BYTES matches the AES-256 key length");
+    LessSafeKey::new(key)
 }
 
 fn nonce(counter: u64) -> Nonce {

@@ -42,6 +42,8 @@ pub struct PeerLog {
     pub carries_state: bool,
     /// On a primary, the sets in which the peer's confirmations count toward a majority.
     pub votes: Votes,
+    /// Whether the log's keys must include the [`LinkSecret`](crate::LinkSecret) agreed with the peer.
+    pub forward_secret: bool,
 }
 
 /// The sets in which a node votes. Under the majority commit rule, a packet waits for a majority of each set. The

@@ -2,7 +2,8 @@
 //!
 //! A shared key is never used directly for encryption. BLAKE3 derives from it one key for the control messages of each
 //! incarnation, and log keys for each (epoch, sender, receiver, channel). A key for one incarnation, direction, epoch
-//! or cluster therefore cannot decrypt the traffic of another.
+//! or cluster therefore cannot decrypt the traffic of another. With forward secrecy, log keys also depend on a
+//! [`LinkSecret`], so the shared key is not sufficient to derive them.
 //!
 //! A [`KeyRing`] holds up to four shared keys, each identified by four bytes derived from the key. The first key
 //! encrypts and all keys decrypt, so keys can be rotated without closing sessions.
@@ -10,9 +11,11 @@
 use std::fmt;
 
 use arrayvec::ArrayVec;
+use zeroize::Zeroizing;
 
 use crate::aead::{Aead, KEY_BYTES};
 use crate::ids::{Address, Incarnation};
+use crate::secret::LinkSecret;
 
 /// Maximum number of secrets that the nodes can share at the same time.
 pub const MAX_KEYS: usize = 4;
@@ -58,7 +61,10 @@ struct SharedKey {
 
 /// The keys that a node shares with its peers. The first key encrypts, and all keys decrypt.
 #[derive(Clone, PartialEq, Eq)]
-pub struct KeyRing(ArrayVec<SharedKey, MAX_KEYS>);
+pub struct KeyRing {
+    shared: ArrayVec<SharedKey, MAX_KEYS>,
+    secret: Option<LinkSecret>,
+}
 
 impl KeyRing {
     /// Creates a key ring from `secrets`, which may have any length. Each key is only as strong as its secret's
@@ -75,23 +81,32 @@ impl KeyRing {
             }
             keys.try_push(key).map_err(|_| KeyRingError::TooMany(secrets.len()))?;
         }
-        if keys.is_empty() { Err(KeyRingError::Empty) } else { Ok(KeyRing(keys)) }
+        if keys.is_empty() {
+            return Err(KeyRingError::Empty);
+        }
+        Ok(KeyRing { shared: keys, secret: None })
     }
 
     #[must_use]
     pub fn single(cluster: &str, secret: &[u8]) -> KeyRing {
-        KeyRing(ArrayVec::from_iter([derive_shared_key(cluster, secret)]))
+        KeyRing { shared: ArrayVec::from_iter([derive_shared_key(cluster, secret)]), secret: None }
+    }
+
+    /// Mixes `secret` into all log keys. The keys of control messages are not affected.
+    #[must_use]
+    pub fn with_secret(self, secret: LinkSecret) -> KeyRing {
+        KeyRing { secret: Some(secret), ..self }
     }
 
     /// Returns the ID of the key used for encryption.
     #[must_use]
     pub fn sealing_id(&self) -> KeyId {
-        self.0[0].id
+        self.shared[0].id
     }
 
     /// Returns the IDs of all keys, starting with the key used for encryption.
     pub fn ids(&self) -> impl Iterator<Item = KeyId> + '_ {
-        self.0.iter().map(|key| key.id)
+        self.shared.iter().map(|key| key.id)
     }
 
     /// Returns the cipher for the control messages of `sender`, or `None` if the key is unknown.
@@ -107,14 +122,15 @@ impl KeyRing {
         let (channel, epoch) = (channel.to_le_bytes(), epoch.0.to_le_bytes());
         let (sender, receiver) = (sender.0.to_le_bytes(), receiver.0.to_le_bytes());
         let generation = generation.to_le_bytes();
-        self.derive(id, &[LOG, &channel, &epoch, &sender, &receiver, &generation])
+        let secret = self.secret.as_ref().map_or(&[][..], LinkSecret::bytes);
+        self.derive(id, &[LOG, &channel, &epoch, &sender, &receiver, &generation, secret])
     }
 
     /// Derives the keys for `group`. Groups share incarnations but have separate nonce counters, so they must not share
     /// a key. The first group uses the cluster's keys unchanged, and the key IDs are the same in all groups.
     #[must_use]
     pub fn for_group(mut self, group: u8) -> KeyRing {
-        for shared in self.0.iter_mut().filter(|_| group > 0) {
+        for shared in self.shared.iter_mut().filter(|_| group > 0) {
             shared.key = blake3::Hasher::new_keyed(&shared.key)
                 .update(GROUP)
                 .update(&[group])
@@ -125,12 +141,12 @@ impl KeyRing {
     }
 
     fn derive(&self, id: KeyId, purpose: &[&[u8]]) -> Option<Aead> {
-        let shared = self.0.iter().find(|key| key.id == id)?;
-        let mut hasher = blake3::Hasher::new_keyed(&shared.key);
+        let shared = self.shared.iter().find(|key| key.id == id)?;
+        let mut hasher = Zeroizing::new(blake3::Hasher::new_keyed(&shared.key));
         purpose.iter().for_each(|part| {
             hasher.update(part);
         });
-        Some(Aead::new(hasher.finalize().as_bytes()))
+        Some(Aead::new(Zeroizing::new(hasher.finalize()).as_bytes()))
     }
 }
 
@@ -212,6 +228,12 @@ mod tests {
             assert!(!opens(&key, &log(&other, 5)), "{other:?}");
         }
         assert!(!opens(&key, &log(&address, 6)));
+        let mixed = |part: &[u8]| {
+            let ring = ring.clone().with_secret(LinkSecret::derive(receiver, &[part]));
+            ring.log(id, &address, 5).unwrap()
+        };
+        assert!(opens(&mixed(b"one"), &mixed(b"one")));
+        assert!(!opens(&mixed(b"one"), &mixed(b"two")) && !opens(&mixed(b"one"), &key));
         let control = ring.control(id, sender).unwrap();
         assert!(opens(&control, &ring.control(id, sender).unwrap()));
         assert!(!opens(&control, &ring.control(id, receiver).unwrap()));

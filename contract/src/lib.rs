@@ -5,6 +5,7 @@ pub mod aead;
 pub mod directive;
 pub mod ids;
 pub mod keys;
+pub mod secret;
 
 pub use directive::{
     Directive, GateMode, LanResponses, Majority, Mismatch, PeerLog, Report, Role, Transfer, Votes,
@@ -14,3 +15,4 @@ pub use ids::{
     PeerIndex, majority_of,
 };
 pub use keys::{KeyId, KeyRing, KeyRingError};
+pub use secret::{LinkSecret, LinkSecrets};

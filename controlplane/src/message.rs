@@ -86,7 +86,21 @@ const SECOND_LINK_LAGGING: u16 = 1024;
 const LAN_RESPONDING: u16 = 2048;
 const LAN_SILENT: u16 = 4096;
 const FROZEN: u16 = 8192;
-const FLAGS: u16 = 2 * FROZEN - 1;
+const PUBLIC_KEY: u16 = 16384;
+const FLAGS: u16 = 2 * PUBLIC_KEY - 1;
+/// Set in the link version of a heartbeat that takes part in a key exchange. A release without the exchange would drop
+/// a heartbeat with an unknown flag. This way it still sees the sender, and refuses to share a log with it.
+const KEY_EXCHANGE: u16 = 256;
+
+/// A heartbeat's part in the key exchange for forward secrecy (`peers/exchange.rs`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyExchange {
+    Off,
+    /// The sender requires the exchange, and does not know yet whether the receiver supports it.
+    Requested,
+    /// The sender's X25519 public key for the receiver's incarnation.
+    PublicKey([u8; 32]),
+}
 
 /// The sender's state, addressed to one receiver. Sent on every path in each heartbeat interval.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,6 +147,7 @@ pub struct Heartbeat {
     pub config_digest: [u8; 32],
     pub content_digest: [u8; 32],
     pub view: View,
+    pub key_exchange: KeyExchange,
     /// Digests of the configuration and files that the sender offers for a reload. Not sent to the previous release.
     pub offered: Option<[[u8; 32]; 2]>,
 }
@@ -315,12 +330,13 @@ impl Heartbeat {
             | flag(self.lagging_links[1], SECOND_LINK_LAGGING)
             | flag(self.lan == LanState::Answers, LAN_RESPONDING)
             | flag(self.lan == LanState::Silent, LAN_SILENT)
-            | flag(self.frozen, FROZEN);
+            | flag(self.frozen, FROZEN)
+            | flag(matches!(self.key_exchange, KeyExchange::PublicKey(_)), PUBLIC_KEY);
         out.u16(self.priority);
         out.put(&[self.state as u8]);
         out.u16(flags);
         out.u16(self.log_version);
-        out.u16(self.link_version);
+        out.u16(self.link_version | flag(self.key_exchange != KeyExchange::Off, KEY_EXCHANGE));
         out.u16(self.snapshot_version);
         out.u16(self.workers);
         out.u64(self.log.map_or(0, |epoch| epoch.0));
@@ -333,6 +349,9 @@ impl Heartbeat {
         out.node(self.view.primary);
         out.put(&[self.view.in_sync.len() as u8]);
         self.view.in_sync.iter().for_each(|node| out.node(Some(*node)));
+        if let KeyExchange::PublicKey(key) = &self.key_exchange {
+            out.put(key);
+        }
         self.offered.iter().flatten().for_each(|digest| out.put(digest));
     }
 
@@ -363,6 +382,12 @@ impl Heartbeat {
         for _ in 0..count {
             in_sync.try_push(reader.node()??).ok()?;
         }
+        let key_exchange = match (link_version & KEY_EXCHANGE != 0, flags & PUBLIC_KEY != 0) {
+            (false, false) => KeyExchange::Off,
+            (true, false) => KeyExchange::Requested,
+            (true, true) => KeyExchange::PublicKey(reader.array()?),
+            (false, true) => return None,
+        };
         let offered =
             if reader.0.is_empty() { None } else { Some([reader.array()?, reader.array()?]) };
         Some(Heartbeat {
@@ -383,13 +408,14 @@ impl Heartbeat {
             switching_over: flags & SWITCHING_OVER != 0,
             keys,
             log_version,
-            link_version,
+            link_version: link_version & !KEY_EXCHANGE,
             snapshot_version,
             workers,
             echo_sent_us,
             config_digest,
             content_digest,
             view: View { epoch, primary, in_sync },
+            key_exchange,
             offered,
         })
     }
@@ -500,6 +526,11 @@ mod tests {
         }
     }
 
+    fn any_key_exchange() -> impl Strategy<Value = KeyExchange> {
+        let key = any::<[u8; 32]>().prop_map(KeyExchange::PublicKey);
+        prop_oneof![Just(KeyExchange::Off), Just(KeyExchange::Requested), key]
+    }
+
     prop_compose! {
         fn any_heartbeat()(
             numbers in any::<(u16, u16, u16, u64, u64, u16, u16)>(),
@@ -511,7 +542,7 @@ mod tests {
             log in prop::option::of((1..u64::MAX).prop_map(Epoch)),
             keys in prop::collection::vec(any::<u32>(), 0..=MAX_KEYS),
             digests in any::<([u8; 32], [u8; 32])>(),
-            offered in any::<Option<[[u8; 32]; 2]>>(),
+            (offered, key_exchange) in (any::<Option<[[u8; 32]; 2]>>(), any_key_exchange()),
             primary in prop::option::of(any_node()),
             in_sync in prop::collection::vec(any_node(), 0..=MAX_IN_SYNC),
         ) -> Heartbeat {
@@ -533,7 +564,7 @@ mod tests {
                 switching_over,
                 keys: keys.into_iter().map(KeyId).collect(),
                 log_version: numbers.1,
-                link_version: numbers.6,
+                link_version: numbers.6 & !KEY_EXCHANGE,
                 snapshot_version: numbers.5,
                 workers: numbers.2,
                 echo_sent_us: numbers.3,
@@ -544,6 +575,7 @@ mod tests {
                     primary,
                     in_sync: in_sync.into_iter().collect(),
                 },
+                key_exchange,
                 offered,
             }
         }
@@ -581,6 +613,16 @@ mod tests {
             datagram.resize(datagram.len() + padding, 0);
             let mut opened = Datagram::new();
             prop_assert_eq!(Message::decode(&datagram, &keys(), &mut opened), Ok(message));
+        }
+
+        /// A release without the key exchange must be able to parse a request, and must see another link version.
+        #[test]
+        fn key_exchange_request_changes_only_the_link_version(beat in any_heartbeat()) {
+            let encode = |beat| Message { body: Body::Heartbeat(beat), ..query() }.encode(&keys());
+            let link_version = beat.link_version | KEY_EXCHANGE;
+            let request = Heartbeat { key_exchange: KeyExchange::Requested, ..beat.clone() };
+            let legacy = Heartbeat { key_exchange: KeyExchange::Off, link_version, ..beat };
+            prop_assert_eq!(encode(request), encode(legacy));
         }
 
         #[test]

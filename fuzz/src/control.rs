@@ -2,7 +2,9 @@
 
 use arbitrary::{Arbitrary, Unstructured};
 use controlplane::NodeState;
-use controlplane::message::{Body, Datagram, Heartbeat, MAX_DATAGRAM, ManifestKind, Message};
+use controlplane::message::{
+    Body, Datagram, Heartbeat, KeyExchange, MAX_DATAGRAM, ManifestKind, Message,
+};
 use controlplane::register::View;
 use controlplane::status::LanState;
 use controlplane::{Identity, Manifest, Member, MemberConfig, NodeId, NodeName, RoleCommand};
@@ -93,7 +95,10 @@ fn member() -> Member {
         older: None,
     };
     let config = MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() };
-    Member::new(config, identity, 1_000_000).expect("the default member configuration is valid")
+    let mut member = Member::new(config, identity, 1_000_000)
+        .expect("the default member configuration is valid");
+    member.seed_key_exchange(&[1; 32]);
+    member
 }
 
 /// Feeds the actions in `bytes` to a member. The member must not panic, and must send only decodable messages.
@@ -231,6 +236,11 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             epoch: Epoch(epoch),
             primary: (action.view & 0x80 == 0).then_some(nodes[usize::from(action.view >> 4 & 3)]),
             in_sync: (0..4).filter_map(member).collect(),
+        },
+        key_exchange: match action.wait % 7 {
+            0 if action.epoch > 200 => KeyExchange::Requested,
+            1 if action.epoch > 200 => KeyExchange::PublicKey([action.view; 32]),
+            _ => KeyExchange::Off,
         },
         offered: (action.wait & 0x4800 == 0x4800).then_some([[action.epoch; 32]; 2]),
     }

@@ -514,6 +514,7 @@ impl World {
             required: counts,
             carries_state,
             votes: Votes::NONE,
+            forward_secret: false,
         };
         let first = log(PEERS[0], bit(4), !bit(4) || bit(5));
         let second = log(PEERS[1], !bit(4), bit(5));

@@ -26,8 +26,8 @@ pub mod tail;
 
 pub use contract::{
     Address, BatchNumber, Directive, Epoch, GateMode, Incarnation, KeyId, KeyRing, KeyRingError,
-    LanResponses, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority, Mismatch, Path, PeerIndex,
-    PeerLog, Report, Role, Transfer, Votes, keys, majority_of,
+    LanResponses, Link, LinkSecret, LinkSecrets, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority,
+    Mismatch, Path, PeerIndex, PeerLog, Report, Role, Transfer, Votes, keys, majority_of,
 };
 pub use gate::{Gate, GateCounters, GateQueue};
 pub use loans::{Loan, Loans, NO_LOANS};

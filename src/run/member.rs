@@ -5,7 +5,7 @@ use controlplane::{
     RoleCommandError,
 };
 use crossbeam::channel::{Receiver, Sender, bounded};
-use replication::{Directive, KeyRing, Path, PeerIndex, Report};
+use replication::{Directive, KeyRing, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
 /// Capacity of the event queue to the logging thread. When it is full, the member buffers events itself.
@@ -144,6 +144,10 @@ impl ControlPlane for LocalMember {
             let _ended = self.events.try_send((self.group, at_us, event));
         }
         directive
+    }
+
+    fn link_secrets(&self) -> &LinkSecrets {
+        self.member.link_secrets()
     }
 
     fn next_deadline_us(&self) -> Option<u64> {

@@ -146,6 +146,7 @@ fn start(
         let identity = config.identity(incarnation, &content)?;
         let member_config = MemberConfig { group, ..config.member() };
         let mut member = Member::with_register(member_config, identity, register, clock.now_us())?;
+        member.seed_key_exchange(&*process::random_bytes()?);
         assumed_ended.iter().for_each(|ended| member.assume_ended(*ended));
         members.push(member);
     }

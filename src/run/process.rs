@@ -9,14 +9,20 @@ use signal_hook::{
     iterator::Signals as Caught,
 };
 use tracing::info;
+use zeroize::Zeroizing;
 
 /// Returns a new incarnation number, which is random and never zero.
 pub fn incarnation() -> anyhow::Result<Incarnation> {
-    let mut bytes = [0; 8];
+    Ok(Incarnation(u64::from_le_bytes(*random_bytes()?).max(1)))
+}
+
+/// Returns random bytes that are suitable as a key.
+pub fn random_bytes<const N: usize>() -> anyhow::Result<Zeroizing<[u8; N]>> {
+    let mut bytes = Zeroizing::new([0; N]);
     File::open("/dev/urandom")
-        .and_then(|mut source| source.read_exact(&mut bytes))
+        .and_then(|mut source| source.read_exact(&mut *bytes))
         .context("cannot read random bytes from /dev/urandom")?;
-    Ok(Incarnation(u64::from_le_bytes(bytes).max(1)))
+    Ok(bytes)
 }
 
 /// The signal handlers of a node or witness. Closing the terminal or rotating the log does not stop the process.

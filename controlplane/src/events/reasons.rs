@@ -140,8 +140,16 @@ pub enum LanLoss {
 pub enum Difference {
     Config,
     Content,
-    LogVersion { ours: u16, theirs: u16 },
-    LinkVersion { ours: u16, theirs: u16 },
+    LogVersion {
+        ours: u16,
+        theirs: u16,
+    },
+    LinkVersion {
+        ours: u16,
+        theirs: u16,
+    },
+    /// This node requires forward secrecy, and the peer does not support the key exchange.
+    ForwardSecrecy,
 }
 
 impl fmt::Display for Difference {
@@ -149,6 +157,7 @@ impl fmt::Display for Difference {
         match self {
             Difference::Config => f.write_str("cluster configuration"),
             Difference::Content => f.write_str("served files"),
+            Difference::ForwardSecrecy => f.write_str("support for forward secrecy"),
             Difference::LogVersion { ours, theirs } => {
                 write!(f, "log version (local {ours}, peer {theirs})")
             }

@@ -98,15 +98,18 @@ impl<R: Register> Member<R> {
         eligible.then_some(Partner { state_transferred: true, ..partner })
     }
 
-    /// Returns the peer's current incarnation as the partner for a log that starts in epoch `log`.
+    /// Returns the peer's current incarnation as the partner for a log that starts in epoch `log`, or `None` while a
+    /// key exchange with the peer is incomplete.
     pub(super) fn partner_at(
         &self,
         index: PeerIndex,
         log: Epoch,
         since_us: u64,
     ) -> Option<Partner> {
-        let (id, workers) = (self.peers[index].id()?, self.peers[index].heartbeat()?.workers);
-        Some(Partner { id, index, workers, log, state_transferred: false, since_us })
+        let (id, beat) = (self.peers[index].id()?, self.peers[index].heartbeat()?);
+        let partner =
+            Partner { id, index, workers: beat.workers, log, state_transferred: false, since_us };
+        self.peers.exchanges.is_ready(index, beat).then_some(partner)
     }
 
     /// Advances the state transfer to `partner`. Called on the primary.

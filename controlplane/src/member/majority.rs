@@ -167,8 +167,10 @@ impl<R: Register> Member<R> {
         for node in self.other_backups(primary) {
             let Some(index) = self.peers.index_of(node.name) else { continue };
             let peer = &self.peers[index];
-            let agrees =
-                peer.heartbeat().is_some_and(|beat| beat.frozen && beat.view.epoch == view.epoch);
+            let exchanges = &self.peers.exchanges;
+            let agrees = peer.heartbeat().is_some_and(|beat| {
+                beat.frozen && beat.view.epoch == view.epoch && exchanges.is_ready(index, beat)
+            });
             if peer.id() == Some(node) && agrees {
                 tails[index.as_usize()] = Some(PeerLog {
                     epoch: view.epoch,
@@ -178,6 +180,7 @@ impl<R: Register> Member<R> {
                     required: false,
                     carries_state: false,
                     votes: Votes::NONE,
+                    forward_secret: exchanges.applies(index, peer.heartbeat()),
                 });
             }
         }

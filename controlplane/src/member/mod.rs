@@ -51,8 +51,8 @@ mod tests;
 use std::mem::discriminant;
 
 use contract::{
-    Directive, Epoch, GateMode, KeyRing, MAX_PEERS, Majority, Path, PeerIndex, PeerLog, Report,
-    Role, Votes,
+    Directive, Epoch, GateMode, KeyRing, LinkSecrets, MAX_PEERS, Majority, Path, PeerIndex,
+    PeerLog, Report, Role, Votes,
 };
 
 use crate::config::{ConfigError, MemberConfig};
@@ -424,7 +424,9 @@ impl<R: Register> Member<R> {
     }
 
     fn log_with(&self, partner: Partner, required: bool, votes: Votes) -> PeerLog {
-        partner.log(self.peers[partner.index].link(), required, votes)
+        let peer = &self.peers[partner.index];
+        let beat = peer.heartbeat().filter(|_| peer.id() == Some(partner.id));
+        partner.log(peer.link(), required, votes, self.peers.exchanges.applies(partner.index, beat))
     }
 
     /// Returns the first epoch of the log that this node writes for `peer`, whether that log carries a state transfer,
@@ -511,6 +513,7 @@ impl<R: Register> Member<R> {
             config_digest: *config.digest(),
             content_digest: *content.digest(),
             view: self.register.view().clone(),
+            key_exchange: self.peers.exchanges.step_for(to, peer.introduced()),
             offered: self.offered_to(to),
         }
     }
@@ -530,6 +533,18 @@ impl<R: Register> Member<R> {
     /// Replaces the keys. The first key is used for encryption, and all keys are accepted for decryption.
     pub fn change_keys(&mut self, keys: KeyRing) {
         self.peers.change_keys(keys);
+    }
+
+    /// Supplies the randomness for key exchanges. Call this before the first poll, even without `forward_secrecy`,
+    /// because a peer may request an exchange. `seed` must be secret, and must not be used for any other member.
+    pub fn seed_key_exchange(&mut self, seed: &[u8; 32]) {
+        self.peers.exchanges.seed(seed);
+    }
+
+    /// Returns the secrets for the logs that the directive marks as [`PeerLog::forward_secret`].
+    #[must_use]
+    pub fn link_secrets(&self) -> &LinkSecrets {
+        self.peers.exchanges.secrets()
     }
 
     /// Removes and returns the oldest queued event and its timestamp.

@@ -22,7 +22,7 @@ pub(super) struct Partner {
 
 impl Partner {
     /// Returns this partner's entry for the directive.
-    pub fn log(&self, link: Link, required: bool, votes: Votes) -> PeerLog {
+    pub fn log(&self, link: Link, required: bool, votes: Votes, forward_secret: bool) -> PeerLog {
         PeerLog {
             epoch: self.log,
             incarnation: self.id.incarnation,
@@ -31,6 +31,7 @@ impl Partner {
             required,
             carries_state: self.state_transferred,
             votes,
+            forward_secret,
         }
     }
 }

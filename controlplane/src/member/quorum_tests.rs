@@ -1,6 +1,7 @@
 //! Membership tests with an external register: which actions wait for its decision, and what it decides.
 
 mod backup_timeout;
+mod forward_secrecy;
 mod majority;
 mod many;
 mod placement;

@@ -227,7 +227,7 @@ impl<R: Register> Member<R> {
     ) -> Result<Partner, RoleCommandError> {
         let name = self.peers[index].name;
         let partner = self.partner_at(index, self.register.view().epoch.next(), now_us);
-        let (Some(beat), Some(partner)) = (self.peers[index].heartbeat(), partner) else {
+        let Some(beat) = self.peers[index].heartbeat() else {
             return Err(RoleCommandError::PeerUnreachable { peer: name });
         };
         let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
@@ -242,6 +242,7 @@ impl<R: Register> Member<R> {
             let differences = differences.iter().map(ToString::to_string).collect();
             return Err(RoleCommandError::PeerIncompatible { peer: name, differences });
         }
+        let partner = partner.ok_or(RoleCommandError::PeerUnreachable { peer: name })?;
         Ok(Partner { state_transferred: true, ..partner })
     }
 

@@ -301,6 +301,7 @@ fn stalled_primary_is_silent_until_peer_responds() {
                     required: true,
                     carries_state: false,
                     votes: Votes::steady(true),
+                    forward_secret: false,
                 }),
                 None,
                 None,

@@ -168,6 +168,10 @@ impl Peers {
             return;
         }
         let Some(beat) = self[index].heartbeat() else { return };
+        // Differences are reported only once, so wait until all of them are known.
+        if self.exchanges.is_ignored(beat).is_none() {
+            return;
+        }
         let digests = (beat.config_digest, beat.content_digest);
         let differences = self.differences(beat);
         let fetch = &mut self.fetches[index.as_usize()];
@@ -179,6 +183,11 @@ impl Peers {
                 Difference::LogVersion { ours, theirs } => {
                     let diff = format!("- log version {ours}\n+ log version {theirs}\n");
                     self.record_refusal(now_us, events, index, what, diff);
+                    continue;
+                }
+                Difference::ForwardSecrecy => {
+                    let diff = "- forward secrecy required\n+ key exchange not supported; upgrade the peer\n";
+                    self.record_refusal(now_us, events, index, what, diff.to_owned());
                     continue;
                 }
                 Difference::LinkVersion { ours, theirs } => {

@@ -73,6 +73,7 @@ impl Peers {
             SenderKind::NewIncarnation { replaces } => {
                 self.fetches[index.as_usize()] = ManifestFetch::default();
                 self.commands.note_restart(index);
+                self.exchanges.note_restart(index);
                 self.expedite_heartbeat(now_us);
                 let event = if replaces {
                     Event::PeerRestarted { peer }
@@ -84,6 +85,9 @@ impl Peers {
         }
         match message.body {
             Body::Heartbeat(heartbeat) => {
+                if self.exchanges.receive(index, peer.incarnation, heartbeat.key_exchange) {
+                    self.expedite_heartbeat(now_us);
+                }
                 return Ok(self.note_heartbeat(index, message.seq, heartbeat).then_some(index));
             }
             Body::ManifestRequest { which: kind, chunk } => {

@@ -3,6 +3,7 @@
 
 mod commands;
 mod detector;
+mod exchange;
 mod fetch;
 mod intrusions;
 mod links;
@@ -23,6 +24,7 @@ use crate::status::MemberCounters;
 
 pub use commands::CommandId;
 use commands::Commands;
+use exchange::Exchanges;
 pub use fetch::ManifestFetch;
 use intrusions::Intrusions;
 pub use peer::Peer;
@@ -45,6 +47,7 @@ pub struct Peers {
     offer_fetches: [ManifestFetch; MAX_PEERS],
     responses: ArrayVec<(PeerIndex, Path, ManifestKind, u32), MAX_RESPONSES>,
     pub commands: Commands,
+    pub exchanges: Exchanges,
     intrusions: Intrusions,
     seq: u64,
     last_heartbeat_us: u64,
@@ -74,6 +77,7 @@ impl Peers {
             offer_fetches: Default::default(),
             responses: ArrayVec::new(),
             commands: Commands::default(),
+            exchanges: Exchanges::new(config.forward_secrecy),
             intrusions: Intrusions::default(),
             seq: 0,
             last_heartbeat_us: 0,
@@ -199,7 +203,9 @@ impl Peers {
         let [config, content] = self.identity.manifests_for(Some(peer.log_version));
         let config = (config.digest() != &peer.config_digest).then_some(Difference::Config);
         let content = (content.digest() != &peer.content_digest).then_some(Difference::Content);
-        [log, link, config, content].into_iter().flatten().collect()
+        let is_ignored = self.exchanges.is_ignored(peer) == Some(true);
+        let secrecy = is_ignored.then_some(Difference::ForwardSecrecy);
+        [log, link, secrecy, config, content].into_iter().flatten().collect()
     }
 
     /// Returns whether the peer differs in at most its log version, and can read this node's snapshots.

@@ -223,6 +223,7 @@ impl BenchNode {
             required: counts,
             carries_state: false,
             votes: Votes::NONE,
+            forward_secret: false,
         };
         let logs = [peer.map(Incarnation).map(log), None, None];
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };

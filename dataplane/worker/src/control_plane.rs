@@ -1,6 +1,6 @@
 //! The worker's interface to the control plane, which determines the node's role.
 
-use replication::{Directive, Path, PeerIndex, Report};
+use replication::{Directive, LinkSecrets, MAX_PEERS, Path, PeerIndex, Report};
 
 /// Determines the node's role. The main worker polls it in every iteration, so it must not block.
 pub trait ControlPlane {
@@ -15,6 +15,12 @@ pub trait ControlPlane {
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive;
+
+    /// Returns the secrets for the logs that need one. A log whose secret is missing is never transmitted.
+    fn link_secrets(&self) -> &LinkSecrets {
+        static NONE: LinkSecrets = [const { None }; MAX_PEERS];
+        &NONE
+    }
 
     /// Returns the latest time at which `poll` must be called next.
     fn next_deadline_us(&self) -> Option<u64>;

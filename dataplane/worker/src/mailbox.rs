@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use crossbeam::utils::CachePadded;
 use engine::hash::Division;
 use engine::shard::Shard;
-use replication::{Directive, Epoch, MAX_PEERS, Mismatch};
+use replication::{Directive, Epoch, LinkSecrets, MAX_PEERS, Mismatch};
 use triple_buffer::{Input, Output, triple_buffer};
 
 /// Flag in an entry of `Shared::owners`, set if the shard's flows are divided by [`Division::Range`].
@@ -30,6 +30,9 @@ pub(crate) struct Mailbox {
     collected: Option<Collected>,
     /// On any other worker, the triple buffers from and to the main worker.
     main: Option<(Output<Directive>, Input<WorkerReport>)>,
+    /// The triple buffers that carry the link secrets from the main worker to each of the other workers.
+    secrets_out: Vec<Input<LinkSecrets>>,
+    secrets_in: Option<Output<LinkSecrets>>,
 }
 
 #[derive(Debug)]
@@ -158,12 +161,17 @@ impl Mailbox {
             others: Vec::new(),
             collected: None,
             main,
+            secrets_out: Vec::new(),
+            secrets_in: None,
         };
         let mut all = vec![mailbox(0, None)];
         for worker in 1..workers {
             let (directives, reports) = (triple_buffer(&Directive::SPARE), triple_buffer(&report));
             all[0].others.push((directives.0, reports.1));
-            all.push(mailbox(worker, Some((directives.1, reports.0))));
+            let secrets = triple_buffer(&LinkSecrets::default());
+            all[0].secrets_out.push(secrets.0);
+            let other = mailbox(worker, Some((directives.1, reports.0)));
+            all.push(Mailbox { secrets_in: Some(secrets.1), ..other });
         }
         all
     }
@@ -184,6 +192,25 @@ impl Mailbox {
     pub fn read(&mut self) -> Option<(u64, Directive)> {
         // Read the timestamp first, because the main worker writes it last.
         Some((self.shared.published_us.get()?, *self.main.as_mut()?.0.read()))
+    }
+
+    /// Publishes new link secrets. Call this before publishing a directive that needs them. Main worker only.
+    pub fn publish_secrets(&mut self, secrets: &LinkSecrets) {
+        for to in &mut self.secrets_out {
+            to.write(secrets.clone());
+            // The buffer received in return may hold unread secrets, which would then never be wiped.
+            *to.input_buffer_mut() = LinkSecrets::default();
+        }
+    }
+
+    /// Moves newly published link secrets to `secrets`. Call this after [`read`](Self::read), so that the secrets are
+    /// at least as recent as the directive.
+    pub fn read_secrets(&mut self, secrets: &mut LinkSecrets) {
+        if let Some(from) = &mut self.secrets_in
+            && from.update()
+        {
+            *secrets = std::mem::take(from.output_buffer_mut());
+        }
     }
 
     pub fn report(&mut self, report: &WorkerReport) {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use controlplane::{AnyRegister, Event, Member, Offer, RoleCommand, View};
-use replication::{Directive, Path, PeerIndex, Report};
+use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
 use super::trigger::{Point, Trigger};
@@ -77,6 +77,10 @@ impl ControlPlane for LocalMember {
             self.view.register.borrow_mut().clone_from(self.member.view());
         }
         directive
+    }
+
+    fn link_secrets(&self) -> &LinkSecrets {
+        self.member.link_secrets()
     }
 
     fn next_deadline_us(&self) -> Option<u64> {

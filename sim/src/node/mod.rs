@@ -148,12 +148,13 @@ impl Process {
                     MemberConfig { group, ..machine.member.clone() },
                     identity(machine, incarnation, misconfig),
                 );
-                let member =
-                    Member::with_register(config, identity, register, clock_us(clock, now_ns));
-                LocalMember::new(
-                    member.expect("the plan's timing should be valid"),
-                    Rc::clone(&trigger),
-                )
+                let mut member =
+                    Member::with_register(config, identity, register, clock_us(clock, now_ns))
+                        .expect("the plan's timing should be valid");
+                let mut seed = [group; 32];
+                seed[..8].copy_from_slice(&id.to_le_bytes());
+                member.seed_key_exchange(&seed);
+                LocalMember::new(member, Rc::clone(&trigger))
             })
             .unzip();
         let built = build(config(machine, incarnation, misconfig), shares, planes)

@@ -16,6 +16,14 @@ pub const FEATURES: &[Feature] = &[
     ("both IP versions on the LAN", |plan| plan.machines[0].lan.len() > 1),
     ("IPv6 on the link", |plan| plan.machines[0].link == V6),
     ("a second replication link", |plan| plan.machines[0].links() > 1),
+    ("forward secrecy on all nodes", |plan| {
+        plan.machines.iter().all(|it| it.member.forward_secrecy)
+    }),
+    ("forward secrecy on some nodes", |plan| {
+        plan.machines
+            .iter()
+            .any(|it| it.member.forward_secrecy != plan.machines[0].member.forward_secrecy)
+    }),
     ("a flooding switch", Plan::floods),
     ("one group", |plan| plan.groups().len() == 1),
     ("two groups", |plan| plan.groups().len() == 2),

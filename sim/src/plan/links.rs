@@ -68,3 +68,11 @@ fn cut(plan: &mut Plan, random: &mut Random, (at_ns, for_ns): (u64, u64), link: 
         TimedFault { at_ns, fault: Fault::Cut { line, for_ns } }
     }));
 }
+
+/// Enables forward secrecy in half of the worlds: on all nodes, or on some, as while an operator is enabling it.
+pub(super) fn add_forward_secrecy(plan: &mut Plan, random: &mut Random) {
+    let permille = random.pick(&[0, 0, 500, 1000]);
+    for machine in &mut plan.machines {
+        machine.member.forward_secrecy = random.permille(permille);
+    }
+}

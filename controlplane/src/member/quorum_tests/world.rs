@@ -71,7 +71,7 @@ impl Default for World {
 }
 
 /// Returns the peers of `side`, ordered by peer index.
-fn others(side: usize, size: usize) -> impl Iterator<Item = usize> {
+pub fn others(side: usize, size: usize) -> impl Iterator<Item = usize> {
     (0..size).filter(move |other| *other != side)
 }
 

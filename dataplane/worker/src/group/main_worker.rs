@@ -65,6 +65,11 @@ impl<S: ControlPlane> MainWorker<S> {
                 let to = Destination::control(peer, node.control_port_of(group));
                 ports.at(path).send_control(now_us, to, datagram, counters);
             });
+        let secrets = self.control_plane.link_secrets();
+        if *secrets != replica.log.secrets {
+            replica.log.secrets.clone_from(secrets);
+            replica.mailbox.publish_secrets(secrets);
+        }
         replica.mailbox.publish(now_us, &directive, &replica.directive);
         directive
     }

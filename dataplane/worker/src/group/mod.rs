@@ -60,6 +60,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             Some(main) => (true, main.poll(now_us, gap_us, &mut self.replica, io)),
             None => {
                 let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
+                self.replica.mailbox.read_secrets(&mut self.replica.log.secrets);
                 // If the main worker has stalled, its directive may be stale: the node may no longer be primary.
                 let fresh = now_us.saturating_sub(published_us) <= io.node.detection_timeout_us;
                 (fresh && published_us >= self.stalled_until_us, directive)

@@ -36,6 +36,7 @@ pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
         required: true,
         carries_state: false,
         votes,
+        forward_secret: false,
     }
 }
 

@@ -164,6 +164,7 @@ impl TestControl {
             required: counts,
             carries_state,
             votes: Votes::NONE,
+            forward_secret: false,
         };
         let mut logs = [None; MAX_PEERS];
         logs[PEER.as_usize()] = self.peer.filter(|_| exists).map(log);

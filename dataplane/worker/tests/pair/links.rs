@@ -29,6 +29,7 @@ fn directives(nodes: usize) -> Vec<Directive> {
             required: counts,
             carries_state: false,
             votes: Votes::NONE,
+            forward_secret: false,
         }
     };
     let directive = |node| {

@@ -11,6 +11,7 @@ mod control;
 mod conversations;
 mod direct;
 mod flood;
+mod forward_secrecy;
 mod forwarding;
 mod ingress;
 mod ipv6;

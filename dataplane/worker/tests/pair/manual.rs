@@ -2,26 +2,30 @@
 
 use std::sync::{Arc, Mutex};
 
-use replication::{Directive, Path, PeerIndex, Report};
+use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
 use crate::control::TestControl;
 
 /// A control plane that returns whichever directive the test has set.
 #[derive(Clone, Debug)]
-pub struct Manual(Arc<Mutex<(Directive, Report)>>);
+pub struct Manual(Arc<Mutex<(Directive, Report, LinkSecrets)>>);
 
 impl Manual {
     pub fn new(directive: Directive) -> Manual {
-        Manual(Arc::new(Mutex::new((directive, Report::default()))))
+        Manual(Arc::new(Mutex::new((directive, Report::default(), LinkSecrets::default()))))
     }
 
     pub fn plane(&self) -> AnyControl {
-        AnyControl::Manual(self.clone())
+        AnyControl::Manual(self.clone(), LinkSecrets::default())
     }
 
     pub fn set(&self, directive: Directive) {
         self.0.lock().unwrap().0 = directive;
+    }
+
+    pub fn set_secrets(&self, secrets: LinkSecrets) {
+        self.0.lock().unwrap().2 = secrets;
     }
 
     pub fn directive(&self) -> Directive {
@@ -38,7 +42,8 @@ impl Manual {
 #[derive(Clone, Debug)]
 pub enum AnyControl {
     Auto(TestControl),
-    Manual(Manual),
+    /// Includes the secrets as of the last poll.
+    Manual(Manual, LinkSecrets),
 }
 
 impl ControlPlane for AnyControl {
@@ -56,18 +61,26 @@ impl ControlPlane for AnyControl {
     ) -> Directive {
         match self {
             AnyControl::Auto(auto) => auto.poll(now_us, report, emit),
-            AnyControl::Manual(manual) => {
+            AnyControl::Manual(manual, secrets) => {
                 let mut manual = manual.0.lock().unwrap();
                 manual.1 = *report;
+                secrets.clone_from(&manual.2);
                 manual.0
             }
+        }
+    }
+
+    fn link_secrets(&self) -> &LinkSecrets {
+        match self {
+            AnyControl::Auto(auto) => auto.link_secrets(),
+            AnyControl::Manual(_, secrets) => secrets,
         }
     }
 
     fn next_deadline_us(&self) -> Option<u64> {
         match self {
             AnyControl::Auto(auto) => auto.next_deadline_us(),
-            AnyControl::Manual(_) => None,
+            AnyControl::Manual(..) => None,
         }
     }
 }

@@ -34,7 +34,7 @@ fn rss_delivers_segments_to_the_owning_worker() {
     let share = |lan| Shares { lan, links: [link.without_queues()].into_iter().collect() };
     let mut shares: Vec<_> = nics.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
-    let control = AnyControl::Manual(Manual::new(directive(OPEN)));
+    let control = Manual::new(directive(OPEN)).plane();
     let mut built = build(config, shares, [control]).unwrap();
     run(&mut built, 1_000_000);
     for port in 4000..4200 {

@@ -37,6 +37,7 @@ const FOLLOWED: PeerLog = PeerLog {
     required: false,
     carries_state: false,
     votes: Votes::NONE,
+    forward_secret: false,
 };
 
 /// Returns the datagrams of a log with `steps` steps without segments, followed by the shard's digest.

@@ -5,13 +5,15 @@
 
 use replication::tail::{TailReceiver, TailSender};
 use replication::{
-    Incarnation, Link, PeerIndex, PeerLog, Progress, Protection, ReceivedLog, Session,
+    Incarnation, Link, LinkSecrets, PeerIndex, PeerLog, Progress, Protection, ReceivedLog, Session,
     SessionConfig, Tail,
 };
 
 use crate::config::{ConfirmLimits, WorkerConfig};
 use crate::io::bundle::Reassembly;
 use crate::mailbox::worker_of_channel;
+
+use super::keys::Secrecy;
 
 #[derive(Debug)]
 pub(crate) struct Channel {
@@ -21,6 +23,7 @@ pub(crate) struct Channel {
     /// The link on which this node sends.
     pub link: Link,
     pub session: Session,
+    pub secrecy: Secrecy,
     pub reassembly: Reassembly,
     pub log: ReceivedLog,
     /// On a primary: packets to clients are held until this log is confirmed.
@@ -51,7 +54,20 @@ impl Channel {
         let (link, session) = (Link::default(), Session::new(config));
         let (tail, exchange) = (Tail::disabled(), None);
         let (reassembly, required) = (Reassembly::new(), false);
-        Channel { peer, number, link, session, reassembly, log, required, progress, tail, exchange }
+        let secrecy = Secrecy::Off;
+        Channel {
+            peer,
+            number,
+            link,
+            session,
+            secrecy,
+            reassembly,
+            log,
+            required,
+            progress,
+            tail,
+            exchange,
+        }
     }
 
     /// Reuses an idle channel if possible, because allocating one during a role change would delay clients.
@@ -75,6 +91,7 @@ impl Channel {
     /// Resets the channel and adds it to `idle` for reuse.
     pub fn retire(mut self, idle: &mut Vec<Channel>) {
         self.session.close();
+        self.secrecy = Secrecy::Off;
         self.reassembly.clear();
         self.log.reset();
         self.progress.reset();
@@ -86,7 +103,7 @@ impl Channel {
 
     fn open(mut self, log: &PeerLog, local: Incarnation, protection: &Protection) -> Channel {
         self.link = log.link;
-        self.session.open(log.epoch, local, log.incarnation, protection);
+        self.session.open(log.epoch, local, log.incarnation, &self.secrecy.protection(protection));
         self
     }
 }
@@ -95,6 +112,7 @@ impl Channel {
 pub(crate) struct ChannelOpener<'a> {
     pub node: &'a WorkerConfig,
     pub protection: &'a Protection,
+    pub secrets: &'a LinkSecrets,
     pub idle: &'a mut Vec<Channel>,
     pub peer: PeerIndex,
     pub log: &'a PeerLog,
@@ -106,8 +124,10 @@ pub(crate) struct ChannelOpener<'a> {
 
 impl ChannelOpener<'_> {
     fn channel(&mut self, number: u16) -> Channel {
-        let ChannelOpener { node, protection, idle, peer, log, max_datagram, bundles } = self;
-        let channel = Channel::acquire(idle, (*peer, number), node, *max_datagram);
+        let ChannelOpener { node, protection, secrets, idle, peer, log, max_datagram, bundles } =
+            self;
+        let mut channel = Channel::acquire(idle, (*peer, number), node, *max_datagram);
+        channel.secrecy = Secrecy::of(*peer, log, secrets, protection);
         let mut channel = channel.open(log, node.incarnation, protection);
         channel.session.allow_bundles(*bundles);
         channel

@@ -5,6 +5,7 @@
 //! the new link. Datagrams are sized to fit every link.
 
 pub(crate) mod channel;
+mod keys;
 mod reader;
 pub(super) mod transfer;
 mod watermarks;
@@ -12,8 +13,8 @@ mod writer;
 
 use replication::loans::MAX_LOANS;
 use replication::{
-    Directive, Gate, GateMode, KeyRing, Loans, Lsn, MAX_PEERS, Nonces, PeerIndex, PeerLog,
-    Protection, confirmed_by_all,
+    Directive, Gate, GateMode, KeyRing, LinkSecrets, Loans, Lsn, MAX_PEERS, Nonces, PeerIndex,
+    PeerLog, Protection, confirmed_by_all,
 };
 
 use crate::config::GroupConfig;
@@ -41,6 +42,7 @@ pub(crate) struct WorkerLog<F> {
     /// Channels of logs that have ended, kept so that their memory can be reused.
     idle: Vec<Channel>,
     protection: Protection,
+    pub secrets: LinkSecrets,
     /// Nonce source for all datagrams that this incarnation sends on session channels.
     nonces: Nonces,
     pub gate: Gate<Held<F>>,
@@ -84,6 +86,7 @@ impl<F: Frame> WorkerLog<F> {
                 Protection::Sealed(keys) => Protection::Sealed(keys.for_group(group)),
                 unencrypted => unencrypted,
             },
+            secrets: LinkSecrets::default(),
             nonces: Nonces::default(),
             gate: Gate::new(config.gate_packets(node), node.commit.waits),
             loans: Loans::new(MAX_LOANS / usize::from(groups)),
@@ -102,7 +105,7 @@ impl<F: Frame> WorkerLog<F> {
     /// Queues batches, retransmissions and confirmations on their links, and flushes the links' ports.
     pub fn send<N: Nic>(&mut self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, links_idle, .. }, counters, node, rings, .. } = io;
-        for Channel { peer, number, link, session, log, .. } in &mut self.channels {
+        for Channel { peer, number, link, session, log, secrecy, .. } in &mut self.channels {
             let link = &mut links[link.index()];
             let port = node.control_port_of(self.group).wrapping_add(1).wrapping_add(*number);
             let to = Destination { peer: *peer, port, channel: *number };
@@ -113,8 +116,9 @@ impl<F: Frame> WorkerLog<F> {
                 &self.loans,
                 &mut self.nonces,
                 &mut |sending| {
-                    link.free_space() > CONTROL_FRAMES
-                        && link.send_sealed(now_us, to, sending, counters)
+                    secrecy.is_unavailable()
+                        || link.free_space() > CONTROL_FRAMES
+                            && link.send_sealed(now_us, to, sending, counters)
                 },
             );
         }
@@ -177,7 +181,7 @@ impl<F: Frame> WorkerLog<F> {
             *ring = keys.for_group(self.group);
         }
         for channel in &mut self.channels {
-            channel.session.set_protection(&self.protection);
+            channel.session.set_protection(&channel.secrecy.protection(&self.protection));
         }
     }
 
@@ -216,9 +220,18 @@ impl<F: Frame> WorkerLog<F> {
         peer: PeerIndex,
         log: &'a PeerLog,
     ) -> ChannelOpener<'a> {
-        let WorkerLog { protection, idle, .. } = self;
+        let WorkerLog { protection, secrets, idle, .. } = self;
         let max_datagram = io.ports.max_datagram(peer);
         let bundles = io.ports.sends_bundles(log.link, peer);
-        ChannelOpener { node: &io.node, protection, idle, peer, log, max_datagram, bundles }
+        ChannelOpener {
+            node: &io.node,
+            protection,
+            secrets,
+            idle,
+            peer,
+            log,
+            max_datagram,
+            bundles,
+        }
     }
 }

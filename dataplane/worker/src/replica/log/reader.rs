@@ -52,6 +52,7 @@ impl<F: Frame> WorkerLog<F> {
     ) {
         let mut channels = self.channels.iter_mut();
         let channel = channels.find(|own| own.number == number && own.peer == peer);
+        let channel = channel.filter(|channel| !channel.secrecy.is_unavailable());
         let Some(Channel { session, log, reassembly, .. }) = channel else { return *dropped += 1 };
         let datagram = match bundle {
             Some(position) => reassembly.add(position, payload, dropped),

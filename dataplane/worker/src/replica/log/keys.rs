@@ -1,0 +1,46 @@
+//! Selects the keys of a log: the shared keys and, with forward secrecy, the secret agreed with the peer.
+
+use replication::{LinkSecret, LinkSecrets, PeerIndex, PeerLog, Protection};
+
+/// What a channel adds to the shared keys. Fixed when the channel is opened.
+#[derive(Debug, Default)]
+pub(crate) enum Secrecy {
+    #[default]
+    Off,
+    On(LinkSecret),
+    /// The log needs a secret that this node lacks, normally because the peer's incarnation has ended. The channel
+    /// drops all datagrams in both directions, like a failed link.
+    Unavailable,
+}
+
+impl Secrecy {
+    pub fn of(
+        peer: PeerIndex,
+        log: &PeerLog,
+        secrets: &LinkSecrets,
+        shared: &Protection,
+    ) -> Secrecy {
+        match (&secrets[peer.as_usize()], shared) {
+            _ if !log.forward_secret => Secrecy::Off,
+            (Some(secret), Protection::Sealed(_)) if secret.peer() == log.incarnation => {
+                Secrecy::On(secret.clone())
+            }
+            _ => Secrecy::Unavailable,
+        }
+    }
+
+    #[inline]
+    pub fn is_unavailable(&self) -> bool {
+        matches!(self, Secrecy::Unavailable)
+    }
+
+    /// Returns the protection for the channel's session.
+    pub fn protection(&self, shared: &Protection) -> Protection {
+        match (self, shared.clone()) {
+            (Secrecy::On(secret), Protection::Sealed(keys)) => {
+                Protection::Sealed(keys.with_secret(secret.clone()))
+            }
+            (_, shared) => shared,
+        }
+    }
+}
