@@ -141,6 +141,7 @@ impl NodeConfig {
         let group = |group| worker::GroupConfig {
             shard: Arc::new(self.cluster.engine(group)),
             pool_options: self.cluster.options_of_pools(),
+            service_options: Arc::default(),
             content: Arc::clone(&content),
             checks: Arc::clone(&checks),
         };
@@ -158,6 +159,7 @@ impl NodeConfig {
             detection_timeout_us: self.member().stall_threshold_us(),
             idle: self.profiles.lan.idle,
             pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
+            acceptor: Arc::default(),
             transfer_bytes_per_second: self.handover_bytes_per_second(),
             gate_frames: worker::WorkerConfig::DEFAULT_GATE_FRAMES,
             vmac: Mac(self.cluster.vmac.0),

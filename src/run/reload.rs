@@ -126,6 +126,7 @@ impl ConfigStore {
             number,
             config: Arc::new(config.cluster.engine(group)),
             pool_options: config.cluster.options_of_pools(),
+            service_options: Arc::default(),
             content: Arc::clone(content),
             checks: Arc::clone(&checks),
         };

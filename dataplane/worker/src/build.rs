@@ -12,6 +12,7 @@ use engine::addr::Addr;
 use engine::shard::EndRecord;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
+use handshake::Handshaker;
 use replication::{Link, MAX_LINKS, Path};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity, set_current_timer_slack};
 
@@ -32,6 +33,7 @@ use crate::monitor::unserved::Unserved;
 use crate::nic::Nic;
 use crate::query::{self, Query};
 use crate::replica::Replica;
+use crate::replica::handshakes::Handshakes;
 use crate::worker::Worker;
 
 /// Transmit queue capacity in frames, on top of the frames that the gate may release at once.
@@ -184,6 +186,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             probe: None,
             dispatches_from: None,
             limits: Limits::default(),
+            handshakes: Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor))),
             counters: Counters::default(),
             recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),

@@ -125,6 +125,8 @@ pub struct WorkerConfig {
     pub split: Split,
     /// The virtual MAC address of the first group. It moves with the group, unless it is the NIC's own address.
     pub vmac: Mac,
+    /// The certificates and ticket keys of the services with TLS.
+    pub acceptor: Arc<handshake::Acceptor>,
 }
 
 /// The settings of a group, which is a subset of the connections with its own primary and log.
@@ -133,6 +135,8 @@ pub struct GroupConfig {
     pub shard: Arc<ShardConfig>,
     /// Additional settings of the group's pools.
     pub pool_options: Arc<[engine::config::PoolOptions]>,
+    /// Additional settings of the group's services.
+    pub service_options: Arc<[engine::config::ServiceOptions]>,
     pub content: Arc<Content>,
     /// The health checks of the pools and their results, shared by all workers.
     pub checks: Arc<Findings>,
@@ -198,6 +202,13 @@ impl WorkerConfig {
 }
 
 impl GroupConfig {
+    /// Applies the settings that are not part of a shard's configuration or snapshot.
+    pub(crate) fn with_options(&self, mut shard: engine::shard::Shard) -> engine::shard::Shard {
+        shard.set_pool_options(Arc::clone(&self.pool_options));
+        shard.set_service_options(Arc::clone(&self.service_options));
+        shard
+    }
+
     pub(crate) fn waits_for_majority(&self) -> bool {
         let majority = engine::config::CommitRule::Majority;
         self.shard.services.iter().any(|service| service.commit == majority)

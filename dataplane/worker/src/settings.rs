@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use engine::config::{Config, PoolOptions};
+use engine::config::{Config, PoolOptions, ServiceOptions};
 use engine::content::Content;
 
 use crate::checks::Findings;
@@ -18,6 +18,7 @@ pub struct Settings {
     pub number: u64,
     pub config: Arc<Config>,
     pub pool_options: Arc<[PoolOptions]>,
+    pub service_options: Arc<[ServiceOptions]>,
     pub content: Arc<Content>,
     /// The backend health checks and their results.
     pub checks: Arc<Findings>,

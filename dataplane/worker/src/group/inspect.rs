@@ -219,8 +219,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             let (config, content) = slot.shard.settings();
             let mut bytes = Vec::new();
             slot.shard.save(&mut bytes);
-            let copy = Shard::restore(config.clone(), content, &bytes).ok()?;
-            copies.insert(copy, &config, slot.shard.pool_options());
+            let mut copy = Shard::restore(config.clone(), content, &bytes).ok()?;
+            copy.set_pool_options(slot.shard.pool_options().clone());
+            copy.set_service_options(slot.shard.service_options().clone());
+            copies.insert(copy, &config);
         }
         self.apply_to(&mut copies).ok()?;
         Some(copies.slots.into_iter().map(|slot| slot.shard).collect())

@@ -13,7 +13,9 @@ impl<N: Nic> Replica<N> {
         // Confirm first, because a record is safe as soon as it has been received, even before it is applied.
         self.log.send(now_us, io);
         let applied = self.apply(now_us, RECORDS_PER_ITERATION, io);
-        self.publish_staleness(now_us, io);
+        if self.publish_staleness(now_us, io) {
+            self.publish_ticket_keys(io);
+        }
         if self.directive.majority.frozen && self.fault.is_none() {
             self.log.send_tails();
         }

@@ -139,7 +139,7 @@ impl IncomingShards {
                     context.mailbox.keep_ports();
                 }
                 let saved_at = restored.now();
-                shards.insert(restored, &context.config.shard, &context.config.pool_options);
+                shards.insert(context.config.with_options(restored), &context.config.shard);
                 if let Some(slot) = shards.slot_mut(shard) {
                     slot.clock_offset.update(incoming.started_us, saved_at);
                 }

@@ -55,7 +55,9 @@ impl<N: Nic> Replica<N> {
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
         let pool_options = Arc::clone(&settings.pool_options);
-        self.config = GroupConfig { shard, pool_options, content, checks };
+        let service_options = Arc::clone(&settings.service_options);
+        self.tls.configure(&service_options);
+        self.config = GroupConfig { shard, pool_options, service_options, content, checks };
         // Existing connections, on any worker, may use ports on which the new settings have no service.
         self.mailbox.keep_ports();
         self.shards.known.current = number;

@@ -145,6 +145,7 @@ fn reload(world: &mut World, number: u8, checks: &[PoolCheck]) {
             number: number.into(),
             config,
             pool_options: Arc::default(),
+            service_options: Arc::default(),
             content,
             checks,
         });

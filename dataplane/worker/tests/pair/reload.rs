@@ -32,6 +32,7 @@ fn register_settings(world: &mut World, node: usize, number: u8, config: Config)
         number: number.into(),
         config: Arc::new(config),
         pool_options: Arc::default(),
+        service_options: Arc::default(),
         content,
         checks,
     };

@@ -1,0 +1,150 @@
+//! Performs the TLS handshake steps that the shards request, and keeps the ticket keys current.
+//!
+//! A step takes from 0.1 ms to several milliseconds, so an iteration runs at most one. While there is other work,
+//! handshakes get at most half of the worker's time.
+
+use engine::config::ServiceOptions;
+use engine::tls::{HandshakeResult, TicketKey};
+use handshake::Handshaker;
+
+use crate::io::Io;
+use crate::nic::Nic;
+
+use super::Replica;
+use super::input::{Input, TIME_BYTES};
+use super::step::Now;
+
+/// Steps that take longer than this must not delay the release of gated packets.
+const SLOW_STEP_US: u64 = 500;
+/// An upper bound on a step's duration. A longer measurement includes a stall or a change of role.
+const MAX_STEP_US: u64 = 20_000;
+
+/// A worker's handshake state, shared by its groups.
+pub(crate) struct Handshakes {
+    handshaker: Handshaker,
+    /// The start of the iteration that ran the latest step, until the next iteration has measured its duration.
+    stepped_us: Option<u64>,
+    duration_us: u64,
+    /// The time until which other work has priority.
+    yield_until_us: u64,
+}
+
+impl Handshakes {
+    pub fn new(handshaker: Handshaker) -> Handshakes {
+        Handshakes { handshaker, stepped_us: None, duration_us: 0, yield_until_us: 0 }
+    }
+
+    /// Returns whether a step may run in the iteration that began at `now_us`.
+    fn may_step(&mut self, now_us: u64, is_busy: bool, has_gated_packets: bool) -> bool {
+        if let Some(stepped_us) = self.stepped_us.take_if(|stepped_us| *stepped_us < now_us) {
+            self.duration_us = (now_us - stepped_us).min(MAX_STEP_US);
+            self.yield_until_us = now_us + self.duration_us;
+        }
+        let has_other_work = is_busy || has_gated_packets && self.duration_us > SLOW_STEP_US;
+        !has_other_work || now_us >= self.yield_until_us
+    }
+}
+
+/// The TLS state of one group on one worker.
+#[derive(Debug, Default)]
+pub(super) struct GroupTls {
+    /// Whether any service has used TLS since the node started.
+    pub is_used: bool,
+    /// The index of the shard that is the first to be asked for a handshake.
+    next_shard: usize,
+    /// The newest ticket key that has been passed to the acceptor.
+    published: Option<TicketKey>,
+}
+
+impl GroupTls {
+    pub fn configure(&mut self, services: &[ServiceOptions]) {
+        self.is_used |= services.iter().any(|options| options.tls.is_some());
+    }
+}
+
+impl<N: Nic> Replica<N> {
+    /// Runs and logs one handshake step if it is the turn of handshakes. Returns whether any are waiting.
+    #[inline(never)]
+    pub(super) fn step_handshake(&mut self, now: Now, is_busy: bool, io: &mut Io<N>) -> bool {
+        let may_step = io.handshakes.may_step(now.local_us, is_busy, !self.log.gate.is_empty());
+        let slots = &self.shards.slots;
+        let first = self.tls.next_shard.min(slots.len());
+        let mut indices = (first..slots.len()).chain(0..first);
+        let Some(index) = indices.find(|&index| slots[index].shard.has_handshake()) else {
+            return false;
+        };
+        if !self.has_capacity(index, TIME_BYTES + HandshakeResult::MAX_LEN, true, io) {
+            // The confirmation or the NIC that frees the space also wakes the worker.
+            self.blocked = true;
+            return false;
+        }
+        if may_step && let Some(request) = slots[index].shard.next_handshake() {
+            let result = io.handshakes.handshaker.step(&request);
+            (io.handshakes.stepped_us, self.tls.next_shard) = (Some(now.local_us), index + 1);
+            self.log_and_step(index, now, Input::Handshake(&result), io);
+        }
+        true
+    }
+
+    /// Returns the index of the shard that stores the group's ticket keys, if this worker has it.
+    fn ticket_shard(&self, io: &Io<N>) -> Option<usize> {
+        let first = io.ports.lan.local.layout.shards_of(self.ownership.group).start;
+        self.shards.index_of(first).filter(|_| self.tls.is_used)
+    }
+
+    /// Logs a new ticket key if the current one is due for rotation.
+    pub(super) fn rotate_ticket_key(&mut self, now: Now, io: &mut Io<N>) {
+        let Some(index) = self.ticket_shard(io) else { return };
+        let newest = self.shards.slots[index].shard.ticket_keys().first();
+        if newest.is_none_or(|key| now.shard.since_us(key.added_at) >= TicketKey::ROTATION_US)
+            && let Some(secret) = io.handshakes.handshaker.new_ticket_secret()
+        {
+            self.log_and_step(index, now, Input::TicketKey(&secret), io);
+        }
+    }
+
+    /// Shares the group's ticket keys with all workers of this node, or withdraws them if the shard is gone.
+    pub(super) fn publish_ticket_keys(&mut self, io: &Io<N>) {
+        let shard = self.ticket_shard(io).map(|index| &self.shards.slots[index].shard);
+        let keys = shard.map_or(&[][..], |shard| shard.ticket_keys());
+        if keys.first() != self.tls.published.as_ref() {
+            io.node.acceptor.set_ticket_keys(self.ownership.group, keys);
+            self.tls.published = keys.first().cloned();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// Returns the share of one second, in percent, that steps of `step_us` get next to iterations of 10 µs.
+    fn share(step_us: u64, is_busy: bool, has_gated_packets: bool) -> u64 {
+        let mut handshakes = Handshakes::new(Handshaker::new(Arc::default()));
+        let (mut now_us, mut used_us) = (0, 0);
+        while now_us < 1_000_000 {
+            if handshakes.may_step(now_us, is_busy, has_gated_packets) {
+                handshakes.stepped_us = Some(now_us);
+                (now_us, used_us) = (now_us + step_us, used_us + step_us);
+            }
+            now_us += 10;
+        }
+        used_us * 100 / now_us
+    }
+
+    #[test]
+    fn handshakes_get_half_of_a_busy_worker_and_all_of_an_idle_one() {
+        for step_us in [200, 5_000] {
+            assert!((45..=50).contains(&share(step_us, true, false)), "{step_us}");
+            assert!(share(step_us, false, false) >= 95, "{step_us}");
+        }
+    }
+
+    #[test]
+    fn only_slow_steps_wait_for_gated_packets() {
+        assert!(share(200, false, true) >= 95);
+        assert!(share(5_000, false, true) <= 50);
+    }
+}
