@@ -20,7 +20,7 @@ pub(crate) mod outbound;
 mod record;
 pub(crate) mod table;
 #[cfg(test)]
-mod vectors;
+mod tests;
 
 pub use details::Details;
 pub use failure::TlsFailure;

@@ -2,7 +2,7 @@
 
 mod anything;
 mod commands;
-mod net;
+pub mod net;
 mod reload;
 mod replay;
 mod selection;

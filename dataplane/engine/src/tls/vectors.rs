@@ -1,1 +1,0 @@
-//! The example traces of RFC 8448.

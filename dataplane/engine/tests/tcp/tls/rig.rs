@@ -1,0 +1,288 @@
+//! A shard with TLS and its backup, raw TCP clients and backends, and a stand-in for the handshake code.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use engine::addr::Endpoint;
+use engine::config::{Config, PoolOptions, ServiceConfig, ServiceKind, ServiceOptions, TlsOptions};
+use engine::content::Content;
+use engine::service::ByteStream;
+use engine::shard::{ConnectionId, End, Shard};
+use engine::time::Instant;
+use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+
+use crate::relay::net::BACK;
+use crate::support::link::{Link, Quality};
+use crate::support::{Recorder, client, config, content, parse, server};
+
+/// The client's and the server's two flights. A ClientHello whose body is `!` is refused with [`ALERT`].
+pub const HELLO: &[u8] = b"\x16\x03\x03\0\x01h";
+pub const FINISHED: &[u8] = b"\x16\x03\x03\0\x01f";
+pub const FLIGHTS: [&[u8]; 2] = [b"first flight", b"second flight"];
+pub const ALERT: &[u8] = b"alert";
+const KEY: [u8; 32] = [5; 32];
+/// The IVs for sending and for receiving, from the server's point of view.
+const IVS: [u8; 2] = [1, 2];
+
+/// Returns the key, nonce and additional data of a TLS 1.2 record with ChaCha20-Poly1305 (RFC 7905).
+fn aead(iv: u8, seq: u64, kind: u8, len: usize) -> (LessSafeKey, Nonce, Aad<Vec<u8>>) {
+    let key = UnboundKey::new(&CHACHA20_POLY1305, &KEY).expect("the key length must match");
+    let nonce = std::array::from_fn(|at| iv ^ u128::from(seq).to_be_bytes()[4 + at]);
+    let aad = [&seq.to_be_bytes()[..], &[kind, 3, 3], &(len as u16).to_be_bytes()].concat();
+    (LessSafeKey::new(key), Nonce::assume_unique_for_key(nonce), Aad::from(aad))
+}
+
+/// One end of a TCP connection.
+#[derive(Debug, Default)]
+pub struct Peer {
+    pub unsent: Vec<u8>,
+    /// Whether to send a FIN after `unsent`.
+    pub closes: bool,
+    pub received: Vec<u8>,
+    pub fin_received: bool,
+    pub end: Option<End>,
+    pub local: Option<Endpoint>,
+    id: Option<ConnectionId>,
+    next_seq: u64,
+}
+
+impl Peer {
+    pub fn seal(&mut self, kind: u8, content: &[u8]) -> Vec<u8> {
+        let (key, nonce, aad) = aead(IVS[1], self.next_seq, kind, content.len());
+        self.next_seq += 1;
+        let mut body = content.to_vec();
+        key.seal_in_place_append_tag(nonce, aad, &mut body).expect("the record must be short");
+        [&[kind, 3, 3][..], &(body.len() as u16).to_be_bytes(), &body].concat()
+    }
+
+    pub fn write(&mut self, data: &[u8]) {
+        for content in data.chunks(1 << 14) {
+            let record = self.seal(23, content);
+            self.unsent.extend(record);
+        }
+    }
+
+    pub fn close_notify(&mut self) {
+        let record = self.seal(21, &[1, 0]);
+        self.unsent.extend(record);
+    }
+
+    /// Returns the decrypted data, and whether a `close_notify` has followed it.
+    pub fn read(&self) -> (Vec<u8>, bool) {
+        let handshake = FLIGHTS.concat();
+        let mut rest =
+            self.received.strip_prefix(&handshake[..]).expect("the handshake must be complete");
+        let mut data = Vec::new();
+        for seq in 0.. {
+            let Some((&[kind, _, _, high, low], body)) = rest.split_first_chunk() else { break };
+            let Some((body, after)) = body.split_at_checked(u16::from_be_bytes([high, low]).into())
+            else {
+                break;
+            };
+            let ((key, nonce, aad), mut body) =
+                (aead(IVS[0], seq, kind, body.len() - 16), body.to_vec());
+            let content =
+                key.open_in_place(nonce, aad, &mut body).expect("the record must be authentic");
+            if kind != 23 {
+                assert_eq!((kind, &*content, after), (21, &[1, 0][..], &[][..]));
+                return (data, true);
+            }
+            data.extend_from_slice(content);
+            rest = after;
+        }
+        (data, false)
+    }
+}
+
+pub struct Rig {
+    pub clients: Vec<Peer>,
+    pub backends: Vec<Peer>,
+    pub link: Link,
+    /// Whether handshake steps are left pending.
+    pub is_paused: bool,
+    pub details: Details,
+    config: Config,
+    content: Arc<Content>,
+    tls: TlsOptions,
+    /// The primary, and a backup that is restored from a snapshot every few steps.
+    shards: [Shard; 2],
+    endpoints: Shard,
+    now_us: u64,
+    steps: u64,
+}
+
+impl Rig {
+    pub fn new(config: Config, tls: TlsOptions) -> Rig {
+        let content = content();
+        let shard = |config: &Config| Shard::new(0, Arc::new(config.clone()), Arc::clone(&content));
+        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
+        let mut rig = Rig {
+            clients: Vec::new(),
+            backends: Vec::new(),
+            link: Link::new(Quality::perfect(1_000), 1),
+            is_paused: false,
+            details: Details::default(),
+            shards: [shard(&config), shard(&config)],
+            endpoints: shard(&Config { services, ..self::config() }),
+            config,
+            content,
+            tls,
+            now_us: 0,
+            steps: 0,
+        };
+        (0..2).for_each(|index| rig.set_options(index));
+        rig
+    }
+
+    fn set_options(&mut self, index: usize) {
+        let (mut service, mut pool) = (ServiceOptions::default(), PoolOptions::default());
+        (service.tls, pool.proxy_tls) = (Some(self.tls), true);
+        self.shards[index].set_service_options(vec![service; self.config.services.len()].into());
+        self.shards[index].set_pool_options(vec![pool; self.config.pools.len()].into());
+    }
+
+    pub fn shard(&self) -> &Shard {
+        &self.shards[0]
+    }
+
+    /// Opens a connection that first sends `bytes`, and returns its index.
+    pub fn connect(&mut self, port: u16, bytes: &[u8]) -> usize {
+        let local = client(20_000 + self.clients.len() as u16);
+        let id =
+            self.endpoints.open(Instant::from_micros(self.now_us), local, server(port), 0).ok();
+        self.clients.push(Peer {
+            id,
+            local: Some(local),
+            unsent: bytes.to_vec(),
+            ..Peer::default()
+        });
+        self.clients.len() - 1
+    }
+
+    /// Opens a connection and completes its handshake.
+    pub fn establish(&mut self, port: u16) -> usize {
+        let index = self.connect(port, HELLO);
+        self.run_ms(10);
+        self.clients[index].unsent.extend(FINISHED);
+        self.run_ms(10);
+        index
+    }
+
+    /// Applies an input to both shards, and checks that they agree.
+    pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
+        let [sent, dropped] = self.shards.each_mut().map(|shard| {
+            let mut out = Recorder::default();
+            input(shard, Instant::from_micros(self.now_us), &mut out);
+            out.packets
+        });
+        assert!(sent == dropped && self.shards[0].digest() == self.shards[1].digest());
+        assert_eq!(self.shards[0].check(), Ok(()));
+        self.steps += 1;
+        if self.steps.is_multiple_of(3) {
+            let mut bytes = Vec::new();
+            self.shards[1].save(&mut bytes);
+            let restored =
+                Shard::restore(Arc::new(self.config.clone()), Arc::clone(&self.content), &bytes);
+            self.shards[1] = restored.expect("the snapshot must be valid");
+            self.set_options(1);
+            assert_eq!(self.shards[0].full_digest(), self.shards[1].full_digest());
+        }
+        sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
+    }
+
+    pub fn reload(&mut self, config: Config) {
+        self.config = config.clone();
+        (0..2).for_each(|index| self.set_options(index));
+        let content = Arc::clone(&self.content);
+        self.input(|shard, now, out| {
+            shard.reload(now, &config, &content, out).expect("the reload must succeed")
+        });
+    }
+
+    /// Performs the next handshake step, which processes one record. Returns false if none is pending.
+    pub fn step_handshake(&mut self) -> bool {
+        let Some(request) = self.shard().next_handshake() else { return false };
+        let rest = &request.records[request.processed..];
+        let len = engine::tls::record_len(rest.first_chunk().expect("a record must be complete"));
+        let keys = |iv| {
+            TrafficKeys::tls12(Cipher::ChaCha20Poly1305, &KEY, &[iv; 12], 0)
+                .expect("the lengths must match")
+        };
+        let (output, outcome) = match (&rest[..len], &request.recorded[..]) {
+            (HELLO, []) => (FLIGHTS[0], Outcome::Continue(Secret::new(b"recorded".to_vec()))),
+            (FINISHED, b"recorded") => {
+                (FLIGHTS[1], Outcome::established(keys(IVS[0]), keys(IVS[1]), self.details.clone()))
+            }
+            ([.., b'!'], _) => (ALERT, Outcome::Failed(TlsFailure::Version)),
+            _ => (&[][..], Outcome::Continue(request.recorded.clone())),
+        };
+        let result = request.result(request.processed + len, output.to_vec(), outcome);
+        // A repeated result is outdated, and must have no effect.
+        (0..2).for_each(|_| self.input(|shard, now, out| shard.apply_handshake(now, &result, out)));
+        true
+    }
+
+    pub fn run_ms(&mut self, ms: u64) {
+        let until = self.now_us + ms * 1000;
+        while self.now_us < until {
+            self.step();
+            let timers = [&self.endpoints, &self.shards[0]].map(Shard::next_deadline);
+            let timers = timers.into_iter().flatten().map(Instant::as_micros);
+            let next = timers.chain(self.link.next_arrival_us()).fold(until, u64::min);
+            self.now_us = next.max(self.now_us + 1);
+        }
+    }
+
+    fn step(&mut self) {
+        let packets = self.link.arrivals(self.now_us);
+        let [to_endpoints, to_shard] = [false, true].map(|to_shard| {
+            let own = packets.iter().filter(|(direction, _)| *direction == to_shard);
+            own.map(|(_, packet)| parse(packet)).collect::<Vec<_>>()
+        });
+        self.input(|shard, now, out| shard.step(now, &to_shard, out));
+        while !self.is_paused && self.step_handshake() {}
+        let (shard, mut out) = (&mut self.endpoints, Recorder::default());
+        shard.take_in(Instant::from_micros(self.now_us), &to_endpoints, &mut out);
+        while let Some(ready) = shard.next_ready() {
+            let mut peers = self.clients.iter_mut().chain(&mut self.backends);
+            match peers.find(|peer| peer.id == Some(ready.id) && peer.end.is_none()) {
+                Some(peer) => peer.end = ready.end,
+                None if ready.end.is_some() => {}
+                None => {
+                    let local = shard.connection_info(ready.id).map(|info| info.flow.local);
+                    self.backends.push(Peer { id: Some(ready.id), local, ..Peer::default() });
+                }
+            }
+        }
+        for peer in self.clients.iter_mut().chain(&mut self.backends) {
+            let id = if peer.end.is_some() { peer.id.take() } else { peer.id };
+            let Some(mut stream) = id.and_then(|id| shard.stream(id)) else { continue };
+            while stream.readable() > 0 {
+                peer.received.extend(stream.read_slice());
+                stream.consume(stream.read_slice().len());
+            }
+            peer.fin_received |= stream.peer_closed();
+            let is_open = stream.writable() > 0;
+            peer.unsent.drain(..stream.write(&peer.unsent));
+            if peer.closes && peer.unsent.is_empty() && is_open {
+                stream.close();
+            }
+        }
+        shard.flush(&mut out);
+        out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
+    }
+
+    /// Closes all connections, checks that no state remains, and returns the number of failures by name.
+    pub fn finish(mut self) -> BTreeMap<&'static str, u64> {
+        self.clients.iter_mut().chain(&mut self.backends).for_each(|peer| peer.closes = true);
+        self.run_ms(200_000);
+        let (shard, memory) = (self.shard(), self.shard().memory());
+        assert_eq!(
+            (memory.connections, memory.pool_used, shard.handshakes_in_progress()),
+            (0, 0, 0)
+        );
+        let failures = shard.tls_counts().failures().filter(|(_, count)| *count > 0);
+        failures.map(|(failure, count)| (failure.name(), count)).collect()
+    }
+}
