@@ -13,6 +13,7 @@
 
 pub mod check;
 pub mod coverage;
+pub mod crypto;
 pub mod host;
 pub mod net;
 pub mod node;

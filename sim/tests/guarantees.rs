@@ -58,6 +58,7 @@ fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
     plan.machines.iter_mut().for_each(|machine| machine.start_ns = 0);
     for host in &mut plan.hosts {
         host.jobs = vec![JobPlan {
+            tls: None,
             start_ns: 0,
             work: Work::Echo { bytes: 10_000 },
             behavior: habits.clone(),

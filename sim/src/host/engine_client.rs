@@ -20,7 +20,6 @@ use super::neighbor::{self, NeighborEvent};
 use super::work::{Job, Phase, Pipe};
 use super::{Address, Settings};
 use crate::node::leftover;
-use crate::plan::JobPlan;
 use crate::time::{MS, US};
 
 /// The initial shard time. It must be later than the time that the engine treats as the distant past.
@@ -88,12 +87,12 @@ impl EngineHost {
     }
 
     /// Opens a connection and starts its job.
-    pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
+    pub fn start(&mut self, job: Job) {
         let local = Endpoint::new(self.settings.address.ip, self.settings.port(self.jobs.len()));
-        let remote = Endpoint::new(self.settings.vip, plan.work.port());
-        let id = self.shard.open(shard_time(now_ns), local, remote, 0);
+        let remote = Endpoint::new(self.settings.vip, job.plan().work.port());
+        let id = self.shard.open(shard_time(job.progress_ns), local, remote, 0);
         let id = id.expect("opening a new flow should succeed");
-        self.jobs.push(EngineJob { job: Job::new(plan, now_ns), id, opened: false, end: None });
+        self.jobs.push(EngineJob { job, id, opened: false, end: None });
     }
 
     /// Queues a received frame.
@@ -134,7 +133,7 @@ impl EngineHost {
             job.opened |= ready.events.has(Events::OPENED);
             job.end = job.end.or(ready.end);
         }
-        for entry in self.jobs.iter_mut().filter(|entry| entry.job.result.is_none()) {
+        for entry in self.jobs.iter_mut().filter(|entry| entry.job.is_running()) {
             let is_aborted = entry.end.is_some_and(|end| end != End::Closed);
             let stream = if is_aborted { None } else { self.shard.stream(entry.id) };
             let mut pipe = EnginePipe { stream, opened: entry.opened, end: entry.end };

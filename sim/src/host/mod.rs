@@ -10,6 +10,7 @@ mod neighbor;
 pub mod session;
 mod smoltcp_client;
 mod stack;
+pub mod tls;
 pub mod work;
 
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ use std::net::IpAddr;
 use engine::tcp::State;
 use engine::wire::ethernet::Mac;
 
-use crate::plan::{HostPlan, JobPlan, LAN, Stack, Version};
+use crate::plan::{HostPlan, LAN, Stack, Version};
 use engine_client::EngineHost;
 use smoltcp_client::SmoltcpHost;
 use work::Job;
@@ -113,8 +114,8 @@ impl Host {
     }
 
     /// Opens a connection and starts its job.
-    pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
-        either!(self, host => host.start(now_ns, plan));
+    pub fn start(&mut self, job: Job) {
+        either!(self, host => host.start(job));
     }
 
     /// Queues a received frame.

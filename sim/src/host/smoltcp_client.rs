@@ -9,7 +9,7 @@ use super::corrections::Corrections;
 use super::ecn::Ecn;
 use super::stack::{Queues, instant, interface, set_clock};
 use super::work::Job;
-use crate::plan::{JobPlan, SocketOptions};
+use crate::plan::SocketOptions;
 use crate::time::US;
 
 /// Maximum number of iterations per poll. Several are needed because a write can make more data readable.
@@ -45,14 +45,14 @@ impl SmoltcpHost {
     }
 
     /// Opens a connection and starts its job.
-    pub fn start(&mut self, now_ns: u64, plan: JobPlan) {
+    pub fn start(&mut self, job: Job) {
         let mut socket = self.options.socket();
         let local = self.settings.port(self.jobs.len());
-        let remote = (IpAddress::from(self.settings.vip), plan.work.port());
+        let remote = (IpAddress::from(self.settings.vip), job.plan().work.port());
         let connected = socket.connect(self.interface.context(), remote, local);
         connected.expect("a new socket should be able to connect");
         let handle = self.sockets.add(socket);
-        self.jobs.push((Job::new(plan, now_ns), Some(handle)));
+        self.jobs.push((job, Some(handle)));
     }
 
     /// Queues a received frame.

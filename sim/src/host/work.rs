@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::exchange::{Exchange, RELAY_PORT};
 use super::session::{Reader, Request, RequestKind, Session};
+use super::tls::{Tickets, TlsClient, TlsPipe};
 use crate::plan::JobPlan;
 
 /// The port of the echo service (RFC 862).
@@ -33,6 +34,8 @@ const MAX_HEAD: usize = 2048;
 const READ_PAUSES: u64 = 6;
 /// Maximum number of bytes per write.
 const WRITE_SIZE: u64 = 4096;
+/// Maximum number of bytes per write with TLS, which is more than one record holds.
+const TLS_WRITE_SIZE: u64 = 20_000;
 
 /// The workload of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -199,9 +202,10 @@ pub enum JobResult {
 }
 
 /// The workload of one connection, and its progress.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Job {
     plan: JobPlan,
+    tls: Option<Box<TlsClient>>,
     sent: u64,
     received: u64,
     responses: Responses,
@@ -223,8 +227,9 @@ pub struct Job {
 impl Job {
     /// Creates a job that has not started yet.
     #[must_use]
-    pub fn new(plan: JobPlan, now_ns: u64) -> Job {
+    pub fn new(plan: JobPlan, now_ns: u64, tickets: &Tickets) -> Job {
         Job {
+            tls: plan.tls.map(|plan| Box::new(TlsClient::new(plan, tickets))),
             plan,
             sent: 0,
             received: 0,
@@ -246,6 +251,22 @@ impl Job {
     #[must_use]
     pub fn plan(&self) -> &JobPlan {
         &self.plan
+    }
+
+    #[must_use]
+    pub fn tls(&self) -> Option<&TlsClient> {
+        self.tls.as_deref()
+    }
+
+    /// Returns whether the job still uses its connection.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.result.is_none() || self.tls().is_some_and(TlsClient::is_closing)
+    }
+
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        matches!(self.result, Some(JobResult::Lost(_)))
     }
 
     /// Returns a session's bytes sent, its number of complete responses, and whether the next one has started.
@@ -279,6 +300,19 @@ impl Job {
 
     /// Reads and writes as much as possible. Returns whether there was any progress.
     pub fn run(&mut self, now_ns: u64, pipe: &mut impl Pipe) -> bool {
+        let is_running = self.is_running();
+        let Some(mut tls) = self.tls.take_if(|_| is_running) else {
+            return self.run_application(now_ns, pipe);
+        };
+        let progressed = tls.pump(pipe)
+            | self.run_application(now_ns, &mut TlsPipe(&mut tls, pipe))
+            | tls.pump(pipe);
+        self.result = tls.error.clone().map(JobResult::Corrupt).or(self.result.take());
+        self.tls = Some(tls);
+        progressed
+    }
+
+    fn run_application(&mut self, now_ns: u64, pipe: &mut impl Pipe) -> bool {
         if self.result.is_some() {
             return false;
         }
@@ -368,7 +402,8 @@ impl Job {
                 return;
             }
             let allowed = self.plan.work.send_limit(self.responses.done.max(self.reader.done));
-            let len = (allowed - self.sent).min(WRITE_SIZE).min(chunk - self.sent % chunk);
+            let max_len = if self.plan.tls.is_some() { TLS_WRITE_SIZE } else { WRITE_SIZE };
+            let len = (allowed - self.sent).min(max_len).min(chunk - self.sent % chunk);
             if len == 0 {
                 break;
             }

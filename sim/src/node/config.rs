@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use controlplane::{Identity, Manifest, MemberConfig, NodeName};
+use engine::config::{ServiceConfig, ServiceOptions, TlsOptions};
 use engine::shard::SNAPSHOT_VERSION;
+use handshake::{Acceptor, Service, ServiceSettings};
 use replication::{Incarnation, KeyRing, Protection, frame};
 use worker::checks::Findings;
 use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
 
 use super::NAMES;
+use crate::crypto;
 use crate::plan::misconfig::Misconfig;
 use crate::plan::{LAN, LINKS, Machine, Version};
 
@@ -46,7 +49,9 @@ pub(super) fn config(
     machine: &Machine,
     incarnation: Incarnation,
     misconfig: Option<Misconfig>,
+    acceptor: &Arc<Acceptor>,
 ) -> WorkerConfig {
+    install_certificates(machine, acceptor);
     let address_of = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
     let port = |versions: &[Version], net| {
         let address = |version: &Version| AddressConfig {
@@ -71,6 +76,12 @@ pub(super) fn config(
     let group = |group| worker::GroupConfig {
         shard: machine.shard_of(group),
         pool_options: pool_options.as_slice().into(),
+        service_options: machine
+            .shard_of(group)
+            .services
+            .iter()
+            .map(|it| service_options(machine, it))
+            .collect(),
         content: Arc::clone(&machine.content),
         checks: Arc::clone(&checks),
     };
@@ -95,8 +106,27 @@ pub(super) fn config(
         gate_frames: machine.gate_frames,
         vmac: crate::plan::VMAC,
         split: machine.split,
+        acceptor: Arc::clone(acceptor),
         groups: (0..machine.member.groups).map(group).collect(),
     }
+}
+
+fn service_options(machine: &Machine, service: &ServiceConfig) -> ServiceOptions {
+    let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
+    // Lossy lines delay a handshake for longer than any realistic limit, but the checker expects it to succeed.
+    tls.handshake_us = 3_600_000_000;
+    options.tls = machine.tls.ports.contains(&service.port).then_some(tls);
+    options
+}
+
+fn install_certificates(machine: &Machine, acceptor: &Acceptor) {
+    let services = machine.shard.services.iter().filter(|it| machine.tls.ports.contains(&it.port));
+    let load = |service: &ServiceConfig| {
+        let keys = vec![crypto::certificate(machine.tls.certificate_len)];
+        let loaded = Service::from_keys(keys, &ServiceSettings::default(), &crypto::environment());
+        (service.name.clone(), loaded.expect("a service with a certificate should be valid"))
+    };
+    acceptor.install(services.map(load).collect());
 }
 
 /// Returns the failure detection timing of simulated nodes.

@@ -15,6 +15,7 @@ use controlplane::{AnyRegister, Member, MemberConfig, Offer, RoleCommand, View};
 use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
+use handshake::Acceptor;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::query::{ListCursor, Summary};
 use worker::{Clock, Event, Group, Query, Settings, Shares, Worker, build};
@@ -51,6 +52,7 @@ pub struct Process {
     members: Vec<MemberView>,
     /// A pending reload, with one receipt per worker that is signaled once the worker has the settings.
     reload: Option<(Offer, Vec<Receiver<()>>)>,
+    acceptor: Arc<Acceptor>,
     /// The simulator's handle to the NIC on the service LAN.
     pub lan: NicHandle,
     /// The simulator's handles to the NICs on the replication links, by link index.
@@ -157,7 +159,8 @@ impl Process {
                 LocalMember::new(member, Rc::clone(&trigger))
             })
             .unzip();
-        let built = build(config(machine, incarnation, misconfig), shares, planes)
+        let acceptor = Arc::new(Acceptor::new(crate::crypto::environment()));
+        let built = build(config(machine, incarnation, misconfig, &acceptor), shares, planes)
             .expect("the plan's node configuration should be valid");
         Process {
             workers: built.workers,
@@ -165,6 +168,7 @@ impl Process {
             events: built.events,
             members,
             reload: None,
+            acceptor,
             lan: lan_end,
             links: link_ends,
             trigger,
@@ -223,14 +227,21 @@ impl Process {
     pub fn reload(&mut self, machine: &Machine, misconfig: Option<Misconfig>) {
         let identity = identity(machine, self.incarnation, misconfig);
         let offer = Offer { config: identity.config, content: identity.content, older: None };
-        let groups = config(machine, self.incarnation, misconfig).groups;
+        let groups = config(machine, self.incarnation, misconfig, &self.acceptor).groups;
         let mut receipts = Vec::new();
         for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
-            let worker::GroupConfig { shard: config, pool_options, content, checks } = group;
+            let worker::GroupConfig {
+                shard: config,
+                pool_options,
+                service_options,
+                content,
+                checks,
+            } = group;
             let settings = Arc::new(Settings {
                 number: offer.number(),
                 config,
                 pool_options,
+                service_options,
                 content,
                 checks,
             });

@@ -1,6 +1,6 @@
 //! Generates the clients and their workloads.
 
-use super::Version;
+use super::{TlsPlan, Version};
 use crate::host::work::{Behavior, Ending, FILES, Work};
 use crate::random::Random;
 use crate::time::{MS, S, US};
@@ -64,6 +64,7 @@ pub struct JobPlan {
     pub start_ns: u64,
     pub work: Work,
     pub behavior: Behavior,
+    pub tls: Option<TlsPlan>,
 }
 
 pub(super) fn plan(random: &mut Random) -> Vec<HostPlan> {
@@ -112,7 +113,7 @@ pub(super) fn options(random: &mut Random) -> SocketOptions {
 fn job(random: &mut Random) -> JobPlan {
     let start_ns = if random.permille(600) { random.below(50 * MS) } else { random.below(2 * S) };
     let work = work(random);
-    JobPlan { start_ns, behavior: behavior(random, &work), work }
+    JobPlan { start_ns, behavior: behavior(random, &work), work, tls: None }
 }
 
 /// Generates random client behavior for a workload.

@@ -45,6 +45,7 @@ pub const FEATURES: &[Feature] = &[
     ("a standby, groups and a reload", |plan| {
         plan.machines[0].standby.is_some() && plan.groups().len() > 1 && reloads(plan)
     }),
+    ("TLS", |plan| !plan.machines[0].tls.ports.is_empty()),
     ("health checks", Plan::has_health_checks),
     ("a reload", reloads),
     ("groups and a diverging backup", |plan| plan.groups().len() > 1 && plan.diverges.is_some()),

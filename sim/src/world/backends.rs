@@ -244,6 +244,7 @@ impl World {
     /// Returns whether a backend failure excuses the loss of a client's connection.
     pub(super) fn is_excused(&self, job: &Job) -> bool {
         match &job.plan().work {
+            _ if self.excuse_tls(job).is_some() => true,
             Work::Session(session) if self.plan.machines[0].standby.is_some() => {
                 self.excuse_mirrored(job, session).is_some()
             }
@@ -295,8 +296,11 @@ impl World {
                 let Work::Exchange(exchange) = job.plan().work else { continue };
                 let (ip, port) = host.local_endpoint(number);
                 // The FIN also consumes a sequence number, so cap the count at the length of the data.
-                let acked =
-                    self.checker.bytes_acked(&(ip, port, RELAY_PORT)).min(exchange.upload_len());
+                let acked = self.checker.bytes_acked(&(ip, port, RELAY_PORT));
+                let acked = job
+                    .tls()
+                    .map_or(acked, |tls| tls.data_within(acked))
+                    .min(exchange.upload_len());
                 if acked < HEADER_LEN
                     || self.is_excused(job)
                     || self.is_lost(self.group_of_job(index, number, job))

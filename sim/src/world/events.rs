@@ -40,6 +40,7 @@ impl World {
             }
             Event::DigestMismatch(mismatch) => Err(format!("node {index}: {mismatch}")),
             Event::LogApplied { .. } => {
+                self.promoted_ns = self.now_ns;
                 let Some(process) = &self.nodes[index].process else { return Ok(()) };
                 let result = process.check().and_then(|()| process.check_snapshots());
                 result.map_err(|message| format!("node {index} after takeover: {message}"))

@@ -26,6 +26,10 @@ const EFFECTS: &[(&str, &[&str])] = &[
     ("service", &["forwarded segment", "segment dispatched to its group"]),
     ("session counters", &["bundles_sent", "bundles_lost"]),
     ("replay", &["replayed", "diverged", "ranges"]),
+    (
+        "TLS",
+        &["1.2 Full", "1.3 Full", "1.3 FullWithHelloRetryRequest", "1.3 Resumed", "key updates"],
+    ),
     ("standby", &["active_lost", "standby_lost", "body", "stale"]),
 ];
 

@@ -255,9 +255,10 @@ impl World {
             return Ok(());
         }
         let (group, mtu) = (self.plan.group_of(frame), self.plan.machines[index].mtu);
-        if self.is_lost(group) {
+        self.check_ciphertext(group, frame)?;
+        let Some(run) = self.nodes[index].process.as_ref().filter(|_| !self.is_lost(group)) else {
             return Ok(());
-        }
+        };
         // Health checks are per node, so they stop only if all of the node's groups are silent.
         let silent = self.plan.groups().all(|group| run.directive(group).silent);
         let directive = Directive {
