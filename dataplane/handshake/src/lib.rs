@@ -25,6 +25,10 @@ mod provider;
 mod recording;
 mod resolver;
 mod service;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 mod tickets;
 
 pub use acceptor::Acceptor;
