@@ -26,9 +26,9 @@ impl Handshaker {
 
     /// Processes the client's new records, up to the end of the handshake.
     ///
-    /// Any worker with the same certificates and settings can perform any step, with one exception: the client's TLS 1.2
-    /// key exchange must be processed once, by the worker that sent the server's. A step that this worker cannot perform
-    /// fails with [`TlsFailure::Interrupted`] and has no output.
+    /// Any worker with the same certificates and settings can perform any step, with one exception: the client's TLS
+    /// 1.2 key exchange must be processed once, by the worker that sent the server's. A step that this worker cannot
+    /// perform fails with [`TlsFailure::Interrupted`] and has no output.
     pub fn step(&mut self, request: &HandshakeRequest) -> HandshakeResult {
         let generations = self.acceptor.generations.load();
         let mut services = generations.iter().filter_map(|services| services.get(&request.service));

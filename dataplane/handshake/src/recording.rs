@@ -1,7 +1,7 @@
 //! The recorded inputs of a handshake.
 //!
-//! The format is a [`Header`] followed by entries, each with a kind, a 16-bit length and a value. It needs no version: a
-//! build that reads it differently produces different output, which interrupts the handshake.
+//! The format is a [`Header`] followed by entries, each with a kind, a 16-bit length and a value. It needs no version:
+//! a build that reads it differently produces different output, which interrupts the handshake.
 
 use engine::tls::Secret;
 

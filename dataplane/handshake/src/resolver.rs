@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, Signer, SigningKey};
-use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+use rustls::{Error, NamedGroup, SignatureAlgorithm, SignatureScheme};
 
 use crate::context::input;
 use crate::recording::Kind;
@@ -47,10 +47,38 @@ impl Resolver {
         let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
         let names = [Some(name), wildcard.as_deref()].into_iter().flatten();
         let matching = names.filter_map(|name| self.by_name.get(name)).flatten().copied();
-        matching.chain(0..self.chains.len()).find(|&index| {
-            self.chains[index].1.key.choose_scheme(hello.signature_schemes()).is_some()
-        })
+        let best = self.first_supported(matching, hello);
+        best.or_else(|| self.first_supported(0..self.chains.len(), hello))
     }
+
+    fn first_supported(
+        &self,
+        indices: impl Iterator<Item = usize>,
+        hello: &ClientHello<'_>,
+    ) -> Option<usize> {
+        let mut fallback = None;
+        for index in indices {
+            match self.chains[index].1.key.choose_scheme(hello.signature_schemes()) {
+                Some(signer) if lists_curve(hello, signer.scheme()) => return Some(index),
+                // Some clients accept a curve that they do not list.
+                Some(_) => fallback = fallback.or(Some(index)),
+                None => {}
+            }
+        }
+        fallback
+    }
+}
+
+/// In TLS 1.2, the client's groups also restrict the certificate's curve (RFC 8422 5.3). rustls does not check that.
+fn lists_curve(hello: &ClientHello<'_>, scheme: SignatureScheme) -> bool {
+    let curve = match scheme {
+        SignatureScheme::ECDSA_NISTP256_SHA256 => NamedGroup::secp256r1,
+        SignatureScheme::ECDSA_NISTP384_SHA384 => NamedGroup::secp384r1,
+        _ => return true,
+    };
+    // rustls does not pass the version, but all TLS 1.3 suites have the same first byte (RFC 8446 B.4).
+    let offers_tls13 = hello.cipher_suites().iter().any(|&suite| u16::from(suite) >> 8 == 0x13);
+    offers_tls13 || hello.named_groups().is_none_or(|groups| groups.contains(&curve))
 }
 
 impl ResolvesServerCert for Resolver {

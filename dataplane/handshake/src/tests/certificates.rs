@@ -1,7 +1,7 @@
 //! The choice of the server's certificate, and the verification of the client's.
 
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring::{cipher_suite, sign};
+use rustls::crypto::ring::{cipher_suite, kx_group, sign};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, Error};
 
@@ -59,6 +59,24 @@ fn a_client_that_supports_only_rsa_needs_an_rsa_certificate() {
     let mut client = Client::new(&config);
     assert_eq!(client.finish(&mut PLAIN.node()), Err(TlsFailure::NoCertificate));
     assert_eq!(client.error, Some(Error::AlertReceived(AlertDescription::HandshakeFailure)));
+}
+
+#[test]
+fn the_groups_of_a_tls12_client_restrict_the_curve() {
+    let cases: [(_, &[&str], _); 3] = [
+        (Version::Tls12, &[ECDSA, RSA], RSA),
+        (Version::Tls12, &[ECDSA, ED25519], ECDSA),
+        (Version::Tls13, &[ECDSA, RSA], ECDSA),
+    ];
+    for (version, servers, expected) in cases {
+        let environment = environment(|provider| {
+            provider.kx_groups = vec![kx_group::X25519];
+            provider.cipher_suites.retain(|it| it.tls13().is_some() == (version == Version::Tls13));
+        });
+        let mut client = Client::new(&client_config(&environment, version, None));
+        client.finish(&mut Files { servers, ..PLAIN }.node()).unwrap();
+        assert!(client.received(expected), "{version:?}");
+    }
 }
 
 #[test]
