@@ -105,7 +105,7 @@ impl Cluster {
     }
 }
 
-fn pools_of(service: &ServiceConfig) -> Vec<u16> {
+pub fn pools_of(service: &ServiceConfig) -> Vec<u16> {
     let ServiceKind::Relay { pool } = service.kind else { return Vec::new() };
     let routed = service.clients.routes.iter().map(|route| route.pool);
     routed.chain((!service.clients.routes_only).then_some(pool)).collect()

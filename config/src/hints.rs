@@ -85,6 +85,11 @@ const SERVICE: Hints = &[
         "set `proxy_from` to the addresses of the proxies in front of Holdfast",
     ),
     (&["send_proxy", "proxy_header"], "set `proxy_header = \"v1\"` or `\"v2\"` in the pool"),
+    (
+        &["ssl", "tls", "crt", "cert", "certificate", "ssl_certificate"],
+        "set `tls_cert_file` to a PEM file with the certificate chain",
+    ),
+    (&["ssl_certificate_key"], "use `tls_key_file` instead"),
     (&["log", "tcplog", "access_log"], "set `log_connections = true`"),
     (
         &["keepalive", "clitcpka", "tcpka"],

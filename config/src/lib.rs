@@ -32,6 +32,7 @@ mod standby;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod types;
 mod validate;
 pub mod versions;
@@ -59,6 +60,7 @@ pub use parts::content_manifest;
 pub use profiles::Profiles;
 pub use register::{Fence, Raft, Register};
 pub use services::format_listeners;
+pub use tls::{ServiceTls, TlsFiles};
 pub use types::{Cidr, Encryption, MacAddress, Secret};
 
 /// A validated `node.toml`.
@@ -67,6 +69,8 @@ pub struct NodeConfig {
     pub cluster: Cluster,
     /// Directories of the `http` services. Their contents must match on all nodes, but their paths may differ.
     pub content_roots: Vec<ContentRoot>,
+    /// The PEM files of each service that terminates TLS, by name.
+    pub tls_files: BTreeMap<String, TlsFiles>,
     pub node: Node,
     /// The other nodes, in file order.
     pub peers: Vec<Peer>,
@@ -132,6 +136,12 @@ pub struct Cluster {
     /// Names of the `http` services that serve dotfiles.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dotfiles: Vec<String>,
+    /// The settings of each service that terminates TLS, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tls: BTreeMap<String, ServiceTls>,
+    /// Whether TLS is allowed although a split brain is possible.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tls_without_fence: bool,
 }
 
 fn is_one(groups: &u8) -> bool {
@@ -193,6 +203,9 @@ pub struct Node {
     pub home_after_s: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_timeout_ms: Option<u32>,
+    /// Whether the link has forward secrecy even if no service terminates TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub forward_secrecy: bool,
     /// The program and arguments that make the network route the VIP to this node.
     pub claim: Option<Vec<String>>,
     pub cores: Vec<u16>,

@@ -115,7 +115,7 @@ fn rate_of_shard(rate: Rate, shards: u32) -> Rate {
 
 /// Returns a shard's share of a connection limit. The flow hash distributes connections randomly, so this adds four
 /// standard deviations to keep a shard from refusing connections while the cluster is below the limit.
-fn share(total: u32, shards: u32) -> u32 {
+pub fn share(total: u32, shards: u32) -> u32 {
     let mean = total.div_ceil(shards);
     total.min(mean + 4 * mean.isqrt() + 1)
 }

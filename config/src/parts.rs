@@ -3,7 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName};
-use engine::{buffer::BLOCK_BYTES, content::Content, wire::ethernet::Mac};
+use engine::{buffer::BLOCK_BYTES, config::ServiceOptions, content::Content, wire::ethernet::Mac};
 use replication::{Incarnation, Protection};
 use worker::{AddressConfig, NetworkConfig, checks::Findings};
 
@@ -33,6 +33,21 @@ impl Cluster {
     pub fn options_of_pools(&self) -> Arc<[engine::config::PoolOptions]> {
         let options = |name| self.pool_options.get(name).copied().unwrap_or_default();
         self.pools.iter().map(|pool| options(&pool.name)).collect()
+    }
+
+    /// Returns the options of each service, in configuration order, with the limits scaled down to one shard.
+    pub fn options_of_services(&self) -> Arc<[ServiceOptions]> {
+        let options = |service: &engine::config::ServiceConfig| {
+            let mut options = ServiceOptions::default();
+            if let Some(tls) = self.tls.get(&service.name) {
+                let groups = self.groups_at(|vip| service.has_vip(vip)).len().max(1) as u32;
+                let limits = options.tls.insert(tls.limits);
+                limits.max_handshakes =
+                    limits::share(limits.max_handshakes, u32::from(self.shards) * groups);
+            }
+            options
+        };
+        self.services.iter().map(options).collect()
     }
 
     /// Returns the configuration of a group's shards. It depends only on `[cluster]`, so it is identical on all nodes.
@@ -79,6 +94,11 @@ impl NodeConfig {
         Manifest::from_settings(&compared).expect("the configuration serializes with string keys")
     }
 
+    /// Returns whether the log may carry TLS secrets, and therefore needs forward secrecy.
+    pub fn has_forward_secrecy(&self) -> bool {
+        self.node.forward_secrecy || !self.cluster.tls.is_empty()
+    }
+
     /// Returns the member configuration for the first group. The other groups differ only in `group`.
     pub fn member(&self) -> MemberConfig {
         let us = |ms: u32| u64::from(ms) * 1000;
@@ -97,7 +117,7 @@ impl NodeConfig {
             copies: self.cluster.copies,
             home_after_us: Some(us(self.node.home_after_s) * 1000).filter(|after| *after > 0),
             backup_timeout_us: self.node.backup_timeout_ms.map(us),
-            forward_secrecy: false,
+            forward_secrecy: self.has_forward_secrecy(),
         }
     }
 
@@ -141,7 +161,7 @@ impl NodeConfig {
         let group = |group| worker::GroupConfig {
             shard: Arc::new(self.cluster.engine(group)),
             pool_options: self.cluster.options_of_pools(),
-            service_options: Arc::default(),
+            service_options: self.cluster.options_of_services(),
             content: Arc::clone(&content),
             checks: Arc::clone(&checks),
         };

@@ -102,12 +102,7 @@ pub fn pools(
             let balance = check.choice(&format!("{key}.balance"), word, &choices);
             pool.balance = balance.unwrap_or_default();
         }
-        if let Some(word) = &section.proxy_header {
-            let choices =
-                [("none", ProxyHeader::None), ("v1", ProxyHeader::V1), ("v2", ProxyHeader::V2)];
-            let header = check.choice(&format!("{key}.proxy_header"), word, &choices);
-            pool.proxy_header = header.unwrap_or_default();
-        }
+        (pool.proxy_header, _) = proxy_header(section, &key, check);
         pool.forward = section.forward != Forward::No;
         pool.direct = section.forward == Forward::Direct;
         replay::read(section, &key, &mut pool, check);
@@ -126,6 +121,18 @@ pub fn pools(
         pools.push(pool);
     }
     pools
+}
+
+/// Returns the version of the pool's PROXY header, and whether the header describes the client's TLS session.
+pub fn proxy_header(section: &PoolSection, key: &str, check: &mut Checker) -> (ProxyHeader, bool) {
+    let choices = [
+        ("none", (ProxyHeader::None, false)),
+        ("v1", (ProxyHeader::V1, false)),
+        ("v2", (ProxyHeader::V2, false)),
+        ("v2-tls", (ProxyHeader::V2, true)),
+    ];
+    let word = section.proxy_header.as_deref().unwrap_or("none");
+    check.choice(&format!("{key}.proxy_header"), word, &choices).unwrap_or_default()
 }
 
 fn backends(

@@ -58,6 +58,10 @@ pub struct Common {
 }
 
 impl Register {
+    pub fn prevents_split_brain(&self) -> bool {
+        !matches!(self, Self::Pair(None))
+    }
+
     pub fn common(&self) -> Common {
         match self {
             Self::Pair(_) => Common { kind: "pair", voters: Vec::new(), key: None },

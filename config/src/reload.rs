@@ -27,6 +27,25 @@ pub fn non_reloadable_changes(running: &NodeConfig, new: &NodeConfig) -> String 
     difference(text(running).text(), text(new).text())
 }
 
+/// Returns why a node that was started with `started` cannot safely run the TLS services of `new`, if it cannot.
+pub fn tls_obstacle(started: &NodeConfig, new: &NodeConfig) -> Option<&'static str> {
+    if new.cluster.tls.is_empty() {
+        None
+    } else if !started.has_forward_secrecy() {
+        Some(
+            "cannot add TLS: this node was started without forward secrecy on the link; remove the tls keys, set \
+             forward_secrecy = true in [node] and restart the nodes one at a time, then add the keys and reload",
+        )
+    } else if !started.register.prevents_split_brain() && !new.cluster.tls_without_fence {
+        Some(
+            "cannot use TLS: this node was started without a fence, and a reload does not change [register]; restart \
+             the nodes one at a time with only the fence added, then reload the other changes",
+        )
+    } else {
+        None
+    }
+}
+
 /// Clears the reloadable settings. Every field is listed, so that adding one fails to compile until it is classified.
 fn without_reloadable(cluster: Cluster) -> Cluster {
     let Cluster {
@@ -37,6 +56,8 @@ fn without_reloadable(cluster: Cluster) -> Cluster {
         pool_options: _,
         checks: _,
         dotfiles: _,
+        tls: _,
+        tls_without_fence: _,
         // These fields require a restart.
         name: _,
         secret: _,
@@ -65,6 +86,8 @@ fn without_reloadable(cluster: Cluster) -> Cluster {
         pool_options: BTreeMap::new(),
         checks: Vec::new(),
         dotfiles: Vec::new(),
+        tls: BTreeMap::new(),
+        tls_without_fence: false,
         ..cluster
     }
 }

@@ -93,6 +93,10 @@ pub struct ClusterSection {
     /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.
     #[serde(default = "default::mtu")]
     pub mtu: u16,
+    /// Whether a pair without a witness, etcd or a fence may terminate TLS, although a [split
+    /// brain](tls.md#requirements) can then break the encryption of open sessions. Default: false.
+    #[serde(default)]
+    pub tls_without_fence: bool,
     #[serde(default)]
     pub tcp: TcpSection,
     #[serde(default)]
@@ -176,6 +180,10 @@ pub struct NodeSection {
     /// File with one to four [link keys](security.md#rotating-the-link-key), one per line, each 64 hexadecimal digits.
     /// `#` starts a comment. Default: uses `cluster.secret`.
     pub key_file: Option<String>,
+    /// Whether the link has forward secrecy even if no service terminates TLS. A reload can [add
+    /// TLS](tls.md#adding-tls-to-a-running-cluster) only if it does. Default: false.
+    #[serde(default)]
+    pub forward_secrecy: bool,
     /// Absolute path and arguments of a [command that routes the VIPs to this node](high-availability.md#clouds).
     /// Default: none.
     #[serde(default)]

@@ -10,6 +10,7 @@ mod replay;
 mod services;
 mod size;
 mod standby;
+mod tls;
 mod typing;
 mod warnings;
 

@@ -20,7 +20,7 @@ use super::{
     schema::{
         ClusterSection, CommitSection, LogSection, NodeFile, NodeSection, PeerSection, TcpSection,
     },
-    services,
+    services, tls,
     types::{Cidr, Encryption, MacAddress, Secret},
 };
 
@@ -82,12 +82,14 @@ pub fn validate(
     }
     reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, &mut check);
     direct::pools(&cluster, &node.lan, &mut check);
+    tls::cross_check(&file.cluster.services, (&cluster, &node, &register), &mut check);
     if !check.problems.is_empty() {
         return Err(check.all());
     }
     Ok(NodeConfig {
         cluster,
         content_roots,
+        tls_files: tls::files(&file.cluster.services, base),
         node,
         peers,
         register,
@@ -171,6 +173,7 @@ fn cluster(
     let (services, roots) = services::services(&section.services, known, rule, base, check);
     services::relays(&section.services, max_connections, check);
     let services = direct::without_cookies(services, &section.services, &pools, check);
+    let tls = tls::services(&section.services, check);
     let cluster = Cluster {
         name,
         secret: secret?,
@@ -197,6 +200,8 @@ fn cluster(
         pool_options,
         checks,
         dotfiles: roots.iter().filter(|root| root.dotfiles).map(|root| root.name.clone()).collect(),
+        tls,
+        tls_without_fence: section.tls_without_fence,
     };
     Some((cluster, roots))
 }
@@ -337,6 +342,7 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
         handover_mbit,
         home_after_s,
         backup_timeout_ms: section.backup_timeout_ms,
+        forward_secrecy: section.forward_secrecy,
         claim,
         cores,
         lan,

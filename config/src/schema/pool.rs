@@ -19,7 +19,8 @@ pub struct PoolSection {
     /// Balancing algorithm: `round_robin`, `least` (fewest connections relative to weight) or `source` (client address
     /// hash; few clients move when the pool changes). Default: `round_robin`.
     pub balance: Option<String>,
-    /// PROXY protocol header for backends that expect one: `none`, `v1` or `v2`. Default: `none`.
+    /// PROXY protocol header for backends that expect one: `none`, `v1`, `v2`, or `v2-tls` to add the [details of
+    /// the TLS session](tls.md#passing-session-details-to-backends). Default: `none`.
     pub proxy_header: Option<String>,
     /// [Mode](load-balancing.md#modes): `false` (TCP proxy), `true` (NAT) or `"direct"` (direct server return).
     /// Default: false.

@@ -81,6 +81,25 @@ pub struct ServiceSection {
     /// Addresses and networks of proxies that must send a PROXY header to this `relay`. Default: none.
     #[serde(default)]
     pub proxy_from: OneOrMore<String>,
+    /// PEM file with a certificate chain, or a list of them. Enables [TLS termination](tls.md). The paths and contents
+    /// of all TLS files may differ between nodes. Default: none.
+    #[serde(default)]
+    pub tls_cert_file: OneOrMore<String>,
+    /// PEM file with the private key, or a list in the order of `tls_cert_file`. Default: `tls_cert_file`.
+    #[serde(default)]
+    pub tls_key_file: OneOrMore<String>,
+    /// Oldest TLS version to accept: `"1.2"` or `"1.3"`. Default: `"1.2"`.
+    pub tls_min_version: Option<String>,
+    /// Application protocols (ALPN) to accept, in order of preference. Default: `http/1.1` for `http`, otherwise none.
+    pub tls_alpn: Option<OneOrMore<String>>,
+    /// PEM file with CA certificates. If set, every client needs a certificate from one of them. Default: none.
+    pub tls_client_ca_file: Option<String>,
+    /// PEM file with the revocation lists for client certificates. Default: none.
+    pub tls_crl_file: Option<String>,
+    /// Time allowed for a TLS handshake, 100 to 600000 ms. Default: 10000.
+    pub tls_handshake_ms: Option<u32>,
+    /// Maximum concurrent TLS handshakes, 1 to 1048576. Beyond it, the oldest one is reset. Default: 4096.
+    pub tls_max_handshakes: Option<u32>,
     /// Routes that select a pool by TLS server name (SNI). Applies to `relay` only.
     #[serde(default, rename = "route")]
     pub routes: Vec<RouteSection>,

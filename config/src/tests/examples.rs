@@ -80,6 +80,11 @@ fn toml_examples_in_the_manual_are_valid() {
         let page = fs::read_to_string(&path).unwrap();
         for (at, fence) in page.match_indices("```toml\n") {
             let example = page[at + fence.len()..].split("```").next().unwrap();
+            // An example in a list is indented.
+            let example = &example
+                .lines()
+                .map(|line| line.trim_start().to_owned() + "\n")
+                .collect::<String>();
             let place = format!("{}:{}", path.display(), page[..=at].lines().count());
             failures.extend(problems(example).iter().map(|problem| format!("{place}: {problem}")));
             examples += 1;

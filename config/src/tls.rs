@@ -1,0 +1,216 @@
+//! Validates the `tls_*` keys, and rejects the configurations in which a failover could reuse an AEAD nonce.
+//!
+//! Certificates are not read here, so that a broken one cannot keep commands such as `holdfast drain` from using the
+//! file.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use engine::{
+    config::{CommitRule, Replay, ServiceConfig, ServiceKind, TlsOptions},
+    tls::Version,
+};
+use serde::{Serialize, Serializer};
+
+use super::{
+    Cluster, Encryption, Node, Register, Rule, checker::Checker, groups::pools_of,
+    schema::ServiceSection,
+};
+
+/// The TLS settings of a service that must be identical on all nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ServiceTls {
+    /// The limits for the whole cluster.
+    #[serde(flatten)]
+    pub limits: TlsOptions,
+    #[serde(serialize_with = "version_name")]
+    pub min_version: Version,
+    pub alpn: Vec<String>,
+    pub requires_client_certificate: bool,
+}
+
+fn version_name<S: Serializer>(version: &Version, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(version.name())
+}
+
+/// The PEM files of a service, which may differ between nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TlsFiles {
+    pub certificates: Vec<PathBuf>,
+    /// Empty if the certificate files contain the keys.
+    pub keys: Vec<PathBuf>,
+    pub client_ca: Option<PathBuf>,
+    pub crl: Option<PathBuf>,
+}
+
+fn has_tls(section: &ServiceSection) -> bool {
+    !section.tls_cert_file.0.is_empty()
+}
+
+/// Returns the settings of each service that terminates TLS, by name.
+pub fn services(sections: &[ServiceSection], check: &mut Checker) -> BTreeMap<String, ServiceTls> {
+    let mut all = BTreeMap::new();
+    for (index, section) in sections.iter().enumerate() {
+        let key = format!("cluster.service[{index}]");
+        if has_tls(section) {
+            check_files(section, &key, check);
+            all.insert(section.name.clone(), settings(section, &key, check));
+        } else {
+            reject_unused_keys(section, &key, check);
+        }
+    }
+    all
+}
+
+/// Returns the files of each service that terminates TLS, by name. Relative paths are resolved against `base`.
+pub fn files(sections: &[ServiceSection], base: &Path) -> BTreeMap<String, TlsFiles> {
+    let resolve = |path: &String| base.join(path);
+    let files = |section: &ServiceSection| TlsFiles {
+        certificates: section.tls_cert_file.0.iter().map(resolve).collect(),
+        keys: section.tls_key_file.0.iter().map(resolve).collect(),
+        client_ca: section.tls_client_ca_file.as_ref().map(resolve),
+        crl: section.tls_crl_file.as_ref().map(resolve),
+    };
+    sections.iter().filter(|it| has_tls(it)).map(|it| (it.name.clone(), files(it))).collect()
+}
+
+fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) {
+    for (name, is_set) in [
+        ("tls_key_file", !section.tls_key_file.0.is_empty()),
+        ("tls_min_version", section.tls_min_version.is_some()),
+        ("tls_alpn", section.tls_alpn.is_some()),
+        ("tls_client_ca_file", section.tls_client_ca_file.is_some()),
+        ("tls_crl_file", section.tls_crl_file.is_some()),
+        ("tls_handshake_ms", section.tls_handshake_ms.is_some()),
+        ("tls_max_handshakes", section.tls_max_handshakes.is_some()),
+    ] {
+        if is_set {
+            let hint = format!("add tls_cert_file, or remove {name}");
+            check.fail(&format!("{key}.{name}"), "has no effect without a certificate", hint);
+        }
+    }
+}
+
+fn check_files(section: &ServiceSection, key: &str, check: &mut Checker) {
+    let (certificates, keys) = (section.tls_cert_file.0.len(), section.tls_key_file.0.len());
+    check.require(
+        keys == 0 || keys == certificates,
+        &format!("{key}.tls_key_file"),
+        format!("has length {keys}, but tls_cert_file has length {certificates}"),
+        "list one key file for each certificate file, in the same order",
+    );
+    check.require(
+        section.tls_crl_file.is_none() || section.tls_client_ca_file.is_some(),
+        &format!("{key}.tls_crl_file"),
+        "has no effect without client certificates",
+        "add tls_client_ca_file, or remove tls_crl_file",
+    );
+}
+
+fn settings(section: &ServiceSection, key: &str, check: &mut Checker) -> ServiceTls {
+    let mut limits = TlsOptions::default();
+    if let Some(ms) = section.tls_handshake_ms {
+        let ms = check.range(&format!("{key}.tls_handshake_ms"), ms, 100, 600_000);
+        limits.handshake_us = u64::from(ms) * 1000;
+    }
+    if let Some(max) = section.tls_max_handshakes {
+        limits.max_handshakes = check.range(&format!("{key}.tls_max_handshakes"), max, 1, 1 << 20);
+    }
+    let versions = [("1.2", Version::Tls12), ("1.3", Version::Tls13)];
+    let word = section.tls_min_version.as_deref().unwrap_or("1.2");
+    let min_version = check.choice(&format!("{key}.tls_min_version"), word, &versions);
+    let alpn = match &section.tls_alpn {
+        Some(protocols) => protocols.0.clone(),
+        None if section.kind == "http" => vec!["http/1.1".into()],
+        None => Vec::new(),
+    };
+    let is_name = |name: &String| (1..=255).contains(&name.len());
+    if let Some(name) = alpn.iter().find(|name| !is_name(name)) {
+        let hint = "expected 1 to 255 bytes for each protocol, e.g. [\"h2\", \"http/1.1\"]";
+        check.fail(&format!("{key}.tls_alpn"), format!("invalid protocol \"{name}\""), hint);
+    }
+    ServiceTls {
+        limits,
+        min_version: min_version.unwrap_or_default(),
+        alpn,
+        requires_client_certificate: section.tls_client_ca_file.is_some(),
+    }
+}
+
+/// Rejects the settings that cannot be combined with TLS.
+pub fn cross_check(
+    sections: &[ServiceSection],
+    (cluster, node, register): (&Cluster, &Node, &Register),
+    check: &mut Checker,
+) {
+    let is_encrypted = cluster.encryption != Encryption::None;
+    let hint = "remove it, or remove cluster.encryption";
+    let message = "has no effect on an unencrypted link";
+    check.require(is_encrypted || !node.forward_secrecy, "node.forward_secrecy", message, hint);
+    let Some(first) = sections.iter().position(has_tls) else { return };
+    check.require(
+        is_encrypted,
+        "cluster.encryption",
+        "cannot be \"none\" with TLS, because the log carries the keys of all sessions",
+        "remove it, or set encryption = \"aes-256-gcm\"",
+    );
+    check.require(
+        cluster.commit.rule != Rule::None,
+        "cluster.commit.rule",
+        "cannot be \"none\" with TLS, because a new primary could reuse a nonce, which breaks the encryption",
+        "expected \"all\" or \"majority\"",
+    );
+    check.require(
+        register.prevents_split_brain() || cluster.tls_without_fence,
+        &format!("cluster.service[{first}].tls_cert_file"),
+        "TLS needs a witness, etcd or a fence, because two primaries would reuse nonces, which breaks the encryption",
+        "configure [register] as described in tls.md, or accept the risk with tls_without_fence = true in [cluster]",
+    );
+    let services: BTreeMap<_, _> = cluster.services.iter().map(|it| (&it.name, it)).collect();
+    for (index, section) in sections.iter().enumerate() {
+        if let Some((service, tls)) =
+            services.get(&section.name).zip(cluster.tls.get(&section.name))
+        {
+            check_service(service, tls, cluster, &format!("cluster.service[{index}]"), check);
+        }
+    }
+}
+
+fn check_service(
+    service: &ServiceConfig,
+    tls: &ServiceTls,
+    cluster: &Cluster,
+    key: &str,
+    check: &mut Checker,
+) {
+    check.require(
+        service.commit != CommitRule::Early,
+        &format!("{key}.commit"),
+        "cannot be \"early\" with TLS, because a new primary could reuse a nonce, which breaks the encryption",
+        "expected \"all\" or \"majority\"",
+    );
+    let mut reject_h2 = |reason: String| {
+        let is_valid = tls.alpn.iter().all(|protocol| protocol != "h2");
+        check.require(is_valid, &format!("{key}.tls_alpn"), reason, "remove \"h2\"");
+    };
+    if matches!(service.kind, ServiceKind::Http { .. }) {
+        reject_h2("the http service does not support HTTP/2".into());
+    }
+    let pools =
+        || pools_of(service).into_iter().filter_map(|it| cluster.pools.get(usize::from(it)));
+    for pool in pools() {
+        let standby = cluster.pool_options.get(&pool.name).and_then(|options| options.standby);
+        if pool.replay == Replay::Http || standby.is_some_and(|standby| standby.is_http) {
+            reject_h2(format!("the backend failover of pool \"{}\" needs HTTP/1", pool.name));
+        }
+    }
+    if let Some(pool) = pools().find(|pool| pool.forward) {
+        check.fail(
+            &format!("{key}.tls_cert_file"),
+            format!("cannot terminate TLS, because pool \"{}\" forwards packets", pool.name),
+            "remove forward from the pool, or terminate TLS on its backends",
+        );
+    }
+}
