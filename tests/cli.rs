@@ -101,6 +101,32 @@ fn check_json_reports_content_files_and_digest() {
 }
 
 #[test]
+fn check_explains_certificate_problems() {
+    let read = |name: &str| {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("dataplane/handshake/testdata");
+        fs::read_to_string(directory.join(name)).unwrap()
+    };
+    let (good, expired) = (read("ecdsa.pem"), read("expired.pem"));
+    let leaf = good.split_inclusive("-----END CERTIFICATE-----\n").next().unwrap();
+    let keys = "port = 443\ntls_cert_file = 'cert.pem'\ntls_key_file = 'key.pem'";
+    let (directory, file) =
+        write_config(&(NODE.replace("port = 80", keys) + "[register]\nfence = '/f'"));
+    for (certificate, key, code, message) in [
+        (&*good, &good, 0, "ECDSA P-256  2120-01-01  localhost"),
+        (leaf, &good, 0, "add the intermediate certificates"),
+        (&good, &expired, 1, "key.pem does not match the certificate"),
+        (&expired, &expired, 1, "cert.pem expired at 2021-01-01"),
+    ] {
+        fs::write(directory.path().join("cert.pem"), certificate).unwrap();
+        fs::write(directory.path().join("key.pem"), key).unwrap();
+        let output = holdfast(&["check", "-c", file.to_str().unwrap()]);
+        assert_code(&output, code);
+        let text = stdout(&output) + &stderr(&output);
+        assert!(text.contains(message), "{message} not found in:\n{text}");
+    }
+}
+
+#[test]
 fn check_warns_about_ignored_lines_and_succeeds() {
     let output = check(&format!("encryption none\n{NODE}"), &["--json"]);
     assert_code(&output, 0);

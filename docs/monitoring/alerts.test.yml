@@ -263,3 +263,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pool: disk}
             exp_annotations: {summary: Connections to pool disk have no standby and would not survive a backend failure.}
+  - name: one node misses the renewal of a certificate
+    interval: 1m
+    input_series:
+      # The old certificate expires 14 days and 10 minutes after the start.
+      - {series: 'holdfast_tls_certificate_expiry_timestamp_seconds{job="shop",instance="left",service="web",file="a.pem"}', values: '1210200x5 7776000x15'}
+      - {series: 'holdfast_tls_certificate_expiry_timestamp_seconds{job="shop",instance="right",service="web",file="a.pem"}', values: '1210200x20'}
+    alert_rule_test:
+      - {alertname: HoldfastCertificateExpires, eval_time: 9m, exp_alerts: []}
+      - alertname: HoldfastCertificateExpires
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: right, service: web, file: a.pem}
+            exp_annotations: {summary: "Certificate a.pem on node right expires within 14 days, or has expired."}

@@ -122,3 +122,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backend failover failed: the backends of pool {{ $labels.pool }} returned different responses."
+      - alert: HoldfastCertificateExpires
+        expr: holdfast_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Certificate {{ $labels.file }} on node {{ $labels.instance }} expires within 14 days, or has expired."

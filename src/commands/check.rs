@@ -20,25 +20,33 @@ use engine::{
 use serde::Serialize;
 
 use crate::{
+    certificates::TlsServices,
     cli::CheckArgs,
     output::{text, warnings},
 };
 
-/// Loads the configuration and its content directories, and prints a summary.
+/// Loads the configuration with its content directories and certificates, and prints a summary.
 pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = config::load_strict(&args.config, &mut ignored);
     warnings::print(&ignored);
     let config = config.context("invalid configuration")?;
     let content = content_loader::load(&config.content_roots, |left_out| eprintln!("{left_out}"))?;
+    let mut problems = Vec::new();
+    let tls = TlsServices::load(&config, &mut problems);
+    warnings::print(&problems);
+    let tls = tls.map_err(anyhow::Error::msg)?;
     let text = if args.manifest {
         format!("{}{}", config.manifest().text(), content_manifest(&content).text())
     } else if args.json {
-        serde_json::to_string_pretty(&Plan::of(&config, &content))? + "\n"
+        serde_json::to_string_pretty(&Plan::of(&config, &content, &tls))? + "\n"
     } else {
-        render(&config, &content)
+        render(&config, &content, &tls)
     };
     io::stdout().write_all(text.as_bytes())?;
+    if let Some((service, _)) = tls.expired().next() {
+        anyhow::bail!("clients will reject the expired certificate of service {service}");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -59,10 +67,12 @@ struct Plan<'a> {
     /// IDs of the shared keys. The first key is used for encryption.
     keys: Vec<String>,
     content_digest: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    certificates: Vec<admin::CertificateStatus>,
 }
 
 impl<'a> Plan<'a> {
-    fn of(config: &'a NodeConfig, content: &Content) -> Self {
+    fn of(config: &'a NodeConfig, content: &Content, tls: &TlsServices) -> Self {
         Self {
             cluster: &config.cluster,
             node: &config.node,
@@ -76,6 +86,7 @@ impl<'a> Plan<'a> {
             manifest_digest: hex(config.manifest().digest()),
             keys: config.keys.ids().map(|key| key.to_string()).collect(),
             content_digest: hex(content_manifest(content).digest()),
+            certificates: tls.status(),
         }
     }
 }
@@ -135,7 +146,7 @@ fn register(register: &Register) -> String {
     }
 }
 
-fn render(config: &NodeConfig, content: &Content) -> String {
+fn render(config: &NodeConfig, content: &Content, tls: &TlsServices) -> String {
     let (cluster, node) = (&config.cluster, &config.node);
     let (lan, profiles) = (&node.lan, &config.profiles);
     let vips: Vec<String> = cluster.vips.iter().map(ToString::to_string).collect();
@@ -185,6 +196,7 @@ fn render(config: &NodeConfig, content: &Content) -> String {
     line("admin", config.admin_socket.display().to_string());
     let mut text = table.render(0) + "\n";
     text.push_str(&services(config));
+    text.push_str(&certificates(tls));
     text.push_str(&format!(
         "\nmanifest  {}\ncontent   {}  (files: {}, {})\n",
         hex(config.manifest().digest()),
@@ -213,10 +225,27 @@ fn services(config: &NodeConfig) -> String {
     let mut table = text::Table::with_headings(&["PORT", "SERVICE", "DESCRIPTION"]);
     let roots = config.content_roots.iter().map(|root| (&*root.name, &*root.folder)).collect();
     for service in &config.cluster.services {
-        let description = describe_service(service, config, &roots);
+        let has_tls = config.cluster.tls.contains_key(&service.name);
+        let prefix = if has_tls { "terminates TLS and " } else { "" };
+        let description = prefix.to_owned() + &describe_service(service, config, &roots);
         table.row([format_listeners(service), service.name.clone(), description]);
     }
     table.render(0)
+}
+
+fn certificates(tls: &TlsServices) -> String {
+    let mut table =
+        text::Table::with_headings(&["SERVICE", "CERTIFICATE", "KEY", "EXPIRES", "NAMES"]);
+    for (service, certificate) in tls.certificates() {
+        table.row([
+            service.clone(),
+            text::printable(&certificate.file.display().to_string()),
+            certificate.key_type.to_string(),
+            text::utc_ms(certificate.not_after * 1000)[.."YYYY-MM-DD".len()].into(),
+            text::printable(&certificate.names.join(", ")),
+        ]);
+    }
+    tls.certificates().next().map_or(String::new(), |_| format!("\n{}", table.render(0)))
 }
 
 fn ingress(ingress: IngressSettings) -> String {

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use admin::{AdminClient, ConnPage, ConnRow, ConnStandby, ConnStats, Coverage, Filter};
+use admin::{AdminClient, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, Filter};
 
 use crate::{
     cli::ConnsArgs,
@@ -68,13 +68,14 @@ fn render(page: &ConnPage) -> String {
     let replays = page.rows.iter().any(|row| row.stats.replay.is_some());
     let columns = [
         "STATE", "RECV-Q", "SEND-Q", "LOCAL", "REMOTE", "SERVICE", "BACKEND", "IN", "OUT", "RTT",
-        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY",
+        "CWND", "RETRANS", "IDLE", "GROUP", "REPLAY", "STANDBY", "TLS",
     ];
     let shown = |column: &&str| match *column {
         "BACKEND" => relayed,
         "GROUP" => grouped,
         "REPLAY" => replays,
         "STANDBY" => page.rows.iter().any(|row| row.stats.standby.is_some()),
+        "TLS" => page.rows.iter().any(|row| row.stats.tls.is_some()),
         "IN" | "OUT" => forwarded,
         "RECV-Q" | "SEND-Q" | "RTT" | "CWND" | "RETRANS" => terminated,
         _ => true,
@@ -102,6 +103,7 @@ fn render(page: &ConnPage) -> String {
             row.group.unwrap_or(0).to_string(),
             replay(&row.stats),
             row.stats.standby.as_ref().map_or("-".into(), standby),
+            row.stats.tls.as_deref().map_or("-".into(), tls),
         ];
         let named = columns.iter().zip(cells);
         table.row(named.filter(|(column, _)| shown(column)).map(|(_, cell)| cell));
@@ -141,6 +143,15 @@ fn standby(standby: &ConnStandby) -> String {
         ConnStandby::Protected { backend: Some(name) } => format!("protected:{name}"),
         ConnStandby::Unprotected { cause } => format!("unprotected:{cause}"),
     })
+}
+
+fn tls(tls: &ConnTls) -> String {
+    let names = [("sni", &tls.server_name), ("alpn", &tls.alpn), ("client", &tls.client_name)];
+    // Quoting keeps a name from imitating another field.
+    let named = |(key, name): (&str, &Option<String>)| Some(format!(" {key}={:?}", name.as_ref()?));
+    let names: String = names.into_iter().filter_map(named).collect();
+    let resumed = if tls.resumed { " resumed" } else { "" };
+    text::printable(&format!("{} {}{resumed}{names}", tls.version, tls.cipher_suite))
 }
 
 fn coverage(coverage: Coverage) -> &'static str {
@@ -189,6 +200,7 @@ mod tests {
                 replay: None,
                 replay_cause: None,
                 standby: None,
+                tls: None,
             },
             client: None,
             backend: None,
@@ -217,6 +229,7 @@ mod tests {
                 replay: None,
                 replay_cause: None,
                 standby: None,
+                tls: None,
             },
         };
         ConnRow { backend: Some(Box::new(backend)), ..row() }
@@ -279,6 +292,19 @@ mod tests {
         let lines = lines(vec![replayed, row()]);
         let last: Vec<_> = lines.iter().filter_map(|line| line.rsplit(' ').next()).collect();
         assert_eq!(last[..3], ["REPLAY", "replayed", "-"]);
+    }
+
+    #[test]
+    fn names_from_a_tls_client_are_escaped() {
+        let mut row = row();
+        row.stats.tls = Some(Box::new(ConnTls {
+            version: "TLSv1.3".into(),
+            cipher_suite: "AES".into(),
+            client_name: Some("a\"\n\x1b[2J".into()),
+            ..ConnTls::default()
+        }));
+        let lines = lines(vec![row]);
+        assert!(lines[1].ends_with(r#" TLSv1.3 AES client="a\"\n\u{1b}[2J""#), "{lines:?}");
     }
 
     /// External programs depend on these fields, which predate relays.

@@ -1,4 +1,4 @@
-//! `holdfast reload`: applies changed services, pools and limits to a running node.
+//! `holdfast reload`: applies changed services, pools, limits and certificates to a running node.
 
 use std::{
     io::{self, Write},
@@ -43,8 +43,11 @@ pub fn reload(args: &ReloadArgs) -> anyhow::Result<ExitCode> {
 
 /// Describes the changes that were loaded and whether they are in effect.
 pub fn describe(report: &ReloadReport) -> String {
-    let ReloadReport { holds, changes, waits_for, differs, .. } = report;
-    let mut text = match changes.is_empty() {
+    let ReloadReport { holds, changes, waits_for, differs, renewed, .. } = report;
+    let renewal = |service| format!("service {service} now uses its new TLS files on this node\n");
+    let mut text: String = renewed.iter().map(renewal).collect();
+    text += &match changes.is_empty() {
+        true if !renewed.is_empty() => String::new(),
         true => "no changes: this configuration is already in effect\n".to_owned(),
         false => format!("changes (- before, + new):\n{changes}"),
     };
@@ -87,5 +90,7 @@ mod tests {
         assert!(describe(&differs).ends_with("(- this node, + peer):\n- a = 2\n+ a = 3\n"));
         let same = ReloadReport { holds: true, ..ReloadReport::default() };
         assert_eq!(describe(&same), "no changes: this configuration is already in effect\n");
+        let renewed = ReloadReport { renewed: vec!["web".into()], ..same };
+        assert_eq!(describe(&renewed), "service web now uses its new TLS files on this node\n");
     }
 }

@@ -8,6 +8,7 @@ use std::{
 
 use crossbeam::channel::Receiver;
 use engine::shard::{Coverage, EndRecord, Protection, ReplayCause};
+use engine::tls::{TlsFailure, Version};
 use tracing::info;
 
 use super::reload::ConfigStore;
@@ -78,5 +79,7 @@ fn write(record: &EndRecord, names: &Names) {
         replay_cause = record.replay_cause.map(ReplayCause::name),
         standby = record.protection.map(Protection::name),
         standby_cause = record.protection.and_then(Protection::cause).map(ReplayCause::name),
+        tls = record.tls_version.map(Version::name),
+        tls_failure = record.tls_failure.map(TlsFailure::name),
     );
 }

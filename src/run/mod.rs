@@ -43,7 +43,9 @@ use replication::Incarnation;
 use tracing::{info, warn};
 use worker::{Clock, DpdkNic, MonotonicClock, Shares, Worker};
 
-use crate::{cli::RunArgs, commands::reload::describe, machine, output::warnings};
+use crate::{
+    certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
+};
 pub use logging::install as install_log;
 use member::LocalMember;
 use names::ResolverThread;
@@ -55,7 +57,7 @@ use reload::ConfigStore;
 /// Runs a node until SIGTERM or SIGINT.
 ///
 /// # Errors
-/// Fails if the configuration is invalid, the content cannot be loaded, or a device cannot be opened.
+/// Fails if the configuration is invalid, the content or certificates cannot be loaded, or a device cannot be opened.
 pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
     let config = config::load(&args.config, &mut ignored)
@@ -73,6 +75,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         Arc::new(content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"))?);
     info!(files = content.len(), bytes = content.size(), "content loaded");
     config.nonfatal.iter().for_each(|issue| warn!("{}:{issue}", args.config.display()));
+    let tls = load_tls(&config)?;
 
     let incarnation = incarnation()?;
     // Do this before EAL starts, because EAL pins this thread, and any thread spawned from it later, to one core.
@@ -82,7 +85,8 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let eal = Arc::new(ports::start_eal(&config)?);
     let ports = ports::open(&eal, &config)?;
     let assumed_ended = args.assume_ended.clone();
-    let configs = ConfigStore::new(args.config.clone(), config.clone(), Arc::clone(&content), &log);
+    let configs =
+        ConfigStore::new(args.config.clone(), config.clone(), Arc::clone(&content), tls, &log);
     let core =
         Core { incarnation, registers, register_task, assumed_ended, content, configs, socket };
     let node = start(&config, core, &eal, ports)?;
@@ -95,6 +99,17 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     signals.wait(|| reload(&config));
     node.stop();
     Ok(ExitCode::SUCCESS)
+}
+
+/// Protects the process's memory if it may ever hold TLS keys, and then loads the certificates.
+fn load_tls(config: &NodeConfig) -> anyhow::Result<TlsServices> {
+    if config.has_forward_secrecy() {
+        process::disable_core_dumps()?;
+    }
+    let mut problems = Vec::new();
+    let services = TlsServices::load(config, &mut problems);
+    warnings::log(&problems);
+    services.map_err(anyhow::Error::msg)
 }
 
 /// Performs the equivalent of `holdfast reload` and logs the result.
@@ -161,6 +176,7 @@ fn start(
     let shares = lan.into_iter().map(with_links).collect();
     let mut worker_config = config.worker(incarnation, content);
     worker_config.vmac = Mac(ports.service_mac);
+    worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
     let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
 
     let history = Arc::new(api::EventLog::default());

@@ -1,9 +1,10 @@
-//! Process-wide concerns: the incarnation number, signal handling and panics.
+//! Process-wide concerns: the incarnation number, signal handling, panics and core dumps.
 
 use std::{fs::File, io::Read, panic, process, thread, time::Duration};
 
 use anyhow::Context;
 use replication::Incarnation;
+use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2},
     iterator::Signals as Caught,
@@ -63,6 +64,14 @@ fn handle_signal(signal: i32, reload: impl Fn()) -> bool {
         _ => info!(signal, "signal ignored"),
     }
     false
+}
+
+/// Keeps the process's memory out of core dumps, and away from debuggers without `CAP_SYS_PTRACE`.
+pub fn disable_core_dumps() -> anyhow::Result<()> {
+    // The kernel ignores the limit if `core_pattern` is a pipe, but it never ignores the flag.
+    setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
+        .and_then(|()| set_dumpable_behavior(DumpableBehavior::NotDumpable))
+        .context("cannot disable core dumps, which would contain TLS keys")
 }
 
 /// Makes a panic in any thread abort the process. A node with a dead worker would otherwise keep exchanging heartbeats

@@ -17,8 +17,12 @@ use tracing::{info, warn};
 use worker::{Settings, checks::Findings};
 
 use super::logging::Logging;
+use crate::certificates::{Certificates, TlsServices};
 use config::content_loader;
-use config::{NodeConfig, content_manifest, reload::non_reloadable_changes};
+use config::{
+    NodeConfig, content_manifest,
+    reload::{non_reloadable_changes, tls_obstacle},
+};
 
 /// Time to wait for a reload's outcome. Agreement takes a few heartbeats, and fetching a diff slightly longer.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -41,6 +45,9 @@ pub struct LoadedConfig {
 #[derive(Debug)]
 pub struct ConfigStore {
     path: PathBuf,
+    /// The configuration at startup, whose register and forward secrecy remain in effect.
+    started: NodeConfig,
+    pub certificates: Certificates,
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
     current: AtomicU64,
@@ -66,11 +73,15 @@ impl ConfigStore {
         path: PathBuf,
         config: NodeConfig,
         content: Arc<Content>,
+        tls: TlsServices,
         log: &Arc<Logging>,
     ) -> Arc<Self> {
+        let started = config.clone();
         let first = Arc::new(LoadedConfig { number: 0, config, content });
         Arc::new(Self {
             path,
+            started,
+            certificates: Certificates::new(tls),
             loaded: RwLock::new(vec![first]),
             current: AtomicU64::new(0),
             reload_lock: Mutex::default(),
@@ -93,7 +104,9 @@ impl ConfigStore {
     /// Makes the configuration with this number the active one, and returns its pools.
     pub fn activate(&self, number: u64) -> Vec<PoolConfig> {
         self.current.store(number, Ordering::Relaxed);
-        self.get(number).config.cluster.pools.clone()
+        let cluster = &self.get(number).config.cluster;
+        self.certificates.activate(&cluster.tls);
+        cluster.pools.clone()
     }
 
     /// Reloads and validates the files, and offers them to the other nodes. Any warnings are appended to `warnings`,
@@ -110,6 +123,7 @@ impl ConfigStore {
         let current = self.get(node.progress(0)?.0.current);
         let new = self.load(&current, warnings).map_err(RequestError::Conflict)?;
         let (config, content) = (&new.config, &new.content);
+        let renewed = self.renew(config, warnings).map_err(RequestError::Conflict)?;
         let offer = Offer {
             config: config.manifest(),
             content: content_manifest(content),
@@ -126,7 +140,7 @@ impl ConfigStore {
             number,
             config: Arc::new(config.cluster.engine(group)),
             pool_options: config.cluster.options_of_pools(),
-            service_options: Arc::default(),
+            service_options: config.cluster.options_of_services(),
             content: Arc::clone(content),
             checks: Arc::clone(&checks),
         };
@@ -136,11 +150,28 @@ impl ConfigStore {
         // Offer even an unchanged configuration, because that withdraws any earlier offer.
         node.offer(&settings, offer)?;
         if is_unchanged {
-            return Ok(ReloadReport { holds: is_unchanged, ..ReloadReport::default() });
+            return Ok(ReloadReport { holds: is_unchanged, renewed, ..ReloadReport::default() });
         }
         let report = wait(node, number, changes)?;
         self.sweep_later();
-        Ok(report)
+        Ok(ReloadReport { renewed, ..report })
+    }
+
+    /// Loads the TLS files, and returns the names of the services for which they have changed.
+    fn renew(
+        &self,
+        config: &NodeConfig,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<String>, String> {
+        let renewed = TlsServices::load(config, warnings)
+            .and_then(|services| self.certificates.offer(services))
+            .map_err(|error| {
+                format!("{error}\nthe previous certificates and configuration remain in effect")
+            })?;
+        if !renewed.is_empty() {
+            info!(services = renewed.join(","), "TLS files renewed");
+        }
+        Ok(renewed)
     }
 
     /// Loads the files. Fails if the changes require a restart.
@@ -160,6 +191,9 @@ impl ConfigStore {
                  changes or restart the nodes (- running, + in the file):\n{}",
                 fixed.trim_end()
             ));
+        }
+        if let Some(obstacle) = tls_obstacle(&self.started, &config) {
+            return Err(obstacle.into());
         }
         warnings
             .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));

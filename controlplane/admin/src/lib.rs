@@ -20,9 +20,10 @@ pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLate
 pub use server::{AdminSource, CommandError, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
-    ApiError, BackendCommand, BackendHealth, BackendLeg, BackendStatus, ConnPage, ConnRow,
-    ConnStandby, ConnStats, ConnectionCounts, Counters, Coverage, EtcdStatus, EventRecord,
-    GroupStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus, PortStatus, RegisterStatus,
-    ReloadMismatch, ReloadReport, ServiceStatus, StandbyStatus, StateTransferStatus, Status,
-    TcpState, UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
+    ApiError, BackendCommand, BackendHealth, BackendLeg, BackendStatus, CertificateStatus,
+    ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts, Counters, Coverage,
+    EtcdStatus, EventRecord, GroupStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus,
+    PortStatus, RegisterStatus, ReloadMismatch, ReloadReport, ServiceStatus, StandbyStatus,
+    StateTransferStatus, Status, TcpState, TlsStatus, UnreachedGroup, VipStatus, VoterStatus,
+    VotingStatus, WorkerStatus,
 };

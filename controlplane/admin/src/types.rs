@@ -37,6 +37,9 @@ pub struct Status {
     /// The backend pools, in configuration order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolStatus>,
+    /// Present only if a service terminates TLS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsStatus>,
     pub link: LinkStatus,
     #[serde(default)]
     pub handover: StateTransferStatus,
@@ -71,6 +74,9 @@ pub struct GroupStatus {
     pub member: MemberStatus,
     pub services: Vec<ServiceStatus>,
     pub pools: Vec<PoolStatus>,
+    /// The group's TLS counters, without the certificates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsStatus>,
     /// Per-worker status, with only the TCP counters.
     pub workers: Vec<WorkerStatus>,
 }
@@ -163,6 +169,32 @@ pub struct StandbyStatus {
     pub unprotected: u64,
     /// All client connections that have lost their standby or started without one, by cause.
     pub causes: Counters,
+}
+
+/// The TLS counters of all services, and the node's certificates.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TlsStatus {
+    /// Completed handshakes, including resumed ones.
+    pub handshakes: u64,
+    pub resumed: u64,
+    pub in_progress: u64,
+    /// KeyUpdate messages received.
+    pub key_updates: u64,
+    /// Failed handshakes and sessions, by reason.
+    pub failures: Counters,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateStatus>,
+}
+
+/// A certificate that a service uses on this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateStatus {
+    pub service: String,
+    pub file: String,
+    /// The end of the validity period, in seconds since the Unix epoch.
+    pub expires_unix: u64,
+    /// Whether the certificate has expired or is overdue for renewal.
+    pub expires_soon: bool,
 }
 
 /// The status of a backend. Counters start when the pair begins to serve.
@@ -448,6 +480,22 @@ pub struct ConnStats {
     /// Present only for client connections whose pool has `standby` enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<ConnStandby>,
+    /// Present only for client connections that have completed a TLS handshake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Box<ConnTls>>,
+}
+
+/// A client's TLS session. The names come from the client, so they must be escaped for display.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnTls {
+    /// `TLSv1.2` or `TLSv1.3`.
+    pub version: String,
+    pub cipher_suite: String,
+    pub server_name: Option<String>,
+    pub alpn: Option<String>,
+    /// The common name in the client's verified certificate.
+    pub client_name: Option<String>,
+    pub resumed: bool,
 }
 
 /// Whether a client connection has a second backend.
@@ -511,6 +559,9 @@ pub struct ReloadReport {
     pub waits_for: Vec<String>,
     /// In-sync nodes that have loaded a different configuration.
     pub differs: Vec<ReloadMismatch>,
+    /// The services whose certificates this node has replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub renewed: Vec<String>,
     /// Warnings about the configuration, such as ignored lines. Each starts with the file and line.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

@@ -122,6 +122,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
             replay: None,
             replay_cause: None,
             standby: None,
+            tls: None,
         },
         client: None,
         backend: None,

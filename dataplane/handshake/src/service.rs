@@ -102,7 +102,9 @@ impl Service {
         self.certificates.iter().flat_map(|certificate| certificate.warnings(now_unix)).collect()
     }
 
-    pub(crate) fn is_equivalent(&self, other: &Service) -> bool {
+    /// Returns whether both services have the same settings and file contents.
+    #[must_use]
+    pub fn is_equivalent(&self, other: &Service) -> bool {
         (self.settings, self.chains) == (other.settings, other.chains)
     }
 

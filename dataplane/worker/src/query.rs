@@ -13,6 +13,7 @@ use engine::shard::{
     Staleness, StandbyCounts,
 };
 use engine::tcp::State;
+use engine::tls::{Details, TlsCounts};
 use replication::{Directive, GateCounters, KeyRing, PeerIndex, SessionCounters};
 
 use crate::capture::Tap;
@@ -99,6 +100,8 @@ pub struct ListedConnection {
     pub protection: Option<Protection>,
     /// The index of a protected client's standby within its pool.
     pub standby: Option<u16>,
+    /// The client's TLS session, once its handshake has completed.
+    pub tls: Option<Details>,
 }
 
 #[derive(Clone, Debug)]
@@ -129,6 +132,8 @@ pub struct ShardSummary {
     pub replay_causes: Vec<Vec<(ReplayCause, u64)>>,
     /// For each pool, its connections with and without a standby, and the staleness of its backends.
     pub standbys: Vec<(StandbyCounts, Vec<Staleness>)>,
+    pub tls: TlsCounts,
+    pub handshakes_in_progress: usize,
 }
 
 #[derive(Clone, Debug)]

@@ -8,6 +8,7 @@ pub mod services;
 mod summary;
 #[cfg(test)]
 pub mod testing;
+mod tls;
 
 use std::{
     io::{self, IsTerminal, Write},

@@ -6,8 +6,11 @@ use controlplane::{
     status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
 };
 
-use super::{groups, ports, services};
-use crate::output::text::{self, Table};
+use super::{groups, ports, services, tls};
+use crate::{
+    certificates::now_unix,
+    output::text::{self, Table},
+};
 
 /// Renders the status. `previous` is an earlier status of the same incarnation, used to compute rates.
 pub fn render(status: &Status, previous: Option<&Status>) -> String {
@@ -57,6 +60,9 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     let limit = text::count(counts.limit);
     let (open, half_open) = (text::count(counts.open), text::count(counts.half_open));
     line("connections", format!("{} open, {} of them half-open, limit {limit}", open, half_open));
+    for (index, text) in status.tls.iter().flat_map(|it| tls::lines(it, now_unix())).enumerate() {
+        line(if index == 0 { "TLS" } else { "" }, text);
+    }
     line("memory", memory(status));
     line("gate", gate(status));
     line("keys", keys(status));

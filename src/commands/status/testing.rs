@@ -60,6 +60,7 @@ pub fn two_groups() -> Status {
             member,
             services,
             pools,
+            tls: None,
             workers,
         });
     }

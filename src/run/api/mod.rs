@@ -7,6 +7,7 @@ mod health;
 pub(super) mod latency;
 mod rows;
 mod sources;
+mod tls;
 
 use std::{
     sync::Arc,

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 
-use admin::{BackendLeg, ConnRow, ConnStandby, ConnStats, Coverage, TcpState};
+use admin::{BackendLeg, ConnRow, ConnStandby, ConnStats, ConnTls, Coverage, TcpState};
 use config::Cluster;
 use engine::{
     addr::Endpoint,
     shard::{self, ConnectionInfo},
     tcp::State,
+    tls::Details,
 };
 use worker::query::{ListedConnection, ListedForwarded};
 
@@ -25,6 +26,7 @@ pub fn row(shard: u16, listed: &ListedConnection, cluster: &Cluster) -> ConnRow 
             replay: listed.coverage.map(coverage),
             replay_cause: listed.replay_cause.map(|cause| cause.name().to_owned()),
             standby: standby(listed, cluster),
+            tls: listed.tls.as_ref().map(tls).map(Box::new),
             ..stats(info)
         },
         client: listed.original_client.as_ref().map(socket_address),
@@ -96,6 +98,19 @@ fn stats(info: &ConnectionInfo) -> ConnStats {
         replay: None,
         replay_cause: None,
         standby: None,
+        tls: None,
+    }
+}
+
+fn tls(details: &Details) -> ConnTls {
+    let if_known = |text: &String| (!text.is_empty()).then(|| text.clone());
+    ConnTls {
+        version: details.version.name().into(),
+        cipher_suite: details.cipher_suite.clone(),
+        server_name: if_known(&details.server_name),
+        alpn: if_known(&details.alpn),
+        client_name: details.client_name.clone(),
+        resumed: details.is_resumed,
     }
 }
 

@@ -12,7 +12,7 @@ use admin::{
     AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, CommandError,
     ConnPage, ConnRow, ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport,
     LinkStatus, MemoryStatus, PoolStatus, ReloadReport, RequestError, ServiceStatus,
-    StateTransferStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
+    StateTransferStatus, Status, TlsStatus, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
@@ -26,7 +26,7 @@ use worker::{
     query::{AfterReading, ListCursor, Summary},
 };
 
-use super::{EventLog, capture::Captures, groups, health, latency, rows};
+use super::{EventLog, capture::Captures, groups, health, latency, rows, tls};
 use crate::run::{
     member::MemberQuery,
     nics::NicStatus,
@@ -140,6 +140,10 @@ impl AdminSource for Sources {
             memory: memory(&summaries),
             services: services(&summaries, cluster),
             pools: pools(&summaries, cluster),
+            tls: tls::totals(&summaries, cluster).map(|totals| TlsStatus {
+                certificates: self.configs.certificates.status(),
+                ..totals
+            }),
             link: link(&summaries, now_us),
             handover: handover(&summaries),
             register: self.register.as_ref().map(Health::status),
@@ -320,6 +324,7 @@ impl Sources {
             member: member.clone(),
             services: services(own, cluster),
             pools: pools(own, cluster),
+            tls: tls::totals(own, cluster),
             workers: own.iter().map(worker).collect(),
         }
     }

@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use admin::{Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status};
+use admin::{
+    Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status, TlsStatus,
+};
 use controlplane::{NodeState, status::PathStatus};
 
 use super::help::describe;
@@ -153,6 +155,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     ports(status, &mut metrics);
     services(status, &mut metrics);
     pools(status, &mut metrics);
+    status.tls.iter().for_each(|status| tls(status, &mut metrics));
     let link = &status.link;
     let help = "Packets held in the gate until the log is confirmed.";
     metrics.gauge("gate_packets", help, &[], link.gate_waiting as f64);
@@ -381,6 +384,28 @@ fn pools(status: &Status, metrics: &mut Metrics) {
                 metrics.add("counter", &name, help, &labels, value as f64);
             }
         }
+    }
+}
+
+fn tls(tls: &TlsStatus, metrics: &mut Metrics) {
+    for (name, help, value) in [
+        ("handshakes", "Completed TLS handshakes, including resumed ones.", tls.handshakes),
+        ("resumed", "TLS handshakes that resumed a session from a ticket.", tls.resumed),
+        ("key_updates", "KeyUpdate messages received from clients.", tls.key_updates),
+    ] {
+        metrics.add("counter", &format!("tls_{name}_total"), help, &[], value as f64);
+    }
+    let help = "Number of TLS handshakes in progress.";
+    metrics.gauge("tls_handshakes_in_progress", help, &[], tls.in_progress as f64);
+    for (reason, count) in &tls.failures {
+        let help = "Failed TLS handshakes and sessions, by reason.";
+        metrics.add("counter", "tls_failures_total", help, &[("reason", reason)], *count as f64);
+    }
+    for certificate in &tls.certificates {
+        let labels = [("service", &*certificate.service), ("file", &certificate.file)];
+        let help = "Time at which the loaded certificate expires, in seconds since the Unix epoch.";
+        let name = "tls_certificate_expiry_timestamp_seconds";
+        metrics.gauge(name, help, &labels, certificate.expires_unix as f64);
     }
 }
 

@@ -26,6 +26,8 @@ pub fn all_metrics() -> String {
     status.pools[0].counters = named("", pool.iter().chain(pool.replay.iter()));
     let causes = named("", [("body", 0)]);
     status.pools[0].standby = Some(admin::StandbyStatus { causes, ..Default::default() });
+    let (failures, certificates) = (named("", [("timeout", 0)]), vec![Default::default()]);
+    status.tls = Some(admin::TlsStatus { failures, certificates, ..Default::default() });
     status.link.counters = named("", SessionCounters::default().iter());
     let gate = ["held", "released", "discarded", "refused"].map(|name| (name, 0));
     status.link.counters.extend(named("gate_", gate));

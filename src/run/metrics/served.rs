@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, mem};
 
-use admin::{PoolStatus, ServiceStatus, Status, WorkerStatus};
+use admin::{PoolStatus, ServiceStatus, Status, TlsStatus, WorkerStatus};
 
 /// The accumulated totals. Each interval between polls is counted either entirely or not at all, so poll every few
 /// seconds to limit the error at a role change.
@@ -46,7 +46,8 @@ impl ServedTotals {
             let term = (group.group, group.member.since_us);
             let is_ours = group.serving && (took_none || served.contains(&term));
             self.served.extend(group.serving.then_some(term));
-            let totals = totals(&mut group.workers, &mut group.services, &mut group.pools);
+            let totals =
+                totals(&mut group.workers, &mut group.services, &mut group.pools, &mut group.tls);
             add(group.group, is_ours, totals);
         }
         for (name, total) in replicated(status) {
@@ -59,13 +60,14 @@ impl ServedTotals {
 type Totals<'a> = Vec<(String, &'a mut u64)>;
 
 fn replicated(status: &mut Status) -> Totals<'_> {
-    totals(&mut status.workers, &mut status.services, &mut status.pools)
+    totals(&mut status.workers, &mut status.services, &mut status.pools, &mut status.tls)
 }
 
 fn totals<'a>(
     workers: &'a mut [WorkerStatus],
     services: &'a mut [ServiceStatus],
     pools: &'a mut [PoolStatus],
+    tls: &'a mut Option<TlsStatus>,
 ) -> Totals<'a> {
     let mut all = Vec::new();
     for worker in workers {
@@ -91,6 +93,16 @@ fn totals<'a>(
             ]);
         }
     }
+    if let Some(tls) = tls {
+        all.extend([
+            ("tls handshakes".into(), &mut tls.handshakes),
+            ("tls resumed".into(), &mut tls.resumed),
+            ("tls key_updates".into(), &mut tls.key_updates),
+        ]);
+        all.extend(
+            tls.failures.iter_mut().map(|(name, total)| (format!("tls failure {name}"), total)),
+        );
+    }
     all
 }
 
@@ -103,6 +115,8 @@ mod tests {
     fn node(serves: bool, shards_taken: u64, total: u64) -> Status {
         let mut status = testing::primary();
         status.vips[0].owned = serves;
+        status.tls =
+            Some(TlsStatus { failures: [("alpn".into(), 0)].into(), ..TlsStatus::default() });
         status.handover.shards_taken = shards_taken;
         let counters = ["tcp_established", "lan_rx_frames"].map(|name| (name.to_owned(), total));
         status.workers =
@@ -123,7 +137,7 @@ mod tests {
             );
             let found: Vec<u64> =
                 replicated(&mut status).iter().map(|(_, found)| **found).collect();
-            assert!(found.len() == 8 && found.iter().all(|value| *value == found[0]), "{found:?}");
+            assert!(found.len() == 12 && found.iter().all(|value| *value == found[0]), "{found:?}");
             found[0]
         };
         polls.iter().map(poll).collect()

@@ -97,6 +97,8 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     (slot.shard.standby_counts(pool), slot.shard.staleness(pool).collect())
                 })
                 .collect(),
+            tls: *slot.shard.tls_counts(),
+            handshakes_in_progress: slot.shard.handshakes_in_progress(),
         });
         let sessions = self.replica.log.channels.iter().map(|channel| SessionSummary {
             peer: channel.peer,
@@ -178,6 +180,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     replay_cause,
                     protection: slot.shard.protection(id),
                     standby: slot.shard.standby_of(id),
+                    tls: slot.shard.tls_details(id).cloned(),
                 };
                 connections.push((slot.index, listed));
             }

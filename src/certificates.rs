@@ -1,0 +1,229 @@
+//! Loads the TLS files of a node's services, and decides which version of them the workers use.
+//!
+//! Files are local to a node, so a reload replaces them immediately. Settings such as `tls_alpn` are shared, so a
+//! service whose settings change keeps its old files until all nodes have agreed on the new configuration.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::SystemTime,
+};
+
+use admin::CertificateStatus;
+use config::{NodeConfig, ServiceTls};
+use handshake::{Acceptor, CertificateInfo, Environment, Service, ServiceSettings};
+
+/// The remaining validity below which `holdfast status` warns. The alert rule uses the same value.
+const EXPIRY_WARNING_S: u64 = 14 * 86_400;
+/// The number of recent reloads on which the nodes may still agree.
+const MAX_OFFERS: usize = 4;
+
+pub fn now_unix() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
+}
+
+/// The services that terminate TLS, by name, each with the settings that it was loaded with.
+#[derive(Debug, Default)]
+pub struct TlsServices(BTreeMap<String, (ServiceTls, Service)>);
+
+impl TlsServices {
+    /// Reads the files of all services, and appends any problems that do not prevent handshakes to `warnings`.
+    ///
+    /// # Errors
+    /// Fails with one line for each service whose files cannot be used.
+    pub fn load(config: &NodeConfig, warnings: &mut Vec<String>) -> Result<TlsServices, String> {
+        let (mut services, mut errors) = (BTreeMap::new(), Vec::new());
+        for (name, tls) in &config.cluster.tls {
+            let files = config.tls_files[name].clone();
+            let settings = ServiceSettings {
+                cert_files: files.certificates,
+                key_files: files.keys,
+                min_version: tls.min_version,
+                alpn: tls.alpn.clone(),
+                client_ca_file: files.client_ca,
+                crl_file: files.crl,
+            };
+            let located = |text: String| config::printable(&format!("service {name}: {text}"));
+            match Service::load(&settings, &Environment::default()) {
+                Ok(service) => {
+                    warnings.extend(service.warnings(now_unix()).into_iter().map(located));
+                    services.insert(name.clone(), (tls.clone(), service));
+                }
+                Err(error) => errors.push(located(error.to_string())),
+            }
+        }
+        if errors.is_empty() { Ok(TlsServices(services)) } else { Err(errors.join("\n")) }
+    }
+
+    /// Returns each certificate with the name of its service.
+    pub fn certificates(&self) -> impl Iterator<Item = (&String, &CertificateInfo)> {
+        let services = self.0.iter();
+        services.flat_map(|(name, (_, service))| {
+            service.certificates().iter().map(move |it| (name, it))
+        })
+    }
+
+    pub fn expired(&self) -> impl Iterator<Item = (&String, &CertificateInfo)> {
+        self.certificates().filter(|(_, certificate)| certificate.not_after < now_unix())
+    }
+
+    pub fn status(&self) -> Vec<CertificateStatus> {
+        let status = |(service, certificate): (&String, &CertificateInfo)| CertificateStatus {
+            service: service.clone(),
+            file: certificate.file.display().to_string(),
+            expires_unix: certificate.not_after,
+            expires_soon: certificate.not_after <= now_unix() + EXPIRY_WARNING_S,
+        };
+        self.certificates().map(status).collect()
+    }
+}
+
+/// The TLS services of a running node.
+#[derive(Debug, Default)]
+pub struct Certificates {
+    pub acceptor: Arc<Acceptor>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The settings that are in effect.
+    active: BTreeMap<String, ServiceTls>,
+    /// The services of recent reloads, oldest first.
+    offers: VecDeque<TlsServices>,
+    /// The services in the acceptor. A new service is installed early, so that it is ready for its first client.
+    installed: TlsServices,
+}
+
+impl Certificates {
+    /// Installs the services that the node starts with.
+    pub fn new(services: TlsServices) -> Certificates {
+        let active = services.0.iter().map(|(name, (tls, _))| (name.clone(), tls.clone()));
+        let certificates = Certificates::default();
+        let mut state = certificates.lock();
+        (state.active, state.installed) = (active.collect(), services);
+        certificates.install(&mut state);
+        drop(state);
+        certificates
+    }
+
+    /// Adds the services of a reload, and returns the names of those whose files it has replaced.
+    ///
+    /// # Errors
+    /// Fails and changes nothing if a certificate has expired, unless the node already uses it.
+    pub fn offer(&self, services: TlsServices) -> Result<Vec<String>, String> {
+        let mut state = self.lock();
+        let is_new = |(_, new): &(_, &CertificateInfo)| {
+            state.installed.certificates().all(|(_, old)| old.fingerprint != new.fingerprint)
+        };
+        if let Some((name, certificate)) = services.expired().find(is_new) {
+            let file = certificate.file.display();
+            return Err(format!(
+                "service {name}: the new certificate in {file} has expired; renew it"
+            ));
+        }
+        let is_renewed = |name: &&String| {
+            let pair = state.installed.0.get(*name).zip(services.0.get(*name));
+            pair.is_some_and(|(old, new)| old.0 == new.0 && !old.1.is_equivalent(&new.1))
+        };
+        let renewed = state.active.keys().filter(is_renewed).cloned().collect();
+        if state.offers.len() == MAX_OFFERS {
+            state.offers.pop_front();
+        }
+        state.offers.push_back(services);
+        self.install(&mut state);
+        Ok(renewed)
+    }
+
+    /// Switches to the settings on which the nodes have agreed.
+    pub fn activate(&self, settings: &BTreeMap<String, ServiceTls>) {
+        let mut state = self.lock();
+        if state.active != *settings {
+            state.active = settings.clone();
+            self.install(&mut state);
+        }
+    }
+
+    /// Returns the certificates that clients receive.
+    pub fn status(&self) -> Vec<CertificateStatus> {
+        let state = self.lock();
+        let mut all = state.installed.status();
+        all.retain(|certificate| state.active.contains_key(&certificate.service));
+        all
+    }
+
+    /// Installs the newest version of each service that agrees with the active settings.
+    fn install(&self, State { active, offers, installed }: &mut State) {
+        installed.0.retain(|name, _| active.contains_key(name));
+        for (name, offered) in offers.iter().flat_map(|offer| &offer.0) {
+            if active.get(name).is_none_or(|tls| *tls == offered.0) {
+                installed.0.insert(name.clone(), offered.clone());
+            }
+        }
+        let services =
+            installed.0.iter().map(|(name, (_, service))| (name.clone(), service.clone()));
+        self.acceptor.install(services.collect());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use config::testing::{GOOD, read};
+
+    use super::*;
+
+    /// Loads a configuration whose service "web" has a test certificate and additional keys.
+    fn load(file: &str, keys: &str) -> (TlsServices, BTreeMap<String, ServiceTls>) {
+        let path = format!("{}/dataplane/handshake/testdata/{file}", env!("CARGO_MANIFEST_DIR"));
+        let service = format!("name = 'web'\nkind = 'echo'\nport = 443\ntls_cert_file = '{path}'");
+        let text =
+            format!("{GOOD}[register]\nfence = '/f'\n[[cluster.service]]\n{service}\n{keys}");
+        let config = read(&text).unwrap();
+        (TlsServices::load(&config, &mut Vec::new()).unwrap(), config.cluster.tls)
+    }
+
+    fn in_use(certificates: &Certificates) -> String {
+        let name = |it: CertificateStatus| it.file.rsplit('/').next().unwrap().to_owned();
+        certificates.status().into_iter().map(name).collect()
+    }
+
+    #[test]
+    fn only_an_expired_replacement_is_rejected() {
+        let certificates = Certificates::new(load("expired.pem", "").0);
+        let offer = |file| certificates.offer(load(file, "").0);
+        assert!(certificates.status()[0].expires_soon);
+        assert_eq!(offer("expired.pem"), Ok(Vec::new()));
+        assert_eq!(offer("ecdsa.pem"), Ok(vec!["web".into()]));
+        assert!(offer("expired.pem").unwrap_err().contains("expired.pem has expired"));
+        assert_eq!(in_use(&certificates), "ecdsa.pem");
+        assert!(!certificates.status()[0].expires_soon);
+    }
+
+    #[test]
+    fn shared_settings_wait_for_the_other_nodes() {
+        let certificates = Certificates::new(load("ecdsa.pem", "").0);
+        let (changed, settings) = load("renewed.pem", "tls_alpn = 'a'");
+        assert_eq!(certificates.offer(changed), Ok(Vec::new()));
+        certificates.offer(load("rsa.pem", "tls_alpn = 'b'").0).unwrap();
+        assert_eq!(in_use(&certificates), "ecdsa.pem");
+        certificates.activate(&settings);
+        assert_eq!(in_use(&certificates), "renewed.pem");
+        // The service must keep working until its removal takes effect.
+        (0..=MAX_OFFERS).for_each(|_| drop(certificates.offer(TlsServices::default())));
+        assert_eq!(in_use(&certificates), "renewed.pem");
+        certificates.activate(&BTreeMap::new());
+        assert_eq!(in_use(&certificates), "");
+    }
+
+    #[test]
+    fn new_service_is_installed_before_it_is_active() {
+        let certificates = Certificates::new(TlsServices::default());
+        certificates.offer(load("ecdsa.pem", "").0).unwrap();
+        assert!(certificates.lock().installed.0.contains_key("web"));
+        assert_eq!(in_use(&certificates), "");
+    }
+}
