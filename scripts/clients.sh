@@ -33,7 +33,7 @@ http_download() { # http_download NAME FILE CURL-ARGUMENTS…
     rm -f "$WORK/$name.sha256"
     client "$name" bash -c 'set -o pipefail; probe=$1 hash=$2 url=$3; shift 3
         curl --silent --show-error --fail "$@" "$url" | tee >(sha256sum >"$hash.new"; mv "$hash.new" "$hash") | "$probe" meter --json' \
-        - "$PROBE" "$WORK/$name.sha256" "http://${HOST:-$VIP}:$HTTP_PORT/$file" "$@"
+        - "$PROBE" "$WORK/$name.sha256" "${SCHEME:-http}://${HOST:-$VIP}:$HTTP_PORT/$file" "$@"
 }
 
 # Waits for all clients; returns 1 if any found something wrong. FAILED names those.

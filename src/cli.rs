@@ -65,6 +65,9 @@ pub enum Command {
         /// Run a web server alongside each node, and fail an entire machine during a download
         #[arg(long)]
         replay: bool,
+        /// Terminate TLS with a temporary certificate, and kill the primary during an HTTPS download
+        #[arg(long, conflicts_with = "replay")]
+        tls: bool,
     },
     Lab(LabArgs),
     Completions(CompletionsArgs),

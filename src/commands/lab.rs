@@ -19,16 +19,18 @@ use signal_hook::{
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 9] = [
+const SCRIPTS: [(&str, &str); 11] = [
     ("lab", include_str!("../../scripts/lab")),
     ("demo", include_str!("../../scripts/demo")),
     ("lib.sh", include_str!("../../scripts/lib.sh")),
     ("clients.sh", include_str!("../../scripts/clients.sh")),
     ("servers.sh", include_str!("../../scripts/servers.sh")),
+    ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
     ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),
     ("replay-drill.d/demo.sh", include_str!("../../scripts/replay-drill.d/demo.sh")),
     ("replay-drill.d/machines.sh", include_str!("../../scripts/replay-drill.d/machines.sh")),
+    ("tls-drill.d/demo.sh", include_str!("../../scripts/tls-drill.d/demo.sh")),
 ];
 
 /// Runs `holdfast lab`.
@@ -37,8 +39,9 @@ pub fn lab(args: &LabArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs `holdfast try`.
-pub fn demo(replay: bool) -> anyhow::Result<ExitCode> {
-    run("demo", replay.then(|| "--replay".to_owned()).as_slice())
+pub fn demo(replay: bool, tls: bool) -> anyhow::Result<ExitCode> {
+    let option = replay.then_some("--replay").or(tls.then_some("--tls"));
+    run("demo", option.map(str::to_owned).as_slice())
 }
 
 /// Runs a script, pointing it at the binaries in the same directory as this executable.
