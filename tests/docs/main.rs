@@ -11,3 +11,4 @@ mod events;
 mod links;
 mod page;
 mod source;
+mod tls;
