@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 has_received() { [ "$(bytes_of_lan rx)" -gt "$1" ]; }
-has_echoed() { grep -qx "$1" "$WORK/session"; }
+has_echoed() { (until_true 30 "the echo of '$1'" grep -qx "$1" "$WORK/session"); }
 
 title "Setting up the lab: nodes a and b, a witness, and a certificate from a temporary CA"
 "$LAB" down
@@ -20,7 +20,7 @@ ip netns exec hf-client openssl s_client -quiet -verify_return_error -CAfile "$T
 disown
 exec 3>"$WORK/lines"
 echo before >&3
-until_true 30 "the first echo" has_echoed before
+has_echoed before
 SCHEME=https HTTP_PORT=$HTTPS_PORT http_download curl demo.bin --cacert "$TLS_CA" --max-time "$DEADLINE_S" --limit-rate 30M
 until_true 60 "the download to begin" has_received 30000000
 "$HOLDFAST" conns -s "$LAB_DIR/$primary.sock"

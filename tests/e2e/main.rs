@@ -36,6 +36,7 @@ mod standby;
 mod supervisor;
 mod switchover;
 mod takeover;
+mod tls;
 mod trio;
 mod upgrade;
 mod vlan;
