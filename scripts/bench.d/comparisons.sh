@@ -23,11 +23,18 @@ forward-packets     | forward_packets_pair | csum_packets           | 0.8  | for
 standby-requests    | standby_pair_rpc     | relay_pair_rpc         | -    | relayed 64 B requests: with a standby / without
 standby-download    | standby_pair_down    | relay_pair_down        | -    | relayed download: with a standby / without
 two-groups          | veth_g2_relay        | veth_g1_relay          | -    | relayed requests per core-second of the busier node over af_packet: two groups / pair
+tls-ecdsa           | tls_pair_ecdsa       | tls_nginx_ecdsa tls_haproxy_ecdsa | 2.0 | TLS handshakes with ECDSA P-256: pair / the better of nginx and HAProxy
+tls-rsa             | tls_pair_rsa         | tls_nginx_rsa tls_haproxy_rsa     | -   | TLS handshakes with RSA 2048: pair / the better of nginx and HAProxy
+tls-requests        | tls_pair_rpc         | tls_nginx_rpc tls_haproxy_rpc     | 1.2 | HTTPS requests for 64 B: pair / the better of nginx and HAProxy
+tls-download        | tls_pair_down        | tls_nginx_down                    | 1.0 | HTTPS download of a file: pair / nginx
+tls-relay-download  | tls_pair_relay       | tls_nginx_relay tls_haproxy_relay | -   | relayed download with TLS: pair / the better of nginx stream and HAProxy
 '
 
 # Prints the rows of COMPARISONS with tabs between the columns.
 comparison_rows() { sed -n 's/ *| */\t/gp' <<<"$COMPARISONS"; }
 comparison_names() { comparison_rows | cut -f1; }
+# shellcheck disable=SC2154 # scripts/bench sets the option.
+default_comparisons() { if $quick; then comparison_names | grep -v '^tls-'; else comparison_names; fi; }
 is_comparison() { grep -qxF -- "$1" < <(comparison_names); }
 list_comparisons() { comparison_rows | awk -F'\t' '{ printf "%-20s target %-5s %s\n", $1, $4, $5 }'; }
 

@@ -42,9 +42,10 @@ describe_machine() {
         --argjson clock_ghz "$(awk -F': ' '/^bogomips/ { print $2 / 2000; exit }' /proc/cpuinfo)" \
         --arg dpdk "$(pkg-config --modversion libdpdk 2>/dev/null || echo unknown)" \
         --arg nginx "$(nginx -v 2>&1 | sed 's|.*/||')" --arg haproxy "$(haproxy -v | awk '{ print $3; exit }')" \
+        --arg openssl "$(haproxy -vv | sed -n 's/^Running on OpenSSL version : //p')" \
         --arg congestion "$(cat /proc/sys/net/ipv4/tcp_available_congestion_control)" '
         {cpu: $cpu, cores: $cores, memory_mib: $memory_mib, kernel: $kernel, clock_ghz: $clock_ghz,
-         software: {dpdk: $dpdk, nginx: $nginx, haproxy: $haproxy},
+         software: {dpdk: $dpdk, nginx: $nginx, haproxy: $haproxy, openssl: $openssl},
          kernel_congestion_control: (if $congestion | test("cubic") then "cubic" else "default" end)}
         | .fingerprint = "\(.cpu), \(.cores) cores, \((.memory_mib + 512) / 1024 | floor) GiB, Linux \(.kernel)"'
 }
