@@ -99,7 +99,8 @@ impl TlsClient {
 
     /// Continues the handshake and sends what is pending. Returns whether there was any progress.
     pub fn pump(&mut self, pipe: &mut impl Pipe) -> bool {
-        let has_read = self.connection.is_handshaking() && self.read(pipe);
+        let has_read =
+            self.connection.is_handshaking() && pipe.phase() != Phase::Opening && self.read(pipe);
         self.flush(pipe) || has_read
     }
 

@@ -123,7 +123,11 @@ fn install_certificates(machine: &Machine, acceptor: &Acceptor) {
     let services = machine.shard.services.iter().filter(|it| machine.tls.ports.contains(&it.port));
     let load = |service: &ServiceConfig| {
         let keys = vec![crypto::certificate(machine.tls.certificate_len)];
-        let loaded = Service::from_keys(keys, &ServiceSettings::default(), &crypto::environment());
+        let settings = ServiceSettings {
+            min_version: engine::tls::Version::Tls12,
+            ..ServiceSettings::default()
+        };
+        let loaded = Service::from_keys(keys, &settings, &crypto::environment());
         (service.name.clone(), loaded.expect("a service with a certificate should be valid"))
     };
     acceptor.install(services.map(load).collect());
