@@ -43,6 +43,7 @@ mod mempool;
 mod port;
 mod system;
 mod thread;
+mod wiping;
 
 pub use cache::prefetch;
 pub use eal::{Eal, EalConfig};
@@ -55,3 +56,4 @@ pub use port::{
 };
 pub use system::KERNEL_DRIVERS;
 pub use thread::ThreadRegistration;
+pub use wiping::WipingAllocator;
