@@ -322,6 +322,7 @@ fn snapshots() -> io::Result<()> {
             &[&[scenario, 1, low, high, 3], &after],
         )?;
     }
+    write_seed("snapshot", "encrypted", &[&[snapshot::ENCRYPTED, 0], &fuzz::tls::seed()])?;
     write_seed("snapshot", "forwarded", &[&[snapshot::FORWARDED, 1, 0, 3, 1], &after])?;
     write_seed("snapshot", "mirrored", &[&[snapshot::MIRRORED, 0], &fuzz::standby::seed()])?;
     write_seed("snapshot", "replayed", &[&[snapshot::REPLAYED, 0], &fuzz::replay::seed()])?;

@@ -19,3 +19,4 @@ pub mod packets;
 pub mod replay;
 pub mod snapshot;
 pub mod standby;
+pub mod tls;

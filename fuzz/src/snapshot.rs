@@ -8,7 +8,7 @@ use engine::snapshot::SnapshotError;
 
 use crate::engine::action::{Action, Kind};
 use crate::engine::{World, actions};
-use crate::{forwarding, replay, standby};
+use crate::{forwarding, replay, standby, tls};
 
 /// The scenario for which the input after the first two bytes is the snapshot itself.
 const RAW: u8 = 0xff;
@@ -18,6 +18,8 @@ pub const FORWARDED: u8 = 0x80;
 pub const REPLAYED: u8 = 0xc0;
 /// The first scenario with a hot standby.
 pub const MIRRORED: u8 = 0xe0;
+/// The first scenario with TLS.
+pub const ENCRYPTED: u8 = 0xf0;
 const MAX_MUTATIONS: usize = 16;
 
 pub fn run(input: &[u8]) {
@@ -29,6 +31,7 @@ pub fn run(input: &[u8]) {
         let kind = *scenario;
         let scenario = &SCENARIOS[usize::from(*scenario) % SCENARIOS.len()];
         let mut bytes = match kind {
+            ENCRYPTED.. => tls::snapshot(),
             MIRRORED.. => MIRRORING.clone(),
             REPLAYED.. => REPLAYING.clone(),
             FORWARDED.. => FORWARDING.clone(),
@@ -44,6 +47,7 @@ pub fn run(input: &[u8]) {
         }
         action_bytes = after.as_flattened();
         match kind {
+            ENCRYPTED.. => return tls::restore_and_run(&bytes, action_bytes),
             MIRRORED.. => return standby::restore_and_run(&bytes, action_bytes),
             REPLAYED.. => return replay::restore_and_run(&bytes, action_bytes),
             FORWARDED.. => return forwarding::restore_and_run(&bytes, action_bytes),

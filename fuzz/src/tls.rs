@@ -1,0 +1,278 @@
+//! TLS sessions for the `snapshot` target. Clients send raw bytes and authentic records with arbitrary content, and
+//! handshake steps have arbitrary results. Each action consists of a kind, a client, a length and a payload.
+
+use std::sync::{Arc, LazyLock};
+
+use engine::addr::{Endpoint, Flow};
+use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind, ServiceOptions, TlsOptions};
+use engine::egress::{Egress, Outgoing};
+use engine::seq::SeqNumber;
+use engine::shard::{Arrival, NO_SLOT, Shard};
+use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys};
+use engine::wire::tcp::{Flags, Options};
+use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use ring::hkdf;
+
+use crate::forwarding::{CLIENT, VIP, assert_restorable, save};
+use crate::packets::Segment;
+use crate::replay::{Action, encode};
+
+const CLIENTS: u8 = 6;
+const SECRET: [u8; 32] = [1; 32];
+
+/// Sends the payload as it is.
+const RAW: u8 = 0;
+/// Sends the payload as the inner plaintext of a record, which ends with the content type.
+const RECORD: u8 = 1;
+/// Like `RECORD`, but keeps the record's last bytes for the client's next segment.
+const PARTIAL: u8 = 2;
+/// Acknowledges all but as many bytes as the payload has.
+const ACK: u8 = 3;
+const SYN: u8 = 4;
+const FIN: u8 = 5;
+const RST: u8 = 6;
+const WAIT: u8 = 7;
+/// Completes the next handshake step. The client number selects the outcome.
+const STEP: u8 = 8;
+const KICK: u8 = 9;
+
+const HELLO: &str = "\x16\x03\x03\0\x01h";
+const KEY_UPDATE: &str = "\x18\0\0\x01\x01\x16";
+/// The actions before the snapshot. They leave unacknowledged records around a KeyUpdate, an incomplete record, a
+/// relay's closed input, a pending handshake step, an idle handshake and a failed one.
+const BEFORE: &[Action] = &[
+    (RAW, 0, HELLO),
+    (STEP, 0, "flight"),
+    (RECORD, 0, "one\x17"),
+    (RECORD, 0, KEY_UPDATE),
+    (RECORD, 0, "two\x17"),
+    (RAW, 1, HELLO),
+    (STEP, 0, ""),
+    (RECORD, 1, "\x18\0\x16"),
+    (PARTIAL, 1, "\0\x01\0\x16"),
+    (RAW, 2, HELLO),
+    (STEP, 0, ""),
+    (RECORD, 2, "request\x17"),
+    (RECORD, 2, "\x01\0\x15"),
+    (RAW, 3, HELLO),
+    (STEP, 1, "flight"),
+    (RAW, 4, HELLO),
+    (STEP, 2, "alert"),
+    (RAW, 5, HELLO),
+];
+/// The actions that continue each of those connections after the snapshot.
+const AFTER: &[Action] = &[
+    (KICK, 0, ""),
+    (ACK, 0, "some"),
+    (RECORD, 0, KEY_UPDATE),
+    (RECORD, 0, "three\x17\0"),
+    (RAW, 1, ""),
+    (RAW, 3, HELLO),
+    (STEP, 0, "flight"),
+    (STEP, 0, ""),
+    (FIN, 3, ""),
+    (WAIT, 20, ""),
+];
+
+static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
+    let relay = ServiceKind::Relay { pool: 0 };
+    Arc::new(Config {
+        vips: vec![VIP.into()],
+        max_connections: 12,
+        pool_blocks: 32,
+        tx_segments: 64,
+        services: vec![
+            ServiceConfig::new("echo", 80, ServiceKind::Echo),
+            ServiceConfig::new("relay", 81, relay),
+        ],
+        pools: vec![PoolConfig::new("relay", &[Endpoint::new(CLIENT, 8001)])],
+        ..Config::default()
+    })
+});
+
+/// The snapshot, and the state of the clients at that point.
+static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
+    let mut shard = with_options(Shard::new(0, Arc::clone(&CONFIG), Arc::default()));
+    let mut clients = vec![Client { secret: SECRET, seq: 0, unsent: Vec::new() }; CLIENTS.into()];
+    let opening = (0..CLIENTS).flat_map(|client| [(SYN, client, ""), (ACK, client, "")]);
+    for (kind, client, text) in opening.chain(BEFORE.iter().copied()) {
+        act(&mut shard, &mut clients, (kind, client, text.as_bytes()));
+    }
+    shard.add_ticket_key(shard.now(), &Secret::new(SECRET));
+    let counts = shard.tls_counts();
+    assert_eq!((counts.handshakes, counts.key_updates, shard.handshakes_in_progress()), (3, 1, 2));
+    (save(&shard), clients)
+});
+
+#[derive(Clone)]
+struct Client {
+    secret: [u8; 32],
+    seq: u64,
+    unsent: Vec<u8>,
+}
+
+impl Client {
+    /// Derives a value from the traffic secret (RFC 8446 7.1).
+    fn derive<const N: usize>(&self, label: &str) -> [u8; N] {
+        let info = [&[0, N as u8, 6 + label.len() as u8][..], b"tls13 ", label.as_bytes(), &[0]];
+        let (secret, mut out) =
+            (hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, &self.secret), [0; 32]);
+        secret
+            .expand(&info, hkdf::HKDF_SHA256)
+            .and_then(|okm| okm.fill(&mut out))
+            .expect("the length is valid");
+        std::array::from_fn(|at| out[at])
+    }
+
+    fn seal(&mut self, inner: &[u8]) -> Vec<u8> {
+        let key =
+            UnboundKey::new(&AES_128_GCM, &self.derive::<16>("key")).expect("the length is valid");
+        let (iv, seq) = (self.derive::<12>("iv"), u128::from(self.seq).to_be_bytes());
+        let nonce = Nonce::assume_unique_for_key(std::array::from_fn(|at| iv[at] ^ seq[4 + at]));
+        let [high, low] = (inner.len() as u16 + 16).to_be_bytes();
+        let (header, mut body) = ([23, 3, 3, high, low], inner.to_vec());
+        LessSafeKey::new(key)
+            .seal_in_place_append_tag(nonce, Aad::from(header), &mut body)
+            .expect("the record is short");
+        self.seq += 1;
+        if inner == KEY_UPDATE.as_bytes() {
+            (self.secret, self.seq) = (self.derive("traffic upd"), 0);
+        }
+        [&header[..], &body].concat()
+    }
+}
+
+/// An egress that makes the shard encrypt its records.
+struct Wire;
+
+impl Egress for Wire {
+    const WANTS_PAYLOAD: bool = true;
+
+    fn emit(&mut self, packet: &Outgoing<'_>) {
+        assert_eq!(
+            packet.payload.iter().map(|part| part.len()).sum::<usize>(),
+            packet.payload_len.into()
+        );
+    }
+}
+
+fn with_options(mut shard: Shard) -> Shard {
+    let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
+    tls.max_handshakes = 4;
+    options.tls = Some(tls);
+    shard.set_service_options([options; 2].into());
+    shard
+}
+
+#[must_use]
+pub fn snapshot() -> Vec<u8> {
+    PREPARED.0.clone()
+}
+
+#[must_use]
+pub fn seed() -> Vec<u8> {
+    encode(AFTER)
+}
+
+/// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
+/// consistent.
+pub fn restore_and_run(snapshot: &[u8], mut encoded: &[u8]) {
+    let Ok(shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else { return };
+    let (mut shard, mut clients) = (with_options(shard), PREPARED.1.clone());
+    while let [kind, client, len, rest @ ..] = encoded {
+        let payload;
+        (payload, encoded) = rest.split_at(rest.len().min(usize::from(*len)));
+        act(&mut shard, &mut clients, (kind % (KICK + 1), *client, payload));
+    }
+    assert_restorable(&shard, &CONFIG);
+}
+
+fn act(shard: &mut Shard, clients: &mut [Client], (kind, number, payload): (u8, u8, &[u8])) {
+    let now = shard.now().plus_us(1000);
+    match kind {
+        WAIT => shard.step(now.plus_us(u64::from(number) * 100_000), &[], &mut Wire),
+        KICK => shard.kick(now, &mut Wire),
+        STEP => step_handshake(shard, number, payload),
+        _ => send(
+            shard,
+            &mut clients[usize::from(number % CLIENTS)],
+            (kind, number % CLIENTS, payload),
+        ),
+    }
+    assert_eq!(shard.check(), Ok(()));
+}
+
+fn step_handshake(shard: &mut Shard, choice: u8, output: &[u8]) {
+    let Some(request) = shard.next_handshake() else { return };
+    let keys = TrafficKeys::tls13(Cipher::Aes128Gcm, &SECRET, 0).expect("the length is valid");
+    let outcome = match choice % 3 {
+        0 => Outcome::established(keys.clone(), keys, Details::default()),
+        1 => Outcome::Continue(Secret::new(output.to_vec())),
+        _ => Outcome::Failed(TlsFailure::Version),
+    };
+    let processed = (request.records.len() + usize::from(choice / 128))
+        .saturating_sub(usize::from(choice / 3 % 8));
+    shard.apply_handshake(
+        shard.now(),
+        &request.result(processed, output.to_vec(), outcome),
+        &mut Wire,
+    );
+}
+
+fn send(shard: &mut Shard, client: &mut Client, (kind, number, bytes): (u8, u8, &[u8])) {
+    let (from, to) = (
+        Endpoint::new(CLIENT, 40_000 + u16::from(number)),
+        Endpoint::new(VIP, 80 + u16::from(number % 3 / 2)),
+    );
+    let mut payload = std::mem::take(&mut client.unsent);
+    match kind {
+        RAW => payload.extend(bytes),
+        RECORD | PARTIAL => payload.extend(client.seal(bytes)),
+        _ => {}
+    }
+    if kind == PARTIAL {
+        client.unsent = payload.split_off(payload.len() - 3);
+    }
+    let standing = shard.standing(&Flow { local: to, remote: from });
+    let (seq, sent) =
+        standing.map_or((SeqNumber(1000), SeqNumber(0)), |it| (it.rcv_nxt, it.snd_nxt));
+    // Other segments carry an old acknowledgment, so that records stay in flight.
+    let ack = sent - if kind == ACK { bytes.len() as u32 } else { 1000 };
+    let flags = match kind {
+        SYN => Flags::SYN,
+        FIN => Flags::FIN | Flags::ACK,
+        RST => Flags::RST,
+        _ => Flags::ACK,
+    };
+    let packet =
+        Segment { from, to, seq, ack, flags, window: 4000, options: Options::default(), payload }
+            .to_bytes();
+    let arrivals = [Arrival { packet: &packet, slot: NO_SLOT }].into_iter();
+    let _result = shard.step_packets(shard.now().plus_us(1000), arrivals, &mut Wire);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shard_stays_consistent_in_any_order_of_events_and_after_any_mutation() {
+        let (snapshot, texts) = (snapshot(), [BEFORE, AFTER].concat());
+        let mut state = 1u64;
+        let mut below = |end: usize| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (state >> 33) as usize % end
+        };
+        for round in 0..1000 {
+            let mut bytes = snapshot.clone();
+            if round % 4 > 0 {
+                bytes[snapshot.len() - 1 - below(1500)] ^= 1 << below(8);
+            }
+            let event = |_| match texts[below(texts.len())] {
+                (_, _, text) if below(3) == 0 => (below(10) as u8, below(256) as u8, text),
+                (kind, _, text) => (kind, below(3) as u8, text),
+            };
+            restore_and_run(&bytes, &encode(&(0..30).map(event).collect::<Vec<_>>()));
+        }
+    }
+}
