@@ -104,7 +104,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
 /// Protects the process's memory if it may ever hold TLS keys, and then loads the certificates.
 fn load_tls(config: &NodeConfig) -> anyhow::Result<TlsServices> {
     if config.has_forward_secrecy() {
-        process::disable_core_dumps()?;
+        process::protect_memory()?;
     }
     let mut problems = Vec::new();
     let services = TlsServices::load(config, &mut problems);

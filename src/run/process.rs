@@ -3,6 +3,7 @@
 use std::{fs::File, io::Read, panic, process, thread, time::Duration};
 
 use anyhow::Context;
+use dpdk::WipingAllocator;
 use replication::Incarnation;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 use signal_hook::{
@@ -66,8 +67,12 @@ fn handle_signal(signal: i32, reload: impl Fn()) -> bool {
     false
 }
 
-/// Keeps the process's memory out of core dumps, and away from debuggers without `CAP_SYS_PTRACE`.
-pub fn disable_core_dumps() -> anyhow::Result<()> {
+#[global_allocator]
+static ALLOCATOR: WipingAllocator = WipingAllocator::new(std::alloc::System);
+
+/// Wipes memory when it is freed, and keeps it out of core dumps and away from debuggers without `CAP_SYS_PTRACE`.
+pub fn protect_memory() -> anyhow::Result<()> {
+    ALLOCATOR.enable();
     // The kernel ignores the limit if `core_pattern` is a pipe, but it never ignores the flag.
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
         .and_then(|()| set_dumpable_behavior(DumpableBehavior::NotDumpable))
