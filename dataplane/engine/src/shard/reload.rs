@@ -120,9 +120,11 @@ impl Shard {
         let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::INPUT_ENDED);
         let services = &self.config.services;
         let commit = services[usize::from(tcb.service)].commit;
-        let serves_files = |service: &u16| {
-            let service = &services[usize::from(*service)];
-            matches!(service.kind, ServiceKind::Http { .. }) && service.commit == commit
+        let serves_files = |index: &u16| {
+            let service = &services[usize::from(*index)];
+            matches!(service.kind, ServiceKind::Http { .. })
+                && service.commit == commit
+                && (tcb.has(TcbFlags::TLS) || self.shared.tls.options_of(*index).is_none())
         };
         match retired.successor.filter(serves_files) {
             _ if !ready => return,

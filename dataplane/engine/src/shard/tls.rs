@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::clients::ProxyStatus;
 use super::{ConnectionId, Shard, Slot, Why, context};
-use crate::config::ServiceOptions;
+use crate::config::{CommitRule, ServiceOptions};
 use crate::egress::Egress;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::stream::{Event, dispatch};
-use crate::tcp::tcb::{Tcb, TcbFlags};
+use crate::tcp::tcb::TcbFlags;
 use crate::tcp::timers::NEVER;
 use crate::tcp::{State, tls};
 use crate::time::Instant;
@@ -23,8 +23,10 @@ use crate::tls::{
 
 /// The receive window during a handshake. The margin keeps it open until the handshake's size limit is reached.
 const HANDSHAKE_WINDOW_BYTES: u32 = 2 * MAX_HANDSHAKE_BYTES as u32;
-/// How long an incomplete record may hold memory that others need, and the minimum time between two searches for them.
+/// How long an incomplete record may hold memory that others need.
 const STALLED_RECORD_US: u64 = 1_000_000;
+/// The minimum time between two searches for stalled records.
+const SWEEP_INTERVAL_US: u64 = 100_000;
 
 impl Shard {
     /// Sets the options of each configured service, in configuration order. Services without an entry use the defaults.
@@ -179,8 +181,7 @@ impl Shard {
     /// Prepares a new client connection for a handshake if its service uses TLS.
     #[inline]
     pub(super) fn offer_tls(&mut self, id: u32, service: u16) {
-        let options = self.shared.tls.options.get(usize::from(service));
-        if let Some(options) = options.and_then(|options| options.tls)
+        if let Some(options) = self.shared.tls.options_of(service)
             && let Some(tcb) = self.slots.tcb_mut(id)
         {
             tcb.slot = id;
@@ -207,6 +208,10 @@ impl Shard {
         if is_closed {
             return self.end_handshake(id, TlsFailure::Closed);
         }
+        // The node's configuration rejects this combination, because it could reuse a nonce after a takeover.
+        if self.config.services[usize::from(service)].commit == CommitRule::Early {
+            return self.abort_handshake(id, TlsFailure::Interrupted);
+        }
         if began_at.is_none() {
             tcb.deadlines.service = self.now.plus_us(options.handshake_us);
             tcb.rcv_limit = tcb.rcv_limit.max(HANDSHAKE_WINDOW_BYTES);
@@ -220,11 +225,19 @@ impl Shard {
         }
     }
 
+    /// Returns the service whose routes and proxies apply to a client. A retired service has none, so a handshake that
+    /// outlasts a reload uses those of its successor. Returns `None` if there is no successor.
+    pub(super) fn routing_service(&self, id: u32) -> Option<usize> {
+        let service = self.slots.tcb(id)?.service;
+        let retired = self.files.retired(service).filter(|_| self.shared.tls.get(id).is_some());
+        retired.map_or(Some(service), |retired| retired.successor).map(usize::from)
+    }
+
     /// Consumes the PROXY header that precedes the handshake of a downstream proxy. Returns false if it is missing.
     fn has_proxy_header(&mut self, id: u32) -> bool {
-        let Some(tcb) = self.slots.tcb(id) else { return false };
+        let Some(service) = self.routing_service(id) else { return true };
         let config = Arc::clone(&self.config);
-        let clients = &config.services[usize::from(tcb.service)].clients;
+        let clients = &config.services[service].clients;
         let status = self.clients.read_proxy_header(&mut self.slots, context!(self), id, clients);
         if status == ProxyStatus::Invalid {
             self.reject_unrouted(id, Why::ProxyRefused);
@@ -268,25 +281,29 @@ impl Shard {
         tls::release(tcb, &mut context);
     }
 
-    /// Resets the connections whose incomplete records have stalled while they hold a quarter of the memory that
-    /// `service` lacks. Otherwise they could wait for each other forever.
+    /// Called when `service` has run out of blocks. Resets handshakes and connections with stalled records until they
+    /// hold at most a quarter of the blocks. Otherwise they could block all connections, and wait for each other.
     #[cold]
     pub(super) fn sweep_stalled_records(&mut self, service: u16) {
-        if self.now < self.shared.tls.next_sweep || self.shared.tls.counts.handshakes == 0 {
+        if self.now < self.shared.tls.next_sweep || self.shared.tls.live().next().is_none() {
             return;
         }
-        self.shared.tls.next_sweep = self.now.plus_us(STALLED_RECORD_US);
+        self.shared.tls.next_sweep = self.now.plus_us(SWEEP_INTERVAL_US);
         let pool = &mut self.shared.buffers.blocks;
         pool.bill(service);
         let is_shard_full = pool.free() == pool.unused();
         let allowance = if is_shard_full { pool.capacity() } else { pool.allowance() };
         let stalled_blocks = |shard: &Shard, id: u32| {
-            let is_relevant = |tcb: &Tcb| is_shard_full || tcb.service == service;
-            let inbound = shard.shared.tls.inbound(id).filter(|inbound| {
-                shard.now.since_us(inbound.record_at) >= STALLED_RECORD_US
-                    && shard.slots.tcb(id).is_some_and(is_relevant)
-            });
-            inbound.map_or(0, |inbound| inbound.partial.blocks(&shard.shared.buffers.blocks))
+            let tcb = shard.slots.tcb(id).filter(|tcb| is_shard_full || tcb.service == service);
+            let is_stalled =
+                |inbound: &Inbound| shard.now.since_us(inbound.record_at) >= STALLED_RECORD_US;
+            match tcb {
+                Some(tcb) if tcb.has(TcbFlags::HANDSHAKING) => tcb.blocks(&shard.shared.buffers),
+                Some(_) if shard.shared.tls.inbound(id).is_some_and(is_stalled) => {
+                    shard.tls_blocks(id)
+                }
+                _ => 0,
+            }
         };
         let ids = 0..self.slots.all().len() as u32;
         let mut held: u32 = ids.clone().map(|id| stalled_blocks(self, id)).sum();

@@ -98,7 +98,7 @@ pub(crate) fn measure(tcb: &mut Tcb, outbound: &Outbound) {
     tcb.framing = wire_len.wrapping_sub(tcb.send.len());
 }
 
-/// Frames `len` bytes of the wire stream at `offset`. Returns them if `files` is given, which a backup omits.
+/// Frames `len` bytes of the wire stream at `offset`. Returns the encrypted bytes, or nothing if `files` is `None`, as on a backup.
 #[inline(never)]
 pub(crate) fn payload<'s>(
     tcb: &mut Tcb,

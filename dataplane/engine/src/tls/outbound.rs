@@ -114,7 +114,7 @@ impl Outbound {
         }
     }
 
-    /// Returns whether the keys are worn out and cannot be updated.
+    /// Returns whether the keys have reached their usage limit and cannot be updated.
     pub fn is_exhausted(&self) -> bool {
         self.key_bytes >= KEY_LIMIT_BYTES
             && self.keys.version == Version::Tls12
@@ -156,7 +156,7 @@ impl Outbound {
         (self.framed_len() + overhead + control.sum::<u64>()).saturating_add(unframed)
     }
 
-    /// Requests a KeyUpdate if the keys are worn out. This lengthens the wire stream.
+    /// Requests a KeyUpdate if the keys have reached their usage limit. This lengthens the wire stream.
     pub fn schedule_update(&mut self) {
         self.is_update_due |=
             self.key_bytes >= KEY_LIMIT_BYTES && self.keys.version == Version::Tls13;

@@ -9,7 +9,7 @@ use super::inbound::Inbound;
 use super::outbound::{Outbound, Record, SCRATCH_BYTES};
 use super::{Details, Handshake, Secret, TicketKey, TlsFailure};
 use crate::buffer::{Pool, Slab};
-use crate::config::Config;
+use crate::config::{Config, ServiceOptions, TlsOptions};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
 
@@ -69,8 +69,8 @@ pub(crate) struct Sessions {
     entries: Vec<Option<Session>>,
     records: Slab<Record>,
     scratch: Vec<u8>,
-    /// The handshakes of each service that have begun, oldest first.
-    begun: Vec<BTreeSet<(Instant, u32)>>,
+    /// The handshakes of each service that have begun, oldest first: those before their first step, and those after it.
+    begun: Vec<[BTreeSet<(Instant, u32)>; 2]>,
     /// The handshakes that need a step. Those that have had one come first, so that a flood cannot starve them.
     ready: BTreeSet<(bool, Instant, u32)>,
     /// The ticket keys, newest first.
@@ -79,7 +79,7 @@ pub(crate) struct Sessions {
     /// The earliest time for the next search for stalled records.
     pub next_sweep: Instant,
     /// The options of each configured service. Like the configuration, they are not part of the snapshot.
-    pub options: Arc<[crate::config::ServiceOptions]>,
+    pub options: Arc<[ServiceOptions]>,
 }
 
 /// Mutable access to an established session.
@@ -134,6 +134,12 @@ impl Sessions {
         self.entries.capacity() * size_of::<Option<Session>>()
             + self.records.memory_bytes()
             + self.scratch.len()
+    }
+
+    /// Returns the TLS options of a configured service, or `None` if it does not use TLS.
+    #[inline]
+    pub fn options_of(&self, service: u16) -> Option<TlsOptions> {
+        self.options.get(usize::from(service))?.tls
     }
 
     pub fn live(&self) -> impl Iterator<Item = (u32, &Session)> {
@@ -193,8 +199,8 @@ impl Sessions {
             return;
         };
         let len = self.begun.len().max(usize::from(service) + 1);
-        self.begun.resize_with(len, BTreeSet::new);
-        self.begun[usize::from(service)].insert((at, id));
+        self.begun.resize_with(len, Default::default);
+        self.begun[usize::from(service)][usize::from(steps > 0)].insert((at, id));
         if is_ready {
             self.ready.insert((steps == 0, at, id));
         }
@@ -203,7 +209,7 @@ impl Sessions {
     fn unlist(&mut self, id: u32, service: u16) {
         if let Some(&Handshake { began_at: Some(at), steps, .. }) = self.handshake(id) {
             if let Some(begun) = self.begun.get_mut(usize::from(service)) {
-                begun.remove(&(at, id));
+                begun[usize::from(steps > 0)].remove(&(at, id));
             }
             self.ready.remove(&(steps == 0, at, id));
         }
@@ -218,14 +224,21 @@ impl Sessions {
         }
     }
 
-    /// Returns the oldest handshake of a service that has more than `max`.
+    /// Returns the handshake to reset if a service has more than `max`. It is the oldest one that has not had a step,
+    /// so that a flood does not waste the work on the others. Those are protected only while they use half of the limit.
     pub fn excess(&self, service: u16, max: u32) -> Option<u32> {
-        let begun = self.begun.get(usize::from(service)).filter(|it| it.len() > max as usize)?;
-        begun.first().map(|&(_, id)| id)
+        let [new, stepped] = self.begun.get(usize::from(service))?;
+        let victims = if stepped.len() > max as usize / 2 { stepped } else { new };
+        victims.first().map(|&(_, id)| id).filter(|_| self.handshakes_of(service) > max as usize)
+    }
+
+    #[inline]
+    pub fn handshakes_of(&self, service: u16) -> usize {
+        self.begun.get(usize::from(service)).map_or(0, |[new, stepped]| new.len() + stepped.len())
     }
 
     pub fn handshakes_in_progress(&self) -> usize {
-        self.begun.iter().map(BTreeSet::len).sum()
+        self.begun.iter().flatten().map(BTreeSet::len).sum()
     }
 
     #[inline]

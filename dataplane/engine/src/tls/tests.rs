@@ -114,7 +114,7 @@ impl Sender {
     }
 
     /// Sets the number of bytes that the current keys have encrypted.
-    fn wear_keys(&mut self, key_bytes: u64) {
+    fn set_key_usage(&mut self, key_bytes: u64) {
         let mut bytes = self.save();
         let at = bytes.len() - 18;
         bytes[at..at + 8].copy_from_slice(&key_bytes.to_le_bytes());
@@ -242,7 +242,7 @@ fn only_a_rapid_series_of_records_without_data_fails() {
 }
 
 #[test]
-fn worn_keys_are_updated_if_the_version_allows_it() {
+fn keys_are_updated_at_their_usage_limit_if_the_version_allows_it() {
     for (version, cipher, updates, is_exhausted) in [
         (Version::Tls13, Cipher::Aes128Gcm, 1, false),
         (Version::Tls12, Cipher::Aes128Gcm, 0, true),
@@ -250,7 +250,7 @@ fn worn_keys_are_updated_if_the_version_allows_it() {
     ] {
         let (mut sender, mut receiver) =
             (Sender::new(keys(version, cipher), &[]), Receiver::new(keys(version, cipher)));
-        sender.wear_keys((256 << 30) - 1);
+        sender.set_key_usage((256 << 30) - 1);
         for expected in [(0, false), (updates, is_exhausted)] {
             sender.write(b"x");
             sender.outbound.schedule_update();

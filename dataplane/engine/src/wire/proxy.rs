@@ -10,7 +10,7 @@ use crate::addr::{Addr, Endpoint, Flow};
 use crate::config::ProxyHeader;
 use crate::tls::Details;
 
-/// The maximum header length, which is that of version 1 with IPv6 addresses.
+/// The maximum header length without TLS details, which is that of version 1 with IPv6 addresses.
 pub const MAX_LEN: usize = 107;
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";

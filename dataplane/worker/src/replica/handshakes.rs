@@ -7,12 +7,14 @@ use engine::config::ServiceOptions;
 use engine::tls::{HandshakeResult, TicketKey};
 use handshake::Handshaker;
 
+use crate::control_plane::ControlPlane;
+use crate::group::Group;
 use crate::io::Io;
 use crate::nic::Nic;
 
-use super::Replica;
 use super::input::{Input, TIME_BYTES};
 use super::step::Now;
+use super::{Replica, State};
 
 /// Steps that take longer than this must not delay the release of gated packets.
 const SLOW_STEP_US: u64 = 500;
@@ -27,17 +29,25 @@ pub(crate) struct Handshakes {
     duration_us: u64,
     /// The time until which other work has priority.
     yield_until_us: u64,
+    /// The group that is the first to be asked for a handshake.
+    next_group: usize,
 }
 
 impl Handshakes {
     pub fn new(handshaker: Handshaker) -> Handshakes {
-        Handshakes { handshaker, stepped_us: None, duration_us: 0, yield_until_us: 0 }
+        Handshakes {
+            handshaker,
+            stepped_us: None,
+            duration_us: 0,
+            yield_until_us: 0,
+            next_group: 0,
+        }
     }
 
     /// Returns whether a step may run in the iteration that began at `now_us`.
     fn may_step(&mut self, now_us: u64, is_busy: bool, has_gated_packets: bool) -> bool {
-        if let Some(stepped_us) = self.stepped_us.take_if(|stepped_us| *stepped_us < now_us) {
-            self.duration_us = (now_us - stepped_us).min(MAX_STEP_US);
+        if let Some(stepped_us) = self.stepped_us.take() {
+            self.duration_us = now_us.saturating_sub(stepped_us).min(MAX_STEP_US);
             self.yield_until_us = now_us + self.duration_us;
         }
         let has_other_work = is_busy || has_gated_packets && self.duration_us > SLOW_STEP_US;
@@ -47,7 +57,7 @@ impl Handshakes {
 
 /// The TLS state of one group on one worker.
 #[derive(Debug, Default)]
-pub(super) struct GroupTls {
+pub(crate) struct GroupTls {
     /// Whether any service has used TLS since the node started.
     pub is_used: bool,
     /// The index of the shard that is the first to be asked for a handshake.
@@ -62,28 +72,50 @@ impl GroupTls {
     }
 }
 
+/// Runs one handshake step if the time budget allows it. `is_busy` indicates that the iteration has done other work.
+/// Returns whether a step has run or is waiting only for the budget.
+#[inline(never)]
+pub(crate) fn step<N: Nic, S: ControlPlane>(
+    groups: &mut [Group<N, S>],
+    now_us: u64,
+    is_busy: bool,
+    io: &mut Io<N>,
+) -> bool {
+    let has_gated_packets = groups.iter().any(|group| !group.replica.log.gate.is_empty());
+    let may_step = io.handshakes.may_step(now_us, is_busy, has_gated_packets);
+    let first = io.handshakes.next_group;
+    let mut order = (first..groups.len()).chain(0..first);
+    let next =
+        order.find_map(|group| Some((group, groups[group].replica.shard_with_handshake(io)?)));
+    if let Some((group, shard)) = next.filter(|_| may_step) {
+        groups[group].replica.step_handshake(shard, now_us, io);
+        (io.handshakes.stepped_us, io.handshakes.next_group) = (Some(now_us), group + 1);
+    }
+    next.is_some()
+}
+
 impl<N: Nic> Replica<N> {
-    /// Runs and logs one handshake step if it is the turn of handshakes. Returns whether any are waiting.
-    #[inline(never)]
-    pub(super) fn step_handshake(&mut self, now: Now, is_busy: bool, io: &mut Io<N>) -> bool {
-        let may_step = io.handshakes.may_step(now.local_us, is_busy, !self.log.gate.is_empty());
+    /// Returns the index of a shard whose next handshake step can be logged now.
+    fn shard_with_handshake(&self, io: &Io<N>) -> Option<usize> {
+        let is_active = self.state == State::Serving && self.ownership.serves();
+        if !is_active || self.is_quiescing() || self.settings_due {
+            return None;
+        }
         let slots = &self.shards.slots;
         let first = self.tls.next_shard.min(slots.len());
-        let mut indices = (first..slots.len()).chain(0..first);
-        let Some(index) = indices.find(|&index| slots[index].shard.has_handshake()) else {
-            return false;
-        };
-        if !self.has_capacity(index, TIME_BYTES + HandshakeResult::MAX_LEN, true, io) {
-            // The confirmation or the NIC that frees the space also wakes the worker.
-            self.blocked = true;
-            return false;
-        }
-        if may_step && let Some(request) = slots[index].shard.next_handshake() {
-            let result = io.handshakes.handshaker.step(&request);
-            (io.handshakes.stepped_us, self.tls.next_shard) = (Some(now.local_us), index + 1);
-            self.log_and_step(index, now, Input::Handshake(&result), io);
-        }
-        true
+        let index =
+            (first..slots.len()).chain(0..first).find(|&it| slots[it].shard.has_handshake())?;
+        self.has_capacity(index, TIME_BYTES + HandshakeResult::MAX_LEN, true, io).then_some(index)
+    }
+
+    fn step_handshake(&mut self, index: usize, now_us: u64, io: &mut Io<N>) {
+        let Some(request) = self.shards.slots[index].shard.next_handshake() else { return };
+        let result = io.handshakes.handshaker.step(&request);
+        let now = Now { shard: self.shards.time(now_us), local_us: now_us };
+        self.log_and_step(index, now, Input::Handshake(&result), io);
+        self.tls.next_shard = index + 1;
+        self.end_batch(io);
+        self.log.send(now_us, io);
     }
 
     /// Returns the index of the shard that stores the group's ticket keys, if this worker has it.

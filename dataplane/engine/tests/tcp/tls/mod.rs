@@ -4,7 +4,9 @@ mod rig;
 
 use std::collections::BTreeMap;
 
-use engine::config::{Config, ProxyHeader, Route, ServiceConfig, ServiceKind, TlsOptions};
+use engine::config::{
+    CommitRule, Config, ProxyHeader, Route, ServiceConfig, ServiceKind, TlsOptions,
+};
 use engine::shard::{ConnectionId, End};
 use engine::tls::{Secret, TlsFailure};
 
@@ -137,6 +139,85 @@ fn oldest_handshake_of_a_service_is_reset_at_its_limit() {
 }
 
 #[test]
+fn flood_displaces_only_handshakes_without_a_step() {
+    let mut options = TlsOptions::default();
+    options.max_handshakes = 2;
+    let mut rig = Rig::new(config(), options);
+    for _ in 0..5 {
+        rig.connect(ECHO, HELLO);
+        rig.run_ms(10);
+        rig.is_paused = true;
+    }
+    let reset: Vec<_> = rig.clients.iter().map(|client| client.end.is_some()).collect();
+    assert_eq!(reset, [false, true, true, true, false]);
+}
+
+#[test]
+fn early_commit_rule_never_gets_a_handshake() {
+    let mut config = config();
+    config.services[0].commit = CommitRule::Early;
+    let mut rig = Rig::new(config, TlsOptions::default());
+    rig.establish(ECHO);
+    assert_eq!((rig.clients[0].received.len(), rig.clients[0].end), (0, Some(End::Reset)));
+}
+
+#[test]
+fn relay_reserves_a_backend_slot_for_each_handshake() {
+    let mut rig = Rig::new(Config { max_connections: 4, ..relay_config(1) }, TlsOptions::default());
+    for _ in 0..3 {
+        rig.connect(FRONT, HELLO);
+        rig.run_ms(10);
+    }
+    assert_eq!(rig.shard().handshakes_in_progress(), 2);
+}
+
+#[test]
+fn clear_text_connection_does_not_move_to_a_service_with_tls() {
+    let mut rig = rig();
+    rig.set_tls(None);
+    rig.connect(HTTP, &[]);
+    rig.run_ms(10);
+    let mut config = config();
+    config.services.iter_mut().for_each(|service| service.nagle = !service.nagle);
+    rig.set_tls(Some(TlsOptions::default()));
+    rig.reload(config);
+    rig.clients[0].unsent.extend(b"HEAD /file.bin HTTP/1.1\r\nHost: a\r\n\r\n");
+    rig.run_ms(100);
+    assert!(rig.clients[0].fin_received && !rig.clients[0].received.starts_with(b"HTTP/1.1 200"));
+}
+
+#[test]
+fn handshake_that_outlasts_a_reload_follows_the_routes() {
+    let mut config = relay_config(1);
+    let clients = &mut config.services[0].clients;
+    (clients.routes, clients.routes_only) =
+        (vec![Route { server_names: vec!["a".into()], pool: 0 }], true);
+    let mut rig = Rig::new(config.clone(), TlsOptions::default());
+    (0..2).for_each(|_| _ = rig.connect(FRONT, HELLO));
+    rig.run_ms(10);
+    config.services[0].nagle = !config.services[0].nagle;
+    rig.reload(config);
+    for (index, name, end) in [(0, "b", Some(End::Reset)), (1, "a", None)] {
+        rig.details.server_name = name.into();
+        rig.clients[index].unsent.extend(FINISHED);
+        rig.run_ms(10);
+        assert_eq!((rig.clients[index].end, rig.backends.len()), (end, index));
+    }
+}
+
+#[test]
+fn unfinished_handshakes_are_dropped_when_they_block_a_session() {
+    let mut rig = Rig::new(Config { pool_blocks: 64, ..config() }, TlsOptions::default());
+    rig.establish(ECHO);
+    let incomplete = [&[22, 3, 3, 0x40, 0][..], &[0; 16_000]].concat();
+    (0..9).for_each(|_| _ = rig.connect(ECHO, &incomplete));
+    rig.run_ms(100);
+    rig.clients[0].write(&[2; 16_000]);
+    rig.run_ms(2_000);
+    assert!(rig.clients[0].read().0 == [2; 16_000]);
+}
+
+#[test]
 fn begun_handshakes_are_served_before_new_ones() {
     let mut rig = rig();
     rig.connect(ECHO, &[]);
@@ -196,6 +277,9 @@ fn close_notify_and_fin_are_relayed_as_each_other() {
         (client.read(), client.fin_received, client.end),
         ((b"pong".to_vec(), true), true, None)
     );
+    // A client that never sends its FIN does not keep its slot.
+    rig.run_ms(61_000);
+    assert_eq!(rig.clients[0].end, Some(End::Reset));
     assert_eq!(rig.finish(), BTreeMap::new());
 }
 

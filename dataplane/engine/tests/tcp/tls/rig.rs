@@ -104,7 +104,7 @@ pub struct Rig {
     pub details: Details,
     config: Config,
     content: Arc<Content>,
-    tls: TlsOptions,
+    tls: Option<TlsOptions>,
     /// The primary, and a backup that is restored from a snapshot every few steps.
     shards: [Shard; 2],
     endpoints: Shard,
@@ -127,7 +127,7 @@ impl Rig {
             endpoints: shard(&Config { services, ..self::config() }),
             config,
             content,
-            tls,
+            tls: Some(tls),
             now_us: 0,
             steps: 0,
         };
@@ -137,9 +137,14 @@ impl Rig {
 
     fn set_options(&mut self, index: usize) {
         let (mut service, mut pool) = (ServiceOptions::default(), PoolOptions::default());
-        (service.tls, pool.proxy_tls) = (Some(self.tls), true);
+        (service.tls, pool.proxy_tls) = (self.tls, true);
         self.shards[index].set_service_options(vec![service; self.config.services.len()].into());
         self.shards[index].set_pool_options(vec![pool; self.config.pools.len()].into());
+    }
+
+    pub fn set_tls(&mut self, tls: Option<TlsOptions>) {
+        self.tls = tls;
+        (0..2).for_each(|index| self.set_options(index));
     }
 
     pub fn shard(&self) -> &Shard {
