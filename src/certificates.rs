@@ -152,7 +152,7 @@ impl Certificates {
         all
     }
 
-    /// Installs the newest version of each service that agrees with the active settings.
+    /// Installs the newest version of each service that matches the active settings.
     fn install(&self, State { active, offers, installed }: &mut State) {
         installed.0.retain(|name, _| active.contains_key(name));
         for (name, offered) in offers.iter().flat_map(|offer| &offer.0) {

@@ -27,7 +27,7 @@ pub fn non_reloadable_changes(running: &NodeConfig, new: &NodeConfig) -> String 
     difference(text(running).text(), text(new).text())
 }
 
-/// Returns why a node that was started with `started` cannot safely run the TLS services of `new`, if it cannot.
+/// Returns the reason, if any, why a node that was started with `started` cannot safely run the TLS services of `new`.
 pub fn tls_obstacle(started: &NodeConfig, new: &NodeConfig) -> Option<&'static str> {
     if new.cluster.tls.is_empty() {
         None

@@ -92,7 +92,7 @@ pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String
         }
         options.standby =
             super::standby::options(section, &format!("cluster.pool[{index}]"), check);
-        // An invalid value has been reported with the rest of the pool.
+        // The pool's validation has already reported any invalid value.
         (_, options.proxy_tls) = super::pools::proxy_header(section, "", &mut Checker::default());
         if options != PoolOptions::default() {
             all.insert(section.name.clone(), options);

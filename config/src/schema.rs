@@ -181,7 +181,7 @@ pub struct NodeSection {
     /// `#` starts a comment. Default: uses `cluster.secret`.
     pub key_file: Option<String>,
     /// Whether the link has forward secrecy even if no service terminates TLS. A reload can [add
-    /// TLS](tls.md#adding-tls-to-a-running-cluster) only if it does. Default: false.
+    /// TLS](tls.md#adding-tls-to-a-running-cluster) only if the link already has forward secrecy. Default: false.
     #[serde(default)]
     pub forward_secrecy: bool,
     /// Absolute path and arguments of a [command that routes the VIPs to this node](high-availability.md#clouds).

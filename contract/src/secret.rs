@@ -35,7 +35,7 @@ impl LinkSecret {
         LinkSecret { peer, bytes: Arc::new(Zeroizing::new(*hash.as_bytes())) }
     }
 
-    /// Returns the incarnation that holds the same secret.
+    /// Returns the peer incarnation that shares this secret.
     #[must_use]
     pub fn peer(&self) -> Incarnation {
         self.peer

@@ -89,10 +89,11 @@ const FROZEN: u16 = 8192;
 const PUBLIC_KEY: u16 = 16384;
 const FLAGS: u16 = 2 * PUBLIC_KEY - 1;
 /// Set in the link version of a heartbeat that takes part in a key exchange. A release without the exchange would drop
-/// a heartbeat with an unknown flag. This way it still sees the sender, and refuses to share a log with it.
+/// a heartbeat with an unknown flag. With a different link version, such a release still sees the sender, but refuses
+/// to share a log with it.
 const KEY_EXCHANGE: u16 = 256;
 
-/// A heartbeat's part in the key exchange for forward secrecy (`peers/exchange.rs`).
+/// The key exchange data in a heartbeat, used for forward secrecy (`peers/exchange.rs`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyExchange {
     Off,
@@ -615,7 +616,7 @@ mod tests {
             prop_assert_eq!(Message::decode(&datagram, &keys(), &mut opened), Ok(message));
         }
 
-        /// A release without the key exchange must be able to parse a request, and must see another link version.
+        /// A release without the key exchange must be able to parse a request, and must see a different link version.
         #[test]
         fn key_exchange_request_changes_only_the_link_version(beat in any_heartbeat()) {
             let encode = |beat| Message { body: Body::Heartbeat(beat), ..query() }.encode(&keys());

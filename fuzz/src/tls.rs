@@ -26,7 +26,7 @@ const RAW: u8 = 0;
 const RECORD: u8 = 1;
 /// Like `RECORD`, but keeps the record's last bytes for the client's next segment.
 const PARTIAL: u8 = 2;
-/// Acknowledges all but as many bytes as the payload has.
+/// Acknowledges everything except the last N bytes, where N is the payload's length.
 const ACK: u8 = 3;
 const SYN: u8 = 4;
 const FIN: u8 = 5;

@@ -1,4 +1,4 @@
-# `demo --tls`; sourced by it.
+# The steps of `demo --tls`. Sourced by scripts/demo.
 # shellcheck shell=bash
 
 has_received() { [ "$(bytes_of_lan rx)" -gt "$1" ]; }

@@ -66,7 +66,7 @@ def connect(ticket: ssl.SSLSession | None = None) -> ssl.SSLSocket:
 
 
 def start_download(primary: str) -> tuple[subprocess.Popen[bytes], str]:
-    """Returns curl once it has received data, and the name of its backend."""
+    """Starts curl and waits for data. Returns the process and the name of its backend."""
     copy = WORK / "copy"
     copy.unlink(missing_ok=True)
     options = [
@@ -138,7 +138,7 @@ def renewal(sessions: list[Client]) -> None:
     stop, old, old_key = threading.Event(), served_certificate(), shutil.copy(KEY, WORK)
 
     def handshakes() -> set[bytes | None]:
-        """Returns the certificates that it has seen. Raises an exception if a handshake fails."""
+        """Returns the certificates that the server presented. Raises an exception if a handshake fails."""
         seen = set()
         while not stop.is_set():
             seen.add(served_certificate())
@@ -151,7 +151,7 @@ def renewal(sessions: list[Client]) -> None:
             new = ssl.PEM_cert_to_DER_cert(CERT.with_name("cert.pem").read_text())
             results = [reload(node) for node in "ab"]
             record("renewal: reload", all(it.returncode == 0 for it in results), str(results))
-            record("renewal: new certificate", served_certificate() == new, "the primary serves another one")
+            record("renewal: new certificate", served_certificate() == new, "the primary serves the wrong certificate")
             shutil.copy(old_key, KEY)
             results = [reload(node) for node in "ab"]
             is_rejected = all(it.returncode == 1 for it in results) and served_certificate() == new
@@ -163,7 +163,7 @@ def renewal(sessions: list[Client]) -> None:
     is_complete = not errors and set().union(*(it.result() for it in loads)) == {old, new}
     record("renewal: concurrent handshakes", is_complete, f"expected both certificates and no errors, found {errors}")
     lab("switchover")
-    record("renewal: new certificate", served_certificate() == new, "the former backup serves another one")
+    record("renewal: new certificate", served_certificate() == new, "the former backup serves the wrong certificate")
 
 
 def main() -> int:

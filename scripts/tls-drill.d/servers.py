@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from clients import INTERVAL_S
 
-# A browser silently repeats a failed request, but it cannot resume a response. The page therefore reads a single one.
+# A browser silently repeats a failed request, but it cannot resume a response. The page therefore reads one response.
 PAGE = b"""<!doctype html><link rel="icon" href="data:,"><script type="module">
 try {
     const reader = (await fetch("/lines")).body.pipeThrough(new TextDecoderStream()).getReader();

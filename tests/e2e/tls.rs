@@ -1,4 +1,5 @@
-//! A TLS session outlives a certificate renewal and its primary. Checks what the client and operators see.
+//! A TLS session survives a certificate renewal and the failure of its primary. Checks what the client and operators
+//! see.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;

@@ -98,7 +98,7 @@ pub struct ServiceSection {
     pub tls_crl_file: Option<String>,
     /// Time allowed for a TLS handshake, 100 to 600000 ms. Default: 10000.
     pub tls_handshake_ms: Option<u32>,
-    /// Maximum concurrent TLS handshakes, 1 to 1048576. Beyond it, the oldest one is reset. Default: 4096.
+    /// Maximum concurrent TLS handshakes, 1 to 1048576. At the limit, a new one displaces an older one. Default: 4096.
     pub tls_max_handshakes: Option<u32>,
     /// Routes that select a pool by TLS server name (SNI). Applies to `relay` only.
     #[serde(default, rename = "route")]

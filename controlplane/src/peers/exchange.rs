@@ -11,8 +11,8 @@
 //! 3. A node that receives a public key computes the secret and wipes its private key.
 //!
 //! A node starts a log only once it has the secret. The heartbeat that announces the log then carries its public key,
-//! so the peer has the secret too. All nodes exchange keys when they discover each other, so a takeover, a switchover
-//! or a tail exchange finds the secret ready.
+//! so the peer has the secret too. All nodes exchange keys when they discover each other, so the secret is already
+//! available for a takeover, a switchover or a tail exchange.
 //!
 //! A secret belongs to one group and one pair of incarnations. It is dropped when the peer's next incarnation is seen.
 

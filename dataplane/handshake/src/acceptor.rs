@@ -13,7 +13,7 @@ use crate::{Environment, Service};
 /// The number of generations that are kept, including the current one.
 const MAX_GENERATIONS: usize = 4;
 
-/// The services of one installation, by name.
+/// The services from one call to `install`, by name.
 type Generation = BTreeMap<String, Service>;
 
 /// The TLS configuration of a node. No method takes a lock, so a stalled thread cannot block a worker.

@@ -132,8 +132,8 @@ pub(crate) fn common_name(certificate: &Certificate) -> Option<String> {
     Some(certificate.tbs_certificate().subject().common_name().ok()??.value().into_owned())
 }
 
-/// Returns false if an issuer only precedes the certificate that it signed. Additional certificates are allowed, since
-/// a cross-signed chain has more than one path.
+/// Returns false if a certificate's issuer appears before it in the chain, but not after it. Additional certificates
+/// are allowed, since a cross-signed chain has more than one path.
 pub(crate) fn is_in_order(chain: &[Certificate]) -> bool {
     chain.iter().enumerate().all(|(index, certificate)| {
         has_issuer(certificate, &chain[index..]) || !has_issuer(certificate, &chain[..index])

@@ -25,7 +25,7 @@ pub(crate) struct Context {
     pub is_repeating: bool,
     /// Whether an input of an earlier step is unavailable on this worker.
     pub is_interrupted: bool,
-    /// Whether the client supports the key type of none of the certificates.
+    /// Whether no certificate has a key type that the client supports.
     pub lacks_certificate: bool,
     /// The latest expiry of a new ticket, in Unix seconds.
     pub ticket_deadline: u64,

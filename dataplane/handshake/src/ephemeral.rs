@@ -1,7 +1,7 @@
 //! The ephemeral private keys of TLS 1.2 handshakes.
 //!
 //! TLS 1.2 needs such a key for one round trip, and `ring` cannot export it. It stays on the worker that created it, so
-//! a handshake that moves during that round trip is interrupted.
+//! a handshake that moves to another worker during that round trip is interrupted.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-/// Why a [`Service`](crate::Service) cannot be loaded. A message never quotes a file, which may contain a private key.
+/// Why a [`Service`](crate::Service) cannot be loaded. A message never quotes a file's contents, which may contain a
+/// private key.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoadError {

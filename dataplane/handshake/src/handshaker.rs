@@ -27,8 +27,8 @@ impl Handshaker {
     /// Processes the client's new records, up to the end of the handshake.
     ///
     /// Any worker with the same certificates and settings can perform any step, with one exception: the client's TLS
-    /// 1.2 key exchange must be processed once, by the worker that sent the server's. A step that this worker cannot
-    /// perform fails with [`TlsFailure::Interrupted`] and has no output.
+    /// 1.2 key exchange must be processed once, by the worker that sent the server's key exchange. A step that this
+    /// worker cannot perform fails with [`TlsFailure::Interrupted`] and has no output.
     pub fn step(&mut self, request: &HandshakeRequest) -> HandshakeResult {
         let generations = self.acceptor.generations.load();
         let mut services = generations.iter().filter_map(|services| services.get(&request.service));
@@ -67,7 +67,7 @@ impl Handshaker {
             let mut hasher = exchange.repeat(old).filter(|hasher| hasher.finalize() == expected)?;
             let status = exchange.process(new);
             Some(status.map(|()| {
-                // Only another step needs the hash.
+                // The hash is needed only if another step follows.
                 exchange.tls.is_handshaking().then(|| hasher.update(&exchange.output).finalize())
             }))
         });

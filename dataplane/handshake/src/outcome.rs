@@ -1,4 +1,4 @@
-//! Translates the end of a rustls handshake into the engine's types.
+//! Translates the result of a rustls handshake into the engine's types.
 
 use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys, Version};
 use rustls::{

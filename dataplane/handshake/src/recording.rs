@@ -74,7 +74,7 @@ impl Recording {
         let prefix = [kind as u8, low, high];
         self.position = self.bytes.len() + prefix.len() + value.len();
         if self.position > self.bytes.capacity() {
-            // A vector that grows by itself does not wipe its old allocation.
+            // A vector that reallocates does not wipe its old allocation.
             let mut larger = Secret::new(Vec::with_capacity(self.position + INITIAL_CAPACITY));
             larger.extend_from_slice(&self.bytes);
             self.bytes = larger;

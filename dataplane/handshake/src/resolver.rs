@@ -88,8 +88,8 @@ impl ResolvesServerCert for Resolver {
             let choice = self.choose(&hello);
             // rustls passes no schemes if there is no common cipher suite, which is a different failure.
             context.lacks_certificate = choice.is_none() && !hello.signature_schemes().is_empty();
-            // An unsupported certificate makes rustls send `handshake_failure`. Without any, it would send the
-            // misleading `access_denied`.
+            // An unsupported certificate makes rustls send `handshake_failure`. Without any certificate, it would send
+            // the misleading `access_denied`.
             let chain = self.chains.get(*index.insert(choice.unwrap_or(0)));
             Ok(chain.map(|(digest, _)| digest.to_vec()).unwrap_or_default())
         });

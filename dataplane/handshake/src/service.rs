@@ -34,7 +34,7 @@ pub struct ServiceSettings {
     pub alpn: Vec<String>,
     /// If this is set, clients must present a certificate from one of these authorities.
     pub client_ca_file: Option<PathBuf>,
-    /// Revocation lists. If this is set, it must have one for every issuer in a client's chain.
+    /// A file with revocation lists. If this is set, the file must contain a list for every issuer in a client's chain.
     pub crl_file: Option<PathBuf>,
 }
 

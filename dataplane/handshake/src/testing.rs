@@ -1,7 +1,8 @@
 //! Certificates for tests. Their keys are public, so they must never protect real traffic.
 //!
 //! Each constant is PEM text. [`CA`] is the root of all certificates, which are valid from 2020 to 2120 unless stated
-//! otherwise. A server's text has its certificate, an intermediate and its key. `testdata/generate` creates the files.
+//! otherwise. A server's constant contains its certificate, an intermediate and its key. `testdata/generate` creates
+//! the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -46,7 +47,7 @@ pub const CLIENT_REVOKED: &str = include_str!("../testdata/client-revoked.pem");
 pub const CLIENT_SELF_SIGNED: &str = include_str!("../testdata/client-self-signed.pem");
 pub const CRL: &str = include_str!("../testdata/crl.pem");
 
-/// Splits a text into its PEM sections.
+/// Splits a string into its PEM sections.
 #[must_use]
 pub fn sections(pem: &str) -> Vec<String> {
     pem.split("-----BEGIN").skip(1).map(|section| format!("-----BEGIN{section}")).collect()
@@ -77,7 +78,7 @@ pub fn write_server(directory: &Path, server: &str) -> ServiceSettings {
     }
 }
 
-/// Returns the certificates in a text.
+/// Returns the certificates in PEM text.
 ///
 /// # Panics
 /// Panics if the text is not valid PEM.
@@ -86,7 +87,7 @@ pub fn chain(pem: &str) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().expect("valid PEM")
 }
 
-/// Returns the private key in a text.
+/// Returns the private key in PEM text.
 ///
 /// # Panics
 /// Panics if there is none.

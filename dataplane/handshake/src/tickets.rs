@@ -1,7 +1,8 @@
 //! Session tickets that every node accepts.
 //!
 //! A ticket consists of the key's name, a random salt, and the encrypted expiry time and session. Each ticket has its
-//! own AES-256-GCM key, derived from the salt, because a cluster can issue more tickets than random nonces allow.
+//! own AES-256-GCM key, derived from the salt, because a cluster can issue more tickets than one key can safely encrypt
+//! with random nonces.
 
 use std::collections::BTreeMap;
 

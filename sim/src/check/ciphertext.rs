@@ -1,6 +1,6 @@
 //! Checks that each sequence number of a TLS connection only ever carries one byte value, whichever node sends it. A
 //! second value would mean that a nonce has been used with two plaintexts. Unlike the other checks, this one still
-//! applies after a fault has excused the loss of the connections.
+//! applies after a fault for which the loss of connections is allowed.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl Ciphertext {
         let (first, values) = self.streams.entry(key).or_insert((segment.seq, Vec::new()));
         let distance = segment.seq.wrapping_sub(*first).cast_signed();
         if distance < 0 {
-            // The first segments died with their node, so the stream begins with a retransmission.
+            // The first segments were lost when their node failed, so the stream begins with a retransmission.
             values.splice(0..0, std::iter::repeat_n(None, distance.unsigned_abs() as usize));
             *first = segment.seq;
         }

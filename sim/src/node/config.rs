@@ -113,7 +113,7 @@ pub(super) fn config(
 
 fn service_options(machine: &Machine, service: &ServiceConfig) -> ServiceOptions {
     let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
-    // Lossy lines delay a handshake for longer than any realistic limit, but the checker expects it to succeed.
+    // Lossy links can delay a handshake for longer than any realistic limit, but the checker expects it to succeed.
     tls.handshake_us = 3_600_000_000;
     options.tls = machine.tls.ports.contains(&service.port).then_some(tls);
     options

@@ -69,7 +69,8 @@ fn cut(plan: &mut Plan, random: &mut Random, (at_ns, for_ns): (u64, u64), link: 
     }));
 }
 
-/// Enables forward secrecy in half of the worlds: on all nodes, or on some, as while an operator is enabling it.
+/// Enables forward secrecy in half of the worlds: on all nodes, or on only some, as during a rolling restart that
+/// enables it.
 pub(super) fn add_forward_secrecy(plan: &mut Plan, random: &mut Random) {
     let permille = random.pick(&[0, 0, 500, 1000]);
     for machine in &mut plan.machines {

@@ -11,7 +11,7 @@ use crate::random::Random;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsPlan {
     pub is_tls12: bool,
-    /// A part of the cipher suite's name.
+    /// A substring of the cipher suite's name.
     pub cipher: &'static str,
     /// Whether the client's first key share is for a group that the nodes do not support.
     pub needs_retry: bool,
@@ -22,7 +22,7 @@ pub struct TlsPlan {
     pub goodbye: Goodbye,
 }
 
-/// How a client closes its direction.
+/// How a client closes its sending direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goodbye {
     /// Sends only a FIN.

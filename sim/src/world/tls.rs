@@ -1,4 +1,4 @@
-//! The checks and excuses that apply only to connections with TLS.
+//! The checks and allowed connection losses that apply only to connections with TLS.
 
 use engine::tls::TlsFailure;
 

@@ -257,7 +257,7 @@ pub struct ServiceOptions {
 pub struct TlsOptions {
     /// The maximum duration of a handshake.
     pub handshake_us: u64,
-    /// The maximum number of concurrent handshakes per shard. Beyond it, an older one is reset.
+    /// The maximum number of concurrent handshakes per shard. At the limit, a new one displaces an older one.
     pub max_handshakes: u32,
 }
 

@@ -91,7 +91,7 @@ impl RelayClients {
         self.queues[pool].unlink(slots, client);
     }
 
-    /// Consumes the PROXY header of a downstream proxy, unless that has been done.
+    /// Consumes the PROXY header of a downstream proxy, unless it has already been consumed.
     pub fn read_proxy_header(
         &mut self,
         slots: &mut Slots,

@@ -23,7 +23,7 @@ use crate::tls::{
 
 /// The receive window during a handshake. The margin keeps it open until the handshake's size limit is reached.
 const HANDSHAKE_WINDOW_BYTES: u32 = 2 * MAX_HANDSHAKE_BYTES as u32;
-/// How long an incomplete record may hold memory that others need.
+/// How long an incomplete record may hold memory that other connections need.
 const STALLED_RECORD_US: u64 = 1_000_000;
 /// The minimum time between two searches for stalled records.
 const SWEEP_INTERVAL_US: u64 = 100_000;
@@ -66,7 +66,7 @@ impl Shard {
         &self.shared.tls.ticket_keys
     }
 
-    /// Adds a key for session tickets, and drops all older ones except the latest. Replicated like a
+    /// Adds a key for session tickets. Of the existing keys, only the newest is kept. Replicated like a
     /// [`step`](Self::step).
     pub fn add_ticket_key(&mut self, now: Instant, secret: &Secret<[u8; 32]>) {
         self.now = self.now.max(now);
@@ -233,7 +233,8 @@ impl Shard {
         retired.map_or(Some(service), |retired| retired.successor).map(usize::from)
     }
 
-    /// Consumes the PROXY header that precedes the handshake of a downstream proxy. Returns false if it is missing.
+    /// Consumes the PROXY header that a downstream proxy sends before the handshake. Returns false if the header is
+    /// incomplete or invalid.
     fn has_proxy_header(&mut self, id: u32) -> bool {
         let Some(service) = self.routing_service(id) else { return true };
         let config = Arc::clone(&self.config);
@@ -282,7 +283,7 @@ impl Shard {
     }
 
     /// Called when `service` has run out of blocks. Resets handshakes and connections with stalled records until they
-    /// hold at most a quarter of the blocks. Otherwise they could block all connections, and wait for each other.
+    /// hold at most a quarter of the blocks. Otherwise they could starve all other connections and deadlock each other.
     #[cold]
     pub(super) fn sweep_stalled_records(&mut self, service: u16) {
         if self.now < self.shared.tls.next_sweep || self.shared.tls.live().next().is_none() {

@@ -63,7 +63,7 @@ pub(crate) fn receive_chain(
     }
 }
 
-/// Checks that the peer's data has ended between two records. Otherwise resets the connection and returns false.
+/// Checks that the peer's data has ended at a record boundary. Otherwise resets the connection and returns false.
 pub(crate) fn accept_fin(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
     if cx.shared.tls.inbound(tcb.slot).is_some_and(|inbound| !inbound.partial.is_empty()) {
         fail(tcb, cx, TlsFailure::Truncated);
@@ -98,7 +98,8 @@ pub(crate) fn measure(tcb: &mut Tcb, outbound: &Outbound) {
     tcb.framing = wire_len.wrapping_sub(tcb.send.len());
 }
 
-/// Frames `len` bytes of the wire stream at `offset`. Returns the encrypted bytes, or nothing if `files` is `None`, as on a backup.
+/// Frames `len` bytes of the wire stream at `offset`. Returns the encrypted bytes, or nothing if `files` is `None`,
+/// as on a backup.
 #[inline(never)]
 pub(crate) fn payload<'s>(
     tcb: &mut Tcb,

@@ -3,7 +3,7 @@
 use super::Version;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
-/// The negotiated properties of a TLS session. A text is empty if it is unknown, and has at most
+/// The negotiated properties of a TLS session. Each string is empty if its value is unknown, and has at most
 /// [`MAX_TEXT_BYTES`](Self::MAX_TEXT_BYTES) bytes. The names come from the client, so they must be escaped for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

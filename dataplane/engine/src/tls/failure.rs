@@ -39,7 +39,7 @@ failures! {
     Closed = "closed",
     /// The handshake took longer than `tls_handshake_ms`.
     Timeout = "timeout",
-    /// The handshake was reset for a newer one, because the service had reached `tls_max_handshakes`.
+    /// The handshake was reset to make room for a newer one, because the service had reached `tls_max_handshakes`.
     Overload = "overload",
     /// The client sent more than 32 KiB during the handshake, or sent it in more than 16 parts.
     TooLarge = "too_large",

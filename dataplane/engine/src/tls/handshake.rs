@@ -13,7 +13,8 @@ pub const MAX_HANDSHAKE_BYTES: usize = 32 << 10;
 pub const MAX_FLIGHT_BYTES: usize = 40 << 10;
 /// The maximum length of [`HandshakeRequest::recorded`].
 pub const MAX_RECORDED_BYTES: usize = 40 << 10;
-/// The maximum number of steps in a handshake. Each step repeats the earlier ones, so their cost grows.
+/// The maximum number of steps in a handshake. Each step repeats the earlier ones, and therefore costs more than the
+/// previous one.
 const MAX_STEPS: u8 = 16;
 
 /// Identifies one step of one handshake within a shard.
@@ -95,7 +96,7 @@ pub struct Established {
 }
 
 impl Outcome {
-    /// Creates the outcome of a completed handshake. Overlong texts in `details` are truncated.
+    /// Creates the outcome of a completed handshake. Overlong strings in `details` are truncated.
     #[must_use]
     pub fn established(send: TrafficKeys, receive: TrafficKeys, mut details: Details) -> Outcome {
         details.truncate();

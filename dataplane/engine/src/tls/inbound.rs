@@ -32,7 +32,7 @@ pub(crate) struct Inbound {
     empty_records: u8,
 }
 
-/// The messages other than data that a call to [`Inbound::receive`] found.
+/// The control messages that a call to [`Inbound::receive`] found.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Received {
     pub close_notify: bool,

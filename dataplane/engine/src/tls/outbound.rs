@@ -2,7 +2,7 @@
 //!
 //! TCP sends the *wire stream*, which consists of three parts:
 //!
-//! 1. The unacknowledged end of the handshake, which the send queue holds as it is sent.
+//! 1. The unacknowledged end of the handshake, which the send queue holds in wire format.
 //! 2. The framed records. Their plaintext stays in the send queue until the whole record is acknowledged.
 //! 3. The unframed tail: a KeyUpdate if one is due, the rest of the send queue, and a `close_notify` after a close.
 //!
@@ -24,7 +24,7 @@ pub(super) const SCRATCH_BYTES: usize = MAX_LONG_BYTES as usize + 2 * MAX_RECORD
 /// The minimum length of a record's plaintext if more is queued. It limits the overhead with a tiny window.
 const MIN_PLAINTEXT_LEN: u64 = 256;
 /// The number of bytes to send with one key. It is below the limit of 2^24.5 full records for AES-GCM (RFC 8446 5.5),
-/// and the overhead that it includes covers the extra cipher blocks of each record.
+/// and it includes the record overhead, which accounts for the extra cipher blocks of each record.
 const KEY_LIMIT_BYTES: u64 = 256 << 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +162,8 @@ impl Outbound {
             self.key_bytes >= KEY_LIMIT_BYTES && self.keys.version == Version::Tls13;
     }
 
-    /// Frames records until they cover the first `len` bytes of the wire stream, which must be at least that long.
+    /// Frames records until they cover the first `len` bytes of the wire stream, which must be at least `len` bytes
+    /// long.
     pub fn frame(&mut self, len: u64, queued: u64, slab: &mut Slab<Record>, digest: &mut Digest) {
         while let Some(missing) = len.checked_sub(self.framed_len()).filter(|&it| it > 0) {
             let fitting = missing.saturating_sub(self.size(Kind::Data, 0));

@@ -69,9 +69,11 @@ pub(crate) struct Sessions {
     entries: Vec<Option<Session>>,
     records: Slab<Record>,
     scratch: Vec<u8>,
-    /// The handshakes of each service that have begun, oldest first: those before their first step, and those after it.
+    /// The handshakes of each service that have begun, oldest first: one set for those that await their first step, and
+    /// one for the rest.
     begun: Vec<[BTreeSet<(Instant, u32)>; 2]>,
-    /// The handshakes that need a step. Those that have had one come first, so that a flood cannot starve them.
+    /// The handshakes that need a step. Those that have already completed a step come first, so that a flood cannot
+    /// starve them.
     ready: BTreeSet<(bool, Instant, u32)>,
     /// The ticket keys, newest first.
     pub ticket_keys: ArrayVec<TicketKey, 2>,
@@ -105,7 +107,7 @@ impl Sessions {
         }
     }
 
-    /// Reserves the memory for sessions, unless that has been done.
+    /// Reserves the memory for sessions, unless it is already reserved.
     pub fn reserve(&mut self, config: &Config) {
         if !self.is_used() {
             self.entries.reserve_exact(config.max_connections as usize);
@@ -125,7 +127,8 @@ impl Sessions {
         u32::from(config.tcp.quantum_packets) + EXTRA_RECORDS
     }
 
-    /// Returns whether a connection can frame all that it may send in one turn. Only a corrupt snapshot can prevent it.
+    /// Returns whether a connection can frame all that it may send in one turn. This is false only after a corrupt
+    /// snapshot has been restored.
     pub fn has_free_records(&self, config: &Config) -> bool {
         self.records.capacity() - self.records.used() >= Self::max_new_records(config)
     }
@@ -224,8 +227,9 @@ impl Sessions {
         }
     }
 
-    /// Returns the handshake to reset if a service has more than `max`. It is the oldest one that has not had a step,
-    /// so that a flood does not waste the work on the others. Those are protected only while they use half of the limit.
+    /// Returns the handshake to reset if a service has more than `max`. This is the oldest one that awaits its first
+    /// step, so that a flood does not waste work that has already been done. If the handshakes that have completed a
+    /// step exceed half of `max`, the oldest of those is returned instead.
     pub fn excess(&self, service: u16, max: u32) -> Option<u32> {
         let [new, stepped] = self.begun.get(usize::from(service))?;
         let victims = if stepped.len() > max as usize / 2 { stepped } else { new };
@@ -258,7 +262,7 @@ impl Sessions {
         }
     }
 
-    /// Records why a session failed, unless it has failed before.
+    /// Records why a session failed, unless a failure has already been recorded.
     pub fn record_failure(&mut self, id: u32, failure: TlsFailure) {
         if let Some(session) = self.get_mut(id).filter(|session| session.failure.is_none()) {
             session.failure = Some(failure);

@@ -42,7 +42,7 @@ impl Manual {
 #[derive(Clone, Debug)]
 pub enum AnyControl {
     Auto(TestControl),
-    /// Includes the secrets as of the last poll.
+    /// Includes the link secrets as of the last poll.
     Manual(Manual, LinkSecrets),
 }
 

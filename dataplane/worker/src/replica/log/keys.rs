@@ -2,7 +2,7 @@
 
 use replication::{LinkSecret, LinkSecrets, PeerIndex, PeerLog, Protection};
 
-/// What a channel adds to the shared keys. Fixed when the channel is opened.
+/// The secret, if any, that a channel mixes into the shared keys. Fixed when the channel is opened.
 #[derive(Debug, Default)]
 pub(crate) enum Secrecy {
     #[default]
