@@ -151,7 +151,7 @@ impl Egress for Wire {
     fn emit(&mut self, packet: &Outgoing<'_>) {
         assert_eq!(
             packet.payload.iter().map(|part| part.len()).sum::<usize>(),
-            packet.payload_len.into()
+            usize::from(packet.payload_len)
         );
     }
 }

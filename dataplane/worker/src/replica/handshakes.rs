@@ -1,12 +1,13 @@
 //! Performs the TLS handshake steps that the shards request, and keeps the ticket keys current.
 //!
-//! A step takes from 0.1 ms to several milliseconds, so an iteration runs at most one. While there is other work,
-//! handshakes get at most half of the worker's time.
+//! A step takes from 0.1 ms to several milliseconds, so an iteration runs only a short burst of them. While there is
+//! other work, handshakes get at most half of the worker's time.
 
 use engine::config::ServiceOptions;
 use engine::tls::{HandshakeResult, TicketKey};
 use handshake::Handshaker;
 
+use crate::clock::{Clock, NS_PER_US};
 use crate::control_plane::ControlPlane;
 use crate::group::Group;
 use crate::io::Io;
@@ -16,42 +17,45 @@ use super::input::{Input, TIME_BYTES};
 use super::step::Now;
 use super::{Replica, State};
 
-/// Steps that take longer than this must not delay the release of gated packets.
-const SLOW_STEP_US: u64 = 500;
-/// An upper bound on a step's duration. A longer measurement includes a stall or a change of role.
-const MAX_STEP_US: u64 = 20_000;
+/// The time after which a burst starts no further step. The steps of a burst share their log batch and system calls.
+const BURST_US: u64 = 500;
+/// Bursts that take longer than this must not delay the release of gated packets.
+const SLOW_BURST_US: u64 = 1_000;
+/// An upper bound on a burst's duration. A longer measurement includes a stall.
+const MAX_BURST_US: u64 = 20_000;
 
 /// A worker's handshake state, shared by its groups.
 pub(crate) struct Handshakes {
     handshaker: Handshaker,
-    /// The start of the iteration that ran the latest step, until the next iteration has measured its duration.
-    stepped_us: Option<u64>,
-    duration_us: u64,
-    /// The time until which other work has priority.
-    yield_until_us: u64,
+    budget: Budget,
     /// The group that is the first to be asked for a handshake.
     next_group: usize,
 }
 
 impl Handshakes {
     pub fn new(handshaker: Handshaker) -> Handshakes {
-        Handshakes {
-            handshaker,
-            stepped_us: None,
-            duration_us: 0,
-            yield_until_us: 0,
-            next_group: 0,
-        }
+        Handshakes { handshaker, budget: Budget::default(), next_group: 0 }
+    }
+}
+
+/// Divides a worker's time between handshakes and other work.
+#[derive(Debug, Default)]
+struct Budget {
+    /// The time until which other work has priority.
+    yield_until_us: u64,
+    was_slow: bool,
+}
+
+impl Budget {
+    fn allows_burst(&self, now_us: u64, is_busy: bool, has_gated_packets: bool) -> bool {
+        let has_other_work = is_busy || has_gated_packets && self.was_slow;
+        now_us >= self.yield_until_us || !has_other_work
     }
 
-    /// Returns whether a step may run in the iteration that began at `now_us`.
-    fn may_step(&mut self, now_us: u64, is_busy: bool, has_gated_packets: bool) -> bool {
-        if let Some(stepped_us) = self.stepped_us.take() {
-            self.duration_us = now_us.saturating_sub(stepped_us).min(MAX_STEP_US);
-            self.yield_until_us = now_us + self.duration_us;
-        }
-        let has_other_work = is_busy || has_gated_packets && self.duration_us > SLOW_STEP_US;
-        !has_other_work || now_us >= self.yield_until_us
+    fn record_burst(&mut self, began_us: u64, ended_us: u64) {
+        let duration_us = ended_us.saturating_sub(began_us).min(MAX_BURST_US);
+        (self.yield_until_us, self.was_slow) =
+            (ended_us + duration_us, duration_us > SLOW_BURST_US);
     }
 }
 
@@ -72,26 +76,35 @@ impl GroupTls {
     }
 }
 
-/// Runs one handshake step if the time budget allows it. `is_busy` indicates that the iteration has done other work.
-/// Returns whether a step has run or is waiting only for the budget.
+/// Runs a burst of handshake steps if the time budget allows it. `is_busy` indicates that the iteration has done other
+/// work. Returns whether a step has run or is waiting only for the budget.
 #[inline(never)]
-pub(crate) fn step<N: Nic, S: ControlPlane>(
+pub(crate) fn run_burst<N: Nic, S: ControlPlane>(
     groups: &mut [Group<N, S>],
-    now_us: u64,
+    (now_us, clock): (u64, &mut impl Clock),
     is_busy: bool,
     io: &mut Io<N>,
 ) -> bool {
     let has_gated_packets = groups.iter().any(|group| !group.replica.log.gate.is_empty());
-    let may_step = io.handshakes.may_step(now_us, is_busy, has_gated_packets);
     let first = io.handshakes.next_group;
-    let mut order = (first..groups.len()).chain(0..first);
-    let next =
-        order.find_map(|group| Some((group, groups[group].replica.shard_with_handshake(io)?)));
-    if let Some((group, shard)) = next.filter(|_| may_step) {
-        groups[group].replica.step_handshake(shard, now_us, io);
-        (io.handshakes.stepped_us, io.handshakes.next_group) = (Some(now_us), group + 1);
+    let next = (first..groups.len())
+        .chain(0..first)
+        .find_map(|group| Some((group, groups[group].replica.shard_with_handshake(io)?)));
+    let Some((group, shard)) = next else { return false };
+    if !io.handshakes.budget.allows_burst(now_us, is_busy, has_gated_packets) {
+        return true;
     }
-    next.is_some()
+    let (replica, began_us) = (&mut groups[group].replica, clock.now_ns() / NS_PER_US);
+    let (mut shard, mut ended_us) = (Some(shard), began_us);
+    while let Some(index) = shard.filter(|_| ended_us < began_us + BURST_US) {
+        replica.step_handshake(index, now_us, io);
+        (shard, ended_us) = (replica.shard_with_handshake(io), clock.now_ns() / NS_PER_US);
+    }
+    replica.end_batch(io);
+    replica.log.send(now_us, io);
+    io.handshakes.budget.record_burst(began_us, ended_us);
+    io.handshakes.next_group = group + 1;
+    true
 }
 
 impl<N: Nic> Replica<N> {
@@ -114,8 +127,6 @@ impl<N: Nic> Replica<N> {
         let now = Now { shard: self.shards.time(now_us), local_us: now_us };
         self.log_and_step(index, now, Input::Handshake(&result), io);
         self.tls.next_shard = index + 1;
-        self.end_batch(io);
-        self.log.send(now_us, io);
     }
 
     /// Returns the index of the shard that stores the group's ticket keys, if this worker has it.
@@ -148,18 +159,15 @@ impl<N: Nic> Replica<N> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
-    /// Returns the share of one second, in percent, that steps of `step_us` get next to iterations of 10 µs.
-    fn share(step_us: u64, is_busy: bool, has_gated_packets: bool) -> u64 {
-        let mut handshakes = Handshakes::new(Handshaker::new(Arc::default()));
-        let (mut now_us, mut used_us) = (0, 0);
+    /// Returns the share of one second, in percent, that bursts of `burst_us` get next to iterations of 10 µs.
+    fn share(burst_us: u64, is_busy: bool, has_gated_packets: bool) -> u64 {
+        let (mut budget, mut now_us, mut used_us) = (Budget::default(), 0, 0);
         while now_us < 1_000_000 {
-            if handshakes.may_step(now_us, is_busy, has_gated_packets) {
-                handshakes.stepped_us = Some(now_us);
-                (now_us, used_us) = (now_us + step_us, used_us + step_us);
+            if budget.allows_burst(now_us, is_busy, has_gated_packets) {
+                budget.record_burst(now_us, now_us + burst_us);
+                (now_us, used_us) = (now_us + burst_us, used_us + burst_us);
             }
             now_us += 10;
         }
@@ -168,14 +176,14 @@ mod tests {
 
     #[test]
     fn handshakes_get_half_of_a_busy_worker_and_all_of_an_idle_one() {
-        for step_us in [200, 5_000] {
-            assert!((45..=50).contains(&share(step_us, true, false)), "{step_us}");
-            assert!(share(step_us, false, false) >= 95, "{step_us}");
+        for burst_us in [200, 5_000] {
+            assert!((45..=50).contains(&share(burst_us, true, false)), "{burst_us}");
+            assert!(share(burst_us, false, false) >= 95, "{burst_us}");
         }
     }
 
     #[test]
-    fn only_slow_steps_wait_for_gated_packets() {
+    fn only_slow_bursts_wait_for_gated_packets() {
         assert!(share(200, false, true) >= 95);
         assert!(share(5_000, false, true) <= 50);
     }
