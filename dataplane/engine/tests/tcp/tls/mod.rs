@@ -277,10 +277,22 @@ fn close_notify_and_fin_are_relayed_as_each_other() {
         (client.read(), client.fin_received, client.end),
         ((b"pong".to_vec(), true), true, None)
     );
-    // A client that never sends its FIN does not keep its slot.
-    rig.run_ms(61_000);
-    assert_eq!(rig.clients[0].end, Some(End::Reset));
     assert_eq!(rig.finish(), BTreeMap::new());
+}
+
+#[test]
+fn client_that_sends_a_close_notify_but_no_fin_does_not_keep_its_slot() {
+    let mut config = relay_config(1);
+    config.tcp.fin_wait_2_us = 10_000_000;
+    let mut rig = Rig::new(config, TlsOptions::default());
+    rig.establish(FRONT);
+    rig.backends[0].closes = true;
+    rig.run_ms(15_000);
+    rig.clients[0].close_notify();
+    for (ms, is_open) in [(9_000, true), (2_000, false)] {
+        rig.run_ms(ms);
+        assert_eq!(rig.shard().connection_info(ConnectionId(0)).is_some(), is_open);
+    }
 }
 
 #[test]
