@@ -172,7 +172,8 @@ fn invalid_records_fail_with_their_reason() {
     use TlsFailure::{Alert, Protocol, Renegotiation};
     use Version::{Tls12, Tls13};
     let long = [1; record::MAX_PLAINTEXT_LEN + 1];
-    let cases: [(_, &[(u8, &[u8])], _); 13] = [
+    type Records<'a> = &'a [(u8, &'a [u8])];
+    let cases: [(_, Records<'_>, _); 13] = [
         (Tls13, &[(APPLICATION_DATA, &long)], Some(Protocol)),
         (Tls13, &[(ALERT, &[2, 40])], Some(Alert)),
         (Tls13, &[(ALERT, &[1, 40])], Some(Alert)),
