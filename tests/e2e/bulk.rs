@@ -5,6 +5,7 @@ use crate::relay::{relay, serve};
 
 /// Node a offloads segmentation to the kernel. Node b, which takes over, segments and checksums in software.
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn gso_segments_pass_with_and_without_tso() {
     let (v4, v6) = ("10.77.0.10:9000", "[fd77::10]:9000");
     let forwarded = (relay(9004, "swmu", &[v4]) + &relay(9006, "swmu", &[v6]))

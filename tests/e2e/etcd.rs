@@ -21,6 +21,7 @@ fn echo_until(lab: &Lab, stop: &str) -> Client {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn takeover_requires_etcd() {
     let lab = Lab::up_with(&["--register", "etcd"]);
     lab.start_with(&SLOW_DETECTION);

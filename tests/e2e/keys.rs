@@ -32,6 +32,7 @@ fn counter(status: &Value, node: &str, part: &str, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn keys_rotate_under_load_without_interruption() {
     let lab = Lab::up().with_slow_detection();
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD]));

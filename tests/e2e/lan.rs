@@ -108,6 +108,7 @@ fn assert_switchover_to_b(directions: Cut) {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_the_loss_of_the_primarys_lan() {
     assert_switchover_to_b(BOTH);
 }

@@ -34,6 +34,7 @@ fn assert_bulk_survives_a_takeover(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn log_is_bundled_whether_the_link_splits_merges_or_drops_bundles() {
     let lab = Lab::up().set("LAB_LINK_MTU", "1500");
     let lab = lab.set("LAB_EXTRA", relay(9000, "swmu", &["10.77.0.10:9000"]));

@@ -33,6 +33,7 @@ fn clients_survive_repeated_switchovers() {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn drained_node_leaves_and_rejoins() {
     survives(
         &[],

@@ -155,6 +155,7 @@ fn paused_primary_steps_down_on_resume_and_rejoins() {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn link_loss_makes_the_backup_spare_until_the_link_recovers() {
     survives(
         &[],

@@ -76,6 +76,7 @@ fn crash_the_primary(lab: &Lab, primary: &str, successor: &str, other: &str) {
 }
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_crash_of_each_primary() {
     let lab = survives_in(
         three_nodes(),

@@ -4,6 +4,7 @@ use crate::lab::{Lab, wait_for};
 use crate::takeover::{paired, serving, survives_in};
 
 #[test]
+#[ignore = "slow: run with scripts/test --all"]
 fn vlan_clients_survive_a_primary_crash() {
     let lab = survives_in(
         Lab::up_with(&["--vlan", "120"]).with_slow_detection(),
