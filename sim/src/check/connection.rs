@@ -226,10 +226,15 @@ impl Connection {
     }
 
     /// Records an ICMP "packet too big" error with this `mtu` (0 if absent). Incarnation `handled_by` must act on it.
-    pub fn on_too_big(&mut self, now_ns: u64, mtu: usize, handled_by: Option<u64>) {
+    pub fn on_too_big(&mut self, now_ns: u64, seq: u32, mtu: usize, handled_by: Option<u64>) {
         // The oversized segment is retransmitted immediately, without backoff.
         self.unacked.clear();
-        if let Some(incarnation) = handled_by.filter(|_| mtu > 0) {
+        // RFC 5927 4.1: an error that quotes acknowledged data must be ignored.
+        let is_stale = self
+            .offer
+            .as_ref()
+            .is_some_and(|offer| offset(seq, offer.iss, self.acked) < self.acked);
+        if let Some(incarnation) = handled_by.filter(|_| mtu > 0 && !is_stale) {
             self.path.reported(now_ns, mtu, incarnation);
         }
     }

@@ -65,8 +65,8 @@ impl Path {
     }
 }
 
-/// Parses an ICMP "packet too big" error. Returns the connection and the MTU, which is 0 if absent.
-pub(super) fn too_big(frame: &[u8]) -> Option<(Key, usize)> {
+/// Parses an ICMP "packet too big" error. Returns the connection, the quoted sequence number, and the MTU or 0.
+pub(super) fn too_big(frame: &[u8]) -> Option<(Key, u32, usize)> {
     let packet = Packet::parse(frame).ok()??;
     let message = packet.payload.get(..8)?;
     let mtu = match (packet.protocol, message[0], message[1]) {
@@ -77,12 +77,12 @@ pub(super) fn too_big(frame: &[u8]) -> Option<(Key, usize)> {
     packet.verify_checksum().ok()?;
     let quoted = &packet.payload[8..];
     let (addresses, ports_at) = if packet.protocol == ICMP { (16, 20) } else { (24, 40) };
-    let ports = quoted.get(ports_at..ports_at + 4)?;
+    let ports = quoted.get(ports_at..ports_at + 8)?;
     let client = match packet.source {
         IpAddr::V4(_) => IpAddr::from(<[u8; 4]>::try_from(&quoted[addresses..ports_at]).ok()?),
         IpAddr::V6(_) => IpAddr::from(<[u8; 16]>::try_from(&quoted[addresses..ports_at]).ok()?),
     };
-    Some(((client, be16(ports, 2), be16(ports, 0)), mtu as usize))
+    Some(((client, be16(ports, 2), be16(ports, 0)), be32(ports, 4), mtu as usize))
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
             let mut frame = [&[2; 12][..], &kind, &ip, &tcp].concat();
             crate::wire::set_ecn(&mut frame, 0);
             let reported = Router::ReportsMtu.icmp_error(&Frame::new(frame), 1300).unwrap();
-            assert_eq!(too_big(&reported.bytes), Some(((client, 40_000, 80), 1300)));
+            assert_eq!(too_big(&reported.bytes), Some(((client, 40_000, 80), 0, 1300)));
         }
     }
 

@@ -66,6 +66,9 @@ impl Corrections {
             sender.acked = header.ack;
             // A zero window stops smoltcp's retransmissions, and in LAST-ACK it ignores the update that follows.
             window = window.max(u16::from(header.ack != sender.sent));
+        } else if header.ack == sender.acked && is_before(header.ack.wrapping_add(1), sender.sent) {
+            // The same happens after a fast retransmission beyond a zero window. One byte would be a window probe.
+            window = window.max(1);
         }
         // After three duplicate ACKs, smoltcp never retransmits a FIN without data. Turn these ACKs into window
         // updates.

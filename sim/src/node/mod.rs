@@ -53,6 +53,8 @@ pub struct Process {
     /// A pending reload, with one receipt per worker that is signaled once the worker has the settings.
     reload: Option<(Offer, Vec<Receiver<()>>)>,
     acceptor: Arc<Acceptor>,
+    /// For each group, whether the node was its primary when the latest iteration began.
+    pub was_primary: arrayvec::ArrayVec<bool, MAX_GROUPS>,
     /// The simulator's handle to the NIC on the service LAN.
     pub lan: NicHandle,
     /// The simulator's handles to the NICs on the replication links, by link index.
@@ -169,6 +171,7 @@ impl Process {
             members,
             reload: None,
             acceptor,
+            was_primary: Default::default(),
             lan: lan_end,
             links: link_ends,
             trigger,

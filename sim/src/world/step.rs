@@ -12,8 +12,9 @@ use crate::host::work::JobResult;
 use crate::net::{Direction, Frame, Station};
 use crate::node::trigger::Halt;
 use crate::node::{Outcome, Process};
-use crate::plan::VMAC;
+use crate::plan::{VMAC, is_vip};
 use crate::time::MS;
+use crate::wire::Header;
 
 /// How long the nodes' timers fire exactly on time after a client has sent a frame.
 const AWAKE_NS: u64 = 50 * MS;
@@ -184,6 +185,8 @@ impl World {
         });
         let Some(run) = &mut self.nodes[index].process else { return Ok(()) };
         run.is_idle = self.now_ns >= self.idle_from_ns;
+        run.was_primary =
+            self.plan.groups().map(|it| matches!(run.role(it), Role::Primary(_))).collect();
         let outcome = run.run_once(self.now_ns, index);
         self.plan.groups().for_each(|group| self.sample_states(group, index));
         self.note_dispatcher(index);
@@ -259,6 +262,14 @@ impl World {
         let Some(run) = self.nodes[index].process.as_ref().filter(|_| !self.is_lost(group)) else {
             return Ok(());
         };
+        // A node passes late client segments to its successor, and can get its role back in the same iteration.
+        if run.was_primary.get(group) == Some(&false)
+            && Header::read(frame).is_some_and(|header| is_vip(header.destination.0))
+            && matches!(run.role(group), Role::Primary(_))
+            && !self.plan.is_direct()
+        {
+            return Ok(());
+        }
         // Health checks are per node, so they stop only if all of the node's groups are silent.
         let silent = self.plan.groups().all(|group| run.directive(group).silent);
         let directive = Directive {
