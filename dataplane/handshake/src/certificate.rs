@@ -11,10 +11,13 @@ use x509_cert::der::oid::db::{rfc5912, rfc8410};
 use x509_cert::der::{DateTime, Decode};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
 const EXPIRY_WARNING_DAYS: u64 = 14;
 /// The largest RSA key whose signature takes less than a millisecond.
 const MAX_FAST_RSA_BITS: usize = 2048;
+/// With a larger RSA key, a signature could stall a worker for long enough to cause a failover.
+const MAX_RSA_BITS: usize = 4096;
 
 pub(crate) type Certificate = CertificateInner<Raw>;
 
@@ -29,8 +32,15 @@ pub enum KeyType {
 }
 
 impl KeyType {
-    fn of(certificate: &Certificate) -> Option<KeyType> {
-        let key = certificate.tbs_certificate().subject_public_key_info();
+    /// Returns whether a server may use the key with this DER-encoded `SubjectPublicKeyInfo`.
+    pub(crate) fn is_supported(der: &[u8]) -> bool {
+        match SubjectPublicKeyInfoOwned::from_der(der).ok().as_ref().and_then(KeyType::of) {
+            Some(KeyType::Rsa { bits }) => bits <= MAX_RSA_BITS,
+            other => other.is_some(),
+        }
+    }
+
+    fn of(key: &SubjectPublicKeyInfoOwned) -> Option<KeyType> {
         match key.algorithm.oid {
             rfc8410::ID_ED_25519 => Some(KeyType::Ed25519),
             rfc5912::RSA_ENCRYPTION => {
@@ -82,7 +92,8 @@ impl CertificateInfo {
         CertificateInfo {
             file: file.into(),
             names: names(leaf),
-            key_type: KeyType::of(leaf).unwrap_or(KeyType::Other),
+            key_type: KeyType::of(leaf.tbs_certificate().subject_public_key_info())
+                .unwrap_or(KeyType::Other),
             not_before: fields.validity().not_before.to_unix_duration().as_secs(),
             not_after: not_after(leaf),
             fingerprint: std::array::from_fn(|index| hash.as_ref()[index]),

@@ -8,7 +8,7 @@ use engine::tls::Secret;
 use rustls::Error;
 
 use crate::Acceptor;
-use crate::ephemeral::EphemeralKeys;
+use crate::provider::EphemeralKeys;
 use crate::recording::{Kind, Recording};
 
 thread_local! {

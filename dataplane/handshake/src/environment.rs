@@ -6,7 +6,7 @@ use rustls::Error;
 use rustls::crypto::CryptoProvider;
 use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
 
-/// The cryptography and the clock that handshakes use. The default is `ring` and the system clock.
+/// The cryptography and the clock that handshakes use. The default is `aws-lc-rs` and the system clock.
 #[derive(Clone, Debug)]
 pub struct Environment {
     pub provider: Arc<CryptoProvider>,
@@ -15,7 +15,9 @@ pub struct Environment {
 
 impl Default for Environment {
     fn default() -> Environment {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        // The first call seeds the generator, which could stall a worker. A failure would recur in each handshake.
+        let _ = provider.secure_random.fill(&mut [0]);
         Environment { provider, time: Arc::new(DefaultTimeProvider) }
     }
 }

@@ -4,24 +4,30 @@ use std::mem;
 use std::sync::Arc;
 
 use engine::tls::{HandshakeRequest, HandshakeResult, Outcome, Secret, TlsFailure, record_len};
-use rustls::{Error, ServerConnection};
+use rustls::{Error, ServerConfig, ServerConnection};
 
-use crate::context::{self, Context};
-use crate::ephemeral::EphemeralKeys;
+use crate::cache::Cache;
+use crate::context::Context;
+use crate::provider::EphemeralKeys;
 use crate::recording::Header;
-use crate::{Acceptor, Digest, Service, outcome};
+use crate::{Acceptor, Digest, Service, digest, outcome};
+
+/// A handshake is not cached once its client has sent more than this, because rustls may be buffering all of it.
+const MAX_CACHED_BYTES: usize = 4 << 10;
 
 /// Performs the handshake steps of one worker.
 #[derive(Debug)]
 pub struct Handshaker {
     acceptor: Arc<Acceptor>,
     ephemeral_keys: EphemeralKeys,
+    /// Saves the repetition of earlier steps, and has no other effect.
+    cache: Cache<Box<Cached>, 1024>,
 }
 
 impl Handshaker {
     #[must_use]
     pub fn new(acceptor: Arc<Acceptor>) -> Handshaker {
-        Handshaker { acceptor, ephemeral_keys: EphemeralKeys::default() }
+        Handshaker { acceptor, ephemeral_keys: EphemeralKeys::default(), cache: Cache::default() }
     }
 
     /// Processes the client's new records, up to the end of the handshake.
@@ -52,67 +58,100 @@ impl Handshaker {
         request: &HandshakeRequest,
     ) -> Option<HandshakeResult> {
         let (old, new) = request.records.split_at_checked(request.processed)?;
+        let now = self.acceptor.environment.now().ok()?;
+        let (mut exchange, mut context) = self.resume(service, old, request, now)?;
+        context.ephemeral_keys = mem::take(&mut self.ephemeral_keys);
+        let (mut context, status) = context.enter(|| exchange.process(new));
+        self.ephemeral_keys = mem::take(&mut context.ephemeral_keys);
+        if context.is_interrupted {
+            return None;
+        }
+
+        let (processed, output) = (exchange.processed, mem::take(&mut exchange.output));
+        let outcome = match status {
+            Ok(()) if exchange.tls.is_handshaking() => {
+                let recorded = context.recording.export(&Header {
+                    settings: service.settings,
+                    output: exchange.hasher.update(&output).finalize().into(),
+                    cache_id: self.cache.next_id(),
+                });
+                if processed <= MAX_CACHED_BYTES {
+                    let inputs = digest([&request.records[..processed], &recorded]);
+                    let config = Arc::clone(&service.config);
+                    self.cache.insert(Box::new(Cached { config, inputs, exchange, context }), now);
+                }
+                Outcome::Continue(recorded)
+            }
+            Ok(()) => outcome::established(exchange.tls, &context)?,
+            Err(error) => Outcome::Failed(outcome::failure(&error, &context)),
+        };
+        Some(request.result(processed, output, outcome))
+    }
+
+    /// Returns the state after the earlier steps, which have processed `old`.
+    fn resume(
+        &mut self,
+        service: &Service,
+        old: &[u8],
+        request: &HandshakeRequest,
+        now: u64,
+    ) -> Option<(Exchange, Context)> {
         let expected: Digest = if old.is_empty() && request.recorded.is_empty() {
             blake3::hash(&[]).into()
         } else {
             // Equal output is not sufficient: a client that was verified with an old revocation list would receive a
             // ticket that is valid with the new one.
-            Header::read(&request.recorded).filter(|it| it.settings == service.settings)?.output
+            let header =
+                Header::read(&request.recorded).filter(|it| it.settings == service.settings)?;
+            let cached = self.cache.take(header.cache_id, now, |cached| {
+                Arc::ptr_eq(&cached.config, &service.config)
+                    && cached.inputs == digest([old, &request.recorded])
+            });
+            if let Some(cached) = cached {
+                return Some((cached.exchange, cached.context));
+            }
+            header.output
         };
         let mut exchange = Exchange::new(service)?;
-        let mut context =
-            Context::new(Arc::clone(&self.acceptor), &request.service, &request.recorded);
-        context.ephemeral_keys = mem::take(&mut self.ephemeral_keys);
-        let (mut context, status) = context.enter(|| {
-            let mut hasher = exchange.repeat(old).filter(|hasher| hasher.finalize() == expected)?;
-            let status = exchange.process(new);
-            Some(status.map(|()| {
-                // The hash is needed only if another step follows.
-                exchange.tls.is_handshaking().then(|| hasher.update(&exchange.output).finalize())
-            }))
-        });
-        self.ephemeral_keys = mem::take(&mut context.ephemeral_keys);
-
-        let Exchange { tls, processed, output } = exchange;
-        let outcome = match status.filter(|_| !context.is_interrupted)? {
-            Ok(Some(hash)) => {
-                let header = Header { settings: service.settings, output: hash.into() };
-                Outcome::Continue(context.recording.finish(&header))
-            }
-            Ok(None) => outcome::established(tls, &context)?,
-            Err(error) => Outcome::Failed(outcome::failure(&error, &context)),
-        };
-        Some(request.result(processed, output, outcome))
+        let context = Context::new(Arc::clone(&self.acceptor), &request.service, &request.recorded);
+        let (mut context, status) = context.enter(|| exchange.process(old));
+        context.is_repeating = false;
+        // The output of a repetition is never sent.
+        let output = mem::take(&mut exchange.output);
+        let is_identical = status.is_ok()
+            && !context.is_interrupted
+            && context.recording.is_at_end()
+            && exchange.processed == old.len()
+            && exchange.tls.is_handshaking()
+            && exchange.hasher.update(&output).finalize() == expected;
+        is_identical.then_some((exchange, context))
     }
 }
 
-/// A rustls connection that exists for one step.
+/// The state of a handshake between two steps.
+struct Cached {
+    config: Arc<ServerConfig>,
+    /// The digest of the records and the recording that led to this state.
+    inputs: Digest,
+    exchange: Exchange,
+    context: Context,
+}
+
+/// A rustls connection and its output.
 struct Exchange {
     tls: ServerConnection,
     /// The number of the client's bytes that rustls has received.
     processed: usize,
+    /// The output of the current step.
     output: Vec<u8>,
+    /// Covers the output of the earlier steps.
+    hasher: blake3::Hasher,
 }
 
 impl Exchange {
     fn new(service: &Service) -> Option<Exchange> {
         let tls = ServerConnection::new(Arc::clone(&service.config)).ok()?;
-        Some(Exchange { tls, processed: 0, output: Vec::new() })
-    }
-
-    /// Repeats the earlier steps, and returns the hash of their output, which is discarded. Returns `None` unless they
-    /// consume exactly these records and the recorded inputs.
-    fn repeat(&mut self, records: &[u8]) -> Option<blake3::Hasher> {
-        self.process(records).ok()?;
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&self.output);
-        self.output.clear();
-        let is_complete = context::with(|context| {
-            context.is_repeating = false;
-            context.recording.is_at_end() && !context.is_interrupted
-        })?;
-        (is_complete && self.processed == records.len() && self.tls.is_handshaking())
-            .then_some(hasher)
+        Some(Exchange { tls, processed: 0, output: Vec::new(), hasher: blake3::Hasher::new() })
     }
 
     /// Passes one record at a time to rustls, because those after the handshake belong to the shard.

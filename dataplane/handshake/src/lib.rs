@@ -1,9 +1,9 @@
 //! TLS handshakes that any node can continue, with their certificates and session tickets.
 //!
-//! rustls performs the handshakes, but its connections cannot be serialized. Each [step](Handshaker::step) therefore
-//! creates a new connection and repeats the client's earlier records. Every other input of rustls, such as random
-//! bytes, the time or a signature, is recorded when it is first needed and read from the recording afterward. The shard
-//! replicates that recording, which never contains a certificate's private key.
+//! rustls performs the handshakes, but its connections cannot be serialized. A worker that lacks the connection for a
+//! [step](Handshaker::step) therefore creates a new one and repeats the client's earlier records. Every other input of
+//! rustls, such as random bytes, the time or a signature, is recorded when it is first needed and read from the recording
+//! afterward. The shard replicates that recording, which never contains a certificate's private key.
 //!
 //! A repetition is cheap, because it needs no public key operation. Its output is compared by hash with the original
 //! and is never sent, so a node with other certificates or another version of rustls cannot reuse a nonce.
@@ -12,11 +12,11 @@
 //! `tickets` intercept them. `service` and `pem` load the configuration.
 
 mod acceptor;
+mod cache;
 mod certificate;
 mod client_auth;
 mod context;
 mod environment;
-mod ephemeral;
 mod error;
 mod handshaker;
 mod outcome;

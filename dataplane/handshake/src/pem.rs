@@ -11,7 +11,7 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use x509_cert::der::Encode;
 
 use crate::certificate::{self, Certificate};
-use crate::{CertificateInfo, Environment, LoadError};
+use crate::{CertificateInfo, Environment, KeyType, LoadError};
 
 pub(crate) struct PemFile<'a> {
     path: &'a Path,
@@ -53,8 +53,9 @@ impl PemFile<'_> {
                 false => LoadError::NoKey(self.path.into()),
             });
         };
-        let key = environment.provider.key_provider.load_private_key(key);
-        key.map_err(|_| LoadError::UnsupportedKey(self.path.into()))
+        let key = environment.provider.key_provider.load_private_key(key).ok();
+        key.filter(|key| key.public_key().is_some_and(|public| KeyType::is_supported(&public)))
+            .ok_or_else(|| LoadError::UnsupportedKey(self.path.into()))
     }
 
     fn contains(&self, text: &[u8]) -> bool {

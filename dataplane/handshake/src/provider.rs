@@ -11,8 +11,15 @@ use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 use rustls::{Error, NamedGroup, ProtocolVersion};
 
+use crate::cache::Cache;
 use crate::context::{Context, input, invalid_input};
 use crate::recording::Kind;
+
+/// The ephemeral private keys of TLS 1.2 handshakes, which take at most about 5 MiB for each worker.
+///
+/// TLS 1.2 needs such a key for one round trip, and rustls cannot export it. It stays on the worker that created it, so
+/// a handshake that moves to another worker during that round trip is interrupted.
+pub(crate) type EphemeralKeys = Cache<Box<dyn ActiveKeyExchange>, 16_384>;
 
 /// Returns a provider with the algorithms of `base` that records its results.
 pub(crate) fn recording_provider(base: &CryptoProvider) -> CryptoProvider {
@@ -132,7 +139,7 @@ impl ActiveKeyExchange for PendingExchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
         let secret = input(Kind::SharedSecret, |context| {
             let now = context.acceptor.environment.now()?;
-            let key = context.ephemeral_keys.take(self.id, &self.public, now);
+            let key = context.ephemeral_keys.take(self.id, now, |key| key.pub_key() == self.public);
             Ok(key.ok_or_else(|| context.interrupt())?.complete(peer)?.secret_bytes().to_vec())
         })?;
         Ok(secret.as_slice().into())

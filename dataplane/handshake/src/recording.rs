@@ -7,7 +7,7 @@ use engine::tls::Secret;
 
 use crate::Digest;
 
-const HEADER_LEN: usize = 2 * size_of::<Digest>();
+const HEADER_LEN: usize = 2 * size_of::<Digest>() + size_of::<u64>();
 /// Sufficient for a handshake with an ECDSA certificate.
 const INITIAL_CAPACITY: usize = 384;
 
@@ -32,12 +32,16 @@ pub(crate) struct Header {
     pub settings: Digest,
     /// The hash of all output so far.
     pub output: Digest,
+    /// The ID of the rustls connection in the cache of the worker that performed the last step.
+    pub cache_id: u64,
 }
 
 impl Header {
     pub fn read(recorded: &[u8]) -> Option<Header> {
         let (settings, rest) = recorded.split_first_chunk()?;
-        Some(Header { settings: *settings, output: *rest.first_chunk()? })
+        let (output, rest) = rest.split_first_chunk()?;
+        let cache_id = u64::from_le_bytes(*rest.first_chunk()?);
+        Some(Header { settings: *settings, output: *output, cache_id })
     }
 }
 
@@ -84,8 +88,10 @@ impl Recording {
         Some(())
     }
 
-    pub fn finish(mut self, header: &Header) -> Secret {
-        self.bytes[..HEADER_LEN].copy_from_slice([header.settings, header.output].as_flattened());
-        self.bytes
+    /// Returns the recording for the next step.
+    pub fn export(&self, header: &Header) -> Secret {
+        let Header { settings, output, cache_id } = header;
+        let entries = &self.bytes[HEADER_LEN..];
+        Secret::new([settings, output, &cache_id.to_le_bytes()[..], entries].concat())
     }
 }

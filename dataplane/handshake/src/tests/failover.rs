@@ -1,10 +1,7 @@
 //! Handshakes that move to another worker, or span a reload.
 
-use rustls::crypto::SupportedKxGroup;
-
-use super::protocol::FakeGroup;
 use super::*;
-use crate::ephemeral::{EphemeralKeys, MAX_AGE_SECONDS, MAX_KEYS};
+use crate::cache::{Cache, MAX_AGE_SECONDS};
 use crate::testing::{CLIENT_REVOKED, CRL, RENEWED, RSA, WILDCARD};
 
 const INTERRUPTED: Result<Details, TlsFailure> = Err(TlsFailure::Interrupted);
@@ -87,13 +84,22 @@ fn ephemeral_keys_are_bounded_in_age_and_number() {
     node.clock.set(NOW + MAX_AGE_SECONDS + 1);
     assert_eq!(clients[1].finish(&mut node), INTERRUPTED);
 
-    let mut keys = EphemeralKeys::default();
-    let all: Vec<_> = (0..=MAX_KEYS)
-        .map(|_| FakeGroup.start().unwrap())
-        .map(|key| (key.pub_key().to_vec(), keys.insert(key, NOW)))
-        .collect();
-    let remain = [&all[0], &all[1]].map(|(public, id)| keys.take(*id, public, NOW).is_some());
-    assert_eq!(remain, [false, true]);
+    let mut cache = Cache::<char, 2>::default();
+    let ids = ['a', 'b', 'c'].map(|value| cache.insert(value, NOW));
+    assert_eq!(ids.map(|id| cache.take(id, NOW, |_| true)), [None, Some('b'), Some('c')]);
+}
+
+#[test]
+fn a_cached_connection_serves_only_its_own_handshake() {
+    let (mut node, mut other) = (PLAIN.node(), PLAIN.node());
+    let is_cached = |node: &Node| format!("{:?}", node.worker).contains("cache: <1 entries>");
+    // Both connections have the same ID.
+    let (mut moved, mut local) =
+        (begin(Version::Tls13, &mut node), begin(Version::Tls13, &mut other));
+    moved.finish(&mut other).unwrap();
+    assert!(is_cached(&other));
+    local.finish(&mut other).unwrap();
+    assert!(!is_cached(&other));
 }
 
 #[test]

@@ -115,6 +115,7 @@ fn key_errors_name_the_file() {
         (include_str!("../../testdata/encrypted.key"), "is encrypted"),
         (traditional, "is encrypted"),
         (include_str!("../../testdata/p521.key"), "unsupported private key"),
+        (include_str!("../../testdata/rsa6144.key"), "unsupported private key"),
         (RENEWED, "does not match the certificate"),
         (RSA, "does not match the certificate"),
     ];

@@ -74,6 +74,16 @@ fn a_hello_retry_request_continues_on_other_nodes() {
 }
 
 #[test]
+fn a_post_quantum_key_exchange_continues_on_other_nodes() {
+    let hybrid = rustls::crypto::aws_lc_rs::kx_group::X25519MLKEM768;
+    let environment = environment(|provider| provider.kx_groups = vec![hybrid, kx_group::X25519]);
+    let mut client = Client::new(&testing::client_config(&environment, Version::Tls13, None));
+    let established = client.finish_on_new_nodes(|| PLAIN.node()).unwrap();
+    assert_eq!(client.tls.negotiated_key_exchange_group().map(|it| it.name()), Some(hybrid.name()));
+    assert_same_keys(client, &established);
+}
+
+#[test]
 fn a_hello_can_span_steps() {
     for version in VERSIONS {
         let mut config = config(version, None);
@@ -179,9 +189,9 @@ impl SecureRandom for SeededRandom {
     }
 }
 
-/// An insecure key exchange that `ring` does not know.
+/// An insecure key exchange that no provider knows.
 #[derive(Debug)]
-pub(super) struct FakeGroup;
+struct FakeGroup;
 
 struct FakeKey([u8; 8]);
 
