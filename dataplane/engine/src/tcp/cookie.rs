@@ -11,8 +11,8 @@
 //! cookie is valid for 33 to 67 s.
 //!
 //! The clock is the last logged shard time minus [`GRACE_US`]. A node that takes over resumes shard time from the log
-//! it has received, so its time is never earlier than that of a cookie. To guarantee this, a step is logged at least
-//! once per second while cookies are in use.
+//! it has received, so its time is never earlier than that of a cookie. To guarantee this, the primary logs its
+//! time even while it is idle, so that no single step advances the time by more than the grace period.
 
 use crate::config::{Config, Ecn};
 use crate::seq::SeqNumber;
