@@ -82,26 +82,26 @@ def build(work: Path, mutated: dict[str, str]) -> Path:
     return work / "target" / "debug" / "sim"
 
 
-def failure(sim: Path, mutant: str, arguments: list[str]) -> tuple[str, str] | None:
-    """Runs worlds until one fails. Returns its seed and the check that failed."""
+def failure(sim: Path, mutant: str, arguments: list[str], check: str) -> tuple[str, str] | None:
+    """Returns the seed and the message of the first failure whose message contains `check`."""
     environment = os.environ | {"HOLDFAST_MUTANT": mutant}
-    command = [str(sim), "--fail-fast", *arguments]
+    command = [str(sim), *([] if check else ["--fail-fast"]), *arguments]
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    found = FAILURE.search(run.stdout)
-    return (found[1], found[2]) if found else None
+    return next((found for found in FAILURE.findall(run.stdout) if check in found[1]), None)
 
 
-def is_caught(sim: Path, mutant: str, seed: str, worlds: int) -> bool:
+def is_caught(sim: Path, mutant: str, entry: dict[str, str], worlds: int) -> bool:
     """Tries the recorded seed first, then the seeds that scripts/test runs."""
-    found = failure(sim, mutant, ["--seed", *seed.split()])
-    found = found or failure(sim, mutant, ["--seeds", str(worlds)])
+    check = entry.get("check", "")
+    found = failure(sim, mutant, ["--seed", *entry["seed"].split()], check)
+    found = found or failure(sim, mutant, ["--seeds", str(worlds)], check)
     if found is None:
         print(f"{mutant:32} SURVIVED", flush=True)
         return False
-    world, check = found
-    if failure(sim, "", ["--seed", *world.split()]):
+    world, message = found
+    if failure(sim, "", ["--seed", *world.split()], ""):
         sys.exit(f"seed {world} fails even without a mutant; fix that failure first")
-    print(f"{mutant:32} {world:28} {check[:100]}", flush=True)
+    print(f"{mutant:32} {world:28} {message[:100]}", flush=True)
     return True
 
 
@@ -129,7 +129,7 @@ def main() -> None:
     sim = build(args.work.resolve(), mutated)
     names = args.names or list(catalog)
     print(f"{'mutant':32} {'seed':28} caught by")
-    caught = sum(is_caught(sim, name, catalog[name]["seed"], args.worlds) for name in names)
+    caught = sum(is_caught(sim, name, catalog[name], args.worlds) for name in names)
     print(f"{caught} of {len(names)} mutants were caught")
     sys.exit(caught != len(names))
 

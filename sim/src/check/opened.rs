@@ -17,6 +17,8 @@ pub struct ActiveOpens {
     /// The most recent SYN of each connection.
     syns: BTreeMap<Key, Segment>,
     connections: BTreeMap<Key, Connection>,
+    /// The first acknowledgment number of each connection that accepted a SYN-ACK from before its latest SYN.
+    early_acks: BTreeMap<Key, u32>,
 }
 
 impl ActiveOpens {
@@ -37,7 +39,10 @@ impl ActiveOpens {
         }
         let Some(syn) = self.syns.get(&key) else { return };
         let is_syn_ack = segment.has(flags::SYN) && segment.ack == syn.seq.wrapping_add(1);
-        if !is_syn_ack {
+        // A peer that has restarted responds to the second SYN with another ISN, which the initiator must reject.
+        let is_other =
+            self.early_acks.get(&key).is_some_and(|&ack| ack != segment.seq.wrapping_add(1));
+        if !is_syn_ack || is_other {
             return;
         }
         let mut connection = Connection::new(segment, sender);
@@ -71,6 +76,7 @@ impl ActiveOpens {
         if segment.has(flags::SYN) {
             // A retransmitted SYN shows that no SYN-ACK was accepted, so the peer may now send a different one.
             self.connections.remove(&key);
+            self.early_acks.remove(&key);
             let before = self.syns.insert(key, segment.clone());
             return match before {
                 Some(before) if before.seq != segment.seq => {
@@ -81,7 +87,12 @@ impl ActiveOpens {
         }
         match self.connections.get_mut(&key) {
             Some(connection) => connection.check_sent(now_ns, segment, sender, coverage),
-            None => Ok(Advance::default()),
+            None => {
+                if segment.has(flags::ACK) {
+                    self.early_acks.entry(key).or_insert(segment.ack);
+                }
+                Ok(Advance::default())
+            }
         }
     }
 }
