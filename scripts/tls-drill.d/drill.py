@@ -23,6 +23,9 @@ VIP, CERT, KEY = os.environ["VIP"], Path(os.environ["TLS_CERT"]), Path(os.enviro
 TIMEOUT_S = 60
 # More than the ten lines after which openssl updates its key.
 PROGRESS_LINES = 12
+FLOOD_S = 10
+# A flood fills the queue with many seconds of work, so a session that waited behind it would exceed this.
+MAX_FLOOD_PAUSE_S = 0.5
 
 context = ssl.create_default_context(cafile=CA)
 cluster = Pair("services")
@@ -54,14 +57,18 @@ def check_progress(cases: dict[str, list[Client]]) -> None:
         record(f"{case}: {client.name}", has_advanced, f"stopped at line {client.lines}\n{''.join(client.output[-5:])}")
 
 
+def echo(session: ssl.SSLSocket) -> None:
+    session.sendall(b"x")
+    if session.recv(1) != b"x":
+        raise ConnectionError("the echo is missing")
+
+
 def connect(ticket: ssl.SSLSession | None = None) -> ssl.SSLSocket:
     """Opens a session and waits for an echo, which follows any tickets."""
     session = context.wrap_socket(
         socket.create_connection((VIP, ECHO_PORT), TIMEOUT_S), server_hostname=VIP, session=ticket
     )
-    session.sendall(b"x")
-    if session.recv(1) != b"x":
-        raise ConnectionError("the echo is missing")
+    echo(session)
     return session
 
 
@@ -124,6 +131,35 @@ def kill_round(sessions: list[Client], backends: dict[str, Any]) -> None:
     record("no interrupted handshake", interrupted == 0, f"the node counted {interrupted}")
 
 
+def echo_times(session: ssl.SSLSocket, seconds: float) -> list[float]:
+    """Sends a byte every few milliseconds, and returns the sorted round-trip times."""
+    times, end = [], time.monotonic() + seconds
+    while (started := time.monotonic()) < end:
+        echo(session)
+        times.append(time.monotonic() - started)
+        time.sleep(0.005)
+    return sorted(times)
+
+
+def flood(bits: int, sessions: list[Client]) -> None:
+    """Floods the service with an RSA key of this size, which is also its port."""
+    case, primary = f"flood with RSA {bits}", cluster.primary()
+    epoch, before = cluster.ask(primary, "status")["epoch"], tls_status(primary)
+    command = [sys.executable, str(Path(__file__).with_name("flood.py")), VIP, str(bits)]
+    with connect() as session, subprocess.Popen(command) as flooder:
+        try:
+            times = echo_times(session, FLOOD_S)
+            check_progress({"session": sessions})
+        finally:
+            flooder.terminate()
+    shed = tls_status(primary)["failures"]["overload"] - before["failures"]["overload"]
+    summary = f"{shed} handshakes shed; echo median {times[len(times) // 2] * 1e3:.1f} ms, maximum {times[-1] * 1e3:.1f} ms"
+    print(f"{case}: {summary}", file=sys.stderr)
+    record(f"{case}: no stall", shed > 0 and times[-1] < MAX_FLOOD_PAUSE_S, summary)
+    epochs = [cluster.ask(node, "status")["epoch"] for node in "ab"]
+    record(f"{case}: no failover", epochs == [epoch] * 2, f"the epoch changed from {epoch} to {epochs}")
+
+
 def reload(node: str) -> subprocess.CompletedProcess[str]:
     command = [os.environ["HOLDFAST"], "reload", "-s", LAB_DIR / f"{node}.sock"]
     return subprocess.run(command, capture_output=True, text=True, check=False)
@@ -179,6 +215,8 @@ def main() -> int:
             started = time.monotonic()
             kill_round(sessions, backends)
             print(f"round {number + 1} of {ROUNDS}: {time.monotonic() - started:.0f} s", file=sys.stderr)
+        for bits in 2048, 4096:
+            flood(bits, sessions)
         renewal(sessions)
     finally:
         for session in sessions:
