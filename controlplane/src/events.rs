@@ -163,7 +163,7 @@ table! {
         "peer {peer} restarted (incarnation {}) and holds no state", peer.incarnation;
     PathUp { path, peer } => "path_heard", Info, "{peer} became reachable on the {}", path_name(*path);
     PathDown { path, peer, for_us, other_link_up: spared } => "path_silent", Warning,
-        "no heartbeat from {peer} on the {} for {}{}; check the cable, port and addresses of that path",
+        "no heartbeat from {peer} on the {} for {}{}; if that node is running, check the cable, port and addresses",
         path_name(*path), Ms(*for_us),
         if *spared { " (the other link is still up)" } else { "" };
     CannotPair { peer, link_up: hears_link, lan_up: hears_lan } => "cannot_pair", Error,
@@ -250,8 +250,8 @@ table! {
          if the peer is permanently lost, restart this node to serve with an empty state",
         Ms(*stalled_us);
     Refused { what, diff } => "refused", Error,
-        "this node and its peer differ in their {what}; fix the mismatch, then run `holdfast reload` or restart this \
-         node (- this node only, + peer only):\n{}", diff.trim_end();
+        "this node and its peer differ in their {what}; fix the mismatch, then run `holdfast reload` or restart the \
+         node whose files you changed (- this node only, + peer only):\n{}", diff.trim_end();
     Reloaded => "reloaded", Info,
         "applied the reloaded services, pools and limits";
     Diverged { mismatch } => "diverged", Error, "{mismatch}";

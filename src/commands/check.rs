@@ -283,11 +283,13 @@ fn describe_service(
         ServiceKind::Relay { pool } => {
             let pool = config.cluster.pools.get(usize::from(*pool));
             let name = pool.map_or("", |pool| &pool.name);
-            let unit =
-                if pool.is_some_and(|pool| pool.forward) { "packets" } else { "connections" };
+            let action = match pool.is_some_and(|pool| pool.forward) {
+                true => "forwards packets",
+                false => "proxies connections",
+            };
             let direct =
                 if pool.is_some_and(|pool| pool.direct) { " (direct server return)" } else { "" };
-            format!("forwards {unit} to the backends of pool {name}{direct}")
+            format!("{action} to the backends of pool {name}{direct}")
         }
     }
 }

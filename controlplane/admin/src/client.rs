@@ -37,7 +37,9 @@ pub enum AdminError {
         "no admin socket at {0}: is the node running? Start it with `holdfast run`, or specify the socket path"
     )]
     NoSocket(PathBuf),
-    #[error("cannot connect to {0}: the node exited without removing its socket; restart the node")]
+    #[error(
+        "cannot connect to {0}: the node is no longer running; see `systemctl status holdfast`"
+    )]
     NotListening(PathBuf),
     #[error("cannot open {0}: permission denied; try as root or as the user that runs the node")]
     Permission(PathBuf),

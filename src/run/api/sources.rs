@@ -379,7 +379,7 @@ pub fn send_query<Q, A>(
     query: impl FnOnce(Sender<A>) -> Q,
 ) -> Result<A, Unavailable> {
     let stuck = |_| {
-        let message = "a poll loop is not responding: it is stuck or stalled; see the node's log";
+        let message = "a worker did not respond in time; try again, and check the load on its core";
         Unavailable(message.into())
     };
     let (reply_tx, reply_rx) = bounded(1);
