@@ -153,7 +153,8 @@ def flood(bits: int, sessions: list[Client]) -> None:
         finally:
             flooder.terminate()
     shed = tls_status(primary)["failures"]["overload"] - before["failures"]["overload"]
-    summary = f"{shed} handshakes shed; echo median {times[len(times) // 2] * 1e3:.1f} ms, maximum {times[-1] * 1e3:.1f} ms"
+    median_ms, max_ms = times[len(times) // 2] * 1e3, times[-1] * 1e3
+    summary = f"{shed} handshakes shed; echo median {median_ms:.1f} ms, maximum {max_ms:.1f} ms"
     print(f"{case}: {summary}", file=sys.stderr)
     record(f"{case}: no stall", shed > 0 and times[-1] < MAX_FLOOD_PAUSE_S, summary)
     epochs = [cluster.ask(node, "status")["epoch"] for node in "ab"]
