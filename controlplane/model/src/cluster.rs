@@ -322,7 +322,7 @@ impl Cluster {
         // received.
         let is_outdated = node.peer.is_some_and(|peer| peer.from > heartbeat.from);
         if heartbeat.to != node.incarnation
-            || is_outdated && !self.has_mutant(Mutant::FormerRunReturns)
+            || is_outdated && !self.has_mutant(Mutant::OldIncarnationReturns)
         {
             return Some(());
         }
@@ -370,8 +370,9 @@ impl Model for Cluster {
             let heartbeats = world.heartbeats[from];
             // In a pair, heartbeats arrive in order.
             let queued = !self.is_quorum() && heartbeats.late.is_some();
-            let deliverable =
-                heartbeats.now.filter(|_| !queued || self.has_mutant(Mutant::FormerRunReturns));
+            let deliverable = heartbeats
+                .now
+                .filter(|_| !queued || self.has_mutant(Mutant::OldIncarnationReturns));
             actions.extend(deliverable.map(|_| Action::ReceiveHeartbeat(from)));
             let is_stalled = |node: &Node| node.stall == Some(Stall::Long);
             let overruns = world.nodes[1 - from].as_ref().is_some_and(is_stalled);

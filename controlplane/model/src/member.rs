@@ -89,8 +89,8 @@ impl Cluster {
     pub(crate) fn decide(&self, world: &mut World, index: usize, decision: Decision) -> Option<()> {
         let node = world.nodes[index].as_ref().filter(|node| node.is_running())?;
         // As in `Member::poll_change`, the node must wait, because a proposal may take effect at any time.
-        let premature = decision == Decision::AbortAdmission
-            && self.has_mutant(Mutant::AbandonsWhileCountingIn);
+        let premature =
+            decision == Decision::AbortAdmission && self.has_mutant(Mutant::AbortsPendingAdmission);
         if node.proposal.is_some() && !premature || node.fence.is_some() {
             return None;
         }
@@ -106,7 +106,8 @@ impl Cluster {
             Decision::Formed | Decision::NotFormed => self.settle_forming(world, index, decision),
             Decision::FreshStart => self.start_fresh(world, index),
             Decision::StartAlone => {
-                let premature = self.has_mutant(Mutant::AsksAsSpare) && node.phase == Phase::Spare;
+                let premature =
+                    self.has_mutant(Mutant::ProposesAsSpare) && node.phase == Phase::Spare;
                 let starting = node.phase == Phase::Starting || premature;
                 (starting && self.may_start_alone(world, index)).then_some(())?;
                 if self.lone_start_elapsed(world, index) {
@@ -244,7 +245,7 @@ impl Cluster {
         let Phase::Admitting { partner, closed_at, .. } = node.phase else { return None };
         let restored = node.peer_status() == Some(Status::Joining { restored: true });
         let settled = closed_at.is_some_and(|closed_at| closed_at <= node.confirmed);
-        let premature = self.has_mutant(Mutant::CountsInUnsettled);
+        let premature = self.has_mutant(Mutant::AdmitsBeforeCatchUp);
         (restored && node.peer?.from == partner && (settled || premature)).then_some(())?;
         self.propose(world, index, Some(partner), Reason::AddBackup)
     }
@@ -341,7 +342,7 @@ impl Cluster {
             return self.propose(world, index, Some(partner), Reason::SnapshotSwitchover);
         }
         let Phase::SwitchingOver { backup, .. } = node.phase else { return None };
-        let premature = self.has_mutant(Mutant::HandsOverUnsettled);
+        let premature = self.has_mutant(Mutant::SwitchesOverUnconfirmed);
         (node.confirmed == node.state.len() || premature).then_some(())?;
         if self.is_quorum() {
             let view = node.view;

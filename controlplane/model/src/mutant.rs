@@ -12,13 +12,13 @@ pub enum Mutant {
     /// A change is written regardless of the register's current value.
     WritesBlindly,
     /// A joining node is added before it holds the log for all packets released before the gate closed.
-    CountsInUnsettled,
+    AdmitsBeforeCatchUp,
     /// An admission is aborted and the gate is opened while the change that adds the partner may still take effect.
-    AbandonsWhileCountingIn,
+    AbortsPendingAdmission,
     /// An incarnation is considered ended if any other incarnation of its node is known, even an older one.
-    AnotherRunMeansEnded,
+    AnyIncarnationMeansEnded,
     /// A delayed heartbeat makes an earlier incarnation of the peer current again.
-    FormerRunReturns,
+    OldIncarnationReturns,
     /// A node outside the in-sync set takes over with its stale state.
     RemovedTakesOver,
     /// A new primary keeps confirming the old primary's log.
@@ -28,26 +28,26 @@ pub enum Mutant {
     /// A node that has dropped its state starts serving when its delayed proposal wins.
     ServesWithoutState,
     /// A node proposes to serve while it still reports itself as a spare.
-    AsksAsSpare,
+    ProposesAsSpare,
     /// A starting node does not report that it has proposed to serve.
-    AsksUnsaid,
+    ProposesUnannounced,
     /// A node that has proposed to serve accepts an invitation to form a pair.
-    JoinsWhileAsking,
+    JoinsWhileProposing,
     /// A switchover completes before the whole log is confirmed.
-    HandsOverUnsettled,
+    SwitchesOverUnconfirmed,
     /// In a switchover, the successor opens its gate if the previous primary has exited.
-    ServesBesideTheEnded,
+    OpensAfterPrimaryExit,
     /// In a switchover, the successor starts serving before the previous primary has quiesced.
-    ServesBesideTheFormer,
+    ServesBeforeQuiesce,
     /// A joining node that missed both its admission and a switchover to it starts serving immediately.
-    ServesWhenCountedInUnheard,
+    ServesAfterMissedAdmission,
     /// A primary with more workers than its successor omits itself from the proposed view, which is then identical to
     /// the view that the successor would propose in a takeover.
     ViewOmitsProposer,
     /// A successor drops its restored snapshots when the primary becomes unresponsive.
     DropsRestoredState,
     /// In a pair, a node skips the quarantine after a stall.
-    NeverDoubts,
+    SkipsQuarantine,
     /// In a pair, the gate opens before a reachable backup has acknowledged its removal.
     OpensUnacknowledged,
     /// In a pair, a primary removes its backup before the detection timeout expires.

@@ -284,7 +284,7 @@ impl Cluster {
     /// Models `Member::note_stall`.
     pub(crate) fn resume(&self, world: &mut World, index: usize) -> Option<()> {
         let joining = matches!(world.nodes[index]?.phase, Phase::Joining { .. });
-        let skips_quarantine = self.has_mutant(Mutant::NeverDoubts)
+        let skips_quarantine = self.has_mutant(Mutant::SkipsQuarantine)
             || joining && self.has_mutant(Mutant::JoinsWithoutQuarantine);
         self.edit(world, index, |node| {
             let long = node.stall.take() == Some(Stall::Long);

@@ -106,7 +106,7 @@ impl Cluster {
             (Phase::Joining { primary, log, restored: true }, Some(previous))
                 if previous == primary =>
             {
-                if self.has_mutant(Mutant::ServesWhenCountedInUnheard) {
+                if self.has_mutant(Mutant::ServesAfterMissedAdmission) {
                     node.become_successor(view);
                     node.phase
                 } else {
@@ -125,7 +125,7 @@ impl Cluster {
             ) => Phase::Alone,
             (Phase::Backup { .. }, Some(previous)) => {
                 let ended = node.is_superseded(previous);
-                if ended && self.has_mutant(Mutant::ServesBesideTheEnded) {
+                if ended && self.has_mutant(Mutant::OpensAfterPrimaryExit) {
                     node.phase = Phase::Alone;
                 }
                 node.phase
@@ -188,7 +188,7 @@ impl Cluster {
         let node = world.nodes[index].as_mut()?;
         let Phase::Backup { primary, .. } = node.phase else { return None };
         let (view, named) = (node.view, node.view.primary == Some(node.incarnation));
-        let premature = self.has_mutant(Mutant::ServesBesideTheFormer);
+        let premature = self.has_mutant(Mutant::ServesBeforeQuiesce);
         let has_quiesced = |peer: Heartbeat| {
             peer.from == primary
                 && (premature || peer.status == Status::Backup && peer.view == view)
@@ -203,7 +203,7 @@ impl Cluster {
 
     /// Becomes a backup if the peer is currently forming a pair with this incarnation. Models `Member::invitation`.
     fn accept_invitation(&self, world: &mut World, index: usize) -> Option<()> {
-        let premature = self.has_mutant(Mutant::JoinsWhileAsking);
+        let premature = self.has_mutant(Mutant::JoinsWhileProposing);
         let may_accept = |node: &&mut Node| node.proposal.is_none() || premature;
         let starting = world.nodes[index].as_mut().filter(|node| node.phase == Phase::Starting);
         let node = starting.filter(may_accept)?;
@@ -223,8 +223,8 @@ impl Cluster {
             // Only a heartbeat sent after this node learned the view counts as proof, because the view may name a newer
             // incarnation than the sender.
             let fresh = node.peer.is_some_and(|peer| !peer.stale);
-            let proves = fresh || self.has_mutant(Mutant::AnotherRunMeansEnded);
-            let blind = self.has_mutant(Mutant::AsksUnsaid);
+            let proves = fresh || self.has_mutant(Mutant::AnyIncarnationMeansEnded);
+            let blind = self.has_mutant(Mutant::ProposesUnannounced);
             let dropped = node.peer_status().is_some_and(|status| match status {
                 Status::Spare => true,
                 // If a proposal is pending, the register may already have made the peer the primary.

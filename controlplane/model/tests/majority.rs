@@ -17,14 +17,14 @@ const BOUNDS: [Majority; 5] =
 
 /// Each mutant, with bounds that expose it.
 const MUTANTS: [(Mutant, Majority); 8] = [
-    (Mutant::AsksNobody, THREE),
-    (Mutant::ConfirmsSealed, THREE),
-    (Mutant::LeavesOutTooEarly, THREE),
-    (Mutant::PartsByTheOldRule, THREE),
-    (Mutant::PartsByTheNewRule, THREE),
-    (Mutant::CountsInTooEarly, ALONE),
-    (Mutant::AdmitsByTheOldRule, Majority { epochs: 3, ..GROWING }),
-    (Mutant::AdmitsByTheNewRule, JOINING),
+    (Mutant::TakesOverWithoutLogs, THREE),
+    (Mutant::ConfirmsWhileFrozen, THREE),
+    (Mutant::RemovesTooEarly, THREE),
+    (Mutant::RemovesWithOldMajority, THREE),
+    (Mutant::RemovesWithNewMajority, THREE),
+    (Mutant::AdmitsTooEarly, ALONE),
+    (Mutant::AdmitsWithOldMajority, Majority { epochs: 3, ..GROWING }),
+    (Mutant::AdmitsWithNewMajority, JOINING),
 ];
 
 /// Returns the safety properties that were violated and the reachability properties that were reached.

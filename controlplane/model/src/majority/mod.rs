@@ -26,21 +26,21 @@ use state::{Members, Node, Role};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum)]
 pub enum MajorityMutant {
     /// A backup proposes a takeover without collecting the logs of the other backups.
-    AsksNobody,
+    TakesOverWithoutLogs,
     /// A frozen backup keeps confirming after it has shared its log.
-    ConfirmsSealed,
+    ConfirmsWhileFrozen,
     /// The primary removes backups before a majority of the remaining nodes holds all released inputs.
-    LeavesOutTooEarly,
+    RemovesTooEarly,
     /// During a removal, a majority of only the old set is enough to release packets.
-    PartsByTheOldRule,
+    RemovesWithOldMajority,
     /// During a removal, a majority of only the new set is enough to release packets.
-    PartsByTheNewRule,
+    RemovesWithNewMajority,
     /// A node is added to the in-sync set before it holds all released inputs.
-    CountsInTooEarly,
+    AdmitsTooEarly,
     /// During an admission, a majority of only the old set is enough to release packets.
-    AdmitsByTheOldRule,
+    AdmitsWithOldMajority,
     /// During an admission, a majority of only the new set is enough to release packets.
-    AdmitsByTheNewRule,
+    AdmitsWithNewMajority,
 }
 
 /// The cluster size and the bounds of the search.

@@ -21,7 +21,7 @@ impl Majority {
         let node = world.nodes[index].as_mut()?;
         let Role::Backup { primary, log, frozen, .. } = node.role else { return None };
         let (sent_log, sent) = world.sent[primary];
-        let receives = !frozen || self.has_mutant(Mutant::ConfirmsSealed);
+        let receives = !frozen || self.has_mutant(Mutant::ConfirmsWhileFrozen);
         (sent_log == log && receives && node.state.len() < sent.len()).then_some(())?;
         node.state = sent.first(node.state.len() + 1);
         world.confirmations[index] = Some((log, node.state.len()));
@@ -39,11 +39,11 @@ impl Majority {
             node.proposal.and(primary_state.joining).map_or(set, |joining| set.with(joining));
         let (shrinks, grows) = (remaining != set, grown != set);
         let has_majority = |set: Members, count: u8| primary_state.has_majority(index, set, count);
-        let skips_old_set = shrinks && self.has_mutant(Mutant::PartsByTheNewRule)
-            || grows && self.has_mutant(Mutant::AdmitsByTheNewRule);
+        let skips_old_set = shrinks && self.has_mutant(Mutant::RemovesWithNewMajority)
+            || grows && self.has_mutant(Mutant::AdmitsWithNewMajority);
         let skips_new_set = (
-            !shrinks || self.has_mutant(Mutant::PartsByTheOldRule),
-            !grows || self.has_mutant(Mutant::AdmitsByTheOldRule),
+            !shrinks || self.has_mutant(Mutant::RemovesWithOldMajority),
+            !grows || self.has_mutant(Mutant::AdmitsWithOldMajority),
         );
         let is_releasable = |count: &u8| {
             (skips_old_set || has_majority(set, *count))
@@ -62,7 +62,11 @@ impl Majority {
 
     /// Models `Member::tails_needed`.
     fn needed(&self, in_sync: Members) -> usize {
-        if self.has_mutant(Mutant::AsksNobody) { 0 } else { in_sync.len() - in_sync.majority() }
+        if self.has_mutant(Mutant::TakesOverWithoutLogs) {
+            0
+        } else {
+            in_sync.len() - in_sync.majority()
+        }
     }
 
     /// Models `Member::freeze`. Only a node that is in the view suspects its primary.
@@ -129,7 +133,7 @@ impl Majority {
         let remaining = world.view_of(&node).in_sync.minus(primary_state.leaving);
         let ready = primary_state.has_majority(index, remaining, primary_state.released_at_plan);
         let allowed = !primary_state.leaving.is_empty()
-            && (ready || self.has_mutant(Mutant::LeavesOutTooEarly));
+            && (ready || self.has_mutant(Mutant::RemovesTooEarly));
         allowed.then_some(())?;
         world.propose(index, index, remaining, self.epochs)
     }
@@ -149,7 +153,7 @@ impl Majority {
             gathered: Members::default(),
             gained: false,
         };
-        let empty = self.has_mutant(Mutant::CountsInTooEarly);
+        let empty = self.has_mutant(Mutant::AdmitsTooEarly);
         node.state = if empty { Inputs::default() } else { primary.state };
         world.confirmations[joining] = Some((primary_state.log, node.state.len()));
         if let Some(Node { role: Role::Primary(primary_state), .. }) = &mut world.nodes[index] {
@@ -167,7 +171,7 @@ impl Majority {
         else {
             return None;
         };
-        let has_all = confirmed[joining] >= released || self.has_mutant(Mutant::CountsInTooEarly);
+        let has_all = confirmed[joining] >= released || self.has_mutant(Mutant::AdmitsTooEarly);
         has_all.then_some(())?;
         let in_sync = world.view_of(&node).in_sync;
         world.propose(index, index, in_sync.with(joining), self.epochs)

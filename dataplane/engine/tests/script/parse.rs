@@ -95,7 +95,7 @@ fn assertion(verb: &str, words: &mut Reader) -> Result<Assertion, String> {
     let named = |words: &mut Reader| Ok::<_, String>((words.word("a name")?, comparison(words)?));
     Ok(match verb {
         "state" => Assertion::State(words.word("a state")?),
-        "told" => Assertion::Events(words.rest()?),
+        "events" => Assertion::Events(words.rest()?),
         "readable" => Assertion::Readable(words.number("a byte count")?),
         "urgent" => Assertion::Urgent(words.number("a byte count")?),
         "counter" => named(words).map(|(name, comparison)| Assertion::Counter(name, comparison))?,
