@@ -24,6 +24,7 @@ impl Guard {
             new.sources = self.sources.take();
         }
         new.admitted.append(&mut self.admitted);
+        new.replicated_time = self.replicated_time;
         *self = new;
     }
 }

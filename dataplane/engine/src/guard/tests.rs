@@ -317,6 +317,45 @@ fn cookie_is_accepted_only_while_cookies_are_outstanding() {
 }
 
 #[test]
+fn burst_after_an_idle_period_is_served() {
+    for (replicated_us, cookies) in [(None, 30), (Some(74_500_000), 30), (Some(0), 0)] {
+        let mut harness = Harness::new(config());
+        harness.now_us = 75_000_000;
+        let now = harness.now();
+        if let Some(us) = replicated_us {
+            harness.guard.set_replicated_time(Instant::from_micros(us));
+        } else if harness.guard.wants_step(&harness.shard, now) {
+            harness.step(&[]);
+        }
+        let syns: Vec<_> = (0..40).map(|client| syn(client, options())).collect();
+        let (mut batch, mut syn_acks, mut out) = (Vec::new(), Vec::new(), [0; MAX_ANSWER_LEN]);
+        for syn in &syns {
+            let syn = Segment::parse(syn, Checksums::Verify).unwrap();
+            match harness.guard.screen(&harness.shard, now, &syn, &mut out) {
+                Verdict::Answer(len) => syn_acks.push(out[..len].to_vec()),
+                _ => batch.push(syn),
+            }
+        }
+        syn_acks.extend(harness.step(&batch));
+        syn_acks.iter().for_each(|syn_ack| drop(harness.receive(&ack_for(syn_ack, b""))));
+        let outcome = (harness.established(), harness.counters().cookies_sent);
+        assert_eq!(outcome, (40, cookies), "{replicated_us:?}");
+    }
+}
+
+#[test]
+fn cookie_survives_a_takeover_that_loses_seconds_of_the_log() {
+    let (mut old, mut new) = (Harness::new(always_cookies()), Harness::new(always_cookies()));
+    // A new tick begins between these two times.
+    (old.now_us, new.now_us) = (36_000_000, 31_000_000);
+    old.guard.set_replicated_time(new.now());
+    let ack = ack_for(&old.cookie(1, options()), b"");
+    new.guard.take_over(new.now());
+    new.receive(&ack);
+    assert_eq!(new.established(), 1);
+}
+
+#[test]
 fn new_primary_accepts_cookies_of_previous_primary() {
     let mut old = Harness::new(always_cookies());
     old.receive(&syn(1, options()));

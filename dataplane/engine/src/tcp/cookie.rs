@@ -8,11 +8,10 @@
 //!
 //! The hash covers the flow, the client's ISN and the other encoded fields. The MSS is rounded down to one of eight
 //! values. A client without timestamps gets no window scaling, SACK or ECN, because there is nowhere to encode them. A
-//! cookie is valid for 33 to 67 s.
+//! cookie is valid for 33 to 67 s after the time on its clock.
 //!
-//! The clock is the last logged shard time minus [`GRACE_US`]. A node that takes over resumes shard time from the log
-//! it has received, so its time is never earlier than that of a cookie. To guarantee this, the primary logs its
-//! time even while it is idle, so that no single step advances the time by more than the grace period.
+//! That clock must not be ahead of the node that completes the handshake. The node could otherwise reject the cookie,
+//! or send timestamps that the client discards as old (RFC 7323 5.3). The [guard](crate::guard) chooses the clock.
 
 use crate::config::{Config, Ecn};
 use crate::seq::SeqNumber;
@@ -27,8 +26,6 @@ use crate::wire::tcp::{Flags, Options, Timestamps};
 const TICK_BITS: u32 = 25;
 /// The maximum lifetime of a cookie, in microseconds.
 pub(crate) const LIFETIME_US: u64 = 2 << TICK_BITS;
-/// The maximum amount of logged time that a takeover can lose, in microseconds.
-const GRACE_US: u64 = 1_000_000;
 
 /// The MSS values that a cookie can encode, in ascending order: the minimum we accept, the IPv4 default, the IPv6
 /// minimum, tunnels, PPPoE, Ethernet with IPv6 and with IPv4, and jumbo frames.
@@ -71,14 +68,13 @@ impl Cookie {
     }
 }
 
-/// Builds the stateless SYN-ACK for `syn`. `logged` is the last logged shard time.
+/// Builds the stateless SYN-ACK for `syn`.
 pub(crate) fn syn_ack(
     config: &Config,
     service: u16,
     syn: &Segment<'_>,
-    logged: Instant,
+    clock: Instant,
 ) -> SegmentHeader {
-    let clock = Instant::from_micros(logged.as_micros().saturating_sub(GRACE_US));
     let offered = &syn.options;
     let size =
         SIZES.iter().rposition(|&size| size <= offered.mss.unwrap_or(default_mss(&syn.flow)));

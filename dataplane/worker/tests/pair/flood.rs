@@ -122,6 +122,16 @@ fn clients_are_served_and_can_connect_during_a_flood() {
     assert_eq!(cookies_accepted(&mut world, 0), cookies_accepted(&mut world, 1));
 }
 
+#[test]
+fn idle_shards_send_valid_cookies() {
+    let mut world = world(4, 1);
+    world.run_for(70_000_000);
+    flood(&mut world, 200, |number| forged(number, 7, tcp::Flags::SYN));
+    (0..4).for_each(|_| world.start(0, Workload::Echo(100)));
+    world.run_clients();
+    assert_eq!(cookies_accepted(&mut world, 0), 4);
+}
+
 /// The primary sends a SYN cookie, which leaves no state, and then fails at varying points of the handshake.
 #[test]
 fn old_primarys_cookie_is_accepted_after_takeover() {
