@@ -113,7 +113,7 @@ impl<N: Nic> Port<N> {
         Some(Flow { local: Endpoint::new(own, port), remote })
     }
 
-    fn send_bundle(
+    pub(super) fn send_bundle(
         &mut self,
         now_us: u64,
         to: Destination,
@@ -121,7 +121,10 @@ impl<N: Nic> Port<N> {
         counters: &mut Counters,
     ) -> bool {
         let Some(flow) = self.flow_to(to) else { return false };
-        let Some(mut frame) = self.nic.allocate_gso() else { return false };
+        let Some(mut frame) = self.nic.allocate_gso() else {
+            counters.bundles_without_buffer += 1;
+            return false;
+        };
         let ip_len = ip_header_len(flow.local.addr);
         let header_len = ip_len + tcp::HEADER_LEN;
         if !frame.append(&self.ethernet_header(flow.local.addr))

@@ -224,3 +224,11 @@ fn heartbeats_overtake_the_queued_log_on_a_link() {
     let sent: Vec<_> = std::iter::from_fn(|| wire.take()).collect();
     assert_eq!((sent.len(), sent[0].last(), sent[1].last()), (52, Some(&1), Some(&2)));
 }
+
+#[test]
+fn bundle_without_a_buffer_is_counted() {
+    let ((mut port, _wire), counters) = (port(), &mut Counters::default());
+    let to = Destination::control(replication::PeerIndex(0), 7400);
+    assert!(!port.send_bundle(0, to, |_| true, counters));
+    assert_eq!(counters.bundles_without_buffer, 1);
+}
