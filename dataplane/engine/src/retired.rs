@@ -1,18 +1,20 @@
 //! Retired services, which are the versions of services from before a reload. A retired service does not listen, but
-//! keeps its settings and files until its last connection closes.
+//! keeps its rules, its settings, those of its pools, and its files until its last connection closes. Only the backends
+//! of a pool, with their health, weights and limits, are shared with the current services.
 //!
 //! A shard numbers the configured services first, then the retired services.
+
+mod plan;
+mod save;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-use crate::config::{Clients, Config, PoolConfig, ServiceConfig, ServiceKind};
+use crate::config::{Config, PoolConfig, PoolOptions};
 use crate::content::{Content, FileId};
-use crate::renumbering::match_services;
-use crate::snapshot::{Reader, SnapshotError, Writer};
+pub(crate) use plan::{Needs, Plan};
 
 /// A zero-filled buffer that is larger than any packet's payload.
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
@@ -28,6 +30,17 @@ pub(crate) struct Retired {
     content: Option<Arc<Content>>,
     /// The configured service with the same name.
     pub successor: Option<u16>,
+    /// The earlier settings of the pools that have changed, by pool index. `None` in a snapshot with log version 6 or
+    /// lower, where the service has also lost its access rules and routes.
+    pools: Option<KeptPools>,
+}
+
+type KeptPools = BTreeMap<u16, Arc<KeptPool>>;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct KeptPool {
+    pub config: PoolConfig,
+    pub options: PoolOptions,
 }
 
 /// Maps each service to the files that its connections are served from.
@@ -39,6 +52,8 @@ pub(crate) struct Files {
     retired: Vec<Retired>,
     /// The number of the first pool that only retired services use.
     first_pool: u16,
+    /// The options of those pools.
+    removed_options: Vec<PoolOptions>,
 }
 
 impl Files {
@@ -46,7 +61,13 @@ impl Files {
     pub fn new(content: Arc<Content>, config: &Config) -> Files {
         let number = |count| u16::try_from(count).unwrap_or(u16::MAX);
         let (first, first_pool) = (number(config.services.len()), number(config.pools.len()));
-        Files { current: content, first, retired: Vec::new(), first_pool }
+        Files {
+            current: content,
+            first,
+            retired: Vec::new(),
+            first_pool,
+            removed_options: Vec::new(),
+        }
     }
 
     #[inline(always)]
@@ -57,6 +78,34 @@ impl Files {
     /// Returns the state of a retired service, or `None` if the service is not retired.
     pub fn retired(&self, service: u16) -> Option<&Retired> {
         self.retired.get(usize::from(service.checked_sub(self.first)?))
+    }
+
+    /// Returns the successor of a retired service if it has one, or else `service`.
+    #[inline]
+    pub fn current_version(&self, service: u16) -> u16 {
+        self.retired(service).and_then(|retired| retired.successor).unwrap_or(service)
+    }
+
+    /// Returns the service whose routes and proxies apply to the clients of `service`, or `None` if they are unknown.
+    pub fn rules_of(&self, service: u16) -> Option<u16> {
+        let without_rules = self.retired(service).filter(|retired| retired.pools.is_none());
+        without_rules.map_or(Some(service), |retired| retired.successor)
+    }
+
+    /// Returns the settings that a pool has for the connections of `service`, if they differ from the current ones.
+    #[inline]
+    pub fn kept_pool(&self, service: u16, pool: usize) -> Option<&Arc<KeptPool>> {
+        self.retired(service)?.pools.as_ref()?.get(&u16::try_from(pool).ok()?)
+    }
+
+    /// Returns the options of a pool, given those of the `configured` pools.
+    #[inline]
+    pub fn pool_options(&self, configured: &[PoolOptions], pool: usize) -> PoolOptions {
+        let options = match pool.checked_sub(self.first_pool.into()) {
+            None => configured.get(pool),
+            Some(removed) => self.removed_options.get(removed),
+        };
+        options.copied().unwrap_or_default()
     }
 
     /// Returns the files of a service. A node that does not have them falls back to the current files. If its response
@@ -160,175 +209,4 @@ impl Files {
         let all = (self.first..).zip(&self.retired);
         all.filter(|(_, it)| it.connections > 0 && it.content.is_none()).map(|(number, _)| number)
     }
-
-    /// Plans a reload. `counts` holds the connection count of each old service.
-    pub fn plan(
-        &self,
-        old: &Config,
-        counts: &[u32],
-        config: &Config,
-        content: &Arc<Content>,
-    ) -> Plan {
-        let mut files = Files::new(Arc::clone(content), config);
-        let mut new = config.clone();
-        let mut numbers = Vec::with_capacity(old.services.len());
-        let successors = match_services(old, config);
-        let mut pool_indices = BTreeMap::new();
-        for (index, pool) in config.pools.iter().enumerate() {
-            pool_indices.entry(pool.name.as_str()).or_insert(index);
-        }
-        for ((number, service), &connections) in (0..).zip(&old.services).zip(counts) {
-            let newly_retired = Retired {
-                connections,
-                digest: self.current.digest(),
-                content: Some(Arc::clone(&self.current)),
-                successor: None,
-            };
-            let previous = self.retired(number).cloned().unwrap_or(newly_retired);
-            let successor = successors[usize::from(number)];
-            let same_files = !matches!(service.kind, ServiceKind::Http { .. })
-                || previous.digest == content.digest();
-            let compatible_successor = successor.filter(|&successor| {
-                same_files && is_compatible(service, &config.services[usize::from(successor)])
-            });
-            numbers.push(match compatible_successor {
-                _ if connections == 0 => None,
-                Some(successor) => Some(successor),
-                None => {
-                    let kind = match service.kind {
-                        ServiceKind::Relay { pool } => {
-                            let pool = &old.pools[usize::from(pool)];
-                            let pool = keep_pool(&mut new.pools, &mut pool_indices, pool);
-                            ServiceKind::Relay { pool }
-                        }
-                        _ => service.kind.clone(),
-                    };
-                    // A retired service accepts no new clients.
-                    let Clients { log, log_skips_empty, .. } = service.clients;
-                    let clients = Clients { log, log_skips_empty, ..Clients::default() };
-                    let (ports, vips) = (Vec::new(), Vec::new());
-                    let not_listening = ServiceConfig { port: 0, ports, vips, ..service.clone() };
-                    new.services.push(ServiceConfig { kind, clients, ..not_listening });
-                    files.retired.push(Retired { connections, successor, ..previous });
-                    u16::try_from(new.services.len() - 1).ok()
-                }
-            });
-        }
-        Plan { config: new, files, numbers }
-    }
-
-    /// Writes the retired services and pools, which are no longer in the configuration file.
-    pub fn save(&self, config: &Config, out: &mut Writer<'_>) {
-        let (services, pools) = (usize::from(self.first), usize::from(self.first_pool));
-        out.u16(self.retired.len() as u16);
-        for (service, retired) in config.services[services..].iter().zip(&self.retired) {
-            save_settings(service, out);
-            out.raw(&retired.digest);
-            out.option_u64(retired.successor.map(u64::from));
-        }
-        out.u16((config.pools.len() - pools) as u16);
-        for pool in &config.pools[pools..] {
-            save_settings(pool, out);
-        }
-    }
-
-    /// Reads the retired services and pools and appends them to `config`.
-    pub fn restore(
-        &mut self,
-        config: &mut Config,
-        input: &mut Reader<'_>,
-    ) -> Result<(), SnapshotError> {
-        for _ in 0..input.u16("number of retired services")? {
-            let service: ServiceConfig = restore_settings(input, "retired service")?;
-            let digest = input.array("retired service's content digest")?;
-            let successor = input.option_u64("service successor")?;
-            let first = u64::from(self.first);
-            if successor.is_some_and(|successor| successor >= first) || service.port != 0 {
-                return Err(input.invalid("retired service", successor.unwrap_or(0)));
-            }
-            let known = digest == self.current.digest();
-            self.retired.push(Retired {
-                connections: 0,
-                digest,
-                content: known.then(|| Arc::clone(&self.current)),
-                successor: successor.map(|successor| successor as u16),
-            });
-            config.services.push(service);
-        }
-        self.first_pool = config.pools.len() as u16;
-        for _ in 0..input.u16("number of retired pools")? {
-            config.pools.push(restore_settings(input, "retired pool")?);
-        }
-        // Apart from having no port, each retired service must be valid.
-        let is_valid = |service: &ServiceConfig| {
-            let single = vec![ServiceConfig { port: 1, ..service.clone() }];
-            Config { services: single, ..config.clone() }.validate().is_ok()
-        };
-        let mut retired = config.services[self.first.into()..].iter();
-        if u16::try_from(config.services.len()).is_err() || !retired.all(is_valid) {
-            return Err(input.invalid("retired service", config.services.len() as u64));
-        }
-        Ok(())
-    }
-}
-
-/// Returns the settings that affect open connections, omitting those that only control admission.
-fn connection_settings(service: &ServiceConfig) -> ServiceConfig {
-    ServiceConfig {
-        port: 0,
-        ports: Vec::new(),
-        vips: Vec::new(),
-        limits: crate::config::ServiceLimits::default(),
-        backlog: 0,
-        cookies_above: 0,
-        clients: Clients::default(),
-        ..service.clone()
-    }
-}
-
-/// Returns whether connections can move between two services unchanged. Pools are ignored, since each leg stores its
-/// own.
-fn is_compatible(a: &ServiceConfig, b: &ServiceConfig) -> bool {
-    let (mut a, b) = (connection_settings(a), connection_settings(b));
-    if let (ServiceKind::Relay { .. }, ServiceKind::Relay { .. }) = (&a.kind, &b.kind) {
-        a.kind = b.kind.clone();
-    }
-    a == b
-}
-
-/// A shard's services after a reload.
-pub(crate) struct Plan {
-    pub config: Config,
-    pub files: Files,
-    /// The new number of each old service that has connections.
-    pub numbers: Vec<Option<u16>>,
-}
-
-/// Returns the index of the pool with the same name as `pool`, appending `pool` if the reload removed it.
-/// `indices` maps the names in `pools` to their indices.
-fn keep_pool<'a>(
-    pools: &mut Vec<PoolConfig>,
-    indices: &mut BTreeMap<&'a str, usize>,
-    pool: &'a PoolConfig,
-) -> u16 {
-    let index = *indices.entry(&pool.name).or_insert_with(|| {
-        pools.push(pool.clone());
-        pools.len() - 1
-    });
-    u16::try_from(index).unwrap_or(u16::MAX)
-}
-
-fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {
-    let mut bytes = Vec::new();
-    let saved = ciborium::into_writer(settings, &mut bytes);
-    debug_assert!(saved.is_ok(), "settings of a replicated service must be serializable");
-    out.bytes(&bytes);
-}
-
-fn restore_settings<T: DeserializeOwned>(
-    input: &mut Reader<'_>,
-    what: &'static str,
-) -> Result<T, SnapshotError> {
-    let bytes = input.bytes(what)?;
-    ciborium::from_reader(bytes).map_err(|_| input.invalid(what, bytes.len() as u64))
 }

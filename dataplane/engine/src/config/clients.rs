@@ -59,6 +59,8 @@ impl Clients {
     /// Returns the pool for a client that requests this TLS server name.
     #[must_use]
     pub fn route(&self, server_name: &str) -> Option<u16> {
+        // RFC 6066 3 forbids the trailing dot of an absolute name, but some clients send it.
+        let server_name = server_name.strip_suffix('.').unwrap_or(server_name);
         let matching = self.routes.iter().flat_map(|route| {
             let is_match = |name: &&String| match name.strip_prefix('*') {
                 Some(suffix) => {
@@ -115,6 +117,8 @@ mod tests {
             ("a.b.example.org", Some(1)),
             ("a.shop.example.org", Some(2)),
             ("shop.example.org", Some(1)),
+            ("api.example.org.", Some(2)),
+            ("www.example.org.", Some(1)),
             ("example.org", None),
             (".example.org", None),
             ("myexample.org", None),

@@ -10,10 +10,10 @@ use crate::config::{Clients, Config};
 use crate::service::ByteStream;
 use crate::service::relay::{Relay, Side};
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
-use crate::tcp::Context;
 use crate::tcp::stream::Stream;
-use crate::tcp::tcb::TcbFlags;
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
+use crate::tcp::{Context, State};
 use crate::wire::hello::{self, Hello};
 use crate::wire::proxy::{self, Told};
 
@@ -105,7 +105,7 @@ impl RelayClients {
             return ProxyStatus::Done;
         };
         context.charge_to(tcb);
-        let (flow, ended) = (tcb.flow, relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED));
+        let (flow, ended) = (tcb.flow, has_ended(tcb, relay));
         let mut stream = Stream::new(tcb, context);
         let is_final = copy_initial_bytes(&stream, &mut self.first_bytes) || ended;
         let proxied = match proxy::read(&self.first_bytes) {
@@ -144,7 +144,7 @@ impl RelayClients {
             ProxyStatus::Done => {}
         }
         let Some((tcb, relay)) = slots.leg(client) else { return Routing::Wait };
-        let ended = relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED);
+        let ended = has_ended(tcb, relay);
         let is_final =
             copy_initial_bytes(&Stream::new(tcb, context), &mut self.first_bytes) || ended;
         let name = match hello::read(&mut self.first_bytes) {
@@ -155,16 +155,19 @@ impl RelayClients {
         Routing::by_name(clients, name, default_pool)
     }
 
-    /// Makes queued clients select their pool again after the pools have changed.
+    /// Rebuilds the queues after the clients' pools have been renumbered. Clients keep their order and deadlines.
     pub fn reload(&mut self, config: &Config, slots: &mut Slots, scheduler: &mut Scheduler) {
         let waiting: Vec<u32> = self.queues.iter().flat_map(|queue| queue.ids(slots)).collect();
+        *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
         for client in waiting {
             let Some((tcb, relay)) = slots.leg(client) else { continue };
-            (relay.side, tcb.deadlines.service) = (Side::Client, NEVER);
-            relay.set_pool(None);
             scheduler.push(client, tcb);
+            match relay.pool() {
+                Some(pool) => self.join_queue(slots, pool, client),
+                // `Shard::reconfigure` does not keep a pool that it removes.
+                None => (relay.side, tcb.deadlines.service) = (Side::Client, NEVER),
+            }
         }
-        *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
     }
 
     /// Checks that each pool's queue contains exactly the clients that are waiting for that pool.
@@ -222,6 +225,11 @@ impl RelayClients {
         }
         Ok(())
     }
+}
+
+/// Returns whether a client's initial bytes must be interpreted as they are, because no more will arrive in time.
+fn has_ended(tcb: &Tcb, relay: &Relay) -> bool {
+    relay.timer_fired || tcb.has(TcbFlags::FIN_RECEIVED) || tcb.state == State::Closed
 }
 
 /// Copies a client's initial bytes into the contiguous buffer `bytes`. Returns whether the buffer is full.

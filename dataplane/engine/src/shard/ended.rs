@@ -121,6 +121,20 @@ pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
     })
 }
 
+/// Returns the reason that the connection log gives for the end of a client's TCP connection.
+pub(super) fn close_reason(tcb: &Tcb, now: Instant, config: &Config) -> Why {
+    // Few clients wait for the server's `close_notify` (RFC 8446 6.1), so their kernels respond to it with a RST.
+    let has_closed =
+        tcb.has(TcbFlags::INPUT_ENDED) || tcb.has(TcbFlags::TLS) && tcb.has(TcbFlags::CLOSING);
+    match end(tcb, now, config) {
+        Some(End::Reset) if has_closed && tcb.send.is_empty() => Why::Closed,
+        Some(End::Reset | End::Refused) => Why::ClientReset,
+        Some(End::TimedOut) => Why::ClientSilent,
+        Some(End::Aborted) => Why::Limit,
+        Some(End::Closed) | None => Why::Closed,
+    }
+}
+
 /// Returns whether the retransmission limit, the keepalive probe limit or the user timeout has been reached.
 fn timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
     let keepalive = config.services[usize::from(tcb.service)].keepalive;

@@ -175,10 +175,8 @@ impl Shard {
     ) -> Result<Forwarded, NotForwarded> {
         let (config, client) = (Arc::clone(&self.config), syn.flow);
         let (pool_index, client_addr) = (usize::from(pool), client.remote.addr);
-        if let Some(refusal) = self.refusal_to_forward(service, client_addr) {
-            self.usage.count_refusal(service, refusal);
-            return Err(NotForwarded::Limit);
-        }
+        let refusal = self.refusal_to_forward(service, client_addr);
+        self.admit_client(service, client_addr, refusal).map_err(|_| NotForwarded::Limit)?;
         let backlog_full = self.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
         let needs_relay = backlog_full

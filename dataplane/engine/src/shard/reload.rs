@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use super::usage::ServiceUse;
 use super::{Shard, Slot, context};
-use crate::config::{CommitRule, Config, ConfigError, ServiceKind};
+use crate::config::{CommitRule, Config, ConfigError, PoolConfig, PoolOptions, ServiceKind};
 use crate::content::Content;
 use crate::egress::Egress;
-use crate::retired::Plan;
+use crate::retired::{Needs, Plan};
 use crate::service::ServiceState;
+use crate::service::relay::Side;
 use crate::tcp::State;
 use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
@@ -55,6 +56,23 @@ impl Config {
     }
 }
 
+/// Tracks the pool options that were in effect before a reload, since the new ones are set ahead of it.
+#[derive(Debug, Default)]
+pub(super) struct OptionHistory {
+    latest: Option<Arc<[PoolOptions]>>,
+    replaced: Option<Arc<[PoolOptions]>>,
+}
+
+impl OptionHistory {
+    pub fn set(&mut self, options: &Arc<[PoolOptions]>) {
+        self.replaced = self.latest.replace(Arc::clone(options));
+    }
+
+    fn reloaded(&mut self) -> Option<Arc<[PoolOptions]>> {
+        self.replaced.take()
+    }
+}
+
 impl Shard {
     /// Switches to a new configuration and new files. Replicated like a [`step`](Self::step).
     ///
@@ -69,10 +87,14 @@ impl Shard {
     ) -> Result<(), ReloadError> {
         self.config.may_become(config)?;
         self.now = self.now.max(now);
-        let mut counts = vec![0; self.config.services.len()];
-        self.slots.live().for_each(|(_, tcb)| counts[usize::from(tcb.service)] += 1);
-        let Plan { config: new, files, numbers } =
-            self.files.plan(&self.config, &counts, config, content);
+        let options = Arc::clone(self.pool_options());
+        let old_options = self.option_history.reloaded().unwrap_or_else(|| Arc::clone(&options));
+        let Plan { config: new, files, numbers } = self.files.plan(
+            (&self.config, &old_options),
+            &self.needs(),
+            (config, &options),
+            content,
+        );
         let old = std::mem::replace(&mut self.config, Arc::new(new));
         self.files = files;
         self.renumber(&old, &numbers);
@@ -84,6 +106,55 @@ impl Shard {
         let mut budget = self.config.max_packets_per_step;
         self.send_all(egress, &mut budget);
         Ok(())
+    }
+
+    /// Returns what the connections of each service may still use.
+    fn needs(&self) -> Vec<Needs> {
+        let mut all = vec![Needs::default(); self.config.services.len()];
+        for (id, tcb) in self.slots.live() {
+            let needs = &mut all[usize::from(tcb.service)];
+            needs.connections += 1;
+            let Some(relay) = self.slots.relay(id) else { continue };
+            let is_opening =
+                !matches!(relay.side, Side::Backend | Side::Detached | Side::Resetting)
+                    && !self.slots.has(relay.other, TcbFlags::ACCEPTED);
+            let standbys = &self.replays.standbys;
+            let may_fail_over = self.replays.covers(id)
+                || standbys.has_mirror(id)
+                || standbys.protection(id).is_some();
+            match relay.pool().filter(|&pool| pool < self.pools.len()) {
+                Some(pool) if is_opening || may_fail_over => _ = needs.pools.insert(pool as u16),
+                Some(_) => {}
+                None => needs.rules |= is_opening,
+            }
+        }
+        for connection in self.forwarding.all().iter().flatten() {
+            if let Some(needs) = all.get_mut(usize::from(connection.service)) {
+                needs.has_forwarded = true;
+            }
+        }
+        all
+    }
+
+    /// Returns the service whose routes and proxies apply to a client, or `None` if they are unknown.
+    pub(super) fn routing_service(&self, id: u32) -> Option<usize> {
+        self.files.rules_of(self.slots.tcb(id)?.service).map(usize::from)
+    }
+
+    /// Returns the settings that a leg's pool had when its client connected. Its list of backends may be outdated.
+    #[inline]
+    pub(super) fn pool_settings(&self, id: u32) -> Option<(&PoolConfig, PoolOptions)> {
+        let (service, pool) = (self.slots.tcb(id)?.service, self.slots.relay(id)?.pool()?);
+        match self.files.kept_pool(service, pool) {
+            Some(kept) => Some((&kept.config, kept.options)),
+            None => Some((self.config.pools.get(pool)?, self.options_of_pool(pool))),
+        }
+    }
+
+    /// Returns the current options of a pool, or the last ones if a reload has removed it.
+    #[inline]
+    pub(super) fn options_of_pool(&self, pool: usize) -> PoolOptions {
+        self.files.pool_options(self.pool_options(), pool)
     }
 
     /// Returns the current configuration and files, which are needed to restore a snapshot of this shard.
@@ -98,7 +169,7 @@ impl Shard {
         for Slot { tcb, .. } in self.slots.iter_mut() {
             tcb.service = numbers[usize::from(tcb.service)].unwrap_or(0);
         }
-        self.forwarding.reload(old, config);
+        self.forwarding.reload(numbers, config);
         self.usage.reload(old, config, self.forwarding.capacity(), &mut self.slots);
         self.forwarding.add_to_usage(&mut self.usage, config);
         let blocks = &mut self.shared.buffers.blocks;
@@ -124,6 +195,7 @@ impl Shard {
             let service = &services[usize::from(*index)];
             matches!(service.kind, ServiceKind::Http { .. })
                 && service.commit == commit
+                && service.clients.may_come(tcb.flow.remote.addr)
                 && (tcb.has(TcbFlags::TLS) || self.shared.tls.options_of(*index).is_none())
         };
         match retired.successor.filter(serves_files) {

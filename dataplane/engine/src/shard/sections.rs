@@ -1,7 +1,7 @@
 //! Tagged sections at the end of a snapshot, which extend the format without a new version.
 //!
 //! A section is a 16-bit tag and a length-prefixed body. A reader skips sections with unknown tags, and uses defaults
-//! for missing ones. Sections therefore suit only state that does not affect which packets a shard sends. Empty
+//! for missing ones. A section that affects which packets a shard sends therefore needs a new log version. Empty
 //! sections are omitted, because releases up to 0.3.0 reject all sections.
 
 use super::Shard;
@@ -9,35 +9,45 @@ use crate::snapshot::{Reader, SnapshotError, Writer};
 
 /// The section that holds the nonzero [`ExtraCounters`](crate::counters::ExtraCounters), by name.
 const COUNTERS: u16 = 1;
+/// The section that holds the pool settings of retired services.
+const KEPT_POOLS: u16 = 2;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
         save_counters(self.shared.extra_counters.iter(), out);
+        save_section(KEPT_POOLS, out, |out| self.files.save_kept(out));
     }
 
     /// Reads sections up to the end of `input`.
     pub(super) fn restore_sections(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
         while input.remaining() > 0 {
             let (tag, body) = (input.u16("section tag")?, input.bytes("section")?);
-            if tag == COUNTERS {
-                restore_counters(&mut self.shared.extra_counters.named_mut(), body)?;
+            match tag {
+                COUNTERS => restore_counters(&mut self.shared.extra_counters.named_mut(), body)?,
+                KEPT_POOLS => self.files.restore_kept(&mut Reader::new(body))?,
+                _ => {}
             }
         }
         Ok(())
     }
 }
 
-fn save_counters<'a>(counters: impl Iterator<Item = (&'a str, u64)>, out: &mut Writer<'_>) {
+fn save_section(tag: u16, out: &mut Writer<'_>, save: impl FnOnce(&mut Writer<'_>)) {
     let mut body = Vec::new();
-    let mut writer = Writer::new(&mut body);
-    for (name, value) in counters.filter(|(_, value)| *value > 0) {
-        writer.bytes(name.as_bytes());
-        writer.u64(value);
-    }
+    save(&mut Writer::new(&mut body));
     if !body.is_empty() {
-        out.u16(COUNTERS);
+        out.u16(tag);
         out.bytes(&body);
     }
+}
+
+fn save_counters<'a>(counters: impl Iterator<Item = (&'a str, u64)>, out: &mut Writer<'_>) {
+    save_section(COUNTERS, out, |out| {
+        for (name, value) in counters.filter(|(_, value)| *value > 0) {
+            out.bytes(name.as_bytes());
+            out.u64(value);
+        }
+    });
 }
 
 fn restore_counters(counters: &mut [(&str, &mut u64)], body: &[u8]) -> Result<(), SnapshotError> {

@@ -225,14 +225,6 @@ impl Shard {
         }
     }
 
-    /// Returns the service whose routes and proxies apply to a client. A retired service has none, so a handshake that
-    /// outlasts a reload uses those of its successor. Returns `None` if there is no successor.
-    pub(super) fn routing_service(&self, id: u32) -> Option<usize> {
-        let service = self.slots.tcb(id)?.service;
-        let retired = self.files.retired(service).filter(|_| self.shared.tls.get(id).is_some());
-        retired.map_or(Some(service), |retired| retired.successor).map(usize::from)
-    }
-
     /// Consumes the PROXY header that a downstream proxy sends before the handshake. Returns false if the header is
     /// incomplete or invalid.
     fn has_proxy_header(&mut self, id: u32) -> bool {

@@ -108,7 +108,8 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
             tcb.deadlines.service = now.plus_us(cx.config.tcp.initial_rto_us);
         } else if tcb.has(TcbFlags::HANDSHAKING) {
             tls::fail(tcb, cx, TlsFailure::Timeout);
-        } else if tcb.state != State::Closed {
+        } else if tcb.state != State::Closed || matches!(service, ServiceState::Relay(_)) {
+            // The closed client of a relay may still be waiting for a backend.
             dispatch(Event::Timer, tcb, service, cx, &[]);
         }
     }

@@ -116,7 +116,7 @@ impl Shard {
             coverage: None,
             flow: old.client,
             behind: None,
-            service: old.service,
+            service: self.files.current_version(old.service),
             server: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
             bytes_in,
             bytes_out,

@@ -17,7 +17,7 @@ pub(super) const REMOVED: u16 = u16::MAX;
 pub struct Forwarded {
     pub client: Flow,
     pub server: Flow,
-    pub(super) service: u16,
+    pub(in crate::shard) service: u16,
     pub(super) pool: u16,
     /// Index of the current backend. `first` is the index of the first backend tried.
     pub(super) index: u16,

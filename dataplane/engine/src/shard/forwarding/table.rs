@@ -6,7 +6,7 @@ use crate::addr::Flow;
 use crate::config::Config;
 use crate::hash::flow_hash;
 use crate::pool::Pool;
-use crate::renumbering::{PoolMap, match_services};
+use crate::renumbering::PoolMap;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
 use crate::tcp::isn;
@@ -150,11 +150,10 @@ impl ForwardTable {
     }
 
     /// Updates each connection's service index after a reload. Allocates the table if forwarding was just enabled.
-    pub fn reload(&mut self, old: &Config, new: &Config) {
+    pub fn reload(&mut self, services: &[Option<u16>], new: &Config) {
         if self.capacity == 0 {
             *self = ForwardTable::new(new);
         }
-        let services = match_services(old, new);
         for connection in self.connections.iter_mut().flatten() {
             let service = services.get(usize::from(connection.service));
             connection.service = service.copied().flatten().unwrap_or(REMOVED);

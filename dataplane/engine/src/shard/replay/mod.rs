@@ -95,6 +95,7 @@ impl Shard {
             self.replays.standbys.reserve(self.config.max_connections as usize);
             self.replays.set_used();
         }
+        self.option_history.set(&options);
         self.replays.options = options;
     }
 

@@ -2,6 +2,7 @@
 
 mod anything;
 mod commands;
+mod linger;
 pub mod net;
 mod reload;
 mod replay;

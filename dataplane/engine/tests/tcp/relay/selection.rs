@@ -136,7 +136,7 @@ fn incoming_proxy_header_is_passed_to_backend() {
 }
 
 /// Builds a TLS ClientHello of about 3000 bytes, which spans several segments.
-fn hello(name: &str) -> &'static [u8] {
+pub fn hello(name: &str) -> &'static [u8] {
     let number = |number: usize| (number as u16).to_be_bytes();
     let len = name.len();
     let name = [&number(len + 3)[..], &[0], &number(len), name.as_bytes()].concat();
@@ -149,7 +149,7 @@ fn hello(name: &str) -> &'static [u8] {
 }
 
 /// Returns three backends, each in its own pool. The first pool is the default for unmatched server names.
-fn routed() -> Config {
+pub fn routed() -> Config {
     let mut config = relay_config(3);
     let pool = |index: u8| {
         let backend = Endpoint::new(backend_addr(index), BACK);

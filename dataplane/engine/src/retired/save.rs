@@ -1,0 +1,113 @@
+//! Retired services in snapshots. They are no longer in the configuration file, so their settings are included.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Files, KeptPool, Retired};
+use crate::config::{Clients, Config, Route, ServiceConfig};
+use crate::snapshot::{Reader, SnapshotError, Writer};
+
+impl Files {
+    /// Writes the retired services and pools, which are no longer in the configuration file.
+    pub fn save(&self, config: &Config, out: &mut Writer<'_>) {
+        let (services, pools) = (usize::from(self.first), usize::from(self.first_pool));
+        out.u16(self.retired.len() as u16);
+        for (service, retired) in config.services[services..].iter().zip(&self.retired) {
+            save_settings(service, out);
+            out.raw(&retired.digest);
+            out.option_u64(retired.successor.map(u64::from));
+        }
+        out.u16((config.pools.len() - pools) as u16);
+        for pool in &config.pools[pools..] {
+            save_settings(pool, out);
+        }
+    }
+
+    /// Reads the retired services and pools and appends them to `config`.
+    pub fn restore(
+        &mut self,
+        config: &mut Config,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        for _ in 0..input.u16("number of retired services")? {
+            let service: ServiceConfig = restore_settings(input, "retired service")?;
+            let digest = input.array("retired service's content digest")?;
+            let successor = input.option_u64("service successor")?;
+            let first = u64::from(self.first);
+            if successor.is_some_and(|successor| successor >= first) || service.port != 0 {
+                return Err(input.invalid("retired service", successor.unwrap_or(0)));
+            }
+            let known = digest == self.current.digest();
+            self.retired.push(Retired {
+                connections: 0,
+                digest,
+                content: known.then(|| Arc::clone(&self.current)),
+                successor: successor.map(|successor| successor as u16),
+                pools: None,
+            });
+            config.services.push(service);
+        }
+        self.first_pool = config.pools.len() as u16;
+        for _ in 0..input.u16("number of retired pools")? {
+            config.pools.push(restore_settings(input, "retired pool")?);
+        }
+        // Apart from having no port, each retired service must be valid. Its pools may no longer allow routes.
+        let mut single = Config { services: Vec::new(), ..config.clone() };
+        let is_valid = |service: &ServiceConfig| {
+            single.services =
+                vec![ServiceConfig { port: 1, clients: Clients::default(), ..service.clone() }];
+            let has_pool = |route: &Route| usize::from(route.pool) < single.pools.len();
+            service.clients.routes.iter().all(has_pool) && single.validate().is_ok()
+        };
+        let mut retired = config.services[self.first.into()..].iter();
+        if u16::try_from(config.services.len()).is_err() || !retired.all(is_valid) {
+            return Err(input.invalid("retired service", config.services.len() as u64));
+        }
+        Ok(())
+    }
+
+    /// Writes the pool settings that retired services have kept.
+    pub fn save_kept(&self, out: &mut Writer<'_>) {
+        if self.removed_options.is_empty() && self.retired.iter().all(|it| it.pools.is_none()) {
+            return;
+        }
+        save_settings(&self.removed_options, out);
+        for Retired { pools, .. } in &self.retired {
+            let pools: Option<Vec<(u16, &KeptPool)>> = pools
+                .as_ref()
+                .map(|all| all.iter().map(|(index, pool)| (*index, &**pool)).collect());
+            save_settings(&pools, out);
+        }
+    }
+
+    pub fn restore_kept(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.removed_options = restore_settings(input, "options of retired pools")?;
+        for retired in &mut self.retired {
+            let what = "pools of a retired service";
+            let pools: Option<Vec<(u16, KeptPool)>> = restore_settings(input, what)?;
+            if pools.iter().flatten().any(|(_, pool)| pool.config.validate(1).is_err()) {
+                return Err(input.invalid(what, 0));
+            }
+            retired.pools = pools
+                .map(|all| all.into_iter().map(|(index, pool)| (index, Arc::new(pool))).collect());
+        }
+        Ok(())
+    }
+}
+
+fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {
+    let mut bytes = Vec::new();
+    let saved = ciborium::into_writer(settings, &mut bytes);
+    debug_assert!(saved.is_ok(), "settings of a replicated service must be serializable");
+    out.bytes(&bytes);
+}
+
+fn restore_settings<T: DeserializeOwned>(
+    input: &mut Reader<'_>,
+    what: &'static str,
+) -> Result<T, SnapshotError> {
+    let bytes = input.bytes(what)?;
+    ciborium::from_reader(bytes).map_err(|_| input.invalid(what, bytes.len() as u64))
+}

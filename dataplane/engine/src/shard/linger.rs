@@ -1,0 +1,54 @@
+//! Lingering clients. A client may send data and a RST before any backend has accepted its connection. The data may
+//! have been acknowledged, so the closed leg keeps its slot and goes through routing, queueing and retries like an open
+//! one. The timeouts of those phases bound its lifetime.
+
+use super::ended::{End, close_reason, end};
+use super::{Shard, context};
+use crate::service::relay::Side;
+use crate::tcp::State;
+use crate::tcp::tcb::TcbFlags;
+use crate::tcp::timers::{self, Deadlines};
+
+impl Shard {
+    /// Returns whether a connection is a closed client leg whose data is waiting for a backend.
+    #[inline]
+    pub(super) fn lingers(&self, id: u32) -> bool {
+        let Some((tcb, relay)) = self.slots.tcb(id).zip(self.slots.relay(id)) else { return false };
+        if tcb.state != State::Closed || tcb.recv.is_empty() || tcb.has(TcbFlags::HANDSHAKING) {
+            return false;
+        }
+        match relay.side {
+            // A mirror delivers the data of a closed client by itself.
+            Side::Client => {
+                !self.slots.has(relay.other, TcbFlags::ACCEPTED)
+                    && !self.replays.standbys.has_mirror(id)
+            }
+            Side::Queued => !relay.timer_fired,
+            Side::Reading | Side::Pausing => true,
+            Side::Backend | Side::Detached | Side::Resetting => false,
+        }
+    }
+
+    /// Frees everything but the data of a client that [lingers](Self::lingers), and looks for a backend. Returns false
+    /// if the connection must end instead, because this node has aborted it.
+    #[cold]
+    pub(super) fn linger(&mut self, id: u32) -> bool {
+        let mut context = context!(self);
+        let Some((tcb, relay)) = self.slots.leg(id) else { return false };
+        context.charge_to(tcb);
+        if end(tcb, context.now, context.config) == Some(End::Aborted) {
+            tcb.recv.clear(&mut context.shared.buffers.blocks);
+            return false;
+        }
+        relay.end_reason = relay.end_reason.or(close_reason(tcb, context.now, context.config));
+        let unread = std::mem::take(&mut tcb.recv);
+        timers::release_buffers(tcb, &mut context);
+        (tcb.recv, tcb.snd_una) = (unread, tcb.snd_nxt);
+        let Deadlines { service, armed, .. } = tcb.deadlines;
+        tcb.deadlines = Deadlines { service, armed, ..Deadlines::default() };
+        if relay.other().is_none() {
+            self.open_leg(id);
+        }
+        true
+    }
+}
