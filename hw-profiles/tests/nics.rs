@@ -88,7 +88,7 @@ fn nic_profiles_stay_within_driver_limits() {
 /// The reasons are documented in the profile files.
 #[test]
 fn tso_is_off_where_the_driver_breaks_it() {
-    for name in ["netvsc", "gve", "vmxnet3"] {
+    for name in ["netvsc", "gve", "vmxnet3", "ionic"] {
         assert!(!load(name, None).unwrap().long_segments.tso, "{name}");
     }
 }

@@ -77,8 +77,6 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
 
 /// Memory for queues, driver tables and alignment overhead, in MiB.
 const DRIVERS_MIB: u32 = 128;
-/// The size of the RSS table that nearly all NICs have or exceed.
-const RSS_TABLE_ENTRIES: u16 = 128;
 /// The names of the link ports in log messages and pool names.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 
@@ -195,12 +193,11 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
         false => LongFrames::small(eal, spec.name, spec.profile, &config.device, spec.workers)?,
     };
     let mut port = Port::open_steered(eal, &config, &pool, long, Some(spec.steering))?;
-    if spec.is_lan() && port.offloads().rss && !fits_rss_table(&spec.steering) {
-        warn!(
-            "the NIC cannot steer {} shards to {} cores, so most frames will cross between cores; set cluster.shards \
-             to a power of two up to {RSS_TABLE_ENTRIES}",
-            spec.steering.buckets, spec.workers
-        );
+    if spec.is_lan()
+        && let Some(table) = port.rss_table()
+        && let Some(warning) = steering_warning(&spec.steering, table, port.queues() as u16)
+    {
+        warn!("{warning}");
     }
     if let Some(vlan) = spec.vlan {
         port.set_vlan(vlan);
@@ -218,10 +215,22 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
     Ok(OpenPort { port, pool })
 }
 
-/// Returns whether the bits of the hash that index an RSS table are enough to select a frame's worker.
-fn fits_rss_table(steering: &Steering) -> bool {
-    let worker_of = |hash| steering.queue_of(hash, steering.workers);
-    (0..=u16::MAX).all(|hash| worker_of(hash) == worker_of(hash % RSS_TABLE_ENTRIES))
+/// Returns a warning if the NIC's RSS table delivers some flows to the wrong queue.
+fn steering_warning(steering: &Steering, table: &[u16], queues: u16) -> Option<String> {
+    let selected = (0..=u16::MAX).zip(table.iter().cycle());
+    let wrong = selected.filter(|&(hash, &queue)| queue != steering.queue_of(hash, queues)).count();
+    let remedy = match table == steering.table(table.len() as u16, queues) {
+        true => format!("set cluster.shards to a power of two up to {}", table.len()),
+        false => "use a power of two for both cluster.shards and the number of cores".into(),
+    };
+    let (shards, cores, percent) =
+        (steering.buckets, steering.workers, (wrong * 100).div_ceil(1 << 16));
+    (wrong > 0).then(|| {
+        format!(
+            "the NIC cannot steer {shards} shards to {cores} cores, so {percent}% of the frames will cross between \
+             cores; {remedy}"
+        )
+    })
 }
 
 fn offload_names(port: &Port) -> String {
@@ -266,9 +275,22 @@ mod tests {
 
     #[test]
     fn rss_table_needs_a_power_of_two_of_shards_or_cores() {
-        let fits = |(shards, cores)| fits_rss_table(&Steering::new(&RSS_KEY, shards, cores));
+        let fits = |(shards, cores)| {
+            let steering = Steering::new(&RSS_KEY, shards, cores);
+            steering_warning(&steering, &steering.table(128, cores), cores).is_none()
+        };
         assert_eq!([(32, 6), (24, 8), (4096, 16)].map(fits), [true; 3]);
         assert_eq!([(20, 8), (6, 6), (256, 6)].map(fits), [false; 3]);
+    }
+
+    #[test]
+    fn steering_warning_depends_on_the_actual_table() {
+        let steering = Steering::new(&RSS_KEY, 128, 6);
+        let small = steering_warning(&steering, &steering.table(64, 6), 6).unwrap();
+        assert!(small.contains(" 50% ") && small.ends_with("up to 64"), "{small}");
+        let fixed = [0, 1, 2, 3].repeat(32);
+        assert!(steering_warning(&steering, &fixed, 4).unwrap().ends_with("number of cores"));
+        assert_eq!(steering_warning(&Steering::new(&RSS_KEY, 32, 8), &fixed, 4), None);
     }
 
     #[test]

@@ -173,24 +173,6 @@ pub(super) fn configure(
     })
 }
 
-/// Programs the RSS table of a started port, if it uses RSS and has a [`Steering`].
-pub(super) fn program_rss_table(
-    open: &OpenPort,
-    device: &str,
-    configured: &Configured,
-) -> Result<(), PortError> {
-    let Some(steering) = configured.steering.filter(|_| configured.offloads.rss) else {
-        return Ok(());
-    };
-    // Some drivers know the table's size only once the port is configured.
-    let entries = super::dev_info(open.id, device)?.reta_size;
-    let mut table = steering.reta(entries, configured.queues);
-    // SAFETY: the port is started, and `table` holds `entries` entries in groups of 64.
-    try_step(device, "programming the RSS table", || unsafe {
-        sys::rte_eth_dev_rss_reta_update(open.id, table.as_mut_ptr(), entries)
-    })
-}
-
 fn set_up_queues(open: &OpenPort, config: &PortConfig, pool: &Mempool) -> Result<(), PortError> {
     let (device, id) = (config.name(), open.id);
     let (mut rx, mut tx) = (config.rx_descriptors, config.tx_descriptors);
@@ -284,7 +266,7 @@ fn request_tso_and_lro(
         let tso = sys::shim_tx_offload_tcp_tso | sys::shim_tx_offload_multi_segs;
         (tso, sys::shim_rx_offload_tcp_lro, sys::shim_rx_offload_scatter)
     };
-    let send = long.send.filter(|_| offloads.tx_tcp_checksum && info.tx_offload_capa & tso == tso);
+    let send = long.send.filter(|_| offloads.tx_tcp_checksum && supports_tso(info, tso));
     let receive = long.receive.filter(|_| offloads.rx_checksum && info.rx_offload_capa & lro != 0);
     if send.is_some() {
         conf.txmode.offloads |= tso;
@@ -294,6 +276,18 @@ fn request_tso_and_lro(
         conf.rxmode.max_lro_pkt_size = info.max_lro_pkt_size;
     }
     LongFrames { send, receive }
+}
+
+fn supports_tso(info: &sys::rte_eth_dev_info, flags: u64) -> bool {
+    let driver = driver_name(info);
+    if Quirks::of(&driver).broken_tso {
+        tracing::warn!(
+            driver,
+            "TSO disabled because of a driver bug; set long_segments.tso = false in the profile file"
+        );
+        return false;
+    }
+    info.tx_offload_capa & flags == flags
 }
 
 /// Returns the flag that makes ethdev pass VLANs to the device's filter. Only virtio needs it, because its filter is
@@ -312,6 +306,12 @@ fn rss_types(info: &sys::rte_eth_dev_info, udp: bool) -> u64 {
     info.flow_type_rss_offloads & (tcp_types | if udp { udp_types } else { 0 })
 }
 
+/// Returns whether the device can be relied on to include UDP ports in its RSS hash.
+pub(super) fn hashes_udp(info: &sys::rte_eth_dev_info) -> bool {
+    rss_types(info, true) != rss_types(info, false)
+        && !Quirks::of(&driver_name(info)).ignores_udp_hashing
+}
+
 fn rss_key(info: &sys::rte_eth_dev_info, config: &PortConfig) -> Vec<u8> {
     let len = match info.hash_key_size {
         0 => 40,
@@ -322,7 +322,7 @@ fn rss_key(info: &sys::rte_eth_dev_info, config: &PortConfig) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::CStr;
+    use std::ffi::{CStr, CString};
 
     use super::*;
 
@@ -355,6 +355,32 @@ mod tests {
         assert_eq!(supported_offloads(&info, &config(Offloads::default())).2, 0);
         let one_queue = PortConfig { queues: 1, ..config(all) };
         assert!(!supported_offloads(&info, &one_queue).0.rss);
+    }
+
+    /// Returns a device that advertises every capability, with the driver of a built-in profile.
+    fn capable_device(profile: &str) -> sys::rte_eth_dev_info {
+        let driver = hw_profiles::load(profile, None).unwrap().device.driver;
+        sys::rte_eth_dev_info {
+            driver_name: CString::new(driver).unwrap().into_raw(),
+            tx_offload_capa: u64::MAX,
+            flow_type_rss_offloads: u64::MAX,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn broken_tso_is_refused_even_if_a_profile_requests_it() {
+        let supported =
+            ["ionic", "gve", "netvsc", "ice"].map(|name| supports_tso(&capable_device(name), 1));
+        assert_eq!(supported, [false, false, false, true]);
+    }
+
+    #[test]
+    fn missing_udp_hashing_is_detected() {
+        assert!(hashes_udp(&capable_device("vmxnet3")) && !hashes_udp(&capable_device("netvsc")));
+        let mut old = capable_device("vmxnet3");
+        old.flow_type_rss_offloads = rss_types(&old, false);
+        assert!(!hashes_udp(&old));
     }
 
     #[test]

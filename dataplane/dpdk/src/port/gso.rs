@@ -1,6 +1,6 @@
 //! The pools for a port's GSO frames.
 
-use hw_profiles::{Attach, Profile};
+use hw_profiles::{PACKET_SOCKET, Profile};
 
 use crate::eal::Eal;
 use crate::error::MempoolError;
@@ -72,14 +72,12 @@ impl LongFrames {
 
     /// Returns the number of sent and of received frames that each user can hold.
     fn held(profile: &Profile) -> [u32; 2] {
-        // A NIC holds on to a forwarded frame until its transmit descriptor is reused.
-        let in_nic =
-            if profile.device.attach == Attach::Pci { profile.queues.tx_descriptors } else { 0 };
-        [Self::SENT, Self::RECEIVED + u32::from(in_nic)]
+        // A forwarded frame is transmitted from its receive buffer.
+        [Self::SENT, Self::RECEIVED + in_transmit_ring(profile)]
     }
 
     fn configs(profile: &Profile, users: u16, [sent, received]: [u32; 2]) -> Pools {
-        let wanted = profile.long_segments;
+        let (wanted, sent) = (profile.long_segments, sent + in_transmit_ring(profile));
         [(wanted.tso, sent), (wanted.lro, received)].map(|(on, per_user)| {
             on.then_some(MempoolConfig {
                 mbufs: per_user * u32::from(users),
@@ -90,9 +88,34 @@ impl LongFrames {
     }
 }
 
+/// Returns the number of frames that a transmit ring can retain. Many drivers free a sent frame only when they reuse its
+/// descriptor, and a short GSO frame takes only one.
+fn in_transmit_ring(profile: &Profile) -> u32 {
+    if profile.device.driver == PACKET_SOCKET { 0 } else { profile.queues.tx_descriptors.into() }
+}
+
 /// The send pool and the receive pool, if enabled.
 type Pools = [Option<MempoolConfig>; 2];
 
 fn total_bytes(pools: Pools) -> u64 {
     pools.iter().flatten().map(MempoolConfig::bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_transmit_rings_leave_frames_in_the_send_pool() {
+        for (name, descriptors, in_ring) in
+            [("ixgbe", 1024, 1024), ("ice", 4096, 4096), ("af_packet", 512, 0)]
+        {
+            let mut profile = hw_profiles::load(name, None).unwrap();
+            profile.queues.tx_descriptors = descriptors;
+            for held in [LongFrames::SMALL, LongFrames::held(&profile)] {
+                let [send, _] = LongFrames::configs(&profile, 3, held);
+                assert_eq!(send.unwrap().mbufs, 3 * (in_ring + held[0]), "{name}");
+            }
+        }
+    }
 }

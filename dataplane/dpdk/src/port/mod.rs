@@ -5,6 +5,7 @@ mod config;
 mod gso;
 mod queue;
 mod quirks;
+mod rss;
 mod socket;
 mod stats;
 mod steering;
@@ -44,6 +45,7 @@ pub struct Port {
     /// Whether the device filters by MAC address. Virtual devices receive all frames.
     filters: bool,
     filters_vlans: bool,
+    rss_table: Option<Vec<u16>>,
     /// Makes the type `!Sync`, because DPDK control calls on the same port must not run concurrently.
     _not_sync: PhantomData<std::cell::Cell<()>>,
 }
@@ -186,16 +188,16 @@ impl Port {
         let start = || unsafe { sys::rte_eth_dev_start(open.id) };
         try_step(device, "start", start)?;
         open.started.store(true, Ordering::SeqCst);
-        // The default table still works, because workers hand off the frames that belong to another one.
-        if let Err(error) = config::program_rss_table(&open, device, &configured) {
-            tracing::warn!(%error, "cannot program the RSS table; more frames will cross between cores");
-        }
+        let rss_table = steer(&open, device, &info, &configured);
 
         let driver = driver_name(&info);
         let queues = (0..configured.queues)
             .map(|index| QueuePair::from_ethdev(&open, index, &configured, pool))
             .collect();
-        Ok(Self::new(Handle::Ethdev(open), driver, config, &configured, queues))
+        Ok(Self {
+            rss_table,
+            ..Self::new(Handle::Ethdev(open), driver, config, &configured, queues)
+        })
     }
 
     fn new(
@@ -217,6 +219,7 @@ impl Port {
             queues,
             filters,
             filters_vlans,
+            rss_table: None,
             _not_sync: PhantomData,
         }
     }
@@ -253,6 +256,12 @@ impl Port {
     /// Returns the offloads in effect, which are those both requested and supported by the device.
     pub fn offloads(&self) -> Offloads {
         self.offloads
+    }
+
+    /// Returns the queue of each entry of the NIC's RSS table, or `None` if the port has no table or its contents are
+    /// unknown. The table only approximates the port's [`Steering`] if it is too small or cannot be changed.
+    pub fn rss_table(&self) -> Option<&[u16]> {
+        self.rss_table.as_deref()
     }
 
     /// Returns whether the transmit offloads apply to IPv6 as well as IPv4.
@@ -474,6 +483,29 @@ fn port_of(device: &str) -> Option<u16> {
         }
     };
     (0..sys::RTE_MAX_ETHPORTS as u16).find(belongs_to_device)
+}
+
+/// Applies the steering of a started port, and returns its RSS table. Failures are not fatal, because a worker hands
+/// off the frames that belong to another one.
+fn steer(
+    open: &OpenPort,
+    device: &str,
+    info: &sys::rte_eth_dev_info,
+    configured: &Configured,
+) -> Option<Vec<u16>> {
+    let steering = configured.steering.filter(|_| configured.offloads.rss)?;
+    if steering.udp && !config::hashes_udp(info) {
+        tracing::warn!(
+            device,
+            "the driver does not hash UDP ports, so one core may receive all UDP frames"
+        );
+    }
+    let (mut table, quirks) = (rss::StartedPort { open, device }, Quirks::of(&driver_name(info)));
+    let result = rss::program(&mut table, quirks, info.reta_size, steering, configured.queues);
+    if let Err(error) = &result {
+        tracing::warn!(%error, "cannot program the RSS table; more frames will cross between cores");
+    }
+    result.ok()
 }
 
 fn dev_info(id: u16, device: &str) -> Result<sys::rte_eth_dev_info, PortError> {

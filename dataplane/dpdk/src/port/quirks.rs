@@ -18,6 +18,15 @@ pub(super) struct Quirks {
     prunes_sources: bool,
     /// Before device version 6, `vmxnet3` requires the number of queues to be a power of two.
     power_of_two_queues: bool,
+    /// `ionic` frees only the last mbuf of a TSO chain, and overruns its ring because it reserves one descriptor per
+    /// frame instead of one per segment. `gve` leaks transmit FIFO space, and `netvsc` computes wrong checksums.
+    pub broken_tso: bool,
+    /// `igb` does not translate the entries of an RSS table, although the 82575 expects the queue in bits 6 and 7.
+    pub raw_rss_entries: bool,
+    /// `mlx5` can shrink its RSS table to one entry per queue when it is configured. An update resizes the table.
+    pub resizes_rss_table: bool,
+    /// `netvsc` advertises UDP hashing, but never requests it from the host.
+    pub ignores_udp_hashing: bool,
 }
 
 impl Quirks {
@@ -27,6 +36,10 @@ impl Quirks {
             no_offloads_with_vlan: driver == "net_netvsc",
             prunes_sources: driver == "net_i40e",
             power_of_two_queues: driver == "net_vmxnet3",
+            broken_tso: matches!(driver, "net_ionic_pci" | "net_gve" | "net_netvsc"),
+            raw_rss_entries: driver == "net_e1000_igb",
+            resizes_rss_table: driver.starts_with("mlx5"),
+            ignores_udp_hashing: driver == "net_netvsc",
         }
     }
 
