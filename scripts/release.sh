@@ -1,12 +1,42 @@
-# The last release: the baseline for upgrade tests and API checks. Source it after lib.sh.
+# The releases that upgrade tests and API checks use as baselines. Source it after lib.sh.
 # shellcheck shell=bash
 
-LAST_RELEASE=${LAST_RELEASE:-88ad61f}
+LAST_RELEASE=${LAST_RELEASE:-bcb1895151132c6057be379d564d394d0be5c4f9}
+# The oldest release that can be upgraded without losing connections.
+OLDEST_RELEASE=${OLDEST_RELEASE:-88ad61fcd329844c1ca63b303411bc697a904262}
 
-# export_last_release DIRECTORY: extracts the sources of the last release into DIRECTORY.
-export_last_release() {
-    git -C "$REPO" cat-file -e "$LAST_RELEASE^{commit}" 2>/dev/null ||
-        die "cannot find the release commit $LAST_RELEASE; in a shallow clone, try 'git fetch --unshallow'"
-    mkdir -p "$1"
-    git -C "$REPO" archive "$LAST_RELEASE" | tar -x -C "$1"
+# need_commit COMMIT: fetches the commit if this clone lacks it, which requires its full hash.
+need_commit() {
+    git -C "$REPO" cat-file -e "$1^{commit}" 2>/dev/null || git -C "$REPO" fetch --quiet origin "$1" ||
+        die "cannot find or fetch the release commit $1; use a clone with the full history ('git fetch --unshallow')"
+}
+
+# export_release COMMIT DIRECTORY: extracts the sources of a release into DIRECTORY.
+export_release() {
+    need_commit "$1"
+    mkdir -p "$2"
+    # With old modification times, Cargo would reuse the artifacts of another release.
+    git -C "$REPO" archive "$1" | tar -x --touch -C "$2"
+}
+
+# build_release COMMIT OPT-LEVEL NAME: provides the release's binary as $BIN/NAME, and builds it unless it is cached.
+build_release() {
+    local work=$TARGET/releases cached settings
+    need_commit "$1"
+    cached=$work/holdfast-$(git -C "$REPO" rev-parse "$1^{commit}")-O$2
+    if [ ! -x "$cached" ]; then
+        rm -rf "$work/sources"
+        export_release "$1" "$work/sources"
+        local manifest=(--manifest-path "$work/sources/Cargo.toml")
+        mapfile -t settings < <(cargo metadata "${manifest[@]}" --no-deps --format-version 1 |
+            jq -r --arg level "$2" '.packages[] | "--config=profile.checked.package.\(.name).opt-level=\($level)"')
+        # The shared build directory supplies the dependencies. Including a small test selects the same features
+        # for them as a test build. The wrapper gives the release's own crates separate file names in that directory.
+        CARGO_BUILD_BUILD_DIR=$TARGET RUSTC_WORKSPACE_WRAPPER=/usr/bin/env cargo build "${manifest[@]}" "${settings[@]}" \
+            --locked --profile checked --target-dir "$work" --workspace --test released --bin holdfast
+        cp "$work/checked/holdfast" "$cached.new"
+        mv "$cached.new" "$cached"
+        rm -rf "$work/sources" "$work/checked"
+    fi
+    ln -f "$cached" "$BIN/$3"
 }

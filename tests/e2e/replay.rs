@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::lab::{Lab, VIP, count, wait_for};
 use crate::relay::relay;
-use crate::upgrade::{build, upgrade};
+use crate::upgrade::{RELEASES, build, upgrade};
 
 const BACKEND: &str = "10.77.0.10:9000";
 pub const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
@@ -89,13 +89,17 @@ fn identical_response_resumes_and_different_one_is_detected() {
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn replay_and_forwarding_survive_upgrade_from_last_release() {
+fn replay_and_forwarding_survive_upgrade_from_each_release() {
+    RELEASES.into_iter().for_each(replay_and_forward_across_upgrade);
+}
+
+fn replay_and_forward_across_upgrade(release: &str) {
     let pool = |port, key: &str| {
         relay(port, "swmu", &[BACKEND])
             .replace("[[cluster.pool]]\n", &format!("[[cluster.pool]]\n{key} = true\n"))
     };
     let tables = pool(8080, "replay") + &pool(8081, "forward");
-    let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build("last-release"));
+    let lab = Lab::up().set("LAB_EXTRA", &tables).with_binary(&build(release));
     let listener =
         lab.as_client(|| TcpListener::bind(BACKEND).expect("cannot bind the listening socket"));
     listener.set_nonblocking(true).unwrap();

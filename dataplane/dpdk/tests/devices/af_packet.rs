@@ -51,10 +51,9 @@ fn serve(mtu: u16) {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn echoes_datagrams_of_a_kernel_client() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     match isolate::role().as_deref() {
         None => Lab::new("1500").run_test("af_packet::echoes_datagrams_of_a_kernel_client"),
         Some("server") => serve(1500),
@@ -63,10 +62,9 @@ fn echoes_datagrams_of_a_kernel_client() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn each_worker_serves_the_flows_of_its_own_queue() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     match isolate::role().as_deref() {
         None => {
             Lab::new("1500").run_test("af_packet::each_worker_serves_the_flows_of_its_own_queue")
@@ -84,10 +82,9 @@ fn each_worker_serves_the_flows_of_its_own_queue() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn queues_do_not_receive_what_the_host_sends() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     if isolate::role().is_none() {
         let lab = Lab::new("1500");
         lab.server.run(&["ip", "address", "add", "10.99.0.3/24", "dev", "srv0"]);
@@ -108,10 +105,9 @@ fn queues_do_not_receive_what_the_host_sends() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn queues_follow_an_interface_that_is_recreated() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let test = "af_packet::queues_follow_an_interface_that_is_recreated";
     match isolate::role().as_deref() {
         None => {
@@ -140,10 +136,9 @@ fn queues_follow_an_interface_that_is_recreated() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn carries_jumbo_frames() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     match isolate::role().as_deref() {
         None => Lab::new("9000").run_test("af_packet::carries_jumbo_frames"),
         Some("server") => serve(9000),
@@ -155,10 +150,9 @@ fn carries_jumbo_frames() {
 /// through nftables. A frame that nftables drops returns to the ring and blocks it until it is sent again, whereas a
 /// frame that is forwarded to a sink is permanently lost.
 #[test]
+#[ignore = "requires root"]
 fn loses_frames_that_nftables_diverts_at_egress() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     match isolate::role().as_deref() {
         None => {
             let lab = Lab::new("9000");
@@ -198,10 +192,9 @@ fn expect_one_third_lost() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn frames_return_to_the_pool_when_the_port_is_closed() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     match isolate::role().as_deref() {
         None => {
             let lab = Lab::new("1500");

@@ -105,10 +105,9 @@ fn init_preserves_the_cpu_affinity() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn a_prefix_in_use_is_refused() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let test = "eal::a_prefix_in_use_is_refused";
     match isolate::role().as_deref() {
         None => TestProcess::start(test, "first", &[]).expect_success(),
@@ -154,10 +153,9 @@ fn invalid_arguments_and_devices_are_reported() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn port_open_failures_are_reported() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     isolate::in_child_process("eal::port_open_failures_are_reported", || {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
@@ -197,10 +195,9 @@ fn port_open_failures_are_reported() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn down_interface_is_reported() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let test = "eal::down_interface_is_reported";
     if isolate::role().is_none() {
         // In a new network namespace `lo` is down. Mount a fresh /sys that reflects this namespace.
@@ -216,10 +213,9 @@ fn down_interface_is_reported() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn missing_permission_is_reported() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let test = "eal::missing_permission_is_reported";
     if isolate::role().is_none() {
         let drop_all = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"];

@@ -22,7 +22,7 @@ impl TestProcess {
     /// command such as `ip netns exec NAME`.
     pub fn start(test: &str, role: &str, prefix: &[&str]) -> Self {
         let exe = std::env::current_exe().unwrap();
-        let arguments = [test, "--exact", "--nocapture", "--test-threads=1"];
+        let arguments = [test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"];
         let mut command = match prefix.split_first() {
             Some((program, rest)) => {
                 let mut command = Command::new(program);
@@ -66,14 +66,10 @@ pub fn in_child_process(test: &str, body: impl FnOnce()) {
     }
 }
 
-/// Returns whether the process runs as root. Otherwise prints a warning that the test is skipped.
-pub fn is_root() -> bool {
+pub fn assert_root() {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let root = status.lines().any(|line| line.starts_with("Uid:\t0\t"));
-    if !root {
-        eprintln!("!!! SKIPPED: this test creates network devices and requires root !!!");
-    }
-    root
+    assert!(root, "this test creates network devices; run it as root");
 }
 
 /// Polls `done` until it returns `Some`, and panics after 60 s.

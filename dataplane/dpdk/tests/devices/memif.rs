@@ -12,19 +12,19 @@ use crate::node::{self, Node};
 const FRAMES: u32 = 5_000;
 
 #[test]
+#[ignore = "requires root"]
 fn two_processes_exchange_frames_in_order() {
     exchange("memif::two_processes_exchange_frames_in_order", 1500);
 }
 
 #[test]
+#[ignore = "requires root"]
 fn two_processes_exchange_jumbo_frames() {
     exchange("memif::two_processes_exchange_jumbo_frames", 9000);
 }
 
 fn exchange(test: &str, mtu: u16) {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let role = isolate::role();
     let socket = |parent_pid: u32| format!("/tmp/hf-t-memif-{parent_pid}-{mtu}.sock");
     match role.as_deref() {

@@ -10,11 +10,10 @@ use crate::netns::{self, Namespace};
 use crate::{echo, node};
 
 #[test]
+#[ignore = "requires root"]
 fn echoes_kernel_datagrams_and_frees_all_frames() {
     let test = "tap::echoes_kernel_datagrams_and_frees_all_frames";
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");
         return TestProcess::start(test, "node", &namespace.exec()).expect_success();
@@ -46,10 +45,9 @@ fn echoes_kernel_datagrams_and_frees_all_frames() {
 }
 
 #[test]
+#[ignore = "requires root"]
 fn oversized_frame_does_not_block_later_frames() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let test = "tap::oversized_frame_does_not_block_later_frames";
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");

@@ -12,10 +12,9 @@ const STATUSES: [ChecksumStatus; 3] =
     [ChecksumStatus::Unknown, ChecksumStatus::Good, ChecksumStatus::Bad];
 
 #[test]
+#[ignore = "requires root"]
 fn host_frames_with_partial_tcp_checksums_are_valid() {
-    if !isolate::is_root() {
-        return;
-    }
+    isolate::assert_root();
     let test = "virtio::host_frames_with_partial_tcp_checksums_are_valid";
     match isolate::role().as_deref() {
         None => {
