@@ -50,7 +50,12 @@ impl Snapshot for Counters {
 counters! {
     /// Counters that were added after release 0.3.0. Snapshots store them by name, so adding one is compatible.
     #[non_exhaustive]
-    ExtraCounters {}
+    ExtraCounters {
+        /// Turns in which a connection continued work that had exceeded the budget of a step.
+        deferred_turns,
+        /// TLS sessions that the client ended with a FIN but no `close_notify`, so that their data may be incomplete.
+        missing_close_notifies,
+    }
 }
 
 counters! {

@@ -35,3 +35,4 @@ pub mod time;
 pub mod timer;
 pub mod tls;
 pub mod wire;
+mod work;

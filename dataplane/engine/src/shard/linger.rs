@@ -36,7 +36,9 @@ impl Shard {
         let mut context = context!(self);
         let Some((tcb, relay)) = self.slots.leg(id) else { return false };
         context.charge_to(tcb);
-        if end(tcb, context.now, context.config) == Some(End::Aborted) {
+        if end(tcb, context.now, context.config) == Some(End::Aborted)
+            && !context.shared.tls.has_client_fault(id)
+        {
             tcb.recv.clear(&mut context.shared.buffers.blocks);
             return false;
         }

@@ -14,6 +14,13 @@ use crate::timer::TimerWheel;
 /// Maximum number of starved connections that are woken at a time.
 const MAX_WAKEUPS_PER_STEP: usize = 64;
 
+/// Removes a connection from a queue. Connections usually end in the order of the queue, which keeps the search short.
+fn remove(queue: &mut VecDeque<u32>, id: u32) {
+    if let Some(index) = queue.iter().position(|&queued| queued == id) {
+        queue.remove(index);
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Scheduler {
     /// Connections that have something to send or were processed in this step.
@@ -56,6 +63,11 @@ impl Scheduler {
         self.run_queue.pop_front()
     }
 
+    /// Undoes a call to [`pop`](Self::pop).
+    pub fn put_back(&mut self, id: u32) {
+        self.run_queue.push_front(id);
+    }
+
     /// Returns the next entry of the run queue without removing it.
     #[inline]
     pub fn poll(&mut self) -> Option<u32> {
@@ -67,7 +79,7 @@ impl Scheduler {
     }
 
     pub fn dequeue(&mut self, id: u32) {
-        self.run_queue.retain(|&queued| queued != id);
+        remove(&mut self.run_queue, id);
     }
 
     /// Ensures that the connection's timer fires no later than `deadline`.
@@ -84,12 +96,17 @@ impl Scheduler {
         self.wheel.pop_expired(now)
     }
 
+    /// Returns the work of [`cancel`](Self::cancel) in the worst case.
+    pub fn cancel_cost(&self, slots: &Slots, id: u32) -> u64 {
+        if slots.has(id, TcbFlags::WAITING) { self.starved.len() as u64 } else { 0 }
+    }
+
     /// Cancels the timer and any wait for memory of a connection that is about to be removed.
     #[inline]
     pub fn cancel(&mut self, id: u32, tcb: &Tcb) {
         self.wheel.cancel(id);
         if tcb.has(TcbFlags::WAITING) {
-            self.starved.retain(|&waiting| waiting != id);
+            remove(&mut self.starved, id);
         }
     }
 

@@ -9,12 +9,15 @@ use crate::snapshot::{Reader, SnapshotError, Writer};
 
 /// The section that holds the nonzero [`ExtraCounters`](crate::counters::ExtraCounters), by name.
 const COUNTERS: u16 = 1;
+/// The section that holds the work budget and the connections with deferred work.
+const DEFERRED: u16 = 6;
 /// The section that holds the pool settings of retired services.
 const KEPT_POOLS: u16 = 2;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
         save_counters(self.shared.extra_counters.iter(), out);
+        save_section(DEFERRED, out, |out| self.save_deferred(out));
         save_section(KEPT_POOLS, out, |out| self.files.save_kept(out));
     }
 
@@ -25,6 +28,7 @@ impl Shard {
             match tag {
                 COUNTERS => restore_counters(&mut self.shared.extra_counters.named_mut(), body)?,
                 KEPT_POOLS => self.files.restore_kept(&mut Reader::new(body))?,
+                DEFERRED => self.restore_deferred(&mut Reader::new(body))?,
                 _ => {}
             }
         }

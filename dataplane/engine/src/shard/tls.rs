@@ -27,6 +27,8 @@ const HANDSHAKE_WINDOW_BYTES: u32 = 2 * MAX_HANDSHAKE_BYTES as u32;
 const STALLED_RECORD_US: u64 = 1_000_000;
 /// The minimum time between two searches for stalled records.
 const SWEEP_INTERVAL_US: u64 = 100_000;
+/// The work of that search for each slot.
+const SWEEP_COST: u64 = 16 * crate::work::ENTRY;
 
 impl Shard {
     /// Sets the options of each configured service, in configuration order. Services without an entry use the defaults.
@@ -79,18 +81,49 @@ impl Shard {
     #[inline]
     #[must_use]
     pub fn has_handshake(&self) -> bool {
-        self.shared.tls.next_ready().is_some()
+        self.shared.tls.has_ready()
     }
 
     /// Returns the most urgent handshake step. It stays pending until its result is
     /// [applied](Self::apply_handshake), so a new primary continues where the old one stopped.
     #[must_use]
     pub fn next_handshake(&self) -> Option<HandshakeRequest> {
-        let slot = self.shared.tls.next_ready()?;
-        let (tcb, handshake) = (self.slots.tcb(slot)?, self.shared.tls.handshake(slot)?);
-        let id = HandshakeId { slot, began_at: handshake.began_at?, step: handshake.steps };
+        self.handshake_request(self.pending_handshakes().next()?)
+    }
+
+    /// Returns all pending handshake steps, most urgent first.
+    pub fn pending_handshakes(&self) -> impl Iterator<Item = HandshakeId> {
+        self.shared.tls.ready().filter_map(|slot| {
+            let handshake = self.shared.tls.handshake(slot)?;
+            Some(HandshakeId { slot, began_at: handshake.began_at?, step: handshake.steps })
+        })
+    }
+
+    /// Returns the request for a step, unless the step is no longer pending.
+    #[must_use]
+    pub fn handshake_request(&self, id: HandshakeId) -> Option<HandshakeRequest> {
+        let (tcb, handshake) = (self.slots.tcb(id.slot)?, self.pending_handshake(id)?);
         let service = &self.config.services[usize::from(tcb.service)].name;
         Some(handshake.request(id, service, &tcb.recv, &self.shared.buffers.blocks))
+    }
+
+    /// Returns whether the result of an earlier request is still needed. This compares all inputs of the step, because
+    /// the ID may have been reused if the shard has been replaced in the meantime.
+    #[must_use]
+    pub fn awaits_handshake(&self, request: &HandshakeRequest) -> bool {
+        let pending = self.slots.tcb(request.id.slot).zip(self.pending_handshake(request.id));
+        pending.is_some_and(|(tcb, handshake)| {
+            self.config.services[usize::from(tcb.service)].name == request.service
+                && handshake.recorded == request.recorded
+                && tcb.recv.starts_with(&self.shared.buffers.blocks, &request.records)
+        })
+    }
+
+    fn pending_handshake(&self, id: HandshakeId) -> Option<&Handshake> {
+        self.shared.tls.handshake(id.slot).filter(|handshake| {
+            handshake.is_ready
+                && (handshake.began_at, handshake.steps) == (Some(id.began_at), id.step)
+        })
     }
 
     /// Applies the result of a handshake step, unless it is outdated. Replicated like a [`step`](Self::step).
@@ -101,13 +134,9 @@ impl Shard {
         egress: &mut E,
     ) {
         self.now = self.now.max(now);
-        let HandshakeId { slot, began_at, step } = result.id;
-        let is_pending = self.shared.tls.handshake(slot).is_some_and(|handshake| {
-            handshake.is_ready && (handshake.began_at, handshake.steps) == (Some(began_at), step)
-        });
-        if is_pending {
-            self.finish_step(slot, result);
-            self.enqueue(slot);
+        if self.pending_handshake(result.id).is_some() {
+            self.finish_step(result.id.slot, result);
+            self.enqueue(result.id.slot);
         }
         let mut budget = self.config.max_packets_per_step;
         self.send_all(egress, &mut budget);
@@ -164,18 +193,10 @@ impl Shard {
         tcb.set(TcbFlags::TLS);
         tcb.deadlines.service = NEVER;
         tcb.rcv_limit = tcb.rcv_limit.min(context.service(tcb).recv_buffer_bytes);
-        // The service must see the FIN only after the data that precedes it.
-        let fin_received = tcb.has(TcbFlags::FIN_RECEIVED);
-        tcb.clear(TcbFlags::FIN_RECEIVED);
+        tls::hold_fin(tcb);
         dispatch(Event::Accept, tcb, service, &mut context, &[]);
         tls::receive_chain(tcb, service, &mut context, records);
-        if fin_received && tls::accept_fin(tcb, &mut context) {
-            let is_news = !tcb.has(TcbFlags::CLOSE_NOTIFIED);
-            tcb.set(TcbFlags::FIN_RECEIVED);
-            if is_news {
-                dispatch(Event::Closed, tcb, service, &mut context, &[]);
-            }
-        }
+        tls::resume(tcb, service, &mut context);
     }
 
     /// Prepares a new client connection for a handshake if its service uses TLS.
@@ -248,7 +269,7 @@ impl Shard {
             Ok(true) => {
                 self.shared.tls.update(id, tcb.service, |handshake| handshake.is_ready = true)
             }
-            Ok(false) if !tcb.has(TcbFlags::FIN_RECEIVED) => {}
+            Ok(false) if !tcb.has(TcbFlags::FIN_RECEIVED | TcbFlags::RESET_HELD) => {}
             Ok(false) => {
                 self.slots.tcb_mut(id).into_iter().for_each(|tcb| tcb.set(TcbFlags::CLOSING));
                 self.end_handshake(id, TlsFailure::Closed);
@@ -272,6 +293,9 @@ impl Shard {
         }
         tcb.recv.clear(&mut context.shared.buffers.blocks);
         tls::release(tcb, &mut context);
+        if tcb.has(TcbFlags::RESET_HELD) {
+            tcb.drop_silently();
+        }
     }
 
     /// Called when `service` has run out of blocks. Resets handshakes and connections with stalled records until they
@@ -299,6 +323,7 @@ impl Shard {
             }
         };
         let ids = 0..self.slots.all().len() as u32;
+        self.shared.work.charge(ids.len() as u64 * SWEEP_COST);
         let mut held: u32 = ids.clone().map(|id| stalled_blocks(self, id)).sum();
         for id in ids {
             let blocks = stalled_blocks(self, id);

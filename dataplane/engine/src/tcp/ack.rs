@@ -5,7 +5,7 @@ use crate::service::ServiceState;
 use crate::tcp::congestion::Acked;
 use crate::tcp::rack::{AckTiming, Rack, timestamp};
 use crate::tcp::recovery::{self, DUP_ACKS, Frto, Phase, Recovery};
-use crate::tcp::scoreboard::Sent;
+use crate::tcp::scoreboard::{Sent, SentQueue};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
@@ -14,6 +14,10 @@ use crate::tcp::{Context, State, ecn, path};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
+use crate::work::{self, Work};
+
+/// A scoreboard with up to this many entries is searched even if the work budget is spent.
+const SHORT_SCOREBOARD: u32 = 128;
 
 #[derive(Debug)]
 struct AckInfo {
@@ -121,6 +125,7 @@ fn resend_into_reopened_window(tcb: &mut Tcb, cx: &mut Context<'_>) {
         return;
     }
     tcb.sent.mark_lost(&mut cx.shared.sent, |_| Some(true));
+    cx.shared.work.charge(tcb.sent.pass_cost());
     // The timeout was not spurious, and the duplicate ACKs did not indicate any delivered segments.
     tcb.recovery.frto = Frto::Off;
     tcb.recovery.dup_acks = 0;
@@ -197,8 +202,14 @@ fn apply_ack(
         let within = sack.get(1).is_some_and(|second| start.ge(second.0) && end.le(second.1));
         info.has_dsack = end.le(segment.ack) || within;
         for block in sack {
-            if block.0.lt(block.1) && block.0.ge(segment.ack) && block.1.le(tcb.snd_nxt) {
+            if block.0.lt(block.1)
+                && block.0.ge(segment.ack)
+                && block.1.le(tcb.snd_nxt)
+                && may_search(&tcb.sent, &shared.work)
+            {
+                let visits = shared.sent.visits();
                 info.delivered += tcb.sent.sack(&mut shared.sent, *block, &mut delivered);
+                shared.work.charge((shared.sent.visits() - visits) * work::ENTRY);
             }
         }
     }
@@ -212,6 +223,12 @@ fn apply_ack(
         release(tcb, cx, segment.ack, &mut info);
     }
     info
+}
+
+/// Returns whether the step can afford to search a scoreboard. SACK blocks are advisory (RFC 2018 8), and later ACKs
+/// repeat them.
+fn may_search(sent: &SentQueue, work: &Work) -> bool {
+    sent.count <= SHORT_SCOREBOARD || !work.is_spent()
 }
 
 /// Releases the acknowledged part of the send queue.
@@ -334,9 +351,13 @@ pub(crate) fn reordering_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
 }
 
 fn rack_detect_loss(tcb: &mut Tcb, cx: &mut Context<'_>) -> Option<Instant> {
-    let recovering = !tcb.recovery.is_open();
+    if !may_search(&tcb.sent, &cx.shared.work) {
+        return Some(cx.now);
+    }
+    let (recovering, visits) = (!tcb.recovery.is_open(), cx.shared.sent.visits());
     let losses =
         tcb.rack.detect_loss(&mut tcb.sent, &mut cx.shared.sent, cx.now, &tcb.rtt, recovering);
+    cx.shared.work.charge((cx.shared.sent.visits() - visits) * work::ENTRY);
     if let Some(newest) = losses.newest_lost {
         enter_recovery(tcb, cx, newest);
     } else if losses.probe_lost {
@@ -368,6 +389,10 @@ fn count_duplicates(tcb: &mut Tcb, cx: &mut Context<'_>, info: &AckInfo) {
 fn mark_head_lost(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
     let una = tcb.snd_una;
     let slab = &mut cx.shared.sent;
+    // The search skips lost entries, so it could otherwise visit the whole scoreboard for each ACK.
+    if tcb.sent.first(slab).is_some_and(Sent::is_lost) {
+        return false;
+    }
     tcb.sent.mark_lost(slab, |sent| {
         if sent.seq == una && !sent.is_retransmitted() { Some(true) } else { None }
     }) > 0

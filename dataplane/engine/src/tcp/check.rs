@@ -8,7 +8,7 @@ use crate::snapshot::ensure;
 use crate::tcp::scoreboard::Sent;
 use crate::tcp::tcb::{MAX_PENDING_DUP_ACKS, TIMESTAMPS_LEN, Tcb, TcbFlags, largest_mss};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Shared, State};
+use crate::tcp::{Shared, State, tls};
 
 const MIN_MSS: u16 = 64;
 /// The largest distance at which sequence numbers can still be compared.
@@ -86,7 +86,8 @@ fn check_close(tcb: &Tcb) -> Result<(), &'static str> {
     if tcb.has(TcbFlags::FIN_RECEIVED) != theirs {
         return Err("peer FIN state");
     }
-    if tcb.has(TcbFlags::FIN_AHEAD) && (theirs || !tcb.fin_at.gt(tcb.rcv_nxt)) {
+    let is_held = tcb.fin_at == tcb.rcv_nxt && tls::has_backlog(tcb);
+    if tcb.has(TcbFlags::FIN_AHEAD) && (theirs || !tcb.fin_at.gt(tcb.rcv_nxt) && !is_held) {
         return Err("peer FIN sequence number");
     }
     Ok(())

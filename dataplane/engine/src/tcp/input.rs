@@ -6,7 +6,7 @@ use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::validate::{RejectReason, Validation, validate};
 use crate::tcp::{
-    Context, State, ack, challenge, ecn, established, inherited, receive, timers, urgent,
+    Context, State, ack, challenge, ecn, established, inherited, receive, timers, tls, urgent,
 };
 use crate::wire::segment::Segment;
 use crate::wire::tcp::Flags;
@@ -27,7 +27,9 @@ pub(crate) fn segment(
     cx: &mut Context<'_>,
     segment: &Segment<'_>,
 ) -> Verdict {
-    if established::try_header_prediction(tcb, service, cx, segment) {
+    if tcb.has(TcbFlags::RESET_HELD)
+        || established::try_header_prediction(tcb, service, cx, segment)
+    {
         return Verdict::Done;
     }
     match tcb.state {
@@ -111,7 +113,11 @@ fn other_states(
         }
         Validation::Reset => {
             cx.shared.counters.resets_received += 1;
-            tcb.drop_silently();
+            if tls::may_hold_data(tcb, cx) {
+                tcb.set(TcbFlags::RESET_HELD);
+            } else {
+                tcb.drop_silently();
+            }
         }
         Validation::Challenge(reason) => {
             count_rejection(reason, cx);

@@ -117,6 +117,8 @@ fn retransmit<E: Egress>(
     egress: &mut E,
     quota: &mut u32,
 ) -> bool {
+    // The searches for lost entries and for their TLS records each take at most one pass.
+    cx.shared.work.charge(tcb.sent.pass_cost());
     while let Some((index, sent)) = tcb.sent.next_lost(&cx.shared.sent) {
         let pipe = tcb.pipe();
         let len = u32::from(sent.len.min(tcb.mss));

@@ -61,6 +61,7 @@ const SLOW_INPUT_FLAGS: TcbFlags = TcbFlags::FIN_AHEAD
     .union(TcbFlags::AHEAD)
     .union(TcbFlags::URGENT)
     .union(TcbFlags::DSACK)
+    .union(TcbFlags::RESET_HELD)
     .union(TcbFlags::TLS);
 /// Flags that rule out the fast path for output.
 const SLOW_OUTPUT_FLAGS: TcbFlags = SLOW_INPUT_FLAGS

@@ -51,7 +51,7 @@ bitflags::bitflags! {
         const FIN_SENT = 1 << 6;
         /// The peer's FIN has been received in order.
         const FIN_RECEIVED = 1 << 7;
-        /// The peer's FIN arrived out of order, at `fin_at`.
+        /// The peer's FIN is at `fin_at`, and follows a gap or TLS records that have not been decrypted yet.
         const FIN_AHEAD = 1 << 8;
         /// An ACK must be sent in this step.
         const ACK_NOW = 1 << 9;
@@ -109,6 +109,10 @@ bitflags::bitflags! {
         const TLS = 1 << 33;
         /// The peer has sent a TLS `close_notify`.
         const CLOSE_NOTIFIED = 1 << 34;
+        /// The peer's RST takes effect once the TLS records that precede it have been processed.
+        const RESET_HELD = 1 << 35;
+        /// Received data awaits processing because the work budget was spent. A snapshot stores this in a section.
+        const DEFERRED = 1 << 40;
         /// Either flag means that no further data will arrive.
         const INPUT_ENDED = Self::FIN_RECEIVED.bits() | Self::CLOSE_NOTIFIED.bits();
     }

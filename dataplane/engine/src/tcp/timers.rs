@@ -140,6 +140,7 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
         tcb.sent.clear_sacks(slab);
     }
     tcb.sent.mark_lost(slab, |_| Some(true));
+    cx.shared.work.charge(tcb.sent.pass_cost());
     tcb.rack.clear_probe();
     tcb.clear(TcbFlags::TAIL_PROBE);
     tcb.deadlines.loss = NEVER;
@@ -239,7 +240,7 @@ pub(crate) fn arm_liveness_timer(tcb: &mut Tcb, cx: &Context<'_>) {
     });
     let idle = service.idle_timeout_us.map_or(NEVER, |idle_us| tcb.progress_at.plus_us(idle_us));
     let user = user_timeout_at(tcb, cx.config).unwrap_or(NEVER);
-    tcb.deadlines.liveness = keepalive.min(idle).min(user);
+    tcb.deadlines.liveness = keepalive.min(idle).min(user).min(tls::next_reply_check(tcb, cx));
 }
 
 /// Handles the keepalive (RFC 9293 3.8.4) and idle timeouts. An idle peer is sent a FIN, so that it does not try to
@@ -256,6 +257,7 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
         tcb.deadlines.liveness = cx.now.plus_us(IDLE_CLOSE_TIMEOUT_US);
         return;
     }
+    tls::reply_if_due(tcb, cx);
     arm_liveness_timer(tcb, cx);
     if tcb.deadlines.liveness > cx.now {
         return;

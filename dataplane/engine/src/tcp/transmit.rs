@@ -76,7 +76,7 @@ fn emit<E: Egress, const PARTS: usize>(
     let shared = &mut *cx.shared;
     let requested = len;
     let len = if tcb.has(TcbFlags::TLS) && len > 0 {
-        let state = (&mut shared.tls, &shared.buffers, &mut shared.digest);
+        let state = (&mut shared.tls, &shared.buffers, &mut shared.digest, &mut shared.work);
         let files = E::WANTS_PAYLOAD.then_some(cx.files);
         parts.push(Part::Bytes(tls::payload(tcb, state, files, (offset, len.into()))));
         len

@@ -1,7 +1,7 @@
 //! Decrypts the records that a client sends after the handshake.
 //!
-//! A record is decrypted as soon as it is complete. An incomplete record does not count against the receive window, so
-//! a connection makes progress with a receive buffer of any size.
+//! A record is decrypted as soon as it is complete, if the work budget allows it. An incomplete record does not count
+//! against the receive window, so a connection makes progress with a receive buffer of any size.
 
 use arrayvec::ArrayVec;
 
@@ -10,6 +10,7 @@ use super::{TlsFailure, TrafficKeys, Version};
 use crate::buffer::{Chain, Pool};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
+use crate::work::{self, Work};
 
 /// A KeyUpdate message without its last byte, `request_update` (RFC 8446 4.6.3).
 pub(super) const KEY_UPDATE: [u8; 4] = [24, 0, 0, 1];
@@ -23,7 +24,7 @@ const EMPTY_RECORDS_PAUSE_US: u64 = 1_000_000;
 #[derive(Debug)]
 pub(crate) struct Inbound {
     keys: TrafficKeys,
-    /// The received part of an incomplete record.
+    /// The bytes that have not been decrypted: any deferred records, and the received part of an incomplete one.
     pub partial: Chain,
     /// The time when the first byte of the latest record arrived.
     pub record_at: Instant,
@@ -39,6 +40,8 @@ pub(crate) struct Received {
     pub key_updates: u64,
     /// Whether the client requested an update of our keys.
     pub update_requested: bool,
+    /// Whether a complete record remains for a later call.
+    pub is_deferred: bool,
 }
 
 impl Inbound {
@@ -47,17 +50,27 @@ impl Inbound {
         Inbound { keys, partial, record_at: now, message, empty_records: 0 }
     }
 
-    /// Processes the next bytes from the client, and appends their data to `plaintext`. This needs no more free blocks
-    /// than storing `bytes` would. Bytes after a `close_notify` are ignored (RFC 8446 6.1).
+    pub fn version(&self) -> Version {
+        self.keys.version
+    }
+
+    /// Stores the next bytes from the client for a later call to [`receive`](Self::receive).
+    pub fn defer(&mut self, bytes: &[u8], pool: &mut Pool) -> Result<Received, TlsFailure> {
+        store(&mut self.partial, bytes, pool)?;
+        Ok(Received { is_deferred: true, ..Received::default() })
+    }
+
+    /// Processes the stored bytes and then `bytes`, and appends their data to `plaintext`. This needs no more free
+    /// blocks than storing `bytes` would. Bytes after a `close_notify` are ignored (RFC 8446 6.1).
     pub fn receive(
         &mut self,
         now: Instant,
         mut bytes: &[u8],
         plaintext: &mut Chain,
-        (pool, scratch): (&mut Pool, &mut [u8]),
+        (pool, scratch, work): (&mut Pool, &mut [u8], &mut Work),
     ) -> Result<Received, TlsFailure> {
         let (mut received, mut key) = (Received::default(), None);
-        while !bytes.is_empty() && !received.close_notify {
+        while !bytes.is_empty() || !self.partial.is_empty() {
             let held = self.partial.len();
             if held == 0 {
                 if now.since_us(self.record_at) >= EMPTY_RECORDS_PAUSE_US {
@@ -68,9 +81,19 @@ impl Inbound {
             let Some(len) = self.complete_len(bytes, pool)? else {
                 return store(&mut self.partial, bytes, pool).map(|()| received);
             };
+            // No memory has been reserved for a deferred record, whose data can need one more block than it frees.
+            if work.is_spent() || held >= len && pool.free() == 0 {
+                received.is_deferred = true;
+                return store(&mut self.partial, bytes, pool).map(|()| received);
+            }
+            work.charge(work::MESSAGE + work::bytes(len));
+            if held > len {
+                self.record_at = now;
+            }
+            let held = held.min(len);
             let (record, (last_part, rest)) = (&mut scratch[..len], bytes.split_at(len - held));
             self.partial.peek(pool, 0, &mut record[..held]);
-            self.partial.clear(pool);
+            self.partial.consume(pool, held);
             record[held..].copy_from_slice(last_part);
             bytes = rest;
             let expanded = key.get_or_insert_with(|| self.keys.expand());
@@ -83,20 +106,29 @@ impl Inbound {
                 store(plaintext, content, pool)?;
             } else {
                 self.handle_control(content_type, content, &mut received)?;
-                key = None;
+                if content_type == record::HANDSHAKE {
+                    work.charge(work::KEY_UPDATE);
+                    key = None;
+                }
+            }
+            // Padding is searched byte by byte.
+            work.charge(work::bytes(len - content.len()));
+            if received.close_notify {
+                self.partial.clear(pool);
+                break;
             }
         }
         Ok(received)
     }
 
-    /// Returns the length of the next record if `bytes` completes it.
+    /// Returns the length of the next record if it is complete once `bytes` is added.
     fn complete_len(&self, bytes: &[u8], pool: &Pool) -> Result<Option<usize>, TlsFailure> {
         let mut header = [0; HEADER_LEN];
         let held = self.partial.peek(pool, 0, &mut header);
         let Some(rest) = bytes.get(..HEADER_LEN - held) else { return Ok(None) };
         header[held..].copy_from_slice(rest);
         let len = record::record_len(&header);
-        if len > MAX_RECORD_LEN || len < self.partial.len() {
+        if len > MAX_RECORD_LEN {
             return Err(TlsFailure::Protocol);
         }
         Ok((len <= self.partial.len() + bytes.len()).then_some(len))

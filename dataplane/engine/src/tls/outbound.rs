@@ -18,6 +18,7 @@ use crate::buffer::{Buffers, MAX_PARTS, NONE, Part, SendQueue, Slab, pattern};
 use crate::digest::Digest;
 use crate::egress::MAX_LONG_BYTES;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
+use crate::work;
 
 /// The size of the buffer for the records that one GSO segment overlaps.
 pub(super) const SCRATCH_BYTES: usize = MAX_LONG_BYTES as usize + 2 * MAX_RECORD_LEN;
@@ -87,6 +88,9 @@ pub(crate) struct Outbound {
     acked: u16,
     /// The end of the last record.
     end: Offset,
+    /// The record that was encrypted last, so that a series of retransmissions searches the records only once. It is
+    /// not replicated.
+    sealed: Bookmark,
 }
 
 /// The plaintext of a connection.
@@ -111,6 +115,7 @@ impl Outbound {
             tail: NONE,
             acked: 0,
             end: Offset::default(),
+            sealed: Bookmark(None),
         }
     }
 
@@ -202,6 +207,7 @@ impl Outbound {
 
     /// Frees the records within the next `len` bytes of the wire stream. Returns how much of the send queue they cover.
     pub fn acknowledge(&mut self, len: u64, slab: &mut Slab<Record>) -> u64 {
+        self.sealed = Bookmark(None);
         let mut freed = len.min(self.handshake_len.into());
         self.handshake_len -= freed as u32;
         let mut acked = u64::from(self.acked) + len - freed;
@@ -231,9 +237,16 @@ impl Outbound {
         }))
     }
 
+    /// Returns the work of sending `len` bytes at `offset`, before they are framed. A record that has already been
+    /// framed is encrypted in full, however little of it is sent.
+    pub fn cost(&self, (offset, len): (u64, usize)) -> u64 {
+        let repeated = if offset < self.framed_len() { self.end.wire } else { 0 };
+        work::MESSAGE + work::bytes(len + repeated.min(MAX_RECORD_LEN as u64) as usize)
+    }
+
     /// Returns `len` framed bytes of the wire stream, starting at `offset`. This changes no replicated state.
     pub fn seal<'s, 'f>(
-        &self,
+        &mut self,
         (offset, len): (u64, usize),
         (slab, Bookmark(bookmark)): (&Slab<Record>, Bookmark),
         mut plaintext: Plaintext<'_, impl Fn(u32, u64, usize) -> Option<&'f [u8]>>,
@@ -243,13 +256,15 @@ impl Outbound {
         let mut filled = (handshake_len.saturating_sub(offset) as usize).min(len);
         plaintext.copy(offset, &mut scratch[..filled]);
         let first = offset.saturating_sub(handshake_len) + u64::from(self.acked);
-        let bookmark = bookmark.filter(|(_, start)| start.wire <= first);
+        let bookmark =
+            [bookmark, self.sealed.0].into_iter().flatten().find(|(_, start)| start.wire <= first);
         let (mut id, mut start) = bookmark.unwrap_or((self.head, Offset::default()));
         let (mut skipped, mut expanded) = (0, None);
         while filled < skipped + len {
             let record = slab.get(id);
             let size = self.size_of(record);
             if start.wire + size > first {
+                self.sealed = Bookmark(Some((id, start)));
                 skipped += first.saturating_sub(start.wire) as usize;
                 let out = &mut scratch[filled..][..size as usize];
                 filled += out.len();

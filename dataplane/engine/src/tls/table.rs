@@ -246,8 +246,13 @@ impl Sessions {
     }
 
     #[inline]
-    pub fn next_ready(&self) -> Option<u32> {
-        self.ready.first().map(|&(_, _, id)| id)
+    pub fn ready(&self) -> impl Iterator<Item = u32> {
+        self.ready.iter().map(|&(_, _, id)| id)
+    }
+
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
     }
 
     /// Replaces a session's phase, and frees what the old one holds. `pool` must be charged to the session's service.
@@ -268,6 +273,12 @@ impl Sessions {
             session.failure = Some(failure);
             self.counts.failures[failure as usize] += 1;
         }
+    }
+
+    /// Returns whether a session has failed because of its client. The data of its earlier records is authentic and may
+    /// have been acknowledged, so it must still be delivered.
+    pub fn has_client_fault(&self, id: u32) -> bool {
+        self.get(id).and_then(|session| session.failure).is_some_and(|it| it != TlsFailure::Memory)
     }
 
     /// Removes a session whose phase is [`Phase::Ended`].

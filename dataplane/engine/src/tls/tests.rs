@@ -10,6 +10,7 @@ use crate::buffer::{Buffers, Chain, Pool, SendQueue, Slab};
 use crate::digest::Digest;
 use crate::snapshot::{Reader, Writer};
 use crate::time::Instant;
+use crate::work::Work;
 
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 1];
 const CIPHERS: [Cipher; 3] = [Cipher::Aes128Gcm, Cipher::Aes256Gcm, Cipher::ChaCha20Poly1305];
@@ -52,8 +53,12 @@ impl Receiver {
 
     fn receive(&mut self, bytes: &[u8]) -> Result<Received, TlsFailure> {
         let (mut chain, mut scratch) = (Chain::new(), vec![0; record::MAX_RECORD_LEN]);
-        let result =
-            self.inbound.receive(self.now, bytes, &mut chain, (&mut self.pool, &mut scratch));
+        let result = self.inbound.receive(
+            self.now,
+            bytes,
+            &mut chain,
+            (&mut self.pool, &mut scratch, &mut Work::new(0)),
+        );
         self.data.extend(chain.slices(&self.pool, 0).flatten());
         chain.clear(&mut self.pool);
         result

@@ -43,6 +43,7 @@ use crate::config::{CommitRule, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::wire::http::head_end;
+use crate::work;
 
 /// The maximum length of a request head, including the empty line. Single sign-on cookies can be this large.
 pub const MAX_HEAD_BYTES: usize = 32_768;
@@ -51,6 +52,8 @@ const MAX_SKIPPED_BYTES: u64 = 4096;
 const INDEX: &[u8] = b"index.html";
 /// The time allowed to receive a complete request head, measured from its first byte.
 const HEAD_TIMEOUT_US: u64 = 30_000_000;
+/// The work of filling the buffers of the general path and of formatting a response.
+const GENERAL_PATH_COST: u64 = 8 * work::MESSAGE;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Http {
@@ -111,7 +114,7 @@ impl Http {
                     self.finish(close, stream);
                 }
                 Phase::Parts { .. } => {
-                    if !self.serve_general(context, stream) {
+                    if stream.defer_if_busy() || !self.serve_general(context, stream) {
                         break;
                     }
                 }
@@ -129,13 +132,14 @@ impl Http {
         if stream.readable() == 0 && !stream.peer_closed() {
             return false;
         }
-        if stream.writable() < MAX_RESPONSE_HEAD {
+        if stream.writable() < MAX_RESPONSE_HEAD || stream.defer_if_busy() {
             return false;
         }
         // Try the fast path only once, so that a head that arrives in chunks is not rescanned for each chunk.
         let is_new = self.scanned == 0;
         if is_new && let Some((response, len)) = prepared::answer(context, stream.read_slice()) {
             self.head_timer_armed = false;
+            stream.charge(work::MESSAGE + len as u64);
             return self.queue(response.head.as_bytes(), response.body, false, len, stream);
         }
         self.serve_general(context, stream)
@@ -144,14 +148,19 @@ impl Http {
     /// Serves a request on the general path. Not inlined, to keep its buffers off the fast path's stack.
     #[inline(never)]
     fn serve_general<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
-        skip_empty_lines(stream);
+        if !skip_empty_lines(stream) {
+            return false;
+        }
         let limit = head_limit(context.config);
         if let Some(response) = early_response(context, stream, limit) {
             return self.send(&response, 0, context.content, stream);
         }
         let Some(end) = self.find_end(stream, limit) else {
+            // The request line has been searched or parsed again.
+            stream.charge(GENERAL_PATH_COST + stream.readable().min(limit) as u64);
             return self.wait_for_more(context, stream);
         };
+        stream.charge(GENERAL_PATH_COST + end as u64 * work::HEAD_BYTE);
         let first = stream.read_slice();
         let (mut response, body) = if first.len() >= end {
             respond(context, &first[..end])
@@ -252,6 +261,7 @@ impl Http {
             _ => (0, 0),
         };
         loop {
+            stream.charge(work::MESSAGE);
             let text = response.before_part(queued.into(), content);
             let rest = text.as_bytes().get(usize::from(written)..).unwrap_or_default();
             let accepted = if stream.writable() < rest.len() { 0 } else { stream.write(rest) };
@@ -403,15 +413,19 @@ impl Service for Http {
     }
 }
 
-/// Skips empty lines before a request (RFC 9112 2.2).
-fn skip_empty_lines<S: ByteStream>(stream: &mut S) {
+/// Skips empty lines before a request (RFC 9112 2.2). Returns false if the rest has been deferred.
+fn skip_empty_lines<S: ByteStream>(stream: &mut S) -> bool {
     let mut front = [0; 2];
     loop {
         let copied = stream.peek(0, &mut front);
         match &front[..copied] {
             [b'\n', ..] => stream.consume(1),
             b"\r\n" => stream.consume(2),
-            _ => return,
+            _ => return true,
+        }
+        stream.charge(2 * work::HEAD_BYTE);
+        if stream.defer_if_busy() {
+            return false;
         }
     }
 }
