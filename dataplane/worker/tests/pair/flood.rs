@@ -124,9 +124,10 @@ fn clients_are_served_and_can_connect_during_a_flood() {
 
 #[test]
 fn idle_shards_send_valid_cookies() {
-    let mut world = world(4, 1);
+    let mut config = config();
+    config.services.iter_mut().for_each(|service| service.cookies_above = 0);
+    let mut world = World::with(4, 1, [1, 1], [config.clone(), config]);
     world.run_for(70_000_000);
-    flood(&mut world, 200, |number| forged(number, 7, tcp::Flags::SYN));
     (0..4).for_each(|_| world.start(0, Workload::Echo(100)));
     world.run_clients();
     assert_eq!(cookies_accepted(&mut world, 0), 4);
