@@ -36,7 +36,17 @@ fn main() -> io::Result<()> {
     admin()?;
     control()?;
     http()?;
+    tls_records()?;
     nodes()
+}
+
+fn tls_records() -> io::Result<()> {
+    for (name, actions) in fuzz::tls_records::seeds() {
+        for suite in 0..6 {
+            write_seed("tls_records", &format!("{name}-{suite}"), &[&[suite], &actions])?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes seeds for the first bytes from a relay's client. The leading byte selects where the input is split.

@@ -17,6 +17,8 @@ pub mod node;
 pub mod options;
 pub mod packets;
 pub mod replay;
+mod sealer;
 pub mod snapshot;
 pub mod standby;
 pub mod tls;
+pub mod tls_records;

@@ -8,17 +8,15 @@ use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind, ServiceOpti
 use engine::egress::{Egress, Outgoing};
 use engine::seq::SeqNumber;
 use engine::shard::{Arrival, NO_SLOT, Shard};
-use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys};
+use engine::tls::{Details, Outcome, Secret, TlsFailure};
 use engine::wire::tcp::{Flags, Options};
-use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use ring::hkdf;
 
 use crate::forwarding::{CLIENT, VIP, assert_restorable, save};
 use crate::packets::Segment;
 use crate::replay::{Action, encode};
+use crate::sealer::Sealer;
 
 const CLIENTS: u8 = 6;
-const SECRET: [u8; 32] = [1; 32];
 
 /// Sends the payload as it is.
 const RAW: u8 = 0;
@@ -36,7 +34,7 @@ const WAIT: u8 = 7;
 const STEP: u8 = 8;
 const KICK: u8 = 9;
 
-const HELLO: &str = "\x16\x03\x03\0\x01h";
+pub(crate) const HELLO: &str = "\x16\x03\x03\0\x01h";
 const KEY_UPDATE: &str = "\x18\0\0\x01\x01\x16";
 /// The actions before the snapshot. They leave unacknowledged records around a KeyUpdate, an incomplete record, a
 /// relay's closed input, a pending handshake step, an idle handshake and a failed one.
@@ -93,12 +91,12 @@ static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
 /// The snapshot, and the state of the clients at that point.
 static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
     let mut shard = with_options(Shard::new(0, Arc::clone(&CONFIG), Arc::default()));
-    let mut clients = vec![Client { secret: SECRET, seq: 0, unsent: Vec::new() }; CLIENTS.into()];
+    let mut clients = vec![Client { sealer: Sealer::new(0), unsent: Vec::new() }; CLIENTS.into()];
     let opening = (0..CLIENTS).flat_map(|client| [(SYN, client, ""), (ACK, client, "")]);
     for (kind, client, text) in opening.chain(BEFORE.iter().copied()) {
         act(&mut shard, &mut clients, (kind, client, text.as_bytes()));
     }
-    shard.add_ticket_key(shard.now(), &Secret::new(SECRET));
+    shard.add_ticket_key(shard.now(), &Secret::new([1; 32]));
     let counts = shard.tls_counts();
     assert_eq!((counts.handshakes, counts.key_updates, shard.handshakes_in_progress()), (3, 1, 2));
     (save(&shard), clients)
@@ -106,44 +104,12 @@ static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
 
 #[derive(Clone)]
 struct Client {
-    secret: [u8; 32],
-    seq: u64,
+    sealer: Sealer,
     unsent: Vec<u8>,
 }
 
-impl Client {
-    /// Derives a value from the traffic secret (RFC 8446 7.1).
-    fn derive<const N: usize>(&self, label: &str) -> [u8; N] {
-        let info = [&[0, N as u8, 6 + label.len() as u8][..], b"tls13 ", label.as_bytes(), &[0]];
-        let (secret, mut out) =
-            (hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, &self.secret), [0; 32]);
-        secret
-            .expand(&info, hkdf::HKDF_SHA256)
-            .and_then(|okm| okm.fill(&mut out))
-            .expect("the length is valid");
-        std::array::from_fn(|at| out[at])
-    }
-
-    fn seal(&mut self, inner: &[u8]) -> Vec<u8> {
-        let key =
-            UnboundKey::new(&AES_128_GCM, &self.derive::<16>("key")).expect("the length is valid");
-        let (iv, seq) = (self.derive::<12>("iv"), u128::from(self.seq).to_be_bytes());
-        let nonce = Nonce::assume_unique_for_key(std::array::from_fn(|at| iv[at] ^ seq[4 + at]));
-        let [high, low] = (inner.len() as u16 + 16).to_be_bytes();
-        let (header, mut body) = ([23, 3, 3, high, low], inner.to_vec());
-        LessSafeKey::new(key)
-            .seal_in_place_append_tag(nonce, Aad::from(header), &mut body)
-            .expect("the record is short");
-        self.seq += 1;
-        if inner == KEY_UPDATE.as_bytes() {
-            (self.secret, self.seq) = (self.derive("traffic upd"), 0);
-        }
-        [&header[..], &body].concat()
-    }
-}
-
 /// An egress that makes the shard encrypt its records.
-struct Wire;
+pub(crate) struct Wire;
 
 impl Egress for Wire {
     const WANTS_PAYLOAD: bool = true;
@@ -156,7 +122,7 @@ impl Egress for Wire {
     }
 }
 
-fn with_options(mut shard: Shard) -> Shard {
+pub(crate) fn with_options(mut shard: Shard) -> Shard {
     let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
     tls.max_handshakes = 4;
     options.tls = Some(tls);
@@ -204,7 +170,7 @@ fn act(shard: &mut Shard, clients: &mut [Client], (kind, number, payload): (u8, 
 
 fn step_handshake(shard: &mut Shard, choice: u8, output: &[u8]) {
     let Some(request) = shard.next_handshake() else { return };
-    let keys = TrafficKeys::tls13(Cipher::Aes128Gcm, &SECRET, 0).expect("the length is valid");
+    let keys = Sealer::new(0).keys();
     let outcome = match choice % 3 {
         0 => Outcome::established(keys.clone(), keys, Details::default()),
         1 => Outcome::Continue(Secret::new(output.to_vec())),
@@ -227,7 +193,10 @@ fn send(shard: &mut Shard, client: &mut Client, (kind, number, bytes): (u8, u8, 
     let mut payload = std::mem::take(&mut client.unsent);
     match kind {
         RAW => payload.extend(bytes),
-        RECORD | PARTIAL => payload.extend(client.seal(bytes)),
+        RECORD | PARTIAL => {
+            let (content_type, content) = bytes.split_last().unwrap_or((&0, &[]));
+            payload.extend(client.sealer.seal(*content_type, content, 0));
+        }
         _ => {}
     }
     if kind == PARTIAL {

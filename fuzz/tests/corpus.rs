@@ -104,4 +104,5 @@ targets! {
     node 100
     options 500_000
     snapshot 1_000
+    tls_records 2_000
 }
