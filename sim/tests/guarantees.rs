@@ -57,12 +57,7 @@ fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
     };
     plan.machines.iter_mut().for_each(|machine| machine.start_ns = 0);
     for host in &mut plan.hosts {
-        host.jobs = vec![JobPlan {
-            tls: None,
-            start_ns: 0,
-            work: Work::Echo { bytes: 10_000 },
-            behavior: habits.clone(),
-        }];
+        host.jobs = vec![JobPlan::new(0, Work::Echo { bytes: 10_000 }, habits.clone())];
         host.msl_us = Some(100_000);
     }
     let mut plan = Plan { faults: Vec::new(), faults_end_ns: 3 * S, may_lose_state: true, ..plan };

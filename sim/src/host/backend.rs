@@ -9,11 +9,13 @@ use smoltcp::socket::tcp::{Socket, State};
 use super::corrections::{Corrections, is_duplicate_syn};
 use super::exchange::{BACKEND_PORT, Exchange, HEADER_LEN};
 use super::loopback::Loopback;
-use super::session::{Request, RequestKind};
+use super::preamble::HANDSHAKE;
+use super::session::{Request, RequestKind, Store};
 use super::stack::{Queues, instant, interface, set_clock};
 use super::work::{Phase, Pipe};
-use super::{Address, Settings};
-use crate::plan::{BackendCrash, BackendPlan, MAX_BACKENDS, Symptom, Version, is_node};
+use super::{Address, Settings, proxy};
+use crate::plan::{BackendCrash, BackendPlan, MAX_BACKENDS, Symptom, is_node};
+use crate::random::Random;
 use crate::time::US;
 
 /// Number of connections that can be opened simultaneously.
@@ -22,8 +24,6 @@ const BACKLOG: usize = 4;
 const MAX_ITERATIONS: usize = 64;
 /// Maximum number of bytes per write.
 const WRITE_SIZE: u64 = 4096;
-/// Maximum length of a PROXY header in bytes.
-const MAX_PROXY_HEADER: usize = 107;
 
 /// A backend host.
 pub struct Backend {
@@ -50,6 +50,8 @@ pub struct Backend {
     /// The time at which the hung application crashes.
     crash_at_ns: Option<u64>,
     crashed: Option<BackendCrash>,
+    pub store: Store,
+    random: Random,
 }
 
 /// A connection as seen by the backend's application.
@@ -64,7 +66,10 @@ pub struct BackendConnection {
     /// The first error found in the client's data.
     pub error: Option<String>,
     /// The client address from the PROXY header.
-    client: Option<IpAddr>,
+    pub client: Option<IpAddr>,
+    /// The TLS records that preceded the exchange.
+    pub hello: Vec<u8>,
+    pub accepted_ns: u64,
     head: Vec<u8>,
     /// Number of bytes received from the client.
     pub received: u64,
@@ -111,6 +116,8 @@ impl Backend {
             budget: plan.crash.map_or(u64::MAX, |crash| crash.after_bytes),
             crash_at_ns: None,
             crashed: None,
+            store: Store::new(),
+            random: Random::new(seed, 0),
         };
         backend.listen();
         backend
@@ -199,7 +206,7 @@ impl Backend {
         }
         for _ in 0..MAX_ITERATIONS {
             self.interface.poll(now, &mut self.device, &mut self.sockets);
-            self.accept();
+            self.accept(now_ns);
             let mut progressed = false;
             for (served, handle) in &mut self.served {
                 let Some(at) = *handle else { continue };
@@ -212,7 +219,7 @@ impl Backend {
                 if !self.stalls && !served.orphaned {
                     let (plan, budget) = (&self.plan, &mut self.budget);
                     progressed |= if plan.http {
-                        served.run_http(now_ns, plan, self.index, budget, socket)
+                        served.run_http(now_ns, plan, self.index, &mut self.store, budget, socket)
                     } else {
                         served.run(now_ns, plan, budget, socket)
                     };
@@ -239,7 +246,7 @@ impl Backend {
         sent
     }
 
-    fn accept(&mut self) {
+    fn accept(&mut self, now_ns: u64) {
         let sockets = &self.sockets;
         let is_open = |handle: &mut SocketHandle| {
             let state = sockets.get::<Socket<'static>>(*handle).state();
@@ -252,7 +259,10 @@ impl Backend {
             if remote.is_some_and(|remote| is_node(remote.addr.into())) {
                 self.checks.push(handle);
             } else {
-                self.served.push((BackendConnection::default(), Some(handle)));
+                let read_at_ns = now_ns + self.random.below(self.plan.max_lag_ns + 1);
+                let served =
+                    BackendConnection { accepted_ns: now_ns, read_at_ns, ..Default::default() };
+                self.served.push((served, Some(handle)));
             }
         }
         self.end_checks();
@@ -291,6 +301,12 @@ impl Backend {
 }
 
 impl BackendConnection {
+    /// Returns whether the backend has received a request on this connection.
+    #[must_use]
+    pub fn has(&self, request: &Request) -> bool {
+        self.exchange == Some(request.exchange) || self.requests.contains(request)
+    }
+
     /// Reads and writes as much as possible. Returns whether there was any progress.
     fn run(
         &mut self,
@@ -333,6 +349,7 @@ impl BackendConnection {
         now_ns: u64,
         plan: &BackendPlan,
         backend: usize,
+        store: &mut Store,
         budget: &mut u64,
         pipe: &mut Socket<'static>,
     ) -> bool {
@@ -358,8 +375,11 @@ impl BackendConnection {
                 pipe.close();
             }
             let Some(request) = open.first().filter(|_| !self.closed) else { break };
-            self.unsent =
-                request.response(self.ranges[self.responded], backend, plan.differs).into();
+            self.unsent = if request.uses_store() {
+                request.execute(store).into()
+            } else {
+                request.response(self.ranges[self.responded], backend, plan.differs).into()
+            };
             self.responded += 1;
         }
         before != (self.received, self.sent, self.closed)
@@ -395,14 +415,15 @@ impl BackendConnection {
             self.head.push(*first);
             bytes = rest;
             if plan.proxy_header && self.client.is_none() {
-                if self.head.ends_with(b"\r\n") {
-                    self.client = Some(parse_proxy_header(&self.head)?);
+                self.client = proxy::parse(&self.head)?;
+                if self.client.is_some() {
                     self.head.clear();
-                } else if self.head.len() > MAX_PROXY_HEADER {
-                    return Err(format!(
-                        "PROXY header too long: {:?}",
-                        self.head.escape_ascii().to_string()
-                    ));
+                }
+                continue;
+            }
+            if let [HANDSHAKE, _, _, high, low, body @ ..] = &self.head[..] {
+                if body.len() == usize::from(u16::from_be_bytes([*high, *low])) {
+                    self.hello.append(&mut self.head);
                 }
                 continue;
             }
@@ -417,16 +438,11 @@ impl BackendConnection {
             }
             if let Ok(head) = self.head[..].try_into() {
                 let exchange = Exchange::from_header(head);
+                if exchange.number > u16::MAX.into() {
+                    return Err(format!("invalid exchange header: \"{}\"", head.escape_ascii()));
+                }
                 self.exchange = Some(exchange);
                 self.received = HEADER_LEN;
-                let clients =
-                    [Version::V4, Version::V6].map(|ip| Address::of(exchange.host(), ip).ip);
-                if self.client.is_some_and(|named| !clients.contains(&named)) {
-                    return Err(format!(
-                        "PROXY header of {exchange:?} has the wrong client address {:?}",
-                        self.client
-                    ));
-                }
             }
         }
         let Some(exchange) = self.exchange else { return Ok(()) };
@@ -464,15 +480,6 @@ impl BackendConnection {
             }
         }
     }
-}
-
-/// Returns the client address from a version 1 PROXY header.
-fn parse_proxy_header(line: &[u8]) -> Result<IpAddr, String> {
-    let text = std::str::from_utf8(line).unwrap_or_default();
-    let mut words = text.split_whitespace();
-    let has_prefix = words.next() == Some("PROXY") && matches!(words.next(), Some("TCP4" | "TCP6"));
-    let client = words.next().and_then(|word| word.parse().ok()).filter(|_| has_prefix);
-    client.ok_or_else(|| format!("invalid PROXY header: {:?}", line.escape_ascii().to_string()))
 }
 
 impl std::fmt::Debug for Backend {

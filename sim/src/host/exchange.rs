@@ -6,7 +6,7 @@ use super::work::pattern;
 /// The port that the relay listens on.
 pub const RELAY_PORT: u16 = 443;
 /// The relay port of each pool.
-pub const RELAY_PORTS: [u16; 2] = [RELAY_PORT, 444];
+pub const RELAY_PORTS: [u16; 3] = [RELAY_PORT, 444, 445];
 /// The port that the backends listen on.
 pub const BACKEND_PORT: u16 = 8443;
 /// Length in bytes of the header that the client sends first, which consists of three numbers.

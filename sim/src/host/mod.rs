@@ -7,6 +7,8 @@ mod engine_client;
 pub mod exchange;
 mod loopback;
 mod neighbor;
+pub mod preamble;
+pub mod proxy;
 pub mod session;
 mod smoltcp_client;
 mod stack;
@@ -139,9 +141,8 @@ impl Host {
         either!(self, host => host.jobs().collect())
     }
 
-    /// Resets a connection that is still open, as an application would after a timeout.
-    pub fn give_up(&mut self, job: usize) {
-        either!(self, host => host.job_mut(job).give_up());
+    pub fn job_mut(&mut self, job: usize) -> &mut Job {
+        either!(self, host => host.job_mut(job))
     }
 
     /// Returns the service's endpoint of a connection.

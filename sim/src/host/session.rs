@@ -1,8 +1,13 @@
 //! Requests through a relay with replay, and their expected responses. Each request fully determines its response, so
 //! both sides can verify every byte.
 
+use std::collections::BTreeMap;
+
 use super::exchange::Exchange;
 use crate::plan::MAX_BACKENDS;
+
+/// A backend's data, which is one value for each client host.
+pub type Store = BTreeMap<usize, u8>;
 
 /// The kind of a request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +30,10 @@ pub enum RequestKind {
     Unsized,
     /// The request must not reach a backend twice.
     Post,
+    /// Overwrites the client host's value in the backend's store. The response does not depend on the old value.
+    Store,
+    /// Reads the client host's value, which is the only byte of the response body.
+    Load,
 }
 
 /// A request within a session.
@@ -36,6 +45,26 @@ pub struct Request {
 }
 
 impl Request {
+    #[must_use]
+    pub fn uses_store(&self) -> bool {
+        matches!(self.kind, RequestKind::Store | RequestKind::Load)
+    }
+
+    /// Returns the value that a [`RequestKind::Store`] writes.
+    #[must_use]
+    pub fn value(&self) -> u8 {
+        self.exchange.number as u8
+    }
+
+    /// Executes a request to a store, and returns the response.
+    pub(super) fn execute(&self, store: &mut Store) -> Vec<u8> {
+        let value = store.entry(self.exchange.host()).or_default();
+        if self.kind == RequestKind::Store {
+            *value = self.value();
+        }
+        store_response(*value)
+    }
+
     /// Returns the bytes that the client sends.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
@@ -45,6 +74,7 @@ impl Request {
             RequestKind::Raw => return body(self.exchange.upload_len()).collect(),
             RequestKind::Head => "HEAD",
             RequestKind::Post => "POST",
+            RequestKind::Store => "PUT",
             _ => "GET",
         };
         let field = if up > 0 { format!("Content-Length: {up}") } else { "Host: sim".to_owned() };
@@ -56,7 +86,7 @@ impl Request {
         use RequestKind::*;
         let mut words = std::str::from_utf8(line).ok()?.split([' ', '/']).skip(2);
         let (name, forms) =
-            (words.next()?, [Get, Tagged, Head, Chunked, Hinted, Last, Unsized, Post]);
+            (words.next()?, [Get, Tagged, Head, Chunked, Hinted, Last, Unsized, Post, Store, Load]);
         let kind = forms.into_iter().find(|kind| format!("{kind:?}") == name)?;
         let mut next = || words.next()?.parse().ok();
         Some(Request { kind, exchange: Exchange { number: next()?, up: next()?, down: next()? } })
@@ -157,6 +187,10 @@ impl Range {
     }
 }
 
+fn store_response(value: u8) -> Vec<u8> {
+    [&b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n"[..], &[value]].concat()
+}
+
 fn etag(differs: bool) -> &'static str {
     if differs { "\"other\"" } else { "\"usual\"" }
 }
@@ -231,7 +265,10 @@ impl Reader {
         while !bytes.is_empty() {
             let request =
                 session.requests.get(self.done).ok_or("unexpected data after the last response")?;
-            if self.at == 0 {
+            if self.at == 0 && request.uses_store() {
+                // The world checks the value, because it depends on other connections.
+                self.candidates = (0..=request.value()).map(store_response).collect();
+            } else if self.at == 0 {
                 for differs in [false, true] {
                     let payload = request.payload(differs);
                     let response =

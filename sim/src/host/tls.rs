@@ -9,7 +9,7 @@ use rustls::{ClientConfig, ClientConnection, HandshakeKind};
 
 use super::work::{Phase, Pipe};
 use crate::crypto::{self, Fake, GROUPS};
-use crate::plan::{Goodbye, TlsPlan};
+use crate::plan::{ALPN, Goodbye, TlsPlan};
 
 /// The configurations of all clients share these, because rustls resumes a session only with the same objects.
 static VERIFIER: LazyLock<Arc<Fake>> = LazyLock::new(|| Arc::new(Fake));
@@ -50,7 +50,7 @@ impl TlsClient {
     /// # Panics
     /// Panics if rustls rejects the configuration.
     #[must_use]
-    pub fn new(plan: TlsPlan, tickets: &Tickets) -> TlsClient {
+    pub fn new(plan: TlsPlan, server_name: Option<&'static str>, tickets: &Tickets) -> TlsClient {
         let mut provider = (*crypto::environment().provider).clone();
         provider.cipher_suites.retain(|suite| format!("{suite:?}").contains(plan.cipher));
         if plan.needs_retry {
@@ -60,7 +60,11 @@ impl TlsClient {
         config.client_auth_cert_resolver = NO_CERTIFICATE.clone();
         config.resumption = Resumption::store(tickets.clone());
         config.max_fragment_size = plan.max_record_len;
-        let name = "sim".try_into().expect("the server name should be valid");
+        if plan.expects_alpn {
+            config.alpn_protocols = vec![b"other".to_vec(), ALPN.into()];
+        }
+        let name =
+            server_name.unwrap_or("sim").try_into().expect("the server name should be valid");
         let mut connection = ClientConnection::new(Arc::new(config), name)
             .expect("the configuration should be valid");
         connection.set_buffer_limit(None);
@@ -144,6 +148,11 @@ impl TlsClient {
     fn decrypt(&mut self, bytes: &mut &[u8]) -> anyhow::Result<()> {
         anyhow::ensure!(self.connection.read_tls(bytes)? > 0, "data after the close_notify");
         let state = self.connection.process_new_packets()?;
+        let has_alpn = self.connection.alpn_protocol() == Some(ALPN.as_bytes());
+        anyhow::ensure!(
+            self.connection.is_handshaking() || has_alpn == self.plan.expects_alpn,
+            "wrong application protocol"
+        );
         let start = self.unread.len();
         self.unread.resize(start + state.plaintext_bytes_to_read(), 0);
         self.connection.reader().read_exact(&mut self.unread[start..])?;

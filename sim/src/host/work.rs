@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::exchange::{Exchange, RELAY_PORT};
+use super::preamble::PreambleSender;
 use super::session::{Reader, Request, RequestKind, Session};
 use super::tls::{Tickets, TlsClient, TlsPipe};
 use crate::plan::JobPlan;
@@ -70,6 +71,18 @@ pub struct Behavior {
     pub ending: Ending,
 }
 
+impl Behavior {
+    /// A client that never pauses, and closes after the response.
+    pub const PROMPT: Behavior = Behavior {
+        chunk: u64::MAX,
+        pause_ns: 0,
+        read_pause_ns: 0,
+        silence_ns: 0,
+        half_close_ns: None,
+        ending: Ending::Orderly,
+    };
+}
+
 /// How the client ends a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
@@ -82,6 +95,13 @@ pub enum Ending {
 }
 
 impl Work {
+    /// Returns the request if this is a connection to a key-value store.
+    #[must_use]
+    pub fn store_request(&self) -> Option<Request> {
+        let Work::Session(session) = self else { return None };
+        session.requests.first().copied().filter(Request::uses_store)
+    }
+
     /// Returns the port of the service.
     #[must_use]
     pub fn port(&self) -> u16 {
@@ -106,6 +126,18 @@ impl Work {
             Work::Fetch { files } => files.iter().map(|file| request(file.0).len() as u64).sum(),
             Work::Exchange(exchange) => exchange.upload_len(),
             Work::Session(session) => session.len_of(usize::MAX),
+        }
+    }
+
+    /// Returns the total number of payload bytes that the client receives.
+    #[must_use]
+    pub fn download_len(&self) -> u64 {
+        match self {
+            Work::Echo { bytes } | Work::Download { bytes, .. } => *bytes,
+            Work::Upload { .. } => 0,
+            Work::Fetch { files } => files.iter().map(|(_, len)| len).sum(),
+            Work::Exchange(exchange) => exchange.down,
+            Work::Session(session) => session.requests.iter().map(|it| it.exchange.down).sum(),
         }
     }
 
@@ -201,10 +233,28 @@ pub enum JobResult {
     Corrupt(String),
 }
 
+/// The times at which a connection reached each stage.
+#[derive(Debug, Default)]
+pub struct Times {
+    pub started_ns: u64,
+    /// The client completed the TCP handshake.
+    pub connected_ns: Option<u64>,
+    /// The service acknowledged the whole preamble.
+    pub preamble_acked_ns: Option<u64>,
+    /// The application last wrote data.
+    pub written_ns: u64,
+}
+
 /// The workload of one connection, and its progress.
 #[derive(Debug)]
 pub struct Job {
     plan: JobPlan,
+    /// The index of the client host.
+    pub host: usize,
+    pub times: Times,
+    /// The last byte received, which is the value in a response from a store.
+    pub last_byte: u8,
+    preamble: PreambleSender,
     tls: Option<Box<TlsClient>>,
     sent: u64,
     received: u64,
@@ -227,9 +277,15 @@ pub struct Job {
 impl Job {
     /// Creates a job that has not started yet.
     #[must_use]
-    pub fn new(plan: JobPlan, now_ns: u64, tickets: &Tickets) -> Job {
+    pub fn new(plan: JobPlan, host: usize, now_ns: u64, tickets: &Tickets) -> Job {
         Job {
-            tls: plan.tls.map(|plan| Box::new(TlsClient::new(plan, tickets))),
+            tls: plan
+                .tls
+                .map(|tls| Box::new(TlsClient::new(tls, plan.preamble.server_name, tickets))),
+            host,
+            times: Times { started_ns: now_ns, ..Times::default() },
+            last_byte: 0,
+            preamble: PreambleSender::new(&plan.preamble),
             plan,
             sent: 0,
             received: 0,
@@ -269,6 +325,17 @@ impl Job {
         matches!(self.result, Some(JobResult::Lost(_)))
     }
 
+    /// Returns the time at which the connection was lost, if it was.
+    #[must_use]
+    pub fn lost_ns(&self) -> Option<u64> {
+        self.is_lost().then_some(self.progress_ns)
+    }
+
+    #[must_use]
+    pub fn preamble_len(&self) -> u64 {
+        self.preamble.len
+    }
+
     /// Returns a session's bytes sent, its number of complete responses, and whether the next one has started.
     #[must_use]
     pub fn progress(&self) -> (u64, usize, bool) {
@@ -301,6 +368,12 @@ impl Job {
     /// Reads and writes as much as possible. Returns whether there was any progress.
     pub fn run(&mut self, now_ns: u64, pipe: &mut impl Pipe) -> bool {
         let is_running = self.is_running();
+        if is_running && pipe.phase() == Phase::Open {
+            self.times.connected_ns.get_or_insert(now_ns);
+            if !self.gives_up && !self.preamble.send(now_ns, pipe) {
+                return false;
+            }
+        }
         let Some(mut tls) = self.tls.take_if(|_| is_running) else {
             return self.run_application(now_ns, pipe);
         };
@@ -347,7 +420,10 @@ impl Job {
         if self.result.is_some() {
             return None;
         }
-        [self.write_at_ns, self.read_at_ns].into_iter().filter(|at_ns| *at_ns > now_ns).min()
+        [self.write_at_ns, self.read_at_ns, self.preamble.resume_ns]
+            .into_iter()
+            .filter(|at_ns| *at_ns > now_ns)
+            .min()
     }
 
     fn read(&mut self, now_ns: u64, pipe: &mut impl Pipe) {
@@ -369,6 +445,7 @@ impl Job {
 
     fn consume(&mut self, bytes: &[u8]) -> Result<(), String> {
         let from = self.received;
+        self.last_byte = bytes.last().copied().unwrap_or(self.last_byte);
         self.received += bytes.len() as u64;
         let (total, offset) = match &self.plan.work {
             Work::Echo { .. } => (self.sent, 0),
@@ -409,6 +486,7 @@ impl Job {
             }
             let written = pipe.send(&self.plan.work.outgoing(self.sent, len)) as u64;
             self.sent += written;
+            self.times.written_ns = now_ns;
             if written < len {
                 return;
             }

@@ -13,7 +13,7 @@ use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
 use super::NAMES;
 use crate::crypto;
 use crate::plan::misconfig::Misconfig;
-use crate::plan::{LAN, LINKS, Machine, Version};
+use crate::plan::{ALPN, LAN, LINKS, Machine, Version};
 
 fn keys(misconfig: Option<Misconfig>) -> KeyRing {
     KeyRing::single("sim", if misconfig == Some(Misconfig::Key) { b"another" } else { b"sim" })
@@ -41,7 +41,7 @@ pub(super) fn identity(
         link_version: frame::VERSION.into(),
         snapshot_version: SNAPSHOT_VERSION,
         workers: machine.workers,
-        older: None,
+        older: Default::default(),
     }
 }
 
@@ -69,9 +69,8 @@ pub(super) fn config(
     };
     let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
     // Lossy lines stall a backend for longer than any realistic limit, but the checker expects the replay to succeed.
-    let mut options = engine::config::PoolOptions::default();
-    options.replay_pause_us = 3_600_000_000;
-    let mut pool_options = vec![options; machine.shard.pools.len()];
+    let mut pool_options = machine.pool_options[..machine.shard.pools.len()].to_vec();
+    pool_options.iter_mut().for_each(|options| options.replay_pause_us = 3_600_000_000);
     machine.standby.iter().for_each(|(pool, standby)| pool_options[*pool].standby = Some(*standby));
     let group = |group| worker::GroupConfig {
         shard: machine.shard_of(group),
@@ -114,20 +113,26 @@ pub(super) fn config(
 fn service_options(machine: &Machine, service: &ServiceConfig) -> ServiceOptions {
     let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
     // Lossy links can delay a handshake for longer than any realistic limit, but the checker expects it to succeed.
-    tls.handshake_us = 3_600_000_000;
+    (tls.max_handshakes, tls.handshake_us) =
+        machine.tls.handshake_limits.unwrap_or((tls.max_handshakes, 3_600_000_000));
     options.tls = machine.tls.ports.contains(&service.port).then_some(tls);
     options
+}
+
+fn tls_settings(machine: &Machine) -> ServiceSettings {
+    use engine::tls::Version::{Tls12, Tls13};
+    ServiceSettings {
+        min_version: if machine.tls.requires_tls13 { Tls13 } else { Tls12 },
+        alpn: machine.tls.has_alpn.then(|| ALPN.to_owned()).into_iter().collect(),
+        ..ServiceSettings::default()
+    }
 }
 
 fn install_certificates(machine: &Machine, acceptor: &Acceptor) {
     let services = machine.shard.services.iter().filter(|it| machine.tls.ports.contains(&it.port));
     let load = |service: &ServiceConfig| {
         let keys = vec![crypto::certificate(machine.tls.certificate_len)];
-        let settings = ServiceSettings {
-            min_version: engine::tls::Version::Tls12,
-            ..ServiceSettings::default()
-        };
-        let loaded = Service::from_keys(keys, &settings, &crypto::environment());
+        let loaded = Service::from_keys(keys, &tls_settings(machine), &crypto::environment());
         (service.name.clone(), loaded.expect("a service with a certificate should be valid"))
     };
     acceptor.install(services.map(load).collect());
@@ -138,3 +143,6 @@ fn install_certificates(machine: &Machine, acceptor: &Acceptor) {
 pub fn member_config() -> MemberConfig {
     MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,7 @@
 //! Generates the clients and their workloads.
 
 use super::{TlsPlan, Version};
+use crate::host::preamble::Preamble;
 use crate::host::work::{Behavior, Ending, FILES, Work};
 use crate::random::Random;
 use crate::time::{MS, S, US};
@@ -65,6 +66,15 @@ pub struct JobPlan {
     pub work: Work,
     pub behavior: Behavior,
     pub tls: Option<TlsPlan>,
+    pub preamble: Preamble,
+}
+
+impl JobPlan {
+    /// Creates the plan of a connection without TLS or a preamble.
+    #[must_use]
+    pub fn new(start_ns: u64, work: Work, behavior: Behavior) -> JobPlan {
+        JobPlan { start_ns, work, behavior, tls: None, preamble: Preamble::default() }
+    }
 }
 
 pub(super) fn plan(random: &mut Random) -> Vec<HostPlan> {
@@ -113,7 +123,8 @@ pub(super) fn options(random: &mut Random) -> SocketOptions {
 fn job(random: &mut Random) -> JobPlan {
     let start_ns = if random.permille(600) { random.below(50 * MS) } else { random.below(2 * S) };
     let work = work(random);
-    JobPlan { start_ns, behavior: behavior(random, &work), work, tls: None }
+    let behavior = behavior(random, &work);
+    JobPlan::new(start_ns, work, behavior)
 }
 
 /// Generates random client behavior for a workload.

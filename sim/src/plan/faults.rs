@@ -125,6 +125,7 @@ impl Fault {
             Fault::Vanish { .. } => "client permanently lost",
             Fault::Backend { kind: OutageKind::Crash, .. } => "backend crash",
             Fault::Backend { kind: OutageKind::Refusal, .. } => "backend refuses connections",
+            Fault::Backend { kind: OutageKind::Restart, .. } => "backend restart",
             Fault::Backend { kind: OutageKind::Stall, .. } => "backend stall",
             Fault::Backend { .. } | Fault::BackendCommand { .. } => "backend command",
         }

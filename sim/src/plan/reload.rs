@@ -32,6 +32,9 @@ impl Machine {
         for revision in self.revision + 1..=revision {
             let config = Arc::make_mut(&mut machine.shard);
             for service in &mut config.services {
+                if let Some(rules) = self.rules.get(&service.port) {
+                    rules[usize::from(revision)].configure(service);
+                }
                 service.nagle = !service.nagle;
                 service.send_buffer_bytes += 4096;
                 service.congestion = match service.congestion {

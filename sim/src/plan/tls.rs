@@ -7,6 +7,9 @@ use engine::config::{CommitRule, ServiceKind};
 use super::{Level, Plan};
 use crate::random::Random;
 
+/// The application protocol of services that use ALPN.
+pub const ALPN: &str = "http/1.1";
+
 /// How a client uses TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TlsPlan {
@@ -20,6 +23,8 @@ pub struct TlsPlan {
     /// The number of KeyUpdates that the client requests.
     pub key_updates: u8,
     pub goodbye: Goodbye,
+    /// Whether the client offers [`ALPN`] and expects the service to select it.
+    pub expects_alpn: bool,
 }
 
 /// How a client closes its sending direction.
@@ -38,6 +43,10 @@ pub struct TlsServices {
     /// The ports of the services with TLS.
     pub ports: Vec<u16>,
     pub certificate_len: usize,
+    pub requires_tls13: bool,
+    pub has_alpn: bool,
+    /// The maximum number of concurrent handshakes, and their timeout in microseconds.
+    pub handshake_limits: Option<(u32, u64)>,
 }
 
 pub(super) fn plan(seed: u64) -> Plan {
@@ -48,7 +57,11 @@ pub(super) fn plan(seed: u64) -> Plan {
     let forwards = |kind: &ServiceKind| matches!(kind, ServiceKind::Relay { pool } if config.pools[usize::from(*pool)].forward);
     let services = config.services.iter().filter(|it| !forwards(&it.kind) && random.permille(900));
     let ports: Vec<u16> = services.map(|service| service.port).collect();
-    let tls = TlsServices { ports, certificate_len: random.magnitude(300, 8_000) as usize };
+    let tls = TlsServices {
+        ports,
+        certificate_len: random.magnitude(300, 8_000) as usize,
+        ..TlsServices::default()
+    };
     for machine in &mut plan.machines {
         // `holdfast check` rejects the early commit rule with TLS.
         let services = Arc::make_mut(&mut machine.shard).services.iter_mut();
@@ -63,7 +76,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     plan
 }
 
-fn client(random: &mut Random) -> TlsPlan {
+pub(super) fn client(random: &mut Random) -> TlsPlan {
     let is_tls12 = random.permille(300);
     TlsPlan {
         is_tls12,
@@ -74,7 +87,9 @@ fn client(random: &mut Random) -> TlsPlan {
         goodbye: random.pick(&[
             Goodbye::Fin,
             Goodbye::CloseNotifyAndFin,
-            Goodbye::CloseNotifyFirst,
+            // TLS 1.2 has no half-close (RFC 5246 section 7.2.1).
+            if is_tls12 { Goodbye::CloseNotifyAndFin } else { Goodbye::CloseNotifyFirst },
         ]),
+        expects_alpn: false,
     }
 }

@@ -1,7 +1,10 @@
 //! Runs the backends, injects their faults, and checks that both sides of each exchange received all data.
 
+mod access;
+mod limits;
 mod replay;
 mod standby;
+mod store;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,10 +13,10 @@ use engine::shard::{ServerChange, ServerOrder};
 
 use super::{CheckResult, World};
 use crate::host::backend::{Backend, BackendConnection};
-use crate::host::exchange::{Exchange, HEADER_LEN, RELAY_PORT};
+use crate::host::exchange::{HEADER_LEN, RELAY_PORT};
 use crate::host::work::{Ending, Job, JobResult, Work};
 use crate::net::{Direction, Frame, Station};
-use crate::plan::{BackendPlan, OutageKind};
+use crate::plan::{BackendPlan, OutageKind, Verdict};
 use crate::random::Random;
 use crate::time::S;
 
@@ -25,6 +28,8 @@ pub(super) struct Backends {
     outages: Vec<Outage>,
     /// The time until which a node may have been cut off from the backends in either direction.
     unreachable_until_ns: u64,
+    /// Whether an operator has changed a backend's weight.
+    is_reweighted: bool,
 }
 
 /// Time after which a relay may give up on an unreachable backend.
@@ -46,7 +51,13 @@ impl Backends {
         };
         let machines: Vec<Backend> = plans.iter().enumerate().map(machine).collect();
         let due_ns = vec![0; machines.len()];
-        Backends { due_ns, machines, outages: Vec::new(), unreachable_until_ns: 0 }
+        Backends {
+            due_ns,
+            machines,
+            outages: Vec::new(),
+            unreachable_until_ns: 0,
+            is_reweighted: false,
+        }
     }
 
     /// Records that a node's line to the service LAN is cut.
@@ -60,7 +71,7 @@ impl Backends {
     pub fn fail(&mut self, now_ns: u64, backend: usize, kind: OutageKind, for_ns: u64) {
         let outage = Outage { backend, kind, from_ns: now_ns, until_ns: now_ns + for_ns };
         self.outages.push(outage);
-        if kind == OutageKind::Crash {
+        if matches!(kind, OutageKind::Crash | OutageKind::Restart) {
             self.machines[backend].restart();
         }
         self.apply_outages(now_ns);
@@ -79,7 +90,8 @@ impl Backends {
     /// Applies the current outages to the backend hosts.
     fn apply_outages(&mut self, now_ns: u64) {
         for index in 0..self.machines.len() {
-            let refuses = self.has_outage(now_ns, index, OutageKind::Refusal);
+            let refuses = self.has_outage(now_ns, index, OutageKind::Refusal)
+                || self.has_outage(now_ns, index, OutageKind::Restart);
             self.machines[index].refuse(refuses);
             let stalls = self.has_outage(now_ns, index, OutageKind::Stall);
             self.machines[index].stall(stalls);
@@ -108,18 +120,12 @@ impl Backends {
     }
 
     /// Returns all connections that the backends of a pool have accepted.
-    fn served(&self, pool: &Range<usize>) -> impl Iterator<Item = (usize, &BackendConnection)> {
-        pool.clone()
-            .flat_map(|index| self.machines[index].served().map(move |served| (index, served)))
-    }
-
-    /// Returns the backend that received the header of this exchange.
-    fn backend_of(
+    fn served(
         &self,
         pool: &Range<usize>,
-        exchange: &Exchange,
-    ) -> Option<(usize, &BackendConnection)> {
-        self.served(pool).find(|(_, served)| served.exchange == Some(*exchange))
+    ) -> impl Iterator<Item = (usize, &BackendConnection)> + use<'_> {
+        pool.clone()
+            .flat_map(|index| self.machines[index].served().map(move |served| (index, served)))
     }
 
     /// Returns whether a backend's host came back from a crash within this time range.
@@ -143,8 +149,7 @@ impl Backends {
         })
     }
 
-    /// Returns whether any backend of a pool has failed since `from_ns`. A client that has disconnected is not moved to
-    /// another backend.
+    /// Returns whether any backend of a pool has failed since `from_ns`.
     fn has_failed(&self, pool: &Range<usize>, from_ns: u64) -> bool {
         let fails = |kind| !matches!(kind, OutageKind::Stall | OutageKind::Drain);
         pool.clone().any(|backend| self.had_outage(backend, from_ns, fails))
@@ -172,6 +177,7 @@ impl World {
         }
         serving.into_iter().for_each(|process| process.backend_command(command));
         let (from_ns, applied_ns) = (self.now_ns, self.now_ns + COMMAND_APPLIED_NS);
+        self.backends.is_reweighted = true;
         let outages = &mut self.backends.outages;
         if weight == 0 {
             let kind = OutageKind::Drain;
@@ -191,6 +197,7 @@ impl World {
     /// Polls the backends that are due.
     pub(super) fn poll_backends(&mut self) -> CheckResult {
         if self.backends.outages.iter().any(|outage| outage.until_ns == self.now_ns) {
+            self.erase_restarted();
             self.backends.apply_outages(self.now_ns);
         }
         let due = |index: &usize| self.backends.due_ns[*index] <= self.now_ns;
@@ -221,7 +228,7 @@ impl World {
 
     /// Returns the start time of a connection, and the earliest time at which a backend failure can have affected it.
     fn times_of(&self, job: &Job) -> (u64, u64) {
-        let start_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
+        let start_ns = job.times.started_ns;
         (
             start_ns,
             start_ns.saturating_sub(if self.plan.has_health_checks() { RECHECKED_NS } else { 0 }),
@@ -241,22 +248,47 @@ impl World {
             || self.plan.has_health_checks() && self.record.has_disturbed_checks(checked_ns)
     }
 
-    /// Returns whether a backend failure excuses the loss of a client's connection.
+    /// Returns whether a client's connection is exempt from the checks.
     pub(super) fn is_excused(&self, job: &Job) -> bool {
+        self.is_excused_without_tls(job)
+            || self.excuse_tls(job).is_some() && self.check_tls_loss_reported(job).is_ok()
+    }
+
+    /// Returns whether a rule, a limit or a backend failure excuses the loss of a client's connection.
+    pub(super) fn is_excused_without_tls(&self, job: &Job) -> bool {
         match &job.plan().work {
-            _ if self.excuse_tls(job).is_some() => true,
+            _ if self.may_be_denied(job) => true,
             Work::Session(session) if self.plan.machines[0].standby.is_some() => {
                 self.excuse_mirrored(job, session).is_some()
             }
             Work::Session(session) => self.excuse_session(job, session).is_some(),
-            Work::Exchange(exchange) => self.excuse_exchange(job, exchange),
+            Work::Exchange(_) => {
+                self.excuse_limit(job).is_some()
+                    || self.pools_of(job).any(|pool| self.excuse_exchange(job, pool))
+            }
             _ => false,
         }
     }
 
+    /// Returns the pools that a client may reach.
+    fn pools_of(&self, job: &Job) -> impl Iterator<Item = usize> {
+        self.verdicts(job).into_iter().filter_map(|verdict| match verdict {
+            Verdict::Pool(pool) => Some(pool),
+            Verdict::Refused | Verdict::Served => None,
+        })
+    }
+
+    /// Returns whether a pool ends connections when the health of a backend changes.
+    fn resets_on_health(&self, pool: usize) -> bool {
+        self.plan.machines[0].checks.get(pool).is_some_and(|it| it.resets || it.resets_backups)
+    }
+
     /// Returns whether an exchange may be lost, because its backend crashed or no backend would accept it.
-    fn excuse_exchange(&self, job: &Job, exchange: &Exchange) -> bool {
-        let (backends, pool) = (&self.backends, self.plan.backends_of(0));
+    fn excuse_exchange(&self, job: &Job, pool: usize) -> bool {
+        if self.resets_on_health(pool) && self.may_change_health(pool) {
+            return true;
+        }
+        let (backends, pool) = (&self.backends, self.plan.backends_of(pool));
         let (start_ns, checked_ns) = self.times_of(job);
         let is_fatal = |kind| matches!(kind, OutageKind::Crash | OutageKind::Disconnect);
         let has_crashed = |backend| backends.had_outage(backend, start_ns, is_fatal);
@@ -265,7 +297,7 @@ impl World {
                 || self.is_still_drained(backend)
         };
         let is_refused = pool.clone().all(refuses);
-        if let Some((backend, _)) = backends.backend_of(&pool, exchange) {
+        if let Some((backend, _)) = self.served_for(job).next() {
             // After a client is refused with a RST, its next segment in flight can redeem the SYN cookie again.
             let may_be_reopened = self.plan.is_stateless() && job.has_received_nothing();
             return has_crashed(backend) || is_refused && may_be_reopened;
@@ -277,26 +309,27 @@ impl World {
             || is_refused
     }
 
-    /// Returns whether a backend was drained and a shard has missed the command that ends the drain. A command can be
-    /// lost in a failover, and the simulated operator does not retry.
+    /// Returns whether the command that ends a backend's drain may have been lost in a failover. The simulated
+    /// operator does not retry.
     fn is_still_drained(&self, backend: usize) -> bool {
-        let mut shards = self.processes().flat_map(|(_, process)| process.shards());
-        self.backends.had_outage(backend, 0, |kind| kind == OutageKind::Drain)
-            && shards.any(|shard| {
-                shard.backends().flatten().nth(backend).is_some_and(|it| it.weight == 0)
-            })
+        self.backends.outages.iter().any(|it| {
+            (it.backend, it.kind) == (backend, OutageKind::Drain)
+                && self.may_fail_over(it.until_ns - COMMAND_APPLIED_NS..it.until_ns)
+        })
     }
 
     /// Checks at the end that all client data that the service acknowledged has reached a backend, even if the client
     /// has since reset its connection or vanished.
     pub(super) fn validate_acked_data(&mut self) -> CheckResult {
-        let pool = self.plan.backends_of(0);
         for (index, host) in self.hosts.iter().enumerate() {
             for (number, job) in host.jobs().into_iter().enumerate() {
                 let Work::Exchange(exchange) = job.plan().work else { continue };
                 let (ip, port) = host.local_endpoint(number);
                 // The FIN also consumes a sequence number, so cap the count at the length of the data.
-                let acked = self.checker.bytes_acked(&(ip, port, RELAY_PORT));
+                let acked = self
+                    .checker
+                    .bytes_acked(&(ip, port, RELAY_PORT))
+                    .saturating_sub(job.preamble_len());
                 let acked = job
                     .tls()
                     .map_or(acked, |tls| tls.data_within(acked))
@@ -304,12 +337,10 @@ impl World {
                 if acked < HEADER_LEN
                     || self.is_excused(job)
                     || self.is_lost(self.group_of_job(index, number, job))
-                    || self.backends.has_failed(&pool, job.plan().start_ns)
                 {
                     continue;
                 }
-                let received =
-                    self.backends.backend_of(&pool, &exchange).map_or(0, |(_, it)| it.received);
+                let received = self.served_for(job).map(|(_, it)| it.received).max().unwrap_or(0);
                 if received < acked {
                     return Err(format!(
                         "backend received only {received} of {acked} acknowledged bytes of {exchange:?}"
@@ -326,11 +357,6 @@ impl World {
     /// Checks at the end that each exchange reached exactly one backend, which received all of it unless the client
     /// aborted.
     pub(super) fn validate_exchanges(&mut self) -> CheckResult {
-        if self.plan.replay_pool() == Some(0)
-            || matches!(self.plan.machines[0].standby, Some((0, _)))
-        {
-            return Ok(());
-        }
         let mut jobs = BTreeMap::new();
         for (index, host) in self.hosts.iter().enumerate() {
             for (number, job) in host.jobs().into_iter().enumerate() {
@@ -345,7 +371,10 @@ impl World {
             }
         }
         let mut received = BTreeMap::new();
-        for (backend, served) in self.backends.served(&self.plan.backends_of(0)) {
+        let all = self.backends.served(&(0..self.plan.backends.len()));
+        for (backend, served) in
+            all.filter(|(it, _)| Some(self.plan.backends[*it].pool) != self.plan.session_pool())
+        {
             let Some(exchange) = served.exchange.filter(|it| jobs.contains_key(&it.number)) else {
                 continue;
             };

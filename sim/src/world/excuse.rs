@@ -1,19 +1,20 @@
 //! The cases in which connections may be lost. `docs/guarantees.md` explains each one to users.
 //!
 //! `group_state.rs` detects a loss, and this module decides whether the [record](super::record) of injected faults
-//! explains it. A node's own reports can trigger that check, but never determine its result.
+//! explains it. It reads only that record, the plan, and which machines are running.
 
-use controlplane::View;
-use replication::majority_of;
+use std::ops::Range;
 
 use super::World;
 use crate::plan::Register;
-use crate::time::MS;
+use crate::time::{MS, US};
 
 /// A node of a pair that has stalled for longer than this never serves without a reply from its peer.
 const SHORT_STALL_NS: u64 = 200 * MS;
 /// Maximum difference between the recorded length of a stall and the length that the node measures.
 const STALL_ERROR_NS: u64 = 10 * MS;
+/// Time after a fault within which every running node is in sync again, including the backoff of a repeated join.
+const SETTLE_NS: u64 = 2500 * MS;
 
 /// A reason why a group's connections are allowed to be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,44 +49,34 @@ impl Excuse {
 }
 
 impl World {
-    /// Returns the excuse, if any, for an in-sync node that drops the state. `was_primary` is set if it served until
-    /// now.
-    pub(super) fn excuse_drop(
-        &self,
-        group: usize,
-        node: usize,
-        was_primary: bool,
-    ) -> Option<Excuse> {
-        let process = self.nodes[node].process.as_ref()?;
-        let view = process.view(group);
-        let workers = |node: usize| self.plan.machines[node].workers;
-        let successor = view.primary.map(|primary| self.node_of(primary.incarnation));
-        if self.plan.diverges.is_some() {
-            Some(Excuse::Diverged)
-        } else if !view.in_sync.iter().any(|member| member.incarnation == process.incarnation) {
-            // The node was removed, or has not yet learned that it was added.
-            Some(Excuse::Unaware)
-        } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
-            Some(Excuse::FewerWorkers)
-        } else {
-            None
-        }
+    /// Returns the period in which a fault must have occurred to affect roles or the in-sync set during `time_ns`.
+    fn causal_period(&self, time_ns: Range<u64>) -> Range<u64> {
+        let home_ns = self.plan.machines[0]
+            .member
+            .home_after_us
+            .filter(|_| self.plan.groups().len() > 1)
+            .unwrap_or(0)
+            * US;
+        let fence_ns = match self.plan.register {
+            Register::Fenced(fence) => fence.delay_ns + fence.command_ns,
+            _ => 0,
+        };
+        time_ns.start.saturating_sub(SETTLE_NS + home_ns + fence_ns)..time_ns.end
     }
 
-    /// Returns the excuse, if any, for all members of `view` losing the state. `drops` has each node's last excuse.
-    pub(super) fn excuse_loss(&self, view: &View, drops: &[Option<Excuse>]) -> Option<Excuse> {
-        if !self.record.is_killed(view.primary?.incarnation) {
-            return self.plan.diverges.map(|_| Excuse::Diverged);
-        }
-        let mut alive = view.in_sync.iter().filter(|it| !self.record.is_killed(it.incarnation));
-        alive.next().map_or(Some(Excuse::AllKilled), |it| drops[self.node_of(it.incarnation)])
+    /// Returns whether injected faults or commands can explain a change of roles during `time_ns`.
+    pub(super) fn may_fail_over(&self, time_ns: Range<u64>) -> bool {
+        self.plan.diverges.is_some() || self.record.is_disturbed(&self.causal_period(time_ns))
     }
 
-    /// Returns whether the *majority* commit rule forbids a takeover after the primary was killed, if only `left`
-    /// members can supply the log.
-    pub(super) fn lacks_majority(&self, view: &View, left: usize) -> bool {
-        let nodes = view.in_sync.len();
-        self.plan.machines[0].member.by_majority && left <= nodes - majority_of(nodes).min(nodes)
+    /// Returns whether the latest crash exceeded the guarantees: it hit the last node, or it came before the cluster
+    /// had time to recover from another fault.
+    pub(super) fn may_lose_all_copies(&self) -> bool {
+        let is_second_fault =
+            |at_ns| self.record.disturbances(&self.causal_period(at_ns..self.now_ns)) > 1;
+        self.plan.diverges.is_some()
+            || self.processes().next().is_none()
+            || self.record.last_crash_ns().is_some_and(is_second_fault)
     }
 
     /// Returns whether `primary` may serve alone while `other` is running and has not dropped the state.

@@ -30,6 +30,19 @@ const EFFECTS: &[(&str, &[&str])] = &[
         "TLS",
         &["1.2 Full", "1.3 Full", "1.3 FullWithHelloRetryRequest", "1.3 Resumed", "key updates"],
     ),
+    (
+        "access",
+        &[
+            "routed after a TLS handshake",
+            "routed by a passed-through ClientHello",
+            "routed after being silent during a reload",
+            "admitted through a proxy",
+            "refused through a proxy",
+            "refused at the SYN",
+        ],
+    ),
+    ("limits", &["a full service", "a full backend", "a choice by least connections"]),
+    ("store", &["a backend restarted empty", "a read returned the last write"]),
     ("standby", &["active_lost", "standby_lost", "body", "stale"]),
 ];
 

@@ -27,7 +27,7 @@ impl World {
         self.trace.note(self.now_ns, format_args!("fault: {fault:?}"));
         self.coverage.count("faults", fault.name());
         let now_ns = self.now_ns;
-        self.record.add_network_fault(now_ns, fault);
+        self.record.add_fault(now_ns, fault);
         match *fault {
             Fault::Halt { node, target, calls, halt, part, nic_dies } => {
                 self.nodes[node].nic_dies = nic_dies;

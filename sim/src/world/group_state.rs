@@ -6,10 +6,13 @@
 //! - a node serves alone with stale state or without any state;
 //! - two primaries coexist for longer than they need to detect each other.
 //!
+//! Only injected faults grant an excuse. The nodes' views must also match a documented case, so a view can make a
+//! world fail, but cannot justify a loss.
+//!
 //! Once a group has an excuse, its connections are no longer checked. Other groups are unaffected.
 
 use controlplane::View;
-use replication::{GateMode, Role};
+use replication::{GateMode, Role, majority_of};
 use worker::Split;
 
 use super::excuse::Excuse;
@@ -142,8 +145,48 @@ impl World {
         }
     }
 
+    /// Returns the documented case, if any, that a node's drop of the state matches. `was_primary` is set if the node
+    /// served until now.
+    fn classify_drop(&self, group: usize, node: usize, was_primary: bool) -> Option<Excuse> {
+        let process = self.nodes[node].process.as_ref()?;
+        let view = process.view(group);
+        let workers = |node: usize| self.plan.machines[node].workers;
+        let successor = view.primary.map(|primary| self.node_of(primary.incarnation));
+        if self.plan.diverges.is_some() {
+            Some(Excuse::Diverged)
+        } else if !view.in_sync.iter().any(|member| member.incarnation == process.incarnation) {
+            // The node was removed, or has not yet learned that it was added.
+            Some(Excuse::Unaware)
+        } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
+            Some(Excuse::FewerWorkers)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the documented case, if any, that matches the loss of the state on all members of `view`.
+    fn classify_loss(&self, view: &View, drops: &[Option<Excuse>]) -> Option<Excuse> {
+        if !self.record.is_killed(view.primary?.incarnation) {
+            return self.plan.diverges.map(|_| Excuse::Diverged);
+        }
+        let mut alive = view.in_sync.iter().filter(|it| !self.record.is_killed(it.incarnation));
+        alive.next().map_or(Some(Excuse::AllKilled), |it| drops[self.node_of(it.incarnation)])
+    }
+
+    /// Returns whether the *majority* commit rule forbids a takeover after the primary was killed, if only `left`
+    /// members can supply the log.
+    fn lacks_majority(&self, view: &View, left: usize) -> bool {
+        let nodes = view.in_sync.len();
+        self.plan.machines[0].member.by_majority && left <= nodes - majority_of(nodes).min(nodes)
+    }
+
     fn check_drop(&mut self, group: usize, node: usize, was_primary: bool) -> CheckResult {
-        let excuse = self.excuse_drop(group, node, was_primary);
+        if !self.may_fail_over(self.now_ns..self.now_ns) {
+            return Err(format!(
+                "node {node} dropped the state of group {group} although no fault was injected"
+            ));
+        }
+        let excuse = self.classify_drop(group, node, was_primary);
         self.groups[group].drops[node] = excuse;
         excuse
             .map(drop)
@@ -195,7 +238,9 @@ impl World {
         }
         let (state, left) = (&self.groups[group], self.holders(group).count());
         if left == 0 {
-            let excuse = self.excuse_loss(&state.view, &state.drops);
+            let excuse = self
+                .classify_loss(&state.view, &state.drops)
+                .filter(|_| self.may_lose_all_copies());
             return self.require_excuse(group, excuse, || {
                 "no node holds the state, and no injected fault explains the loss".to_owned()
             });
@@ -212,7 +257,7 @@ impl World {
         let is_unserved =
             |group: usize, for_ns| self.now_ns > self.groups[group].served_ns + for_ns;
         if self.lacks_majority(view, left) && self.record.is_killed(view.primary?.incarnation) {
-            return Some(Excuse::MajorityKilled);
+            return self.may_lose_all_copies().then_some(Excuse::MajorityKilled);
         }
         let timeout_ns = if self.plan.floods() { UNANNOUNCED_NS } else { UNSERVED_NS };
         if self.plan.machines[0].split == Split::Hash

@@ -44,6 +44,10 @@ impl World {
         }
         self.run_until(self.now_ns + 20 * MS)?;
         self.formed_ns = Some(self.now_ns);
+        if self.plan.groups().len() > 1 {
+            // The nodes start at different times, so a group may still have to move to its home node.
+            self.record.add(Impact::Disturbance, self.now_ns..self.now_ns);
+        }
         self.trace.note(self.now_ns, "cluster formed");
         Ok(())
     }

@@ -20,6 +20,8 @@ const LONG_STALL_TIMEOUT_NS: u64 = 610 * S;
 const MAX_LIFETIME_NS: u64 = 1200 * S;
 /// Idle time after which a client whose backend was lost is assumed never to receive anything again.
 const CUT_OFF_NS: u64 = 60 * S;
+/// Time after which a client that an access list denies stops retransmitting its SYN.
+const DENIED_NS: u64 = 2 * S;
 
 /// Tracks the acknowledgments that pass through the clients' NICs.
 #[derive(Debug, Default)]
@@ -109,7 +111,7 @@ impl World {
         for (host, number, excuse) in to_reset {
             self.trace
                 .note(self.now_ns, format_args!("client {host} gave up on connection {number}"));
-            self.hosts[host].give_up(number);
+            self.hosts[host].job_mut(number).give_up();
             self.host_due_ns[host] = self.now_ns;
             self.progress.excuse = self.progress.excuse.or(excuse);
         }
@@ -119,8 +121,13 @@ impl World {
     fn check_end(&self, host: usize, number: usize, job: &Job) -> CheckResult {
         let Some(JobResult::Lost(reason)) = job.result else { return Ok(()) };
         let excuse = self.groups[self.group_of_job(host, number, job)].excuse;
-        if excuse.is_some_and(|(_, since_ns)| since_ns <= job.progress_ns) || self.is_excused(job) {
+        if excuse.is_some_and(|(_, since_ns)| since_ns <= job.progress_ns)
+            || self.is_excused_without_tls(job)
+        {
             return Ok(());
+        }
+        if self.excuse_tls(job).is_some() {
+            return self.check_tls_loss_reported(job);
         }
         Err(format!("client {host}: connection was {reason}: {job:?}"))
     }
@@ -135,7 +142,9 @@ impl World {
         let timeout_ns = if may_wait_long { LONG_STALL_TIMEOUT_NS } else { STALL_TIMEOUT_NS };
         // The only segment that notifies a relay of a lost backend can itself be lost.
         let is_cut_off = idle_ns > CUT_OFF_NS && self.is_excused(job);
-        if is_cut_off || self.is_lost(self.group_of_job(host, number, job)) {
+        let is_dropped =
+            idle_ns > DENIED_NS && job.times.connected_ns.is_none() && self.may_be_denied(job);
+        if is_cut_off || is_dropped || self.is_lost(self.group_of_job(host, number, job)) {
             Liveness::GiveUp(None)
         } else if idle_ns > timeout_ns && self.overflows_client_queue(host, job) {
             Liveness::GiveUp(Some(

@@ -40,8 +40,10 @@ impl World {
         // A backend connection does not use the relay's port, so find that port through the backend's pool.
         let Flow { local, remote } = promise.flow;
         let backend = self.plan.backend_addresses().position(|ip| remote.addr == ip.into());
+        let port_of =
+            |pool| RELAY_PORTS[if Some(pool) == self.plan.session_pool() { pool } else { 0 }];
         let service =
-            backend.map_or(local.port, |backend| RELAY_PORTS[self.plan.backends[backend].pool]);
+            backend.map_or(local.port, |backend| port_of(self.plan.backends[backend].pool));
         if self.plan.majority_ports().any(|port| port == service) {
             return self.check_promise_by_majority(group, &others, sender, promise);
         }

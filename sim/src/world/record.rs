@@ -28,6 +28,10 @@ pub(super) enum Impact {
     WrongKey { node: usize },
     /// An operator has drained a node.
     Drain { incarnation: Incarnation },
+    /// An operator has reloaded a node.
+    Reload { revision: u8 },
+    /// Any other fault or command that can move a role or delay a join.
+    Disturbance,
 }
 
 /// All injected faults, each with its time range.
@@ -41,8 +45,8 @@ impl FaultRecord {
         self.entries.push((impact, time));
     }
 
-    /// Records a fault that affects the network or a node's NICs.
-    pub fn add_network_fault(&mut self, now_ns: u64, fault: &Fault) {
+    /// Records a fault whose impact does not depend on the state of a node.
+    pub fn add_fault(&mut self, now_ns: u64, fault: &Fault) {
         let nic = |station| {
             [Direction::In, Direction::Out]
                 .map(|direction| Impact::Line((station, direction)))
@@ -60,6 +64,18 @@ impl FaultRecord {
             }
             Fault::LimitNic { node, link: true, for_ns, .. } => (nic(Station::Link(node)), for_ns),
             Fault::LimitNic { node, link: false, for_ns, .. } => (nic(Station::Lan(node)), for_ns),
+            Fault::Reload { revision, .. } => (vec![Impact::Reload { revision }], 1),
+            Fault::Switchover => (vec![Impact::Disturbance], 1),
+            Fault::Slow { for_ns, .. }
+            | Fault::Misconfig { for_ns, .. }
+            | Fault::CutRegister { for_ns, .. }
+            | Fault::WitnessDown { for_ns }
+            | Fault::FenceDown { for_ns }
+            | Fault::ReduceMtu {
+                line: (Station::Lan(_) | Station::Link(_) | Station::SecondLink(_), _),
+                for_ns,
+                ..
+            } => (vec![Impact::Disturbance], for_ns),
             _ => return,
         };
         self.entries.extend(impacts.into_iter().map(|impact| (impact, now_ns..now_ns + for_ns)));
@@ -78,6 +94,37 @@ impl FaultRecord {
     fn has(&self, during: &Range<u64>, predicate: impl Fn(Impact) -> bool) -> bool {
         let overlaps = |time: &Range<u64>| time.start <= during.end && during.start < time.end;
         self.entries.iter().any(|(impact, time)| overlaps(time) && predicate(*impact))
+    }
+
+    /// Returns the latest revision of the configuration that any node had been given by `at_ns`.
+    pub fn revision_at(&self, at_ns: u64) -> usize {
+        let revisions = self.entries.iter().filter_map(|(impact, time)| match impact {
+            Impact::Reload { revision } if time.start <= at_ns => Some(usize::from(*revision)),
+            _ => None,
+        });
+        revisions.max().unwrap_or(0)
+    }
+
+    /// Returns the number of faults and commands that affected the cluster during a period. A dead node counts only
+    /// when it crashes and when it restarts.
+    pub fn disturbances(&self, during: &Range<u64>) -> usize {
+        let is_within = |at_ns| usize::from((during.start..=during.end).contains(&at_ns));
+        let counts = self.entries.iter().map(|(impact, time)| match impact {
+            Impact::Line((Station::Host(_) | Station::Backend(_), _)) => 0,
+            Impact::Dead { .. } => is_within(time.start) + is_within(time.end),
+            _ => usize::from(time.start <= during.end && during.start <= time.end),
+        });
+        counts.sum()
+    }
+
+    pub fn is_disturbed(&self, during: &Range<u64>) -> bool {
+        self.disturbances(during) > 0
+    }
+
+    /// Returns the time of the latest crash, if there was one.
+    pub fn last_crash_ns(&self) -> Option<u64> {
+        let crash = self.entries.iter().rfind(|(impact, _)| matches!(impact, Impact::Dead { .. }));
+        crash.map(|(_, time)| time.start)
     }
 
     pub fn is_killed(&self, incarnation: Incarnation) -> bool {
@@ -149,7 +196,10 @@ impl FaultRecord {
             Impact::Line((station, _)) => {
                 !matches!(station, Station::Host(_) | Station::Backend(_))
             }
-            impact => !matches!(impact, Impact::Stall { .. } | Impact::Drain { .. }),
+            impact => matches!(
+                impact,
+                Impact::Blocked { .. } | Impact::Dead { .. } | Impact::WrongKey { .. }
+            ),
         })
     }
 
@@ -174,7 +224,7 @@ mod tests {
     fn silence_needs_a_recent_fault_on_every_path() {
         let mut record = FaultRecord::default();
         let mut cut = |line| {
-            record.add_network_fault(S, &Fault::Cut { line, for_ns: S });
+            record.add_fault(S, &Fault::Cut { line, for_ns: S });
             [(0, 1, 2 * S, 1), (0, 1, 2 * S, 2), (1, 0, 2 * S, 1), (0, 1, 3 * S, 1)]
                 .map(|(from, to, at_ns, links)| record.is_silenced(from, to, at_ns, links))
         };

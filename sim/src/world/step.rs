@@ -135,6 +135,7 @@ impl World {
             self.host_due_ns[index] = u64::MAX;
             return Ok(());
         }
+        self.note_preambles(index);
         let host = &mut self.hosts[index];
         for frame in host.poll(self.now_ns) {
             let location = Station::Host(index);

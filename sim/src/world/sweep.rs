@@ -44,6 +44,7 @@ impl World {
                     self.validate_sessions()?;
                     self.validate_standby()?;
                     self.validate_acked_data()?;
+                    self.validate_limits()?;
                     self.note_summaries(&node_summaries);
                     return self.check_divergence_detected(&node_summaries);
                 }

@@ -1,5 +1,6 @@
 //! The checks and allowed connection losses that apply only to connections with TLS.
 
+use engine::buffer::BLOCK_BYTES;
 use engine::tls::TlsFailure;
 
 use super::{CheckResult, World};
@@ -28,23 +29,55 @@ impl World {
 
     /// Returns the reason why a connection with TLS is allowed to be lost, if there is one.
     pub(super) fn excuse_tls(&self, job: &Job) -> Option<&'static str> {
-        let (plan, client) = job.plan().tls.zip(job.tls())?;
-        let start_ns = self.formed_ns.unwrap_or(0) + job.plan().start_ns;
-        if plan.is_tls12 && client.handshake().is_none() && self.promoted_ns > start_ns {
+        job.tls()?;
+        if self.may_interrupt_handshake(job) {
             return Some("lost: a failover interrupted a TLS 1.2 handshake");
         }
+        self.may_exhaust_memory().then_some("lost: memory is scarce")
+    }
+
+    fn may_interrupt_handshake(&self, job: &Job) -> bool {
+        job.plan().tls.is_some_and(|plan| plan.is_tls12)
+            && job.tls().is_some_and(|client| client.handshake().is_none())
+            && self.may_fail_over(job.times.started_ns..job.lost_ns().unwrap_or(self.now_ns))
+    }
+
+    /// Returns whether the planned connections can fill a shard's buffers. Blocks may be only half full, and a standby
+    /// or a replay needs a second copy of the data.
+    fn may_exhaust_memory(&self) -> bool {
+        let (machine, jobs) =
+            (&self.plan.machines[0], self.plan.hosts.iter().flat_map(|it| &it.jobs));
+        let handshake_len = (machine.tls.certificate_len + BLOCK_BYTES) as u64;
+        let bytes: u64 =
+            jobs.map(|it| it.work.upload_len() + it.work.download_len() + handshake_len).sum();
+        let blocks = machine.shard.pool_blocks;
+        blocks < AMPLE_BLOCKS && 4 * bytes > u64::from(blocks) * BLOCK_BYTES as u64
+    }
+
+    /// Checks that the nodes have reported the cause of an excused loss, so that the excuse cannot hide another bug.
+    pub(super) fn check_tls_loss_reported(&self, job: &Job) -> CheckResult {
         let mut shards = self.processes().flat_map(|(_, process)| process.shards());
         let is_counted = |(failure, count)| failure == TlsFailure::Memory && count > 0;
-        (self.plan.machines[0].shard.pool_blocks < AMPLE_BLOCKS
-            && shards.any(|shard| shard.tls_counts().failures().any(is_counted)))
-        .then_some("lost: memory is scarce")
+        if self.may_interrupt_handshake(job) && self.promoted_ns > job.times.started_ns
+            || self.may_exhaust_memory()
+                && shards.any(|shard| shard.tls_counts().failures().any(is_counted))
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "client {}: connection was lost without a reported failover or lack of memory: {job:?}",
+            job.host
+        ))
     }
 
     pub(super) fn count_tls_coverage(&mut self) {
         for job in self.hosts.iter().flat_map(|host| host.jobs()) {
             let Some((plan, client)) = job.plan().tls.zip(job.tls()) else { continue };
             let version = if plan.is_tls12 { "1.2" } else { "1.3" };
-            match (self.excuse_tls(job).filter(|_| job.is_lost()), client.handshake()) {
+            match (
+                self.excuse_tls(job).filter(|_| job.is_lost() && !self.is_excused_without_tls(job)),
+                client.handshake(),
+            ) {
                 (Some(excuse), _) => self.coverage.count("TLS", excuse),
                 (None, Some(kind)) => self.coverage.count("TLS", &format!("{version} {kind:?}")),
                 (None, None) => {}

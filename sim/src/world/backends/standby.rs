@@ -7,7 +7,6 @@ use std::ops::Range;
 use engine::shard::Staleness;
 
 use super::{CheckResult, World};
-use crate::host::backend::BackendConnection;
 use crate::host::session::{Request, RequestKind, Session};
 use crate::host::work::{Job, JobResult, Work};
 use crate::plan::AMPLE_BLOCKS;
@@ -79,7 +78,8 @@ impl World {
                 ));
             }
         }
-        Ok(())
+        let current = pool.zip(stale).filter(|(_, is_stale)| !**is_stale).map(|(it, _)| it);
+        self.validate_store(&current.collect::<Vec<_>>())
     }
 
     /// Returns a request that a backend has not received, although a client has its complete response.
@@ -89,11 +89,8 @@ impl World {
             Work::Session(session) => &session.requests[..job.progress().1],
             _ => &[],
         });
-        let has = |served: &BackendConnection, request: &Request| {
-            served.exchange == Some(request.exchange) || served.requests.contains(request)
-        };
         let served = || self.backends.machines[backend].served();
-        completed.find(|request| !served().any(|served| has(served, request))).copied()
+        completed.find(|request| !served().any(|served| served.has(request))).copied()
     }
 
     fn count_standby_coverage(&mut self, pool: u16) {
