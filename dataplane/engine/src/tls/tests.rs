@@ -248,6 +248,34 @@ fn only_a_rapid_series_of_records_without_data_fails() {
 }
 
 #[test]
+fn key_updates_are_spread_over_several_budgets() {
+    let mut keys = keys(Version::Tls13, Cipher::Aes128Gcm);
+    let (mut receiver, mut bytes) = (Receiver::new(keys.clone()), Vec::new());
+    for _ in 0..500 {
+        bytes.extend(seal(&mut keys, HANDSHAKE, &KEY_UPDATE));
+        keys.update();
+        bytes.extend(seal(&mut keys, APPLICATION_DATA, b"x"));
+    }
+    while receiver.data.len() < 500 {
+        let received = receiver.receive(&std::mem::take(&mut bytes)).unwrap();
+        assert!((1..=64).contains(&received.key_updates), "{received:?}");
+        assert_eq!(received.is_deferred, receiver.data.len() < 500);
+    }
+}
+
+#[test]
+fn deferred_records_wait_for_a_free_block() {
+    let mut keys = keys(Version::Tls13, Cipher::Aes128Gcm);
+    let (mut receiver, mut others) = (Receiver::new(keys.clone()), Chain::new());
+    let records = [b"a", b"b"].map(|data| seal(&mut keys, APPLICATION_DATA, data)).concat();
+    receiver.inbound.defer(&records, &mut receiver.pool).unwrap();
+    others.push(&mut receiver.pool, &vec![0; 1 << 20]);
+    assert!(receiver.receive(&[]).unwrap().is_deferred);
+    others.clear(&mut receiver.pool);
+    assert!(!receiver.receive(&[]).unwrap().is_deferred && receiver.data == b"ab");
+}
+
+#[test]
 fn keys_are_updated_at_their_usage_limit_if_the_version_allows_it() {
     for (version, cipher, updates, is_exhausted) in [
         (Version::Tls13, Cipher::Aes128Gcm, 1, false),

@@ -1,5 +1,7 @@
 //! Tests of TLS within a shard, with a stand-in for the handshake code.
 
+mod backlog;
+mod endings;
 mod rig;
 
 use std::collections::BTreeMap;

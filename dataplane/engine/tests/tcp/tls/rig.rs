@@ -33,12 +33,22 @@ fn aead(iv: u8, seq: u64, kind: u8, len: usize) -> (LessSafeKey, Nonce, Aad<Vec<
     (LessSafeKey::new(key), Nonce::assume_unique_for_key(nonce), Aad::from(aad))
 }
 
+pub fn established(details: Details) -> Outcome {
+    let [send, receive] = IVS.map(|iv| {
+        TrafficKeys::tls12(Cipher::ChaCha20Poly1305, &KEY, &[iv; 12], 0)
+            .expect("the lengths must match")
+    });
+    Outcome::established(send, receive, details)
+}
+
 /// One end of a TCP connection.
 #[derive(Debug, Default)]
 pub struct Peer {
     pub unsent: Vec<u8>,
     /// Whether to send a FIN after `unsent`.
     pub closes: bool,
+    /// Whether to send a RST directly after the next segments.
+    pub resets: bool,
     pub received: Vec<u8>,
     pub fin_received: bool,
     pub end: Option<End>,
@@ -210,15 +220,9 @@ impl Rig {
         let Some(request) = self.shard().next_handshake() else { return false };
         let rest = &request.records[request.processed..];
         let len = engine::tls::record_len(rest.first_chunk().expect("a record must be complete"));
-        let keys = |iv| {
-            TrafficKeys::tls12(Cipher::ChaCha20Poly1305, &KEY, &[iv; 12], 0)
-                .expect("the lengths must match")
-        };
         let (output, outcome) = match (&rest[..len], &request.recorded[..]) {
             (HELLO, []) => (FLIGHTS[0], Outcome::Continue(Secret::new(b"recorded".to_vec()))),
-            (FINISHED, b"recorded") => {
-                (FLIGHTS[1], Outcome::established(keys(IVS[0]), keys(IVS[1]), self.details.clone()))
-            }
+            (FINISHED, b"recorded") => (FLIGHTS[1], established(self.details.clone())),
             ([.., b'!'], _) => (ALERT, Outcome::Failed(TlsFailure::Version)),
             _ => (&[][..], Outcome::Continue(request.recorded.clone())),
         };
@@ -275,6 +279,10 @@ impl Rig {
             }
         }
         shard.flush(&mut out);
+        for id in self.clients.iter_mut().filter_map(|peer| peer.id.take_if(|_| peer.resets)) {
+            shard.stream(id).into_iter().for_each(|mut stream| stream.abort());
+            shard.flush(&mut out);
+        }
         out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
     }
 
