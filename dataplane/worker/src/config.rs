@@ -214,14 +214,6 @@ impl GroupConfig {
         self.shard.services.iter().any(|service| service.commit == majority)
     }
 
-    /// Returns the indices of the standby pools whose backends can become stale.
-    pub(crate) fn stateful_pools(&self) -> impl Iterator<Item = u16> {
-        let pools = (0..).zip(self.pool_options.iter());
-        pools.filter_map(|(pool, options)| {
-            options.standby.filter(|it| !it.is_stateless).map(|_| pool)
-        })
-    }
-
     /// Returns the capacity of the gate in frames.
     pub(crate) fn gate_packets(&self, node: &WorkerConfig) -> usize {
         node.gate_frames.max(2 * self.shard.max_packets_per_step as usize)

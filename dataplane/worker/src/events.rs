@@ -94,13 +94,13 @@ pub enum Event {
         /// The reason for the most recent failed check.
         fault: Fault,
     },
-    /// A backend of a standby pool has missed writes, and gets no clients until an operator enables it.
+    /// A backend of a standby pool may have missed or lost writes, and gets no clients until an operator enables it.
     BackendStale {
         /// Index of the pool in the configuration.
         pool: u16,
         /// Index of the backend in the pool.
         backend: u16,
-        /// The reason why a connection continued without the backend.
+        /// The reason for the mark.
         cause: engine::shard::ReplayCause,
     },
     /// All backends of a pool are down while this node is active.

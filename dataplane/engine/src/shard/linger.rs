@@ -18,10 +18,9 @@ impl Shard {
             return false;
         }
         match relay.side {
-            // A mirror delivers the data of a closed client by itself.
             Side::Client => {
-                !self.slots.has(relay.other, TcbFlags::ACCEPTED)
-                    && !self.replays.standbys.has_mirror(id)
+                let is_accepted = self.slots.has(relay.other, TcbFlags::ACCEPTED);
+                !self.replays.standbys.has_started(id).unwrap_or(is_accepted)
             }
             Side::Queued => !relay.timer_fired,
             Side::Reading | Side::Pausing => true,

@@ -13,12 +13,15 @@ const COUNTERS: u16 = 1;
 const DEFERRED: u16 = 6;
 /// The section that holds the pool settings of retired services.
 const KEPT_POOLS: u16 = 2;
+/// The section that records which backends of a standby pool have taken a connection's data.
+const STANDBY_INPUT: u16 = 8;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
         save_counters(self.shared.extra_counters.iter(), out);
         save_section(DEFERRED, out, |out| self.save_deferred(out));
         save_section(KEPT_POOLS, out, |out| self.files.save_kept(out));
+        save_section(STANDBY_INPUT, out, |out| self.replays.standbys.save_section(out));
     }
 
     /// Reads sections up to the end of `input`.
@@ -29,6 +32,7 @@ impl Shard {
                 COUNTERS => restore_counters(&mut self.shared.extra_counters.named_mut(), body)?,
                 KEPT_POOLS => self.files.restore_kept(&mut Reader::new(body))?,
                 DEFERRED => self.restore_deferred(&mut Reader::new(body))?,
+                STANDBY_INPUT => self.replays.standbys.restore_section(&self.slots, body)?,
                 _ => {}
             }
         }

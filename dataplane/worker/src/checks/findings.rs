@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::config::{BackendConfig, PoolConfig, ProxyHeader};
-use engine::shard::Staleness;
 use engine::wire::proxy;
 
 use super::config::{CheckKind, PoolCheck};
 use super::https::TlsThread;
+use super::marks::{Mark, Marks};
 
 /// The first local port used for checks: the start of the dynamic port range (RFC 6335 6).
 pub(super) const FIRST_PORT: u16 = 49_152;
@@ -36,8 +37,7 @@ pub struct Findings {
     flows: Box<[AtomicU32]>,
     /// The thread that performs TLS for `https` checks, if there are any.
     pub(super) tls_thread: Option<TlsThread>,
-    /// For each pool, the latest [`Staleness`] of each backend in any of the node's shards.
-    staleness: Box<[Box<[AtomicU32]>]>,
+    marks: Marks,
 }
 
 /// The destination of a backend's health checks.
@@ -123,36 +123,34 @@ impl Findings {
                 .map(|_| AtomicU32::new(0))
                 .collect(),
             checks,
-            staleness: pools
+            marks: pools
                 .iter()
-                .map(|pool| pool.backends.iter().map(|_| AtomicU32::new(0)).collect())
+                .flat_map(|pool| &pool.backends)
+                .map(|backend| (backend.endpoint, Arc::default()))
                 .collect(),
         }
     }
 
-    fn staleness_cell(&self, pool: u16, backend: u16) -> Option<&AtomicU32> {
-        self.staleness.get(usize::from(pool))?.get(usize::from(backend))
+    /// Replaces the marks with ones that outlast this configuration. They must cover all stateful pools.
+    #[must_use]
+    pub fn with_marks(self, marks: Marks) -> Findings {
+        Findings { marks, ..self }
     }
 
-    pub(crate) fn staleness(&self, pool: u16, backend: u16) -> Staleness {
-        let cell = self.staleness_cell(pool, backend);
-        Staleness::from_bits(cell.map_or(0, |cell| cell.load(Ordering::Relaxed)))
+    pub(crate) fn mark(&self, address: Endpoint) -> Option<&Mark> {
+        self.marks.get(&address).map(Arc::as_ref)
     }
 
-    /// Stores `new` unless a later value is known, and returns the previous value.
-    pub(crate) fn raise_staleness(&self, pool: u16, backend: u16, new: Staleness) -> Staleness {
-        let known = self.staleness(pool, backend);
-        // A write would take the cache line away from the other workers.
-        let cell = self.staleness_cell(pool, backend).filter(|_| new > known);
-        cell.map_or(known, |cell| {
-            Staleness::from_bits(cell.fetch_max(new.bits(), Ordering::Relaxed))
-        })
+    /// Records that an entry of `remotes` has accepted or refused a connection.
+    pub(super) fn record_connect(&self, remote: usize, is_accepted: bool) {
+        let mark = self.mark(self.remotes[remote].backend.endpoint);
+        mark.into_iter().for_each(|mark| mark.record_check(is_accepted));
     }
 
-    /// Discards all values, because some may come from shards that the node has dropped. The remaining shards publish
+    /// Discards live marks, because some may come from shards that the node has dropped. The remaining shards publish
     /// theirs again.
     pub(crate) fn forget_staleness(&self) {
-        self.staleness.iter().flatten().for_each(|cell| cell.store(0, Ordering::Relaxed));
+        self.marks.values().for_each(|mark| mark.forget());
     }
 
     /// Returns each check along with the health of the backends in its pool.

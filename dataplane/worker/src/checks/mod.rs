@@ -8,6 +8,7 @@ mod fault;
 mod findings;
 mod health;
 mod https;
+mod marks;
 mod prober;
 
 #[cfg(test)]
@@ -17,5 +18,6 @@ pub use authorities::Authorities;
 pub use config::{Bytes, CheckKind, PoolCheck, Trust};
 pub use fault::{Excerpt, Fault};
 pub use findings::Findings;
+pub use marks::{Mark, Marks};
 pub use prober::Finding;
 pub(crate) use prober::Prober;

@@ -99,6 +99,8 @@ impl<N: Nic> Replica<N> {
             self.shards.slots[index].apply_settings(now.shard, settings);
         }
         self.settings_due = false;
+        // A pool that the reload has added must get its marks before its first client.
+        self.next_staleness_us = 0;
         self.shards.drop_old_settings();
         true
     }

@@ -2,12 +2,13 @@
 //!
 //! Every worker publishes its shards' marks in the node's [`Findings`](crate::checks::Findings), in any role. A primary
 //! logs a command for each shard that lacks one. Marks therefore also reach other groups, through the copies of this
-//! group's shards on their primaries.
+//! group's shards on their primaries. Only a primary acts on refused health checks and on stored marks.
 
-use engine::shard::Staleness;
+use engine::shard::{BackendMark, Staleness};
 
+use crate::checks::Mark;
 use crate::events::Event;
-use crate::io::Io;
+use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 
 use super::Replica;
@@ -29,27 +30,46 @@ impl<N: Nic> Replica<N> {
         is_due
     }
 
+    /// Returns the marks of the shard at `index`, each with the node's mark for the same address.
+    fn marks_of(&self, index: usize) -> impl Iterator<Item = (BackendMark, &Mark)> {
+        let marks = self.shards.slots.get(index).into_iter().flat_map(|slot| slot.shard.marks());
+        marks.filter_map(|own| Some((own, self.config.checks.mark(own.address)?)))
+    }
+
     fn publish_marks(&self, now_us: u64, io: &mut Io<N>) {
-        // A shard that has not applied the current settings yet may have different pool indices.
-        let slots =
-            self.shards.slots.iter().filter(|slot| slot.settings == self.shards.known.current);
-        for (slot, pool) in
-            slots.flat_map(|slot| self.config.stateful_pools().map(move |pool| (slot, pool)))
-        {
-            for (backend, own) in (0..).zip(slot.shard.staleness(pool)) {
-                let known = self.config.checks.raise_staleness(pool, backend, own);
-                if let Some(cause) = own.cause().filter(|_| own > known && !known.is_stale()) {
-                    io.events.emit(now_us, Event::BackendStale { pool, backend, cause });
-                }
+        let runs_checks = io.index == MAIN_WORKER && self.ownership.group == 0;
+        let mut raise = |BackendMark { pool, backend, .. }, node: &Mark, new: Staleness| {
+            let known = node.raise(new);
+            if let Some(cause) = new.cause().filter(|_| new > known && !known.is_stale()) {
+                io.events.emit(now_us, Event::BackendStale { pool, backend, cause });
+            }
+        };
+        for (own, node) in (0..self.shards.slots.len()).flat_map(|index| self.marks_of(index)) {
+            raise(own, node, own.observed);
+        }
+        let is_last = |own: BackendMark| {
+            let mut others =
+                self.marks_of(0).filter(|(it, _)| it.pool == own.pool && it.backend != own.backend);
+            others.all(|(it, node)| it.staleness.max(node.live()).is_stale())
+        };
+        let serves = self.ownership.serves();
+        for (own, node) in self.marks_of(0).filter(|_| serves) {
+            raise(own, node, node.restored(own.observed, || is_last(own)));
+        }
+        for (own, node) in self.marks_of(0).filter(|_| runs_checks) {
+            let checked = node.take_checks(|| is_last(own));
+            if serves {
+                raise(own, node, checked);
             }
         }
     }
 
-    /// Logs the marks that the shards lack. After back-pressure, the next interval continues.
+    /// Logs the marks that the shards lack. After back-pressure, the next iteration continues.
     pub(super) fn adopt_staleness(&mut self, now: Now, io: &mut Io<N>) {
         for index in 0..self.shards.slots.len() {
             while let Some((backend, staleness)) = self.missing_mark(index) {
                 if !self.log_and_step(index, now, Input::Staleness(backend, staleness), io) {
+                    self.next_staleness_us = 0;
                     return;
                 }
             }
@@ -58,13 +78,12 @@ impl<N: Nic> Replica<N> {
 
     /// Returns a backend, by pool and index, for which the node has a later value than the shard at `index`.
     fn missing_mark(&self, index: usize) -> Option<((u16, u16), Staleness)> {
-        let shard = &self.shards.slots[index].shard;
-        self.config.stateful_pools().find_map(|pool| {
-            (0..).zip(shard.staleness(pool)).find_map(|(backend, own)| {
-                let latest = self.config.checks.staleness(pool, backend);
+        self.marks_of(index).find_map(
+            |(BackendMark { pool, backend, staleness: own, .. }, node)| {
+                let latest = node.live();
                 (latest > own).then_some(((pool, backend), latest))
-            })
-        })
+            },
+        )
     }
 
     /// Removes a backend's mark at an operator's request. Returns the value that all shards will reach, or `None` if
@@ -79,8 +98,10 @@ impl<N: Nic> Replica<N> {
             return None;
         }
         self.publish_marks(now_us, io);
-        let cleared = self.config.checks.staleness(pool, backend).cleared();
-        self.config.checks.raise_staleness(pool, backend, cleared);
+        let found = self.marks_of(0).find(|(own, _)| (own.pool, own.backend) == (pool, backend));
+        let Some((_, node)) = found else { return Some(Staleness::default()) };
+        let cleared = node.live().cleared();
+        node.raise(cleared);
         Some(cleared)
     }
 }

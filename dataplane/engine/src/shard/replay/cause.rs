@@ -7,10 +7,12 @@ macro_rules! causes {
         #[non_exhaustive]
         pub enum ReplayCause {
             $($(#[doc = $doc])* $cause,)*
+            /// The backend has refused a connection, so it may have restarted. This is only a cause of staleness.
+            Refused = 255,
         }
 
         impl ReplayCause {
-            /// All causes. Snapshots store indices into this list, so new causes must be appended.
+            /// The causes that are counted. Snapshots store indices into this list, so new causes must be appended.
             pub(crate) const ALL: &[ReplayCause] = &[$(ReplayCause::$cause,)*];
 
             /// Returns the name used in listings and logs.
@@ -18,6 +20,7 @@ macro_rules! causes {
             pub fn name(self) -> &'static str {
                 match self {
                     $(ReplayCause::$cause => $name,)*
+ ReplayCause::Refused => "refused",
                 }
             }
         }
@@ -47,7 +50,7 @@ causes! {
     JournalLimit = "replay_kib",
     /// The buffers are nearly exhausted.
     Memory = "memory",
-    /// A reload has changed the pool's `replay` or `standby` setting.
+    /// The connection is older than its pool's `standby` setting.
     Reload = "reload",
     /// No other backend has accepted the connection.
     NoBackend = "no_backend",

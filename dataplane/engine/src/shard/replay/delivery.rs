@@ -11,6 +11,7 @@ use super::body::Body;
 use super::hash::StreamHash;
 use super::head;
 use super::version::Version;
+use super::work::Work;
 use crate::buffer::{Chain, Pool};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
@@ -86,7 +87,13 @@ impl Delivery {
     }
 
     /// Parses the start of the backend's data in `from`, and advances the backend's body position `backend`.
-    pub fn read(&mut self, backend: &mut Body, from: &Chain, pool: &Pool) -> Result<Action, Cause> {
+    pub fn read(
+        &mut self,
+        backend: &mut Body,
+        from: &Chain,
+        pool: &Pool,
+        work: &mut Work,
+    ) -> Result<Action, Cause> {
         let bytes = from.front(pool);
         let to_skip = self.progress().map_or(u64::MAX, |(skipped, len)| len - skipped);
         if self.version.is_legacy() {
@@ -96,6 +103,7 @@ impl Delivery {
             if self.catch_up.is_some() && *backend == Body::DONE {
                 return Err(Cause::Body);
             }
+            work.passed(len);
             return self.process_payload(&bytes[..len]);
         }
         if self.catch_up.is_none()
@@ -105,7 +113,7 @@ impl Delivery {
             return Ok(Action::Insert(framing));
         }
         if backend.payload_left() == 0 {
-            return self.read_framing(backend, from, pool);
+            return self.read_framing(backend, from, pool, work);
         }
         let limit = if self.catch_up.is_some() { to_skip } else { self.body.payload_left() };
         let len = limit.min(backend.payload_left()).min(bytes.len() as u64);
@@ -118,6 +126,7 @@ impl Delivery {
         if limit == 0 || *backend == Body::DONE && self.is_ahead_of(Some(*backend)) {
             return Err(Cause::Body);
         }
+        work.passed(len as usize);
         self.process_payload(&bytes[..len as usize])
     }
 
@@ -126,16 +135,19 @@ impl Delivery {
         backend: &mut Body,
         from: &Chain,
         pool: &Pool,
+        work: &mut Work,
     ) -> Result<Action, Cause> {
         let bytes = from.slices(pool, 0).flatten().take(head::MAX_BYTES);
         let Some((len, after)) = backend.read_framing(bytes).map_err(|_| Cause::BadResponse)?
         else {
+            work.parsed(from.len().min(head::MAX_BYTES));
             return if from.len() < head::MAX_BYTES {
                 Ok(Action::Wait)
             } else {
                 Err(Cause::BadResponse)
             };
         };
+        work.parsed(len);
         let is_ahead = self.is_ahead_of(Some(*backend));
         if is_ahead && after == Body::DONE {
             return Err(Cause::Body);

@@ -7,6 +7,7 @@ use super::delivery::{Action, CatchUp, Delivery};
 use super::hash::StreamHash;
 use super::head::{self, Request, Response};
 use super::version::Version;
+use super::work::Work;
 use crate::buffer::{Buffers, Chain, Pool, SendQueue};
 use crate::config::Replay;
 use crate::digest::Digest;
@@ -108,14 +109,16 @@ impl Journal {
         self.reading.closes
     }
 
-    /// Appends client data to the journal. Fails if the data does not fit or must not be sent twice.
+    /// Appends the first block of `new`, and returns its length. Fails if `new` does not fit, or if the block must not be
+    /// sent twice.
     pub fn append(
         &mut self,
         new: &Chain,
         limit: usize,
         pool: &mut Pool,
         scratch: &mut [u8],
-    ) -> Result<(), Cause> {
+        work: &mut Work,
+    ) -> Result<usize, Cause> {
         if !self.raw && self.requests.len() == self.complete as usize {
             // Check the method first, so that an oversized upload is attributed to its method and not to its size.
             let len = new.peek(pool, 0, &mut scratch[..8]);
@@ -129,23 +132,24 @@ impl Journal {
             return Err(Cause::Memory);
         }
         let mut searched = self.requests.len() - self.complete as usize;
-        for offset in (0..new.len()).step_by(scratch.len()) {
-            let len = new.peek(pool, offset, scratch);
-            self.requests.push(pool, &scratch[..len]);
-        }
+        let appended = new.peek(pool, 0, &mut scratch[..new.front(pool).len()]);
+        self.requests.push(pool, &scratch[..appended]);
+        work.passed(self.complete as usize + appended);
         if self.raw {
-            return Ok(());
+            return Ok(appended);
         }
         while let Some(head) =
             head::copy(&self.requests, pool, self.complete as usize, searched, scratch)
         {
+            // Each head is found by walking the journal's blocks from the start.
+            work.parsed(head.len() + blocks_for(self.complete as usize));
             self.complete += Request::parse(head)?.len as u32;
             searched = 0;
         }
         let len = self.requests.peek(pool, self.complete as usize, &mut scratch[..8]);
         Request::check_method(&scratch[..len])?;
         let is_short = self.requests.len() - (self.complete as usize) < head::MAX_BYTES;
-        if is_short { Ok(()) } else { Err(Cause::BadRequest) }
+        if is_short { Ok(appended) } else { Err(Cause::BadRequest) }
     }
 
     /// Queues the journal for a new backend. If the current response allows it, the first request becomes a range
@@ -202,11 +206,12 @@ impl Journal {
         compares_validators: bool,
         pool: &mut Pool,
         scratch: &mut [u8],
+        work: &mut Work,
     ) -> Result<Action, Cause> {
         let action = match (&mut self.reading.body, &mut self.delivery) {
-            (Some(body), Some(delivery)) => delivery.read(body, from, pool)?,
+            (Some(body), Some(delivery)) => delivery.read(body, from, pool, work)?,
             _ if from.is_empty() => Action::Wait,
-            _ => self.read_head(from, compares_validators, pool, scratch)?,
+            _ => self.read_head(from, compares_validators, pool, scratch, work)?,
         };
         if self.is_finished() && !self.last {
             self.pop_request(pool);
@@ -220,6 +225,7 @@ impl Journal {
         compares_validators: bool,
         pool: &Pool,
         scratch: &mut [u8],
+        work: &mut Work,
     ) -> Result<Action, Cause> {
         let request = head::copy(&self.requests, pool, 0, 0, scratch)
             .and_then(|head| Request::parse(head).ok());
@@ -227,6 +233,7 @@ impl Journal {
         let request = request
             .filter(|_| Response::may_begin_with(from.front(pool)))
             .ok_or(Cause::BadResponse)?;
+        work.parsed(request.len);
         let searched = std::mem::take(&mut self.reading.searched) as usize;
         let Some(head) = head::copy(from, pool, 0, searched, scratch) else {
             self.reading.searched = from.len() as u32;
@@ -236,6 +243,7 @@ impl Journal {
                 Err(Cause::BadResponse)
             };
         };
+        work.parsed(head.len());
         let response = Response::parse(head, request)?;
         if response.status == head::SWITCHING_PROTOCOLS {
             return Err(Cause::Upgrade);

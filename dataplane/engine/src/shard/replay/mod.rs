@@ -24,11 +24,12 @@ mod standby;
 mod table;
 mod transfer;
 mod version;
+mod work;
 
 use std::sync::Arc;
 
 pub use cause::ReplayCause;
-pub use standby::{Protection, Staleness, StandbyCounts};
+pub use standby::{BackendMark, Protection, Staleness, StandbyCounts};
 pub(super) use table::Replays;
 
 use super::{ConnectionId, Shard};
@@ -105,8 +106,7 @@ impl Shard {
     }
 
     fn options_of(&self, client: u32) -> PoolOptions {
-        let pool = self.slots.relay(client).and_then(Relay::pool);
-        pool.and_then(|pool| self.replays.options.get(pool).copied()).unwrap_or_default()
+        self.pool_settings(client).map(|(_, options)| options).unwrap_or_default()
     }
 
     /// Starts a client's journal, or queues it on a new backend leg. Returns the bytes queued, or `None` on failure.
@@ -123,6 +123,7 @@ impl Shard {
             let before = tcb.send.len();
             let fits =
                 covered.journal.replay(&mut tcb.send, &mut self.shared.buffers, covered.scratch);
+            self.shared.work.charge(crate::work::bytes((tcb.send.len() - before) as usize));
             return fits.then(|| tcb.send.len() - before);
         }
         if !pool.replay.is_off() && self.replays.coverage(client).is_none() {
@@ -132,29 +133,12 @@ impl Shard {
         Some(0)
     }
 
-    /// After a reload, wakes the covered clients whose pool has changed its `replay` setting.
-    pub(super) fn review_journals(&mut self) {
-        self.replays.reserve(&self.config);
-        for id in 0..self.slots.all().len() as u32 {
-            if self.replays.covers(id) && self.journal_limit(id).is_none() {
-                self.enqueue(id);
-            }
-        }
-    }
-
     /// Returns the client and backend slots of the relay that this leg belongs to, if the relay is covered.
     fn covered_legs(&self, id: u32) -> Option<(u32, u32)> {
         let relay = self.slots.relay(id)?;
         let other = relay.other()?;
         let (client, backend) = if relay.side == Side::Backend { (other, id) } else { (id, other) };
         self.replays.covers(client).then_some((client, backend))
-    }
-
-    /// Returns the journal's size limit in bytes, or `None` if a reload has changed the pool's `replay` setting.
-    fn journal_limit(&self, client: u32) -> Option<usize> {
-        let pool = self.config.pools.get(self.slots.relay(client)?.pool()?)?;
-        let wanted = pool.replay == self.replays.journal(client)?.protocol();
-        wanted.then_some(pool.replay_kib as usize * 1024)
     }
 
     /// Ends a client's coverage, and records the final state and its cause.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::journal::Journal;
 use super::standby::Standbys;
+use super::work::Work;
 use super::{Coverage, ReplayCause, head};
 use crate::buffer::{BufferUsage, Pool};
 use crate::config::{Config, PoolOptions, Replay};
@@ -18,6 +19,7 @@ pub(in crate::shard) struct Replays {
     entries: Vec<Option<Entry>>,
     scratch: Vec<u8>,
     pub standbys: Standbys,
+    pub work: Work,
     was_used: bool,
     /// The options of each pool. Like the configuration, they are not part of the snapshot.
     pub options: Arc<[PoolOptions]>,
@@ -57,6 +59,7 @@ pub(super) struct Covered<'a> {
     pub status: &'a mut Status,
     pub journal: &'a mut Journal,
     pub scratch: &'a mut [u8],
+    pub work: &'a mut Work,
 }
 
 impl Replays {
@@ -140,10 +143,17 @@ impl Replays {
 
     pub(super) fn covered(&mut self, client: u32) -> Option<Covered<'_>> {
         let Entry { status, journal } = self.entries.get_mut(client as usize)?.as_mut()?;
-        Some(Covered { status, journal: journal.as_mut()?, scratch: &mut self.scratch })
+        Some(Covered {
+            status,
+            journal: journal.as_mut()?,
+            scratch: &mut self.scratch,
+            work: &mut self.work,
+        })
     }
 
     pub(super) fn begin(&mut self, client: u32, protocol: Replay) {
+        // This allocates only in a restored shard whose last replay pool was changed by a reload.
+        self.scratch.resize(head::MAX_BYTES, 0);
         self.put(
             client,
             Entry { status: Status::default(), journal: Some(Journal::new(protocol)) },

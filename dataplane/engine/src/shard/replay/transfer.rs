@@ -17,6 +17,8 @@ enum Stop {
     Drained,
     /// The client's send queue is full.
     Full,
+    /// The connection has reached its work limit, and continues in a later step.
+    Deferred,
     /// The last response is complete.
     Finished,
     /// The journal cannot track the data, or the data differs from the original response.
@@ -34,7 +36,11 @@ impl Shard {
             self.check_backend(client, backend);
         }
         if self.slots.tcb(id).is_none_or(is_closed) {
-            return false;
+            // A closed leg is not removed while it has deferred work, so its last data can take several steps.
+            if id == backend && self.slots.has(backend, TcbFlags::ACCEPTED) {
+                self.forward_responses(client, backend, true);
+            }
+            return id == backend && self.slots.has(id, TcbFlags::DEFERRED);
         }
         if !self.slots.has(backend, TcbFlags::ACCEPTED) {
             return true;
@@ -114,6 +120,7 @@ impl Shard {
                 self.enqueue(backend);
             }
         }
+        self.end_turn(backend);
         if forwarded > 0 {
             self.enqueue(client);
         }
@@ -129,9 +136,6 @@ impl Shard {
                 self.give_up(client, Why::Limit, ReplayCause::Memory)
             }
             Stop::Finished => self.drop_journal(client),
-            _ if !behind && self.journal_limit(client).is_none() => {
-                self.end_coverage(client, Coverage::Uncovered, ReplayCause::Reload);
-            }
             _ => {}
         }
         stop == Stop::Drained
@@ -139,8 +143,11 @@ impl Shard {
 
     /// Copies the client's data into the journal and moves it to the backend leg.
     fn forward_requests(&mut self, client: u32, backend: u32) {
-        let limit = self.journal_limit(client).unwrap_or(0);
-        let Some(Covered { journal, scratch, .. }) = self.replays.covered(client) else { return };
+        let limit =
+            self.pool_settings(client).map_or(0, |(pool, _)| pool.replay_kib as usize * 1024);
+        let Some(Covered { journal, scratch, work, .. }) = self.replays.covered(client) else {
+            return;
+        };
         let Some((source, target)) = self.slots.pair_mut(client, backend) else { return };
         if !source.recv.is_empty() {
             // Coverage must not end during a catch-up, and any HTTP request could end it, so hold requests back. Raw
@@ -152,20 +159,31 @@ impl Shard {
             let mut context = context!(self);
             context.charge_to(source);
             let buffers = &mut context.shared.buffers;
-            if let Err(cause) = journal.append(&source.recv, limit, &mut buffers.blocks, scratch) {
-                if !behind {
-                    self.end_coverage(client, Coverage::Uncovered, cause);
-                }
+            let (mut moved, mut result) = (0, Ok(()));
+            while result.is_ok() && !source.recv.is_empty() && !work.ends_turn() {
+                // The journal's size limit already bounds the amount of data moved.
+                result = journal
+                    .append(&source.recv, limit, &mut buffers.blocks, scratch, work)
+                    .map(|len| {
+                        moved += target.send.take_blocks(buffers, &mut source.recv, len as u64)
+                    });
+            }
+            let has_more = !source.recv.is_empty();
+            if moved > 0 {
+                Stream::new(source, context).on_consumed(moved);
+                self.counts_of(client, backend)
+                    .into_iter()
+                    .for_each(|counts| counts.bytes_to += moved as u64);
+                self.enqueue(client);
+                self.enqueue(backend);
+            }
+            self.end_turn(client);
+            if let (Err(cause), false) = (result, behind) {
+                self.end_coverage(client, Coverage::Uncovered, cause);
+            }
+            if has_more {
                 return;
             }
-            // The journal's size limit already bounds the amount of data moved.
-            let moved = target.send.take_blocks(buffers, &mut source.recv, u64::MAX);
-            Stream::new(source, context).on_consumed(moved);
-            self.counts_of(client, backend)
-                .into_iter()
-                .for_each(|counts| counts.bytes_to += moved as u64);
-            self.enqueue(client);
-            self.enqueue(backend);
         }
         // Only a FIN can remain to be forwarded.
         self.transfer(client, backend);
@@ -189,7 +207,7 @@ fn pump(
     compares_validators: bool,
     buffers: &mut Buffers,
 ) -> Stop {
-    let Covered { journal, scratch, .. } = covered;
+    let Covered { journal, scratch, work, .. } = covered;
     while !journal.is_finished() {
         if backend.recv.is_empty() && !journal.is_behind() {
             return Stop::Drained;
@@ -197,7 +215,10 @@ fn pump(
         if journal.catching_up().is_none() && client.send.len() + BLOCK_BYTES as u64 > max_queued {
             return Stop::Full;
         }
-        match journal.read(&backend.recv, compares_validators, &mut buffers.blocks, scratch) {
+        if work.ends_turn() {
+            return Stop::Deferred;
+        }
+        match journal.read(&backend.recv, compares_validators, &mut buffers.blocks, scratch, work) {
             Err(cause) => return Stop::Failed(cause),
             Ok(Action::Skip(len)) => backend.recv.consume(&mut buffers.blocks, len),
             Ok(Action::Insert(framing)) => {

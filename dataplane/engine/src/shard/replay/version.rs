@@ -38,6 +38,8 @@ enum Validator {
 #[derive(Clone, Debug)]
 struct Resume {
     range: ByteRange,
+    /// Empty if the validator is too long. The request then has no `If-Range`, and [`Version::check`] rejects a part
+    /// of another representation by its entity tag, which a 206 must include (RFC 9110 15.3.7).
     validator: ArrayVec<u8, VALIDATOR_BYTES>,
 }
 
@@ -118,9 +120,9 @@ impl Version {
         let is_safe = compares_validators || *status != PARTIAL_CONTENT;
         let range = (request.is_get && is_usable && is_safe && !fields.refuses_ranges)
             .then(|| ByteRange::of(response));
-        let resume = range
-            .flatten()
-            .and_then(|range| Some(Resume { range, validator: value.try_into().ok()? }));
+        let is_checked = compares_validators && validator == Validator::ETag;
+        let stored = || value.try_into().ok().or_else(|| is_checked.then(ArrayVec::new));
+        let resume = range.flatten().and_then(|range| Some(Resume { range, validator: stored()? }));
         Version {
             status: *status,
             hashes: fields.hashes.map(shorten),
@@ -149,7 +151,8 @@ impl Version {
     pub fn range_fields(&self, sent: u64) -> Option<ArrayVec<u8, { 72 + VALIDATOR_BYTES }>> {
         let (ByteRange { first, last, .. }, validator) = self.rest(sent)?;
         let mut text = ArrayString::<70>::new();
-        write!(text, "Range: bytes={first}-{last}\r\nIf-Range: ").ok()?;
+        let condition = if validator.is_empty() { "" } else { "\r\nIf-Range: " };
+        write!(text, "Range: bytes={first}-{last}{condition}").ok()?;
         Some(text.bytes().chain(validator.iter().copied()).chain(*b"\r\n").collect())
     }
 

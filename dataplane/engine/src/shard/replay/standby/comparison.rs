@@ -12,6 +12,7 @@ use crate::shard::replay::body::Body;
 use crate::shard::replay::head::{MAX_BYTES, Request};
 use crate::shard::replay::transfer::pass;
 use crate::shard::replay::version::Version;
+use crate::shard::replay::work::Work;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::blocks_for;
 
@@ -43,7 +44,7 @@ pub(super) enum Progress {
     Even,
     /// This backend has produced less than the other one.
     Behind(Role),
-    /// The client's send queue is full.
+    /// The client's send queue is full, or the connection has reached its work limit.
     Blocked,
 }
 
@@ -53,11 +54,13 @@ pub(super) struct Sink<'a> {
     pub max_queued: u64,
     pub buffers: &'a mut Buffers,
     pub scratch: &'a mut [u8],
+    pub work: &'a mut Work,
 }
 
 impl Sink<'_> {
+    /// Returns whether nothing more can be delivered in this turn.
     pub fn is_full(&self) -> bool {
-        self.queue.len() + BLOCK_BYTES as u64 > self.max_queued
+        self.queue.len() + BLOCK_BYTES as u64 > self.max_queued || self.work.ends_turn()
     }
 
     /// Delivers the first `len` bytes of `from`, and appends a copy to `copy` if it is set. Has no effect on failure.
@@ -111,6 +114,18 @@ impl Comparison {
         }
     }
 
+    /// Returns whether both backends have produced exactly the output that the client has been sent.
+    pub fn is_level(&self) -> bool {
+        self.outputs.iter().chain([&self.unverified]).all(Chain::is_empty)
+            && self.delivered.body == self.compared[Role::Standby as usize].body
+            && !self.delivered.had_interim
+    }
+
+    /// Returns whether the outputs are level, and some output has followed the client's last data.
+    pub fn is_idle(&self) -> bool {
+        self.has_response && self.is_level()
+    }
+
     pub fn record_client_fin(&mut self) {
         self.before_fin.get_or_insert(self.unverified.len() as u32);
     }
@@ -141,13 +156,16 @@ impl Comparison {
         } = self;
         let [active_at, standby_at] = &mut self.compared;
         loop {
+            if sink.work.ends_turn() {
+                return Ok(Progress::Blocked);
+            }
             let (is_full, is_delivered) = (sink.is_full(), !unverified.is_empty());
             let (pool, (first, second)) =
                 (&mut sink.buffers.blocks, sink.scratch.split_at_mut(MAX_BYTES));
-            let is_head = requests.is_head(active_at, active_at, pool);
-            let actual = standby_at.peek(standby, is_head, pool, second);
+            let is_head = requests.is_head(active_at, active_at, pool, sink.work);
+            let actual = standby_at.peek(standby, is_head, pool, second, sink.work);
             let from = if is_delivered { &mut *unverified } else { &mut *active };
-            let expected = active_at.peek(from, is_head, pool, first);
+            let expected = active_at.peek(from, is_head, pool, first, sink.work);
             // The standby's interim response is kept while the client may still need it.
             let is_skipped = |piece: &&Piece<'_>| match piece.kind {
                 Kind::Interim => active_at.had_interim || expected.is_some(),
@@ -208,9 +226,12 @@ impl Comparison {
         let Comparison { requests, outputs: [from, _], compared, unverified, delivered, .. } = self;
         while !sink.is_full() && unverified.len() <= max_lag {
             let pool = &sink.buffers.blocks;
-            let is_head = requests.is_head(delivered, &compared[Role::Active as usize], pool);
+            let is_head =
+                requests.is_head(delivered, &compared[Role::Active as usize], pool, sink.work);
             let scratch = &mut sink.scratch[..MAX_BYTES];
-            let Some(piece) = delivered.peek(from, is_head, pool, scratch) else { break };
+            let Some(piece) = delivered.peek(from, is_head, pool, scratch, sink.work) else {
+                break;
+            };
             let len = match piece.kind {
                 Kind::Payload => piece.len.min(from.front(pool).len()),
                 _ => piece.len,
@@ -226,10 +247,13 @@ impl Comparison {
     /// that the client has received. Returns whether the rest of the output can be relayed unchanged.
     pub fn realign(&mut self, sink: &mut Sink<'_>) -> Result<bool, Cause> {
         let Comparison { outputs: [_, from], compared: [_, cursor], delivered, .. } = self;
+        if sink.work.ends_turn() {
+            return Ok(false);
+        }
         // `compare` removes the standby's interim responses until its final response begins.
         if delivered.had_interim
             && cursor
-                .peek(from, false, &sink.buffers.blocks, &mut sink.scratch[..MAX_BYTES])
+                .peek(from, false, &sink.buffers.blocks, &mut sink.scratch[..MAX_BYTES], sink.work)
                 .is_none()
         {
             return Ok(false);
@@ -242,7 +266,7 @@ impl Comparison {
                 continue;
             }
             let (pool, scratch) = (&mut sink.buffers.blocks, &mut sink.scratch[..MAX_BYTES]);
-            let Some(piece) = cursor.peek(from, false, pool, scratch) else { break };
+            let Some(piece) = cursor.peek(from, false, pool, scratch, sink.work) else { break };
             let left = delivered.body.payload_left().min(from.front(pool).len() as u64) as usize;
             match piece.kind {
                 Kind::Framing => {

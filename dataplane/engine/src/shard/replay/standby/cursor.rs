@@ -3,9 +3,10 @@
 //! Without HTTP rules, a stream is treated as one endless body. The same applies from the first byte that cannot be
 //! parsed, so unusual traffic is still compared, byte for byte.
 
-use crate::buffer::{Chain, Pool};
+use crate::buffer::{BLOCK_BYTES, Chain, Pool};
 use crate::shard::replay::body::Body;
 use crate::shard::replay::head::{self, Request, Response};
+use crate::shard::replay::work::Work;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 /// The size of a message number in [`Requests::heads`].
@@ -74,6 +75,7 @@ impl Cursor {
         is_head: bool,
         pool: &Pool,
         scratch: &'s mut [u8],
+        work: &mut Work,
     ) -> Option<Piece<'s>> {
         if from.is_empty() {
             return None;
@@ -83,6 +85,8 @@ impl Cursor {
                 Body::DONE => self.peek_head(from, is_head, pool, scratch),
                 _ => self.peek_framing(from, pool),
             };
+            let piece = parsed.as_ref().and_then(Option::as_ref);
+            work.parsed(piece.map_or(from.len().min(head::MAX_BYTES), |piece| piece.len));
             match parsed {
                 Some(None) if from.len() < head::MAX_BYTES => return None,
                 Some(Some(piece)) => return Some(piece),
@@ -90,6 +94,7 @@ impl Cursor {
             }
         }
         let len = self.body.payload_left().min(from.len() as u64) as usize;
+        work.passed(len.min(BLOCK_BYTES));
         Some(Piece { kind: Kind::Payload, len, cursor: *self })
     }
 
@@ -145,8 +150,15 @@ impl Requests {
     }
 
     /// Parses the client's next bytes.
-    pub fn observe(&mut self, mut bytes: &[u8], pool: &mut Pool, scratch: &mut [u8]) {
+    pub fn observe(
+        &mut self,
+        mut bytes: &[u8],
+        pool: &mut Pool,
+        scratch: &mut [u8],
+        work: &mut Work,
+    ) {
         while !bytes.is_empty() {
+            let payload = self.cursor.body.payload_left();
             let used = match self.cursor.body {
                 Body::DONE => self.read_head(bytes, pool, scratch),
                 _ => self.cursor.body.read(bytes),
@@ -155,6 +167,8 @@ impl Requests {
                 self.cursor.body = Body::UNTIL_CLOSE;
                 return self.partial.clear(pool);
             };
+            work.passed(bytes.len());
+            work.parsed((used as u64).saturating_sub(payload) as usize);
             bytes = &bytes[used..];
         }
     }
@@ -178,8 +192,18 @@ impl Requests {
 
     /// Returns whether the next response at `cursor` belongs to a HEAD request. `compared` is the position up to which
     /// responses have been compared.
-    pub fn is_head(&self, cursor: &Cursor, compared: &Cursor, pool: &Pool) -> bool {
+    pub fn is_head(
+        &self,
+        cursor: &Cursor,
+        compared: &Cursor,
+        pool: &Pool,
+        work: &mut Work,
+    ) -> bool {
+        if self.heads.is_empty() {
+            return false;
+        }
         let index = cursor.head_responses.wrapping_sub(compared.head_responses) as usize;
+        work.passed(index * NUMBER_BYTES);
         let mut number = [0; NUMBER_BYTES];
         self.heads.peek(pool, index * NUMBER_BYTES, &mut number) == NUMBER_BYTES
             && u32::from_le_bytes(number) == cursor.messages

@@ -15,6 +15,7 @@
 //! | the standby is behind, and the client needs its output or FIN | the standby | after the wait without any output |
 
 use super::comparison::Progress;
+use super::missed::Twin;
 use super::table::Mirror;
 use super::{Protection, ReplayCause, Role};
 use crate::config::StandbyOptions;
@@ -50,14 +51,17 @@ impl Role {
 }
 
 impl Shard {
-    /// Processes a mirror that the caller has taken from the table, and puts it back if it continues.
-    pub(super) fn run_mirror(&mut self, owner: u32, mut mirror: Mirror) {
+    /// Processes a mirror that the caller has taken from the table, and puts it back if it continues. `lingers`
+    /// is set for a closed client whose data is waiting for the backends.
+    pub(super) fn run_mirror(&mut self, owner: u32, mut mirror: Mirror, lingers: bool) {
         let Some(tcb) = self.slots.tcb(owner) else { return };
         self.shared.buffers.blocks.bill(tcb.service);
+        // A mark wakes every mirror, so even an idle one must count.
+        self.replays.work.parsed(0);
         if tcb.has(TcbFlags::ACTIVE) {
             return self.await_standby(owner, mirror);
         }
-        if is_closed(tcb) {
+        if is_closed(tcb) && !lingers {
             return self.end_mirror(owner, mirror);
         }
         while let Err(verdict) = self.advance(owner, &mut mirror) {
@@ -98,7 +102,7 @@ impl Shard {
             return Err(Verdict::Drop(role, ReplayCause::Stale));
         }
         let options =
-            self.standby_options(pool).ok_or(Verdict::Drop(Role::Standby, ReplayCause::Reload))?;
+            self.mirror_options(client).ok_or(Verdict::Drop(Role::Standby, ReplayCause::Reload))?;
         if !mirror.started {
             if let Some(role) = Role::BOTH.into_iter().find(|role| mirror.leg(*role).id.is_none()) {
                 return Err(Verdict::Drop(role, role.lost()));
@@ -287,8 +291,7 @@ impl Shard {
 
     /// After the loss of the active backend, verifies the standby's output until it is in step with the client.
     fn catch_up(&mut self, client: u32, mirror: &mut Mirror) -> Result<(), Verdict> {
-        let validators =
-            self.options_of(client).standby.is_some_and(|options| options.is_stateless);
+        let validators = self.mirror_options(client).is_some_and(|options| options.is_stateless);
         let is_aligned = loop {
             let is_aligned = self.with_sink(client, &mut mirror.comparison, |comparison, sink| {
                 comparison.compare(sink, validators)?;
@@ -314,7 +317,7 @@ impl Shard {
         );
         if standby.has_ended() && !is_full {
             if mirror.comparison.unverified_len() > 0
-                && mirror.may_have_missed_writes(Role::Standby, Role::Standby.lost())
+                && mirror.owes_response(Role::Standby, Role::Standby.lost())
             {
                 let pool = self.pool_of(client).unwrap_or(usize::MAX);
                 self.mark_behind(pool, standby.backend, Role::Standby.lost());
@@ -328,11 +331,7 @@ impl Shard {
     /// Ends the protection of a client, and resets the connection to one of its backends.
     fn drop_role(&mut self, client: u32, mirror: &mut Mirror, role: Role, cause: ReplayCause) {
         self.set_protection(client, Protection::Unprotected(cause));
-        if let Some(pool) =
-            self.pool_of(client).filter(|_| mirror.may_have_missed_writes(role, cause))
-        {
-            self.mark_stale(pool, mirror.leg(role).backend, cause);
-        }
+        self.guard_dropped(client, mirror, role, cause);
         self.abort_role(client, mirror, role);
         mirror.promoted = role == Role::Active;
         if let Some((_, relay)) = self.slots.leg(client) {
@@ -366,20 +365,30 @@ impl Shard {
 
     /// Ends both legs after the client has ended. Each one delivers the client's remaining data first.
     fn end_mirror(&mut self, client: u32, mut mirror: Mirror) {
+        for role in Role::BOTH {
+            self.collect_output(client, &mut mirror, role);
+        }
         if !mirror.started {
             Role::BOTH.into_iter().for_each(|role| self.abort_role(client, &mut mirror, role));
         }
-        for role in Role::BOTH {
-            self.collect_output(client, &mut mirror, role);
+        while let Err((role, cause)) = self.forward_to_both(client, &mut mirror, true) {
+            self.drop_role(client, &mut mirror, role, cause);
         }
         let failed = |role: &Role| {
             mirror.leg(*role).failure.is_some() && mirror.leg(role.other()).failure.is_none()
         };
-        if let Some(role) = Role::BOTH.into_iter().find(failed).filter(|_| !mirror.promoted) {
+        let failed = Role::BOTH.into_iter().find(failed).filter(|_| !mirror.promoted);
+        if mirror.comparison.is_level()
+            && Role::BOTH.iter().all(|role| self.lacks_input(&mirror, *role))
+        {
+            // It is not known yet whether either backend takes the last data.
+            for role in Role::BOTH {
+                let Some(id) = mirror.leg(role).id else { continue };
+                let twin = mirror.leg(role.other()).id.map_or(Twin::Failed, Twin::Draining);
+                self.replays.standbys.entry(id).twin = Some(twin);
+            }
+        } else if let Some(role) = failed {
             self.drop_role(client, &mut mirror, role, role.lost());
-        }
-        while let Err((role, cause)) = self.forward_to_both(client, &mut mirror, true) {
-            self.drop_role(client, &mut mirror, role, cause);
         }
         self.drain_role(client, &mut mirror, Role::Active);
         let is_stateful = self.pool_of(client).is_some_and(|pool| self.is_stateful(pool));
@@ -402,18 +411,24 @@ impl Shard {
     fn await_standby(&mut self, id: u32, mut mirror: Mirror) {
         let (pool, role) = (self.pool_of(id).unwrap_or(usize::MAX), Role::Standby);
         let (mut result, mut produced) = (Ok(()), false);
-        while result.is_ok()
-            && mirror.comparison.unverified_len() > 0
-            && self.collect_output(id, &mut mirror, role)
-        {
+        // An earlier turn may have left output that has not been compared.
+        let mut has_output = !mirror.comparison.output(role).is_empty();
+        while result.is_ok() && mirror.comparison.unverified_len() > 0 {
+            let is_new = self.collect_output(id, &mut mirror, role);
+            if !std::mem::take(&mut has_output) && !is_new {
+                break;
+            }
             result = self
                 .with_sink(id, &mut mirror.comparison, |comparison, sink| {
                     comparison.compare(sink, false)
                 })
                 .map(drop);
-            produced = true;
+            produced |= is_new;
         }
-        let options = self.standby_options(pool).filter(|_| mirror.comparison.unverified_len() > 0);
+        if result.is_ok() && self.replays.work.ends_turn() && mirror.leg(role).id.is_some() {
+            return self.replays.standbys.entry(id).mirror = Some(mirror);
+        }
+        let options = self.mirror_options(id).filter(|_| mirror.comparison.unverified_len() > 0);
         if let (Ok(()), Some(options)) = (result, options) {
             result = match self.wait_for(&mut mirror, Some(role), produced, &options) {
                 _ if mirror.leg(role).has_ended() => Err(role.lost()),
@@ -423,7 +438,7 @@ impl Shard {
         }
         if let Err(cause) = result {
             match mirror.leg(role).backend {
-                _ if !mirror.may_have_missed_writes(role, cause) => {}
+                _ if !mirror.owes_response(role, cause) => {}
                 backend if cause == role.lost() || cause == role.stalled() => {
                     self.mark_behind(pool, backend, cause);
                 }
@@ -439,7 +454,7 @@ impl Shard {
     fn drain_role(&mut self, owner: u32, mirror: &mut Mirror, role: Role) {
         let leg = self.detach_role(owner, mirror, role).and_then(|id| self.slots.leg(id));
         let Some((tcb, relay)) = leg else { return };
-        relay.backend = Some(mirror.leg(role).backend);
+        relay.backend = mirror.has_input.then_some(mirror.leg(role).backend);
         if !tcb.has(TcbFlags::CLOSING) {
             relay.detach_for_reset();
         }

@@ -2,16 +2,17 @@
 //!
 //! A protected client has a *mirror* (`table`). `transfer` sends the client's data to both backends and collects their
 //! output, `comparison` delivers one copy of it, and `failover` decides when to drop a backend. The relay then becomes
-//! an ordinary relay. `stale` keeps a backend that has missed writes away from clients.
+//! an ordinary relay. `missed` decides whether a backend has missed writes, and `stale` keeps it away from clients.
 
 mod comparison;
 mod cursor;
 mod failover;
+mod missed;
 mod stale;
 mod table;
 mod transfer;
 
-pub use stale::Staleness;
+pub use stale::{BackendMark, Staleness};
 pub(in crate::shard) use table::Standbys;
 
 use super::ReplayCause;
@@ -100,7 +101,13 @@ impl Shard {
     }
 
     pub(in crate::shard) fn standby_options(&self, pool: usize) -> Option<StandbyOptions> {
-        self.replays.options.get(pool)?.standby
+        self.options_of_pool(pool).standby
+    }
+
+    /// Returns the standby settings of a connection. If its pool had none when it connected, the current ones apply,
+    /// because its data would otherwise make a backend stale.
+    fn mirror_options(&self, id: u32) -> Option<StandbyOptions> {
+        self.options_of(id).standby.or_else(|| self.standby_options(self.pool_of(id)?))
     }
 
     /// Returns the connection that holds the standby state for a leg: its client, or else the leg itself.
@@ -116,10 +123,13 @@ impl Shard {
     /// Opens the standby's leg for a client whose active leg has just been opened. Returns false if the client must be
     /// rejected, because this node lacks the resources and serving the client would make the standby stale.
     pub(in crate::shard) fn open_standby(&mut self, client: u32, pool: usize, active: u16) -> bool {
-        let Some(options) = self.standby_options(pool) else {
+        let Some(options) = self.mirror_options(client) else {
             self.forget_protection(client);
             return true;
         };
+        // This allocates only in a restored shard whose last standby pool was changed by a reload.
+        self.replays.standbys.reserve(self.config.max_connections as usize);
+        self.replays.set_used();
         // A replay that began before a reload must finish first, and needs a single backend leg.
         if self.replays.covers(client) {
             self.set_protection(client, Protection::Unprotected(ReplayCause::Reload));
@@ -140,6 +150,7 @@ impl Shard {
             legs: legs.map(|(id, backend)| Leg { id, backend, ..Leg::default() }),
             comparison: Comparison::new(options.is_http),
             started: false,
+            has_input: false,
             promoted: false,
             throttled: false,
             awaited: None,
@@ -151,9 +162,15 @@ impl Shard {
     #[inline(never)]
     pub(in crate::shard) fn relay_with_standby(&mut self, id: u32) -> bool {
         let owner = self.owner_of(id);
+        let lingers = owner != id && self.lingers(owner);
         if let Some(mirror) = self.replays.standbys.take_mirror(owner) {
-            self.run_mirror(owner, mirror);
+            self.run_mirror(owner, mirror, lingers);
+            self.end_turn(owner);
+            if lingers {
+                self.enqueue(owner);
+            }
         }
+        self.guard_refused(id);
         self.guard_unprotected(owner);
         self.guard_drained(id);
         self.replays.standbys.mirrors(owner, id)
@@ -173,6 +190,7 @@ impl Shard {
     pub(in crate::shard) fn forget_protection(&mut self, client: u32) {
         let Some(protection) = self.replays.standbys.protection(client) else { return };
         self.replays.standbys.entry(client).protection = None;
+        self.replays.standbys.take_twin(client);
         if let Some(pool) = self.pool_of(client).and_then(|pool| self.pools.get_mut(pool)) {
             *pool.standby.of(protection) -= 1;
         }
@@ -231,7 +249,7 @@ impl Shard {
     }
 
     /// Schedules a connection, unless it is closed. A closed connection is already scheduled or is being removed.
-    fn wake(&mut self, id: u32) {
+    pub(super) fn wake(&mut self, id: u32) {
         if !self.slots.tcb(id).is_none_or(super::transfer::is_closed) {
             self.enqueue(id);
         }

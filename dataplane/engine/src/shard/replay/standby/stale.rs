@@ -1,27 +1,49 @@
-//! Tracks the backends that have missed writes.
+//! Stores which backends are stale. `missed` decides when a connection makes one stale.
 //!
-//! Each shard marks a backend as soon as one of its own connections continues without it. The node copies the mark to
-//! the other shards with logged commands. Marks and their removals are numbered, so that the latest one wins in any
-//! order of arrival.
+//! A mark belongs to the backend's address, so it applies in every stateful pool that lists the address. The node
+//! copies a shard's marks to the other shards with logged commands. Marks and their removals are numbered, so that the
+//! latest one wins in any order of arrival.
+
+use std::collections::BTreeMap;
 
 use super::ReplayCause;
-use crate::config::Config;
+use crate::addr::Endpoint;
+use crate::config::{Config, PoolConfig};
 use crate::egress::Egress;
-use crate::renumbering::PoolMap;
-use crate::service::relay::{Relay, Why};
+use crate::pool::Pool;
 use crate::shard::Shard;
-use crate::shard::replay::transfer::is_closed;
-use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
-/// Whether a backend has missed writes, and why. A later value compares as greater.
+/// Whether a backend has missed writes, and why. A later value compares as greater. The default is a backend that has
+/// never been seen running.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Staleness {
-    /// The number of changes so far, which is odd if the backend is stale, above one byte for the cause.
+    /// The number of changes so far, which is odd if the backend is stale, above one byte for the cause. Before the
+    /// first change, that byte records how the backend has been used.
     bits: u32,
 }
 
+/// A shard's record of one backend of a stateful pool.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct BackendMark {
+    pub pool: u16,
+    pub backend: u16,
+    pub address: Endpoint,
+    pub staleness: Staleness,
+    /// `staleness`, raised by the shard's own traffic with the backend.
+    pub observed: Staleness,
+}
+
+/// The marks of all pools before a reload, by pool name.
+pub(in crate::shard) type OldMarks<'a> = BTreeMap<&'a str, Vec<BackendMark>>;
+
 impl Staleness {
+    /// A current backend that has been seen running.
+    pub const SEEN: Staleness = Staleness { bits: 1 };
+    /// A current backend that has received client data.
+    pub const WRITTEN: Staleness = Staleness { bits: 2 };
+
     #[must_use]
     pub fn from_bits(bits: u32) -> Staleness {
         Staleness { bits }
@@ -40,7 +62,8 @@ impl Staleness {
     /// Returns why the backend is stale, or `None` if it is not.
     #[must_use]
     pub fn cause(self) -> Option<ReplayCause> {
-        let cause = ReplayCause::ALL.get(usize::from(self.bits as u8)).copied();
+        let mut causes = ReplayCause::ALL.iter().copied().chain([ReplayCause::Refused]);
+        let cause = causes.find(|cause| *cause as u8 == self.bits as u8);
         self.is_stale().then(|| cause.unwrap_or(ReplayCause::MissedWrite))
     }
 
@@ -50,7 +73,16 @@ impl Staleness {
         if self.is_stale() { self.next(0) } else { self }
     }
 
-    fn marked(self, cause: ReplayCause) -> Staleness {
+    /// Returns the value after the backend has refused a connection. A backend that has never been seen running has
+    /// not started yet, and has no data to lose.
+    #[must_use]
+    pub fn refused(self) -> Staleness {
+        if self < Staleness::SEEN { self } else { self.marked(ReplayCause::Refused) }
+    }
+
+    /// Returns the value after the backend has become stale.
+    #[must_use]
+    pub fn marked(self, cause: ReplayCause) -> Staleness {
         if self.is_stale() { self } else { self.next(cause as u8) }
     }
 
@@ -59,7 +91,32 @@ impl Staleness {
     }
 }
 
+fn marks_of(index: usize, config: &PoolConfig, pool: &Pool) -> impl Iterator<Item = BackendMark> {
+    let backends = (0..).zip(&config.backends).zip(pool.staleness().zip(pool.backends()));
+    backends.map(move |((backend, config), (staleness, counts))| {
+        let observed = staleness.max(match (counts.bytes_to, counts.bytes_from) {
+            (0, 0) => Staleness::default(),
+            (0, _) => Staleness::SEEN,
+            _ => Staleness::WRITTEN,
+        });
+        BackendMark { pool: index as u16, backend, address: config.endpoint, staleness, observed }
+    })
+}
+
 impl Shard {
+    /// Returns the backends of all stateful pools, including removed pools that still have connections.
+    pub fn marks(&self) -> impl Iterator<Item = BackendMark> {
+        let pools = if self.replays.was_used() { self.pools.len() } else { 0 };
+        (0..pools).flat_map(|pool| self.marks_in(pool))
+    }
+
+    /// Returns the backends of a pool if it is stateful.
+    fn marks_in(&self, pool: usize) -> impl Iterator<Item = BackendMark> {
+        let own = self.config.pools.get(pool).zip(self.pools.get(pool));
+        let own = own.filter(|_| self.is_stateful(pool)).into_iter();
+        own.flat_map(move |(config, own)| marks_of(pool, config, own))
+    }
+
     /// Returns the staleness of a pool's backends in configuration order.
     pub fn staleness(&self, pool: u16) -> impl Iterator<Item = Staleness> {
         self.pools.get(usize::from(pool)).into_iter().flat_map(|pool| pool.staleness())
@@ -75,9 +132,7 @@ impl Shard {
         egress: &mut E,
     ) {
         self.now = self.now.max(now);
-        if self.is_stateful(pool.into()) {
-            self.update_staleness(pool.into(), backend, |own| own.max(staleness));
-        }
+        self.update_staleness(pool.into(), backend, |_| staleness);
         let mut budget = self.config.max_packets_per_step;
         self.send_all(egress, &mut budget);
     }
@@ -93,90 +148,92 @@ impl Shard {
         staleness.map_or_else(|| self.is_stateful(pool), Staleness::is_stale)
     }
 
-    /// Marks a backend as stale. The last backend that is up to date is never marked, so that a failure of both
-    /// connections of one client does not stop the pool.
+    /// Returns whether a pool has a current backend other than `backend`. Staleness is relative to such a backend, so
+    /// the last current one keeps serving like the backend of an ordinary pool.
+    fn has_other_current(&self, pool: usize, backend: u16) -> bool {
+        self.marks_in(pool).any(|it| it.backend != backend && !it.staleness.is_stale())
+    }
+
     pub(super) fn mark_stale(&mut self, pool: usize, backend: u16, cause: ReplayCause) {
-        let is_current = |(index, own): (u16, Staleness)| index != backend && !own.is_stale();
-        if self.is_stateful(pool) && (0..).zip(self.staleness(pool as u16)).any(is_current) {
-            self.update_staleness(pool, backend, |own| own.marked(cause));
+        if !self.is_stale(pool, backend) && self.has_other_current(pool, backend) {
+            self.mark_behind(pool, backend, cause);
         }
     }
 
-    /// Marks a standby that has ended or stalled without producing all the output that a client received. It may lack
-    /// a write whose success was reported, so it is marked even if it is the last backend.
+    /// Marks the backends other than `own`.
+    pub(super) fn mark_others(&mut self, pool: usize, own: u16, cause: ReplayCause) {
+        let others = (0..self.marks_in(pool).count() as u16).filter(|other| *other != own);
+        others.for_each(|other| self.mark_stale(pool, other, cause));
+    }
+
+    pub(super) fn mark_refusing(&mut self, pool: usize, backend: u16) {
+        if self.has_other_current(pool, backend) {
+            self.update_staleness(pool, backend, Staleness::refused);
+        }
+    }
+
+    /// Marks a backend even if it is the last current one, because it may lack a write that the other backend has
+    /// confirmed to a client.
     pub(super) fn mark_behind(&mut self, pool: usize, backend: u16, cause: ReplayCause) {
-        if self.is_stateful(pool) {
-            self.update_staleness(pool, backend, |own| own.marked(cause));
-        }
+        self.update_staleness(pool, backend, |own| own.marked(cause));
     }
 
+    /// Raises the staleness of a backend's address in every stateful pool.
     fn update_staleness(
         &mut self,
         pool: usize,
         backend: u16,
         new: impl Fn(Staleness) -> Staleness,
     ) {
-        let own = self.pools.get_mut(pool).and_then(|pool| pool.staleness_mut(backend));
-        let Some(own) = own.filter(|own| new(**own) != **own) else { return };
-        *own = new(*own);
-        self.shared.digest.fold(own.bits.into());
-        self.wake_standbys();
-        self.wake_first(pool);
-    }
-
-    /// Handles a client of a stateful pool that has only one backend. Its data makes the other backends stale. If its
-    /// own backend is stale, the client is reset.
-    pub(super) fn guard_unprotected(&mut self, client: u32) {
-        if self.replays.standbys.protection(client).is_none_or(super::Protection::is_protected) {
+        let Some(mark) = self.marks_in(pool).nth(backend.into()) else { return };
+        let new = new(mark.observed);
+        if new <= mark.staleness {
             return;
         }
-        let Some(leg) = self.slots.relay(client).and_then(Relay::other) else { return };
-        let Some((pool, own)) = self.backend_of(client, leg) else { return };
-        if self.is_stale(pool, own) {
-            self.slots.set_end_reason(client, Why::Ordered);
-            if !self.slots.tcb(leg).is_none_or(is_closed) {
-                self.abort(leg);
+        self.shared.digest.fold(new.bits.into());
+        if new.is_stale() {
+            self.wake_standbys();
+        }
+        for pool in 0..self.pools.len() {
+            let is_older = |it: &BackendMark| it.address == mark.address && it.staleness < new;
+            let same = self.marks_in(pool).find(is_older);
+            if let Some(own) = same.and_then(|it| self.pools[pool].staleness_mut(it.backend)) {
+                *own = new;
+                self.wake_first(pool);
             }
-            return;
-        }
-        // A client's remaining data is moved even to a leg that is still connecting.
-        let is_open = self.slots.has(leg, TcbFlags::ACCEPTED);
-        let writes = self
-            .slots
-            .tcb(client)
-            .is_some_and(|tcb| !tcb.recv.is_empty() && (is_open || is_closed(tcb)));
-        if writes && self.is_stateful(pool) {
-            let others = (0..self.staleness(pool as u16).count() as u16).filter(|it| *it != own);
-            others.for_each(|other| self.mark_stale(pool, other, ReplayCause::MissedWrite));
         }
     }
 
-    /// Marks the backend of a leg that has failed before it could deliver the last data of a client that has ended.
-    pub(super) fn guard_drained(&mut self, id: u32) {
-        let Some((tcb, relay)) = self.slots.leg(id) else { return };
-        if tcb.has(TcbFlags::ACTIVE)
-            && is_closed(tcb)
-            && let Some((pool, backend)) = relay.pool().zip(relay.backend.take())
-            && !tcb.send.is_empty()
-        {
-            self.mark_stale(pool, backend, ReplayCause::MissedWrite);
-        }
+    /// Collects the marks while the shard still has the pools of `old`.
+    pub(in crate::shard) fn marks_before_reload<'a>(&self, old: &'a Config) -> OldMarks<'a> {
+        let pools = old.pools.iter().zip(&self.pools).enumerate();
+        pools
+            .map(|(index, (config, pool))| (&*config.name, marks_of(index, config, pool).collect()))
+            .collect()
     }
 
-    /// Updates the standby state after a reload. A backend that joins a stateful pool has missed all earlier writes.
-    pub(in crate::shard) fn reload_standbys(&mut self, old: &Config) {
-        let new_to_old = PoolMap::new(&self.config.pools, &old.pools);
+    /// Updates the standby state after a reload.
+    pub(in crate::shard) fn reload_standbys(&mut self, old: &OldMarks<'_>) {
+        let mut by_address = BTreeMap::new();
+        for pool in old.values() {
+            for mark in pool.iter().filter(|it| it.staleness != Staleness::default()) {
+                by_address.insert(mark.address, (mark.staleness, pool));
+            }
+        }
         for index in 0..self.pools.len() {
-            let (is_stateful, count) =
-                (self.is_stateful(index), self.config.pools[index].backends.len() as u16);
-            let is_kept =
-                |backend| new_to_old.get(index).is_some_and(|pool| pool.backend(backend).is_some());
-            let has_data = self.pools[index].counts.opened > 0 && (0..count).any(is_kept);
-            for backend in 0..count {
+            let (is_stateful, config) = (self.is_stateful(index), &self.config.pools[index]);
+            let addresses = || config.backends.iter().map(|backend| backend.endpoint);
+            let renamed = || addresses().find_map(|address| Some(by_address.get(&address)?.1));
+            let before = old.get(&*config.name).or_else(renamed);
+            let earlier = |address| before?.iter().find(|it| it.address == address);
+            let has_data = is_stateful
+                && addresses().filter_map(earlier).any(|it| it.observed >= Staleness::WRITTEN);
+            for (backend, address) in (0..).zip(addresses()) {
                 let Some(own) = self.pools[index].staleness_mut(backend) else { continue };
-                if !is_stateful {
-                    *own = Staleness::default();
-                } else if has_data && !is_kept(backend) {
+                let known = by_address.get(&address).filter(|_| is_stateful);
+                *own = known.map(|(staleness, _)| *staleness).unwrap_or_default();
+                // A backend that joins another one has missed that backend's client data.
+                if has_data && earlier(address).is_none() {
                     *own = own.marked(ReplayCause::MissedWrite);
                 }
             }

@@ -1,6 +1,7 @@
 //! The standby state of a shard's connections, by slot.
 
 use super::comparison::{Comparison, SCRATCH_BYTES};
+use super::missed::Twin;
 use super::{Protection, Role};
 use crate::buffer::{BufferUsage, Pool};
 use crate::digest::Digest;
@@ -23,6 +24,7 @@ pub(super) struct Entry {
     pub protection: Option<Protection>,
     /// `None` once the relay has become an ordinary relay.
     pub mirror: Option<Mirror>,
+    pub twin: Option<Twin>,
 }
 
 /// The two backend connections of a client.
@@ -32,6 +34,8 @@ pub(super) struct Mirror {
     pub comparison: Comparison,
     /// Whether both backends have accepted the connection. No data is forwarded before then.
     pub started: bool,
+    /// Whether any client data has been forwarded.
+    pub has_input: bool,
     /// Whether the active backend has been dropped, and the standby is catching up with the client.
     pub promoted: bool,
     /// Whether the client is paused because the standby has exceeded its maximum lag.
@@ -50,6 +54,8 @@ pub(super) struct Leg {
     pub fin: bool,
     /// Why the connection closed, unless it closed normally.
     pub failure: Option<Why>,
+    /// Whether the connection has closed, and the backend has not acknowledged all data that was forwarded.
+    pub lacks_input: bool,
 }
 
 impl Leg {
@@ -69,7 +75,7 @@ impl Standbys {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.live().next().is_none()
+        self.live().next().is_none() && self.twins().next().is_none()
     }
 
     pub fn protection(&self, client: u32) -> Option<Protection> {
@@ -80,12 +86,25 @@ impl Standbys {
         self.mirror(id).is_some()
     }
 
+    /// Returns whether both backends have accepted a client, or `None` if it has no mirror.
+    pub fn has_started(&self, client: u32) -> Option<bool> {
+        self.mirror(client).map(|mirror| mirror.started)
+    }
+
     pub(super) fn mirror(&self, id: u32) -> Option<&Mirror> {
         self.entries.get(id as usize)?.mirror.as_ref()
     }
 
     pub(super) fn take_mirror(&mut self, id: u32) -> Option<Mirror> {
         self.entries.get_mut(id as usize)?.mirror.take()
+    }
+
+    pub(super) fn take_twin(&mut self, id: u32) -> Option<Twin> {
+        self.entries.get_mut(id as usize)?.twin.take()
+    }
+
+    fn twins(&self) -> impl Iterator<Item = (u32, Twin)> {
+        (0..).zip(&self.entries).filter_map(|(id, entry)| Some((id, entry.twin?)))
     }
 
     pub(super) fn entry(&mut self, id: u32) -> &mut Entry {
@@ -108,7 +127,19 @@ impl Standbys {
     /// Checks that each mirror and its legs refer to each other.
     pub fn check(&self, slots: &Slots) -> Result<(), &'static str> {
         let what = "standby connection";
-        for (id, Entry { protection, mirror }) in self.live() {
+        for (id, twin) in self.twins() {
+            let is_leg = slots.relay(id).is_some() && slots.has(id, TcbFlags::ACTIVE);
+            let is_valid = match twin {
+                Twin::Idle => self.protection(id).is_some(),
+                Twin::Failed => is_leg,
+                Twin::Draining(other) => {
+                    let back = self.entries.get(other as usize).and_then(|entry| entry.twin);
+                    is_leg && other != id && back == Some(Twin::Draining(id))
+                }
+            };
+            ensure(is_valid, what)?;
+        }
+        for (id, Entry { protection, mirror, .. }) in self.live() {
             let (owner, tcb) = slots.relay(id).zip(slots.tcb(id)).ok_or(what)?;
             let is_client = !tcb.has(TcbFlags::ACTIVE);
             ensure(protection.is_some() == is_client, what)?;
@@ -138,7 +169,7 @@ impl Standbys {
     pub fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
         out.u32(self.live().count() as u32);
         self.live().for_each(|(id, _)| out.u32(id));
-        for (_, Entry { protection, mirror }) in self.live() {
+        for (_, Entry { protection, mirror, .. }) in self.live() {
             out.bool(protection.is_some());
             out.bool(protection.is_some_and(Protection::is_protected));
             protection
@@ -148,6 +179,55 @@ impl Standbys {
             out.bool(mirror.is_some());
             mirror.iter().for_each(|mirror| mirror.save(pool, out));
         }
+    }
+
+    /// Writes the state of the staleness rule, for the connections in which it differs from the default.
+    pub fn save_section(&self, out: &mut Writer<'_>) {
+        for (id, Entry { mirror, twin, .. }) in (0..).zip(&self.entries) {
+            let flags = mirror.as_ref().map_or([false; 3], |mirror| {
+                [
+                    mirror.started && !mirror.has_input,
+                    mirror.legs[0].lacks_input,
+                    mirror.legs[1].lacks_input,
+                ]
+            });
+            if flags == [false; 3] && twin.is_none() {
+                continue;
+            }
+            out.u32(id);
+            flags.into_iter().for_each(|flag| out.bool(flag));
+            match *twin {
+                None => out.u8(0),
+                Some(Twin::Idle) => out.u8(1),
+                Some(Twin::Failed) => out.u8(2),
+                Some(Twin::Draining(other)) => {
+                    out.u8(3);
+                    out.u32(other);
+                }
+            }
+        }
+    }
+
+    pub fn restore_section(&mut self, slots: &Slots, body: &[u8]) -> Result<(), SnapshotError> {
+        let (input, what) = (&mut Reader::new(body), "standby input state");
+        while input.remaining() > 0 {
+            let id = input.u32(what)?;
+            slots.relay(id).ok_or_else(|| input.invalid(what, id.into()))?;
+            let flags = [!input.bool(what)?, input.bool(what)?, input.bool(what)?];
+            let Entry { mirror, twin, .. } = self.entry(id);
+            if let Some(mirror) = mirror {
+                [mirror.has_input, mirror.legs[0].lacks_input, mirror.legs[1].lacks_input] = flags;
+                mirror.has_input &= mirror.started;
+            }
+            *twin = match input.u8(what)? {
+                0 => None,
+                1 => Some(Twin::Idle),
+                2 => Some(Twin::Failed),
+                3 => Some(Twin::Draining(input.u32(what)?)),
+                other => return Err(input.invalid(what, other.into())),
+            };
+        }
+        Ok(())
     }
 
     /// Restores the entries, after the connections.
@@ -168,7 +248,7 @@ impl Standbys {
                 }
             };
             let mirror = input.bool(what)?.then(|| Mirror::restore(pool, input)).transpose()?;
-            *self.entry(id) = Entry { protection, mirror };
+            *self.entry(id) = Entry { protection, mirror, twin: None };
         }
         Ok(())
     }
@@ -179,20 +259,13 @@ impl Mirror {
         &self.legs[role as usize]
     }
 
-    /// Returns whether a backend that is being dropped becomes stale. It does not if it has received no data, or if it
-    /// has closed because the client canceled a response.
-    pub fn may_have_missed_writes(&self, role: Role, cause: ReplayCause) -> bool {
-        self.started
-            && !(cause == role.lost() && self.leg(role).fin && self.comparison.is_canceled(role))
-    }
-
     pub fn fold_into(&self, digest: &mut Digest) {
         self.comparison.chains().for_each(|chain| digest.fold(chain.len() as u64));
         digest.fold(self.awaited.map_or(0, |(role, since)| since.as_micros() ^ role as u64));
     }
 
     fn save(&self, pool: &Pool, out: &mut Writer<'_>) {
-        for Leg { id, backend, fin, failure } in self.legs {
+        for Leg { id, backend, fin, failure, .. } in self.legs {
             out.u32(id.unwrap_or(u32::MAX));
             out.u16(backend);
             out.bool(fin);
@@ -212,12 +285,17 @@ impl Mirror {
                 backend: input.u16(what)?,
                 fin: input.bool(what)?,
                 failure: Why::from_number(input.u8(what)?).filter(|why| *why != Why::Unknown),
+                lacks_input: false,
             })
         };
+        let legs = [leg()?, leg()?];
+        let (comparison, started) = (Comparison::restore(pool, input)?, input.bool(what)?);
         Ok(Mirror {
-            legs: [leg()?, leg()?],
-            comparison: Comparison::restore(pool, input)?,
-            started: input.bool(what)?,
+            legs,
+            comparison,
+            started,
+            // Older releases do not record this, and assuming input is safe.
+            has_input: started,
             promoted: input.bool(what)?,
             throttled: input.bool(what)?,
             awaited: match input.option_u64(what)? {

@@ -34,10 +34,12 @@ impl Shard {
                 End::Aborted => Some(Why::Limit),
                 End::Reset | End::Refused => Some(Why::ServerReset),
             };
+            leg.lacks_input = !tcb.send.is_empty();
             if !tcb.has(TcbFlags::ACCEPTED)
                 && let Some((pool, backend)) = self.backend_of(id, id)
             {
                 self.pools[pool].refused(backend, self.now);
+                self.guard_refused(id);
             }
         }
         if len > 0 {
@@ -66,14 +68,16 @@ impl Shard {
         Some(id)
     }
 
-    /// Sends the client's data and FIN to the backends. `all` ignores the limit of the send queues. Fails if one
-    /// backend cannot be given the data.
+    /// Sends the client's data and FIN to the backends. `all` is set for a client that has ended, and ignores the
+    /// limit of the send queues. Fails if one backend cannot be given the data.
     pub(super) fn forward_to_both(
         &mut self,
         client: u32,
         mirror: &mut Mirror,
         all: bool,
     ) -> Result<(), (Role, ReplayCause)> {
+        // Each direction has its own turn, so that neither can starve the other.
+        self.end_turn(client);
         let is_open = |id: &u32| self.slots.tcb(*id).is_some_and(accepts_data);
         let (first, copy) = match mirror.legs.map(|leg| leg.id.filter(is_open)) {
             _ if self.slots.tcb(client).is_none_or(|tcb| tcb.recv.is_empty()) => (None, None),
@@ -92,6 +96,9 @@ impl Shard {
                 self.counts_of(id, id).into_iter().for_each(|counts| counts.bytes_to += len as u64);
                 self.wake(id);
                 self.wake(client);
+            }
+            if len > 0 {
+                self.guard_forwarded(client, mirror);
             }
             if !fits {
                 return Err((Role::Standby, ReplayCause::Memory));
@@ -120,11 +127,12 @@ impl Shard {
     ) -> (usize, bool) {
         let (block, scratch) = self.replays.standbys.scratch.split_at_mut(MAX_BYTES);
         let (mut context, mut moved) = (context!(self), 0);
+        let work = &mut self.replays.work;
         while let Some((source, target)) = self.slots.pair_mut(client, first) {
             let limit = u64::from(context.service(target).send_buffer_bytes);
             let buffers = &mut context.shared.buffers;
             let len = source.recv.front(&buffers.blocks).len();
-            if len == 0 || !all && target.send.len() + len as u64 > limit {
+            if len == 0 || !all && (target.send.len() + len as u64 > limit || work.ends_turn()) {
                 break;
             }
             // The copy needs one block, and the request parser needs the rest.
@@ -139,7 +147,10 @@ impl Shard {
                 standby.send.push_bytes(buffers, &block[..len]);
             }
             comparison.set_has_response(false);
-            comparison.requests.observe(&block[..len], &mut buffers.blocks, scratch);
+            // The responses to the last requests of a client that has ended are never compared.
+            if !all {
+                comparison.requests.observe(&block[..len], &mut buffers.blocks, scratch, work);
+            }
         }
         (moved, true)
     }
@@ -163,8 +174,13 @@ impl Shard {
                 None => (&mut unused, 0),
             };
         let (before, buffers) = (queue.len(), &mut self.shared.buffers);
-        let mut sink =
-            Sink { queue, max_queued, buffers, scratch: &mut self.replays.standbys.scratch };
+        let mut sink = Sink {
+            queue,
+            max_queued,
+            buffers,
+            scratch: &mut self.replays.standbys.scratch,
+            work: &mut self.replays.work,
+        };
         let result = deliver(comparison, &mut sink);
         if sink.queue.len() > before {
             comparison.set_has_response(true);

@@ -4,6 +4,7 @@ mod scenario;
 mod standby;
 mod transparency;
 mod versions;
+mod work;
 
 use engine::config::{ConfigError, ProxyHeader, Replay};
 use engine::shard::{Coverage, End, ReplayCause, ServerChange, ServerOrder};
@@ -282,12 +283,17 @@ fn only_outstanding_requests_count_against_limit() {
 }
 
 #[test]
-fn disabling_replay_lets_current_replay_finish() {
-    let mut scenario = http(GET, [serves(HALF, Fin), serves("", Stay)]);
-    scenario.reload(replay_config(Replay::Off));
-    scenario.backends[1].unsent = OTHER.into();
-    scenario.run_ms(100);
-    assert_eq!((scenario.received(), scenario.counts()), (WHOLE, [1, 1, 0]));
+fn connection_stays_covered_after_a_reload_disables_replay_or_removes_its_pool() {
+    for is_removed in [false, true] {
+        let mut scenario = http(GET, [serves(HALF, Stay), serves(OTHER, Stay)]);
+        let mut config = replay_config(Replay::Off);
+        config.pools[0].name += if is_removed { "-new" } else { "" };
+        scenario.reload(config);
+        scenario.backends[0].then = Fin;
+        scenario.run_ms(100);
+        assert_eq!((scenario.received(), scenario.coverage()), (WHOLE, Some(Coverage::Replayed)));
+        scenario.finish();
+    }
 }
 
 #[test]

@@ -84,6 +84,9 @@ pub struct Scenario {
     pub link: Link,
     /// Maximum number of bytes per write.
     pub max_write: usize,
+    pub drops_backend_packets: bool,
+    /// The most work that the relay has done in one step.
+    pub max_work: u64,
     options: PoolOptions,
     /// The relay, and a backup that is restored from a snapshot every few steps.
     relays: [Shard; 2],
@@ -105,6 +108,8 @@ impl Scenario {
             config,
             link: Link::new(Quality::perfect(1_000), 1),
             max_write: usize::MAX,
+            drops_backend_packets: false,
+            max_work: 0,
             options: PoolOptions::default(),
             endpoints,
             now_us: 0,
@@ -114,6 +119,7 @@ impl Scenario {
 
     /// Applies an input to the relay and its backup, and checks that they agree.
     pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
+        let work = self.relay().work_done();
         let [sent, dropped] = self.relays.each_mut().map(|shard| {
             let mut out = Recorder::default();
             input(shard, Instant::from_micros(self.now_us), &mut out);
@@ -122,6 +128,7 @@ impl Scenario {
         let [relay, backup] = &mut self.relays;
         assert!(sent == dropped && relay.digest() == backup.digest());
         assert_eq!(relay.check(), Ok(()));
+        self.max_work = self.max_work.max(relay.work_done() - work);
         self.steps += 1;
         if self.steps.is_multiple_of(3) {
             let mut bytes = Vec::new();
@@ -146,6 +153,12 @@ impl Scenario {
     }
 
     pub fn reload(&mut self, config: Config) {
+        self.reload_with(config, |_| {});
+    }
+
+    pub fn reload_with(&mut self, config: Config, change: impl FnOnce(&mut PoolOptions)) {
+        self.set_options(|_| {});
+        self.set_options(change);
         self.config = config.clone();
         self.input(|shard, now, out| {
             shard.reload(now, &config, &Arc::default(), out).expect("the reload must succeed")
@@ -170,6 +183,8 @@ impl Scenario {
             own.map(|(_, packet)| parse(packet)).collect::<Vec<_>>()
         });
         self.input(|shard, now, out| shard.step(now, &to_relay_segments, out));
+        to_endpoints
+            .retain(|it| !self.drops_backend_packets || it.flow.local.addr == CLIENT.into());
         for gone in self.backends.iter().filter(|backend| backend.vanished) {
             to_endpoints.retain(|segment| {
                 (Some(segment.flow.remote), Some(segment.flow.local.addr)) != (gone.peer, gone.addr)

@@ -1,8 +1,8 @@
 //! Tests of pools with a hot standby. The first script is the active backend, and the second one is the standby.
 
-use engine::config::{Config, PoolOptions, Replay, StandbyOptions};
+use engine::config::{Config, Replay, StandbyOptions};
 use engine::shard::ReplayCause::{self, *};
-use engine::shard::{ConnectionId, End, Protection, ServerChange};
+use engine::shard::{ConnectionId, End, Protection, ServerChange, Staleness};
 
 use super::scenario::Then::{self, Fin, Reset, Stay, Vanish};
 use super::scenario::{Scenario, Script, replay_config, serves};
@@ -13,6 +13,7 @@ use crate::support::{Rng, pattern};
 const WAIT_MS: u64 = 5_000;
 const LAG: usize = 64 << 10;
 const PLAIN: fn(&mut StandbyOptions) = |_| {};
+const BOTH: fn(&mut StandbyOptions) = |options| options.waits_for_both = true;
 const HTTP: fn(&mut StandbyOptions) = |options| options.is_http = true;
 
 fn config() -> Config {
@@ -57,6 +58,13 @@ impl Scenario {
     fn assert_dropped(&self, backend: usize, cause: ReplayCause) {
         let stale = (0..2).map(|index| (index == backend).then_some(cause)).collect();
         assert_eq!(self.causes(), (Some(cause), stale));
+    }
+
+    /// Checks the mark of one backend, and that the other one has none.
+    #[track_caller]
+    fn assert_stale(&self, backend: usize, cause: Option<ReplayCause>) {
+        let stale = self.causes().1;
+        assert_eq!((stale[backend], stale[1 - backend]), (cause, None));
     }
 
     /// Stops the client from closing in response to a FIN.
@@ -143,14 +151,142 @@ fn backends_that_have_sent_a_fin_still_receive_data() {
 }
 
 #[test]
-fn backend_that_closes_an_idle_connection_alone_is_dropped_after_the_wait() {
-    let mut scenario = run(PLAIN, "x", [serves("a", Fin), serves("a", Stay)]);
-    scenario.run_ms(WAIT_MS - 200);
-    scenario.assert_protected();
-    scenario.run_ms(200);
+fn backend_that_leaves_an_idle_connection_is_stale_only_after_more_data() {
+    for (lost, cause) in [(0, ActiveLost), (1, StandbyLost)] {
+        for (then, next) in [Fin, Reset]
+            .into_iter()
+            .flat_map(|then| [None, Some(MissedWrite), Some(cause)].map(|next| (then, next)))
+        {
+            let mut scenario = run(BOTH, "x", [serves("a", Stay), serves("a", Stay)]);
+            scenario.send(lost, "", then);
+            scenario.run_ms(WAIT_MS - 200);
+            scenario.assert_protected();
+            scenario.run_ms(200);
+            assert_eq!(scenario.causes(), (Some(cause), vec![None, None]));
+            assert!(!scenario.client.fin_received);
+            match next {
+                None => scenario.client.then = Fin,
+                Some(MissedWrite) => scenario.client.unsent.push(b'y'),
+                Some(_) => scenario.backends[1 - lost].unsent.push(b'b'),
+            }
+            scenario.run_ms(100);
+            scenario.assert_stale(lost, next);
+            scenario.finish();
+        }
+    }
+}
+
+#[test]
+fn backend_that_leaves_without_responding_is_stale() {
+    let mut scenario = run(BOTH, "x", [serves("", Fin), serves("", Stay)]);
+    scenario.run_ms(WAIT_MS);
     scenario.assert_dropped(0, ActiveLost);
-    assert!(!scenario.client.fin_received);
+}
+
+#[test]
+fn different_greetings_matter_only_if_the_client_sends_data() {
+    for (options, request) in [(PLAIN, ""), (BOTH, ""), (BOTH, "x")] {
+        let mut greeters = [serves("a", Stay), serves("b", Stay)];
+        greeters.iter_mut().for_each(|script| script.awaits = 0);
+        let mut scenario = run(options, "", greeters);
+        assert_eq!(scenario.causes(), (Some(Body), vec![None, None]));
+        (scenario.client.unsent, scenario.client.then) = (request.into(), Reset);
+        scenario.run_ms(2 * WAIT_MS);
+        scenario.assert_stale(1, (request == "x").then_some(MissedWrite));
+        scenario.finish();
+    }
+}
+
+#[test]
+fn data_that_neither_backend_takes_makes_neither_stale() {
+    // The client ends before or after the first backend, and the second backend may take the data after all.
+    for (is_client_first, recovers) in [(true, false), (false, false), (true, true), (false, true)]
+    {
+        let mut scenario = run(BOTH, "x", [serves("a", Stay), serves("a", Stay)]);
+        scenario.backends.iter_mut().for_each(|backend| backend.is_stalled = true);
+        scenario.client.unsent = bytes(LAG + 10_000);
+        scenario.client.then = if is_client_first { Reset } else { Stay };
+        scenario.run_ms(1_000);
+        scenario.send(0, "", Reset);
+        scenario.client.then = Reset;
+        scenario.run_ms(100);
+        scenario.backends[1].is_stalled = !recovers;
+        scenario.send(1, "", if recovers { Stay } else { Reset });
+        scenario.run_ms(WAIT_MS);
+        scenario.assert_stale(0, recovers.then_some(MissedWrite));
+        scenario.finish();
+    }
+}
+
+/// Returns a scenario in which nothing listens on the ports of the `closed` backends.
+fn with_closed_ports(closed: &[usize], request: &str) -> Scenario {
+    let mut config = config();
+    closed.iter().for_each(|backend| config.pools[0].backends[*backend].endpoint.port += 1);
+    let mut scenario = Scenario::new(config, request, [serves("", Stay), serves("", Stay)]);
+    scenario.set_options(|options| options.standby = Some(StandbyOptions::default()));
+    scenario
+}
+
+#[test]
+fn refusal_marks_a_backend_that_was_running_unless_it_is_the_last() {
+    for closed in [&[0][..], &[1], &[0, 1]] {
+        for known in [Staleness::default(), Staleness::SEEN] {
+            let mut scenario = with_closed_ports(closed, "");
+            for backend in 0..2 {
+                scenario
+                    .input(|shard, now, out| shard.raise_staleness(now, (0, backend), known, out));
+            }
+            scenario.run_ms(1_000);
+            scenario.assert_stale(closed[0], (known == Staleness::SEEN).then_some(Refused));
+        }
+    }
+}
+
+#[test]
+fn data_before_an_early_reset_reaches_both_backends_or_marks_one() {
+    for closed in [&[][..], &[0], &[1]] {
+        let mut scenario = with_closed_ports(closed, "last");
+        scenario.client.then = Reset;
+        scenario.drops_backend_packets = true;
+        scenario.run_ms(100);
+        let client = scenario.relay().connection_info(ConnectionId(0)).unwrap();
+        assert!(client.state == engine::tcp::State::Closed && scenario.backends[0].addr.is_none());
+        scenario.drops_backend_packets = false;
+        scenario.run_ms(WAIT_MS);
+        let served = scenario.backends.iter().filter(|it| it.received == b"last").count();
+        assert_eq!(served, 2 - closed.len());
+        let stale = scenario.causes().1;
+        assert_eq!((0..2).filter(|it| stale[*it].is_some()).collect::<Vec<_>>(), closed);
+        scenario.finish();
+    }
+}
+
+#[test]
+fn mirror_that_was_ahead_continues_when_an_upgrade_changes_the_release_rule() {
+    let mut scenario = run(PLAIN, "x", [serves("abc", Stay), serves("a", Stay)]);
+    scenario.set_options(|options| options.standby.iter_mut().for_each(BOTH));
+    scenario.send(0, "de", Stay);
+    assert_eq!(scenario.received(), "abc");
+    scenario.send(1, "bcd", Stay);
+    assert_eq!(scenario.received(), "abcd");
+    scenario.assert_protected();
     scenario.finish();
+}
+
+#[test]
+fn mark_reaches_a_renamed_pool_from_before_and_after_the_reload() {
+    for is_before in [true, false] {
+        let then = if is_before { Reset } else { Stay };
+        let mut scenario = run(BOTH, "x", [serves("a", then), serves("ab", Stay)]);
+        let mut config = config();
+        config.pools[0].name = "renamed".into();
+        config.pools[0].backends.reverse();
+        scenario.reload(config);
+        scenario.send(0, "", Reset);
+        assert_eq!(scenario.received(), "ab");
+        scenario.assert_stale(1, Some(ActiveLost));
+        scenario.finish();
+    }
 }
 
 #[test]
@@ -162,7 +298,7 @@ fn backend_on_a_failed_host_does_not_replace_one_that_closes_normally() {
         scenario.run_ms(1_000);
         scenario.send(1 - dead, "", Fin);
         scenario.run_ms(WAIT_MS);
-        scenario.assert_dropped(dead, cause);
+        assert_eq!(scenario.causes(), (Some(cause), vec![None, None]));
         assert!(scenario.client.fin_received);
     }
 }
@@ -484,7 +620,7 @@ fn mark_from_another_shard_moves_connections_and_keeps_new_ones_away() {
 #[test]
 fn all_clients_of_a_stateful_pool_have_the_same_roles() {
     for is_stateless in [false, true] {
-        let mut scenario = run(|it| it.is_stateless = is_stateless, "", Default::default());
+        let mut scenario = run(|it| it.is_stateless = is_stateless, "x", Default::default());
         scenario.backends.extend([Script::default(), Script::default()]);
         scenario.connect_another_client();
         scenario.run_ms(100);
@@ -527,8 +663,7 @@ fn backend_that_a_reload_removes_loses_its_connections() {
 fn relay_from_before_the_standby_makes_the_other_backend_stale() {
     let mut scenario = Scenario::new(config(), "x", [serves("a", Stay)]);
     scenario.run_ms(100);
-    scenario.set_options(|options| options.standby = Some(StandbyOptions::default()));
-    scenario.reload(config());
+    scenario.reload_with(config(), |options| options.standby = Some(StandbyOptions::default()));
     assert_eq!(scenario.causes(), (Some(Reload), vec![None, None]));
     scenario.client.unsent.push(b'y');
     scenario.run_ms(100);
@@ -563,13 +698,17 @@ fn slow_active_backend_is_not_replaced_by_a_standby_that_has_reset() {
 }
 
 #[test]
-fn reload_without_standby_leaves_an_ordinary_relay() {
-    let mut scenario = run(PLAIN, "x", [serves("ab", Stay), serves("a", Stay)]);
-    scenario.set_options(|options| *options = PoolOptions::default());
-    scenario.reload(config());
-    scenario.send(0, "c", Stay);
-    assert_eq!((scenario.received(), scenario.causes()), ("abc", (Some(Reload), vec![None, None])));
-    scenario.finish();
+fn mirror_keeps_its_standby_and_release_rule_after_a_reload() {
+    for standby in [None, Some(StandbyOptions::default())] {
+        let mut scenario = run(BOTH, "x", [serves("ab", Stay), serves("a", Stay)]);
+        scenario.reload_with(config(), |options| options.standby = standby);
+        scenario.send(0, "c", Reset);
+        scenario.assert_protected();
+        assert_eq!(scenario.received(), "a");
+        scenario.send(1, "bcd", Stay);
+        assert_eq!(scenario.received(), "abcd");
+        scenario.finish();
+    }
 }
 
 /// Random streams, endings and limits on a lossy link. The scenario checks the invariants and snapshots at every step.

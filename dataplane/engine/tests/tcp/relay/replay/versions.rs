@@ -70,6 +70,17 @@ fn different_strong_validator_ends_connection() {
 }
 
 #[test]
+fn long_entity_tag_is_resumed_and_still_compared() {
+    for (len, last, rest) in [(70, 'a', "def"), (3_000, 'a', "def"), (3_000, 'b', "")] {
+        let tag = |last| format!("ETag: \"{}{last}\"", "a".repeat(len));
+        let (first, second) = (full(&tag('a'), "abc"), partial(&tag(last), "3-5/6", 3, "def"));
+        let scenario = http(GET, [serves(&first, Fin), serves(second, Stay)]);
+        assert_eq!(scenario.backends[1].received, request("Range: bytes=3-5").as_bytes());
+        assert_eq!(scenario.received(), first + rest);
+    }
+}
+
+#[test]
 fn weak_or_ignored_validators_may_differ() {
     let now = MODIFIED.replace(":00 GMT", ":01 GMT") + "\r\n" + DATE;
     for (first, second, compares) in [

@@ -1,0 +1,141 @@
+//! The staleness of each backend address, shared by a node's workers and the thread that stores it on disk.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+use engine::addr::Endpoint;
+use engine::shard::Staleness;
+
+/// Each configuration has its own map, so that workers need no lock. The maps share their entries.
+pub type Marks = BTreeMap<Endpoint, Arc<Mark>>;
+
+#[derive(Debug, Default)]
+pub struct Mark {
+    /// The latest value in any of the node's shards.
+    live: AtomicU32,
+    /// The value that outlasts the shards.
+    stored: AtomicU32,
+    has_accepted: AtomicBool,
+    has_refused: AtomicBool,
+}
+
+impl Mark {
+    #[must_use]
+    pub fn live(&self) -> Staleness {
+        Staleness::from_bits(self.live.load(Relaxed))
+    }
+
+    #[must_use]
+    pub fn stored(&self) -> Staleness {
+        Staleness::from_bits(self.stored.load(Relaxed))
+    }
+
+    /// Raises the live value to `new`, and returns the previous value.
+    pub fn raise(&self, new: Staleness) -> Staleness {
+        let known = self.live();
+        // A write would take the cache line away from the other workers.
+        if new > known {
+            Staleness::from_bits(self.live.fetch_max(new.bits(), Relaxed))
+        } else {
+            known
+        }
+    }
+
+    /// Raises the stored value to one from the disk of this node or a peer.
+    pub fn recall(&self, value: Staleness) {
+        self.stored.fetch_max(value.bits(), Relaxed);
+    }
+
+    /// Updates the stored value from the live one, and returns it. A live mark replaces even a later value, because a
+    /// cluster that has started without this node's disk numbers its marks independently.
+    pub fn settle(&self) -> Staleness {
+        let live = self.live();
+        if live.is_stale() {
+            self.stored.store(live.bits(), Relaxed)
+        } else {
+            self.recall(live)
+        }
+        self.stored()
+    }
+
+    /// Returns the stored value if it is a mark that the shards have never had.
+    #[must_use]
+    pub fn unknown_mark(&self) -> Option<Staleness> {
+        let (stored, live) = (self.stored(), self.live());
+        (stored.is_stale() && !live.is_stale() && stored > live).then_some(stored)
+    }
+
+    /// Discards both values.
+    pub fn reset(&self) {
+        self.forget();
+        self.stored.store(0, Relaxed);
+    }
+
+    pub(super) fn forget(&self) {
+        self.live.store(0, Relaxed);
+    }
+
+    /// Records that the backend has accepted or refused the connection of a health check.
+    pub(super) fn record_check(&self, is_accepted: bool) {
+        if is_accepted { &self.has_accepted } else { &self.has_refused }.store(true, Relaxed);
+    }
+
+    /// Returns the value that follows from the health checks since the last call. Only the worker that runs the checks
+    /// may call this. The last current backend of a pool is not marked.
+    pub(crate) fn take_checks(&self, is_last: impl Fn() -> bool) -> Staleness {
+        let take = |flag: &AtomicBool| flag.load(Relaxed) && flag.swap(false, Relaxed);
+        let live = self.live();
+        let value = if take(&self.has_refused) && !is_last() { live.refused() } else { live };
+        if take(&self.has_accepted) { value.max(Staleness::SEEN) } else { value }
+    }
+
+    /// Returns the value that a primary derives from the stored one. `own` is the value of one of its shards.
+    pub(crate) fn restored(&self, own: Staleness, is_last: impl Fn() -> bool) -> Staleness {
+        match self.unknown_mark() {
+            _ if own.max(self.live()) == Staleness::default() => self.stored(),
+            // An isolated node marks the backend that it cannot reach. Its return must not stop the pool.
+            Some(mark) if is_last() => mark.cleared(),
+            mark => mark.unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_check_marks_a_backend_that_was_running_and_is_not_the_last() {
+        let is_stale_after = |results: &str, is_last| {
+            let mark = Mark::default();
+            for result in results.chars() {
+                mark.record_check(result == '+');
+                mark.raise(mark.take_checks(|| is_last));
+            }
+            mark.live().is_stale()
+        };
+        assert!(is_stale_after("+-+", false));
+        assert!(!is_stale_after("--+", false) && !is_stale_after("+-", true));
+    }
+
+    #[test]
+    fn stored_value_can_mark_a_backend_of_a_running_cluster_but_cannot_clear_one() {
+        let (new, seen) = (Staleness::default(), Staleness::SEEN);
+        let (stale, cleared) = (seen.refused(), seen.refused().cleared());
+        for (stored, live, is_last, expected) in [
+            (stale, new, true, stale),
+            (cleared, new, false, cleared),
+            (stale, seen, false, stale),
+            (stale, seen, true, cleared),
+            (stale, cleared, false, cleared),
+            (cleared, stale, false, stale),
+        ] {
+            let mark = Mark::default();
+            mark.recall(stored);
+            mark.raise(live);
+            mark.raise(mark.restored(live, || is_last));
+            assert_eq!((mark.live(), mark.settle()), (expected, expected), "{stored:?} {live:?}");
+        }
+    }
+}
