@@ -79,7 +79,7 @@ impl Cluster {
         self.pools.iter().zip(by_pool)
     }
 
-    /// Returns a group's share of a pool. When grouping by hash, the engine divides the pool among all shards instead.
+    /// Returns a group's share of a pool.
     pub(super) fn pool_of(
         &self,
         group: u8,
@@ -87,19 +87,14 @@ impl Cluster {
         vips: &BTreeSet<Addr>,
     ) -> PoolConfig {
         let mut pool = pool.clone();
-        if self.group_by != Some(GroupBy::Address) {
-            return pool;
+        if self.group_by == Some(GroupBy::Address) {
+            // A backend's replies go to the group that owns the source address.
+            pool.sources.retain(|source| self.announcer(*source) == group);
         }
-        // A backend's replies go to the group that owns the source address.
-        pool.sources.retain(|source| self.announcer(*source) == group);
-        let users = self.groups_at(|vip| vips.contains(&vip));
-        if let Some(index) = users.iter().position(|user| *user == group) {
-            // Round so that the shares add up to exactly the limit.
-            for max in
-                pool.backends.iter_mut().filter_map(|backend| backend.max_connections.as_mut())
-            {
-                *max = (*max + index as u32) / users.len() as u32;
-            }
+        let portion =
+            super::limits::Portion::new(group, &self.groups_at(|vip| vips.contains(&vip)));
+        for backend in &mut pool.backends {
+            backend.max_connections = backend.max_connections.map(|max| portion.of(max));
         }
         pool
     }
@@ -175,12 +170,16 @@ pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
     for (index, (pool, vips)) in cluster.pools_with_vips().enumerate() {
         let users = cluster.groups_at(|vip| vips.contains(&vip));
         users.iter().for_each(|group| sources(cluster, *group, index, &vips, check));
-        let min = (u32::from(shards) * users.len() as u32).max(cluster.layout().shards.into());
+        let min = users.len() as u32;
+        if min > 1 && cluster.pool_options.get(&pool.name).is_some_and(|it| it.single_writer) {
+            let message = format!("{min} groups use this pool, and could choose different writers");
+            let hint = "set cluster.group_by = \"address\" and give the pool's services the vip of one group, or remove cluster.groups";
+            check.fail(&format!("cluster.pool[{index}].balance"), message, hint);
+        }
         let lowest = pool.backends.iter().filter_map(|backend| backend.max_connections).min();
         if let Some(max) = lowest.filter(|max| *max < min) {
-            let message =
-                format!("{max} is less than one connection for each of the groups' {min} shards");
-            let hint = format!("set at least {min} for each backend, or reduce cluster.shards");
+            let message = format!("{max} is less than one connection for each of the {min} groups");
+            let hint = format!("set at least {min} for each backend, or reduce cluster.groups");
             check.fail(&format!("cluster.pool[{index}].max_connections"), message, hint);
         }
     }

@@ -1,4 +1,5 @@
-//! Validates the per-service and per-source limits, and divides the cluster-wide values among the shards.
+//! Validates the per-service and per-source limits, and divides the cluster-wide values among the groups and
+//! shards.
 
 use engine::{
     buffer::BLOCK_BYTES,
@@ -80,9 +81,33 @@ fn rate(
     Some(Rate { per_second, burst: burst.unwrap_or(per_second) })
 }
 
-/// Returns the service's configuration with its limits scaled down to one shard.
-pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
-    let limits = &service.limits;
+/// One group's part of a limit that several groups divide among themselves.
+#[derive(Clone, Copy, Debug)]
+pub struct Portion {
+    index: u32,
+    groups: u32,
+}
+
+impl Portion {
+    pub fn new(group: u8, users: &[u8]) -> Portion {
+        let index = users.iter().position(|user| *user == group).unwrap_or(0);
+        Portion { index: index as u32, groups: users.len().max(1) as u32 }
+    }
+
+    /// The parts add up to exactly `total`, unless that would leave a group with nothing.
+    pub fn of(self, total: u32) -> u32 {
+        ((total + self.index) / self.groups).max(1)
+    }
+
+    fn of_rate(self, rate: Rate) -> Rate {
+        Rate { per_second: self.of(rate.per_second), burst: self.of(rate.burst) }
+    }
+}
+
+/// Returns the service's configuration for a group with `shards` shards. The shards share the connection limit and
+/// the rate, but each has its own backlog and memory.
+pub fn service_of_group(service: &ServiceConfig, portion: Portion, shards: u16) -> ServiceConfig {
+    let (limits, shards) = (&service.limits, u32::from(shards) * portion.groups);
     let backlog = share(service.backlog, shards);
     ServiceConfig {
         backlog,
@@ -91,29 +116,24 @@ pub fn service_of_shard(service: &ServiceConfig, shards: u32) -> ServiceConfig {
             false => backlog,
         },
         limits: ServiceLimits {
-            max_connections: limits.max_connections.map(|total| share(total, shards)),
+            max_connections: limits.max_connections.map(|total| portion.of(total)),
             max_blocks: limits.max_blocks.map(|total| (total / shards).max(bounds::BLOCKS.min)),
-            rate: limits.rate.map(|rate| rate_of_shard(rate, shards)),
+            rate: limits.rate.map(|rate| portion.of_rate(rate)),
             at_limit: limits.at_limit,
         },
         ..service.clone()
     }
 }
 
-/// Returns the per-source limits scaled down to one shard.
-pub fn sources_of_shard(sources: &SourceLimits, shards: u32) -> SourceLimits {
+pub fn sources_of_group(sources: &SourceLimits, portion: Portion) -> SourceLimits {
     SourceLimits {
-        max_connections: sources.max_connections.map(|total| share(total, shards)),
-        rate: sources.rate.map(|rate| rate_of_shard(rate, shards)),
+        max_connections: sources.max_connections.map(|total| portion.of(total)),
+        rate: sources.rate.map(|rate| portion.of_rate(rate)),
         ..sources.clone()
     }
 }
 
-fn rate_of_shard(rate: Rate, shards: u32) -> Rate {
-    Rate { per_second: rate.per_second.div_ceil(shards), burst: share(rate.burst, shards) }
-}
-
-/// Returns a shard's share of a connection limit. The flow hash distributes connections randomly, so this adds four
+/// Returns a shard's share of a handshake limit. The flow hash distributes connections randomly, so this adds four
 /// standard deviations to keep a shard from refusing connections while the cluster is below the limit.
 pub fn share(total: u32, shards: u32) -> u32 {
     let mean = total.div_ceil(shards);
@@ -123,6 +143,12 @@ pub fn share(total: u32, shards: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn portions_add_up_to_the_limit() {
+        let parts = |total| [0, 2, 3].map(|group| Portion::new(group, &[0, 2, 3]).of(total));
+        assert_eq!([10, 3, 1].map(parts), [[3, 3, 4], [1; 3], [1; 3]]);
+    }
 
     #[test]
     fn shard_share_includes_a_statistical_margin() {

@@ -53,13 +53,12 @@ impl Cluster {
     /// Returns the configuration of a group's shards. It depends only on `[cluster]`, so it is identical on all nodes.
     pub fn engine(&self, group: u8) -> engine::config::Config {
         let shards = u32::from(self.shards) * u32::from(self.groups);
-        let shards_of = |groups: Vec<u8>| u32::from(self.shards) * groups.len().max(1) as u32;
         let service = |service: &engine::config::ServiceConfig| {
             let groups = self.groups_at(|vip| service.has_vip(vip));
-            limits::service_of_shard(service, shards_of(groups))
+            limits::service_of_group(service, limits::Portion::new(group, &groups), self.shards)
         };
         let has_service = |vip| self.services.iter().any(|service| service.has_vip(vip));
-        let source_shards = shards_of(self.groups_at(has_service));
+        let portion = limits::Portion::new(group, &self.groups_at(has_service));
         let pools = self.pools_with_vips().map(|(pool, vips)| self.pool_of(group, pool, &vips));
         let mut isn_key = [0; 16];
         isn_key.copy_from_slice(&self.secret.derive("initial sequence numbers")[..16]);
@@ -73,7 +72,7 @@ impl Cluster {
             isn_key,
             tcp: self.tcp.clone(),
             services: self.services.iter().map(service).collect(),
-            sources: limits::sources_of_shard(&self.sources, source_shards),
+            sources: limits::sources_of_group(&self.sources, portion),
             pools: pools.collect(),
             ..Default::default()
         }

@@ -23,6 +23,7 @@ use super::{
 const MAX_PER_NAME: u32 = 64;
 /// Maximum number of pool names listed in an error message.
 const MAX_LISTED: usize = 10;
+const SINGLE_WRITER: &str = "single_writer";
 
 #[derive(Debug)]
 pub struct PoolIndex<'a> {
@@ -67,7 +68,6 @@ pub fn backend_count(section: &PoolSection) -> usize {
 pub fn pools(
     sections: &[PoolSection],
     vips: Option<&[Cidr]>,
-    shards: u16,
     check: &mut Checker,
 ) -> Vec<PoolConfig> {
     let mut pools: Vec<PoolConfig> = Vec::new();
@@ -84,7 +84,7 @@ pub fn pools(
         let is_valid = (1..=bounds::BACKENDS.max as usize).contains(&count);
         check.require(is_valid, &format!("{key}.backend"), message, hint);
         let mut pool = PoolConfig::new(&name, &[]);
-        pool.backends = backends(section, &key, vips, shards, check);
+        pool.backends = backends(section, &key, vips, check);
         let all_zero =
             count > 0 && section.backends.iter().all(|backend| backend.weight == Some(0));
         let message = format!(
@@ -98,6 +98,7 @@ pub fn pools(
                 ("round_robin", Balance::RoundRobin),
                 ("least", Balance::Least),
                 ("source", Balance::Source),
+                (SINGLE_WRITER, Balance::default()),
             ];
             let balance = check.choice(&format!("{key}.balance"), word, &choices);
             pool.balance = balance.unwrap_or_default();
@@ -139,10 +140,9 @@ fn backends(
     section: &PoolSection,
     key: &str,
     vips: Option<&[Cidr]>,
-    shards: u16,
     check: &mut Checker,
 ) -> Vec<BackendConfig> {
-    let pool_limit = section.max_connections.map(|max| limit(max, key, shards, check));
+    let pool_limit = section.max_connections.map(|max| limit(max, key, check));
     let mut backends: Vec<BackendConfig> = Vec::new();
     let mut names = HashSet::new();
     // The index of the first backend with each address.
@@ -158,7 +158,7 @@ fn backends(
         let weight = backend.weight.unwrap_or(BackendConfig::default_weight().into());
         let weight =
             check.range(&format!("{key}.weight"), weight, 0, bounds::WEIGHT.max.into()) as u16;
-        let max = backend.max_connections.map(|max| limit(max, &key, shards, check));
+        let max = backend.max_connections.map(|max| limit(max, &key, check));
         let Some(BackendAddress { host, ip, port }) = address(backend, section, &key, vips, check)
         else {
             continue;
@@ -234,14 +234,34 @@ fn address(
     Some(address)
 }
 
-/// Validates a backend's connection limit, which is divided among the shards.
-fn limit(max: u32, key: &str, shards: u16, check: &mut Checker) -> u32 {
-    let key = format!("{key}.max_connections");
-    let max = check.range(&key, max, 1, bounds::CONNECTIONS.max);
-    let message = format!("{max} is less than one connection for each of the {shards} shards");
-    let hint = format!("set at least {shards}, or reduce cluster.shards");
-    check.require(max >= shards.into(), &key, message, &hint);
-    max
+fn limit(max: u32, key: &str, check: &mut Checker) -> u32 {
+    check.range(&format!("{key}.max_connections"), max, 1, bounds::CONNECTIONS.max)
+}
+
+/// Returns whether the pool has a single writer, and whether it fails back.
+pub fn single_writer(section: &PoolSection, key: &str, check: &mut Checker) -> (bool, bool) {
+    if section.balance.as_deref() != Some(SINGLE_WRITER) {
+        let hint = "set balance = \"single_writer\", or remove failback";
+        let message = "has no effect without a single writer";
+        check.require(section.failback.is_none(), &format!("{key}.failback"), message, hint);
+        return (false, false);
+    }
+    let message =
+        "a single writer is replaced only when it fails its health checks, but the pool has none";
+    let hint = "add a check, such as check = \"connect\"";
+    check.require(section.check.is_some(), &format!("{key}.balance"), message, hint);
+    let has_standby = !matches!(section.standby, replay::ProtocolSetting::Off);
+    let message = "a standby receives every write too, so the pool cannot have a single writer";
+    check.require(!has_standby, &format!("{key}.standby"), message, "remove standby or balance");
+    let resets_backups = section.when_up.as_deref().is_some_and(|action| action != "keep");
+    let message = "would reset the connections of a backend that is still the writer";
+    check.require(
+        !resets_backups,
+        &format!("{key}.when_up"),
+        message,
+        "use failback = true instead",
+    );
+    (true, section.failback.unwrap_or(false))
 }
 
 fn sources(

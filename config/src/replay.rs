@@ -92,6 +92,8 @@ pub fn options(sections: &[PoolSection], check: &mut Checker) -> BTreeMap<String
         }
         options.standby =
             super::standby::options(section, &format!("cluster.pool[{index}]"), check);
+        (options.single_writer, options.failback) =
+            super::pools::single_writer(section, &format!("cluster.pool[{index}]"), check);
         // The pool's validation has already reported any invalid value.
         (_, options.proxy_tls) = super::pools::proxy_header(section, "", &mut Checker::default());
         if options != PoolOptions::default() {

@@ -385,15 +385,15 @@ fn cluster_resources_are_divided_among_shards() {
 }
 
 #[test]
-fn service_limits_are_divided_among_shards() {
+fn only_backlog_and_memory_are_divided_among_shards() {
     let keys = "port = 7\nbacklog = 1000\nmax_connections = 8000\nmax_buffer_mib = 8\n\
                 connections_per_s = 400\nat_limit = \"reset\"\n";
     let config = with("port = 7", keys).unwrap();
     let engine = config.cluster.engine(0);
     assert_eq!(engine.validate(), Ok(()));
     let service = &engine.services[0];
-    let burst = 100 + 4 * 10 + 1;
-    assert_eq!(service.limits.rate, Some(Rate { per_second: 100, burst }));
+    assert_eq!(service.limits.max_connections, Some(8000));
+    assert_eq!(service.limits.rate, Some(Rate { per_second: 400, burst: 400 }));
     assert_eq!(service.limits.max_blocks, Some(8 * 512 / 4));
     assert_eq!(service.limits.at_limit, AtLimit::Reset);
     assert_eq!((service.backlog, service.cookies_above), (250 + 60 + 1, 63));
@@ -414,8 +414,8 @@ fn per_source_limits_are_validated() {
     let config = section("ipv4_prefix = 24\nmax_connections = 10\nconnections_per_s = 8").unwrap();
     let sources = config.cluster.engine(0).sources;
     assert_eq!((sources.ipv4_prefix, sources.ipv6_prefix), (24, 64));
-    assert_eq!(sources.max_connections, Some(8));
-    assert_eq!(sources.rate, Some(Rate { per_second: 2, burst: 7 }));
+    assert_eq!(sources.max_connections, Some(10));
+    assert_eq!(sources.rate, Some(Rate { per_second: 8, burst: 8 }));
     let message = section("ipv4_prefix = 33").unwrap_err().to_string();
     assert_contains(&message, &["cluster.per_source.ipv4_prefix", "1 to 32"]);
     let message = section("connections_burst = 5").unwrap_err().to_string();

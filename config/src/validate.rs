@@ -164,7 +164,7 @@ fn cluster(
     let commit = commit(&section.commit, check);
     let sources = limits::sources(&section.per_source, check);
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
-    let pools = pools::pools(&section.pools, vips.as_deref(), shards, check);
+    let pools = pools::pools(&section.pools, vips.as_deref(), check);
     let pool_options = super::replay::options(&section.pools, check);
     let is_partial = groups > 1 && copies.is_some_and(|copies| usize::from(copies) <= peers);
     super::standby::check_copies(&pool_options, is_partial, check);

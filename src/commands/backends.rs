@@ -177,7 +177,8 @@ fn causes(counts: &Counters) -> String {
 }
 
 fn weight(backend: &BackendStatus) -> String {
-    format!("{}{}", backend.weight, if backend.backup { " backup" } else { "" })
+    let backup = if backend.backup { " backup" } else { "" };
+    format!("{}{backup}{}", backend.weight, if backend.writer { " writer" } else { "" })
 }
 
 /// Returns the health state and any failure reason, or `-` if the backend has no health check. A stale backend is
@@ -288,6 +289,7 @@ mod tests {
             bytes_from: 5,
             health: None,
             stale: None,
+            writer: false,
         });
         let (state, reason) = ("down".into(), Some("HTTP 503".into()));
         let health = Some(BackendHealth { state, reason, for_us: Some(3_000_000) });

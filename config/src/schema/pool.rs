@@ -16,9 +16,12 @@ pub struct PoolSection {
     /// wrong IP version. Default: all; none for direct pools.
     #[serde(default)]
     pub source: Vec<String>,
-    /// Balancing algorithm: `round_robin`, `least` (fewest connections relative to weight) or `source` (client address
-    /// hash; few clients move when the pool changes). Default: `round_robin`.
+    /// Balancing algorithm: `round_robin`, `least` (fewest connections relative to weight), `source` (client address
+    /// hash; few clients move when the pool changes) or [`single_writer`](load-balancing.md#single-writer). Default:
+    /// `round_robin`.
     pub balance: Option<String>,
+    /// Whether a single writer is replaced as soon as an earlier backend is available again. Default: false.
+    pub failback: Option<bool>,
     /// PROXY protocol header for backends that expect one: `none`, `v1`, `v2`, or `v2-tls` to add the [details of
     /// the TLS session](tls.md#passing-session-details-to-backends). Default: `none`.
     pub proxy_header: Option<String>,
@@ -50,7 +53,7 @@ pub struct PoolSection {
     pub standby_stateless: Option<bool>,
     /// Connect timeout per backend, 100 to 600000 ms. Default: 5000.
     pub connect_timeout_ms: Option<u32>,
-    /// Maximum concurrent connections per backend, from one per shard to 16777216. Further clients are queued. Default:
+    /// Maximum concurrent connections per backend, 1 to 16777216. Further clients are queued. Default:
     /// unlimited.
     pub max_connections: Option<u32>,
     /// Maximum time in the queue, 0 (refuse immediately) to 600000 ms. Default: 10000.
@@ -109,7 +112,7 @@ pub struct BackendSection {
     /// Whether the backend is used only when the others have failed. Default: false.
     #[serde(default)]
     pub backup: bool,
-    /// Maximum concurrent connections, from one per shard to 16777216. Default: the pool's.
+    /// Maximum concurrent connections, 1 to 16777216. Default: the pool's.
     pub max_connections: Option<u32>,
     /// Number of backends to create from the addresses that a DNS name resolves to, 1 to 64. Default: 1.
     pub servers: Option<u32>,

@@ -53,8 +53,8 @@ fn limits_are_divided_among_the_groups_that_have_the_service() {
             engine.pools[0].backends[0].max_connections.unwrap(),
         )
     };
-    assert_eq!([shares(RELAY, 0), shares(RELAY, 1)], [(100, 50), (100, 51)]);
-    assert_eq!(shares(&RELAY.replace("port =", "vip = [\"10.77.0.101\"]\nport ="), 1), (200, 101));
+    assert_eq!([shares(RELAY, 0), shares(RELAY, 1)], [(400, 50), (400, 51)]);
+    assert_eq!(shares(&RELAY.replace("port =", "vip = [\"10.77.0.101\"]\nport ="), 1), (800, 101));
 }
 
 #[test]
@@ -68,7 +68,12 @@ fn invalid_group_settings_are_rejected() {
         ("groups = 2", "claim = [\"/bin/true\"]", "node.claim"),
         ("", "backup_timeout_ms = 20", "not safe in a pair"),
         ("", "backup_timeout_ms = 1", "two heartbeats"),
-        (&RELAY.replace("101", "7"), "", "8 shards"),
+        (&RELAY.replace("101", "1"), "", "2 groups"),
+        (
+            &format!("{RELAY}balance = \"single_writer\"\ncheck = \"connect\""),
+            "",
+            "different writers",
+        ),
     ] {
         let error = file("", cluster, node).unwrap_err().to_string();
         assert!(error.contains(words), "{error}");

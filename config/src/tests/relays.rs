@@ -174,7 +174,7 @@ fn invalid_vip_causes_no_backend_errors() {
 }
 
 #[test]
-fn backend_limits_must_cover_every_shard() {
+fn backend_limit_overrides_that_of_the_pool() {
     let backends = "max_connections = 100\nqueue_ms = 0\nslow_start_s = 30\n".to_owned()
         + &backend_table("pg1", "10.0.5.11:5432", "max_connections = 7")
         + &backend_table("pg2", "10.0.5.12:5432", "");
@@ -182,9 +182,26 @@ fn backend_limits_must_cover_every_shard() {
     let limits: Vec<_> = pool.backends.iter().map(|backend| backend.max_connections).collect();
     assert_eq!(limits, [Some(7), Some(100)]);
     assert_eq!((pool.queue_us, pool.slow_start_us), (0, 30_000_000));
-    let few = backend_table("pg1", "10.0.5.11:5432", "max_connections = 3");
-    let words = ["backend[0].max_connections", "3 is less", "4 shards", "cluster.shards"];
-    assert_contains(&with_relay("", &few).unwrap_err().to_string(), &words);
+}
+
+#[test]
+fn single_writer_needs_a_check_and_excludes_other_policies() {
+    let backends =
+        backend_table("pg1", "10.0.5.11:5432", "") + &backend_table("pg2", "10.0.5.12:5432", "");
+    let pool = |keys: &str| with_relay("", &format!("{keys}\n{backends}"));
+    let valid = "balance = \"single_writer\"\ncheck = \"connect\"\n";
+    for (keys, failback) in [("", false), ("failback = true", true)] {
+        let options = pool(&format!("{valid}{keys}")).unwrap().cluster.options_of_pools()[0];
+        assert_eq!((options.single_writer, options.failback), (true, failback));
+    }
+    for (keys, words) in [
+        ("failback = true", "without a single writer"),
+        ("balance = \"single_writer\"", "add a check"),
+        (&format!("{valid}standby = true\nstandby_stateless = true"), "remove standby"),
+        (&format!("{valid}when_up = \"reset_backups\""), "use failback"),
+    ] {
+        assert_contains(&pool(keys).unwrap_err().to_string(), &[words]);
+    }
 }
 
 #[test]

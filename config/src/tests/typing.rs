@@ -311,7 +311,7 @@ const BACKENDS: &[Case] = &[
     ("\"pg1\"", "\"rack1/pg1\"", Rejected(&["invalid name \"rack1/pg1\""])),
     ("#server", "send_proxy = true", Rejected(&["proxy_header = \"v1\""])),
     ("#server", "maxconn = 100", Rejected(&["max_connections"])),
-    ("#server", "max_connections = 1", Rejected(&["4 shards", "cluster.shards"])),
+    ("#server", "max_connections = 1", Accepted),
     ("#server", "backup = \"yes\"", Rejected(&[":20: ", "write backup = true"])),
     ("#server", "backup = \"true\"", Accepted),
     ("#server", "weight = 0.5", Rejected(&["0.5 is not an integer", "0 to 256"])),

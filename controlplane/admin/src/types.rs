@@ -222,6 +222,9 @@ pub struct BackendStatus {
     /// If the backend has missed writes and therefore gets no clients, the cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<String>,
+    /// Whether the backend is the single writer of its pool.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub writer: bool,
 }
 
 /// The result of a node's health checks of a backend.

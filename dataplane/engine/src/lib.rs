@@ -20,6 +20,7 @@ pub mod digest;
 pub mod egress;
 pub mod guard;
 pub mod hash;
+pub mod ledger;
 pub mod network;
 pub mod pool;
 mod renumbering;

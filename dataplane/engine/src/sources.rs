@@ -41,6 +41,11 @@ impl SourceCounts {
         }
     }
 
+    /// Returns each source with its number of connections.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.buckets.iter().filter(|it| it.connections > 0).map(|it| (it.source, it.connections))
+    }
+
     pub fn memory_bytes(&self) -> usize {
         size_of_val(&self.buckets[..])
     }

@@ -196,13 +196,14 @@ pub fn build_on<N: Nic, S: ControlPlane>(
     let mut queries = Vec::new();
     for ((group, config), control_plane) in (0..).zip(&configs).zip(control_planes) {
         let mut control_plane = Some(control_plane);
+        let ledger = Arc::new(engine::ledger::Ledger::new(&config.shard));
         let shared = Mailbox::all(workers, config.shard.shards)
             .into_iter()
             .zip(Unserved::shared(workers.into()));
         for ((io, groups), (mailbox, unserved)) in parts.iter_mut().zip(shared) {
             let _on_core = cores.get(usize::from(io.index)).and_then(|core| OnCore::enter(*core));
             let (sender, receiver) = query::channel();
-            let replica = Replica::new(group, config.clone(), mailbox, io);
+            let replica = Replica::new(group, config.clone(), mailbox, Arc::clone(&ledger), io);
             groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
             queries.push(sender);
         }

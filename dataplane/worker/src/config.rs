@@ -206,6 +206,7 @@ impl GroupConfig {
     pub(crate) fn with_options(&self, mut shard: engine::shard::Shard) -> engine::shard::Shard {
         shard.set_pool_options(Arc::clone(&self.pool_options));
         shard.set_service_options(Arc::clone(&self.service_options));
+        shard.share_limits();
         shard
     }
 

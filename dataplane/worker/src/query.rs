@@ -132,6 +132,8 @@ pub struct ShardSummary {
     pub replay_causes: Vec<Vec<(ReplayCause, u64)>>,
     /// For each pool, its connections with and without a standby, and the staleness of its backends.
     pub standbys: Vec<(StandbyCounts, Vec<Staleness>)>,
+    /// For each pool, the index of its single writer, if it has one.
+    pub writers: Vec<Option<u16>>,
     pub tls: TlsCounts,
     pub handshakes_in_progress: usize,
 }

@@ -476,6 +476,7 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
             for (backend_index, (sum, counts)) in all.backends.iter_mut().zip(backends).enumerate()
             {
                 sum.weight = counts.weight;
+                sum.writer = shard.writers[index] == Some(backend_index as u16);
                 sum.stale = staleness[backend_index].cause().map(|cause| cause.name().to_owned());
                 if let Some(addr) = counts.addr {
                     let configured = config.backends[backend_index].endpoint;

@@ -1,8 +1,5 @@
-//! Per-shard limits for services and sources.
-//!
-//! The cluster's limits are divided among its shards (`src/config/limits.rs`). The flow hash distributes connections
-//! randomly, so each shard allows its share plus four standard deviations. As a result, no shard rejects connections
-//! that the cluster limit allows, but the total may exceed a small limit.
+//! Limits for services and sources. Connection limits and rates apply to all shards that share a
+//! [`Ledger`](crate::ledger::Ledger), and otherwise to each shard. Memory limits always apply to each shard.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +38,7 @@ impl Default for SourceLimits {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rate {
     /// The sustained rate, 1 to 1,000,000 per second.

@@ -20,9 +20,7 @@ impl Guard {
                 guard.cookies.assume_outstanding(now);
             }
         }
-        if config.sources == self.config.sources {
-            new.sources = self.sources.take();
-        }
+        new.own_rates = std::mem::take(&mut self.own_rates);
         new.admitted.append(&mut self.admitted);
         new.replicated_time = self.replicated_time;
         *self = new;

@@ -87,7 +87,7 @@ impl Files {
         for retired in &mut self.retired {
             let what = "pools of a retired service";
             let pools: Option<Vec<(u16, KeptPool)>> = restore_settings(input, what)?;
-            if pools.iter().flatten().any(|(_, pool)| pool.config.validate(1).is_err()) {
+            if pools.iter().flatten().any(|(_, pool)| pool.config.validate().is_err()) {
                 return Err(input.invalid(what, 0));
             }
             retired.pools = pools

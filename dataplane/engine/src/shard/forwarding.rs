@@ -29,6 +29,7 @@ mod table;
 
 use std::sync::Arc;
 
+use super::group::Priority;
 use super::opening::{MAX_TRIES, port_stride};
 use super::{Refusal, ServerOrder, Shard};
 use crate::addr::{Addr, Endpoint, Flow};
@@ -123,7 +124,7 @@ impl Shard {
     }
 
     fn next_backend(&self, connection: &Forwarded) -> Option<u16> {
-        let pool = self.pools.get(usize::from(connection.pool))?;
+        let pool = self.pools.get(usize::from(connection.pool)).filter(|it| it.writer.is_none())?;
         match pool.next_after(connection.first, connection.tries) {
             Choice::Backend(backend) if connection.tries < MAX_TRIES => Some(backend),
             _ => None,
@@ -141,7 +142,11 @@ impl Shard {
     ) -> Result<(), NotForwarded> {
         // If the packet budget is exhausted, drop the SYN. The client will retransmit it.
         if *budget > 0 {
-            let connection = self.open_forwarded(syn, service, pool)?;
+            let client = syn.flow.remote.addr;
+            let refusal = self.refusal_to_forward(service, client);
+            self.admit_client(service, client, refusal).map_err(|_| NotForwarded::Limit)?;
+            let opened = self.open_forwarded(syn, service, pool);
+            let connection = opened.inspect_err(|_| self.release_client(service, client))?;
             *budget -= 1;
             self.send_syn(syn, &connection, egress);
         }
@@ -175,8 +180,6 @@ impl Shard {
     ) -> Result<Forwarded, NotForwarded> {
         let (config, client) = (Arc::clone(&self.config), syn.flow);
         let (pool_index, client_addr) = (usize::from(pool), client.remote.addr);
-        let refusal = self.refusal_to_forward(service, client_addr);
-        self.admit_client(service, client_addr, refusal).map_err(|_| NotForwarded::Limit)?;
         let backlog_full = self.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
         let needs_relay = backlog_full
@@ -185,12 +188,10 @@ impl Shard {
         if needs_relay && config.pools[pool_index].can_relay() {
             return Err(NotForwarded::Relayed);
         }
-        let choice = self.pools[pool_index].choose(
-            &config.pools[pool_index],
-            &config.isn_key,
-            client_addr,
-            self.now,
-        );
+        let now = self.now;
+        let choice = self.select_backend(pool_index, Priority::InTurn, |backends| {
+            backends.choose(&config.pools[pool_index], &config.isn_key, client_addr, now)
+        });
         let backend_index = match choice {
             Choice::Backend(backend_index) => backend_index,
             Choice::Full if !config.pools[pool_index].can_relay() => {
@@ -349,6 +350,7 @@ impl Shard {
         if !(old.direct && change == ForwardChange::Closed) {
             self.log_forwarded_end(id, &old, change);
         }
+        self.release_client(old.service, old.client.remote.addr);
         self.usage.remove_connection(
             &self.config,
             old.service,
@@ -371,18 +373,23 @@ impl Shard {
     fn move_forwarded(&mut self, id: u32, change: ForwardChange) -> Option<()> {
         let old = *self.forwarded(id).filter(|entry| !entry.closed)?;
         let (config, pool_index) = (Arc::clone(&self.config), usize::from(old.pool));
+        let (client, now) = (old.client.remote.addr, self.now);
+        // If all backends are full, the connection can stay on its current one, where it is still counted.
+        let or_current = |choice: Choice| {
+            if choice == Choice::Full { Some(old.index) } else { choice.backend() }
+        };
         let (backend_index, first, tries) = match change {
-            ForwardChange::Refused => (self.next_backend(&old)?, old.first, old.tries + 1),
+            ForwardChange::Refused => {
+                self.next_backend(&old)?;
+                let next = |backends: &mut Pool| backends.next_after(old.first, old.tries);
+                let choice = self.select_backend(pool_index, Priority::Immediate, next);
+                (or_current(choice)?, old.first, old.tries + 1)
+            }
             ForwardChange::NextRound => {
-                let (pool, client) = (self.pools.get_mut(pool_index)?, old.client.remote.addr);
-                let backend_index =
-                    match pool.choose(&config.pools[pool_index], &config.isn_key, client, self.now)
-                    {
-                        Choice::Backend(backend_index) => backend_index,
-                        // The connection is still counted on its current backend, so it can stay there.
-                        Choice::Full => old.index,
-                        Choice::Unavailable => return None,
-                    };
+                let choice = self.select_backend(pool_index, Priority::Immediate, |backends| {
+                    backends.choose(&config.pools[pool_index], &config.isn_key, client, now)
+                });
+                let backend_index = or_current(choice)?;
                 (backend_index, backend_index, 1)
             }
             _ => (old.index, old.first, old.tries),
@@ -409,9 +416,8 @@ impl Shard {
     #[must_use]
     pub fn is_forwarded_to(&self, id: u32, command: &ServerOrder) -> bool {
         let connection = self.forwarded(id);
-        let may_be_open = |entry: &&Forwarded| !entry.closed || entry.direct;
         connection
-            .filter(may_be_open)
+            .filter(|entry| entry.may_be_open())
             .is_some_and(|entry| self.command_terminates(command, entry.pool.into(), entry.index))
     }
 
@@ -421,18 +427,14 @@ impl Shard {
         let Some(&Forwarded { service, pool, index, .. }) = self.forwarded(id) else {
             return false;
         };
-        let service = self.config.services.iter().zip(self.usage.services()).nth(service.into());
-        let service_is_near = service.is_some_and(|(config, usage)| {
-            config.limits.max_connections.is_some_and(|max| usage.connections >= max / 2)
-        });
-        service_is_near
-            || self.pools.get(usize::from(pool)).is_some_and(|pool| pool.is_half_full(index))
+        let limits = [self.service_usage(service), self.backend_usage(pool.into(), index)];
+        limits.into_iter().flatten().any(|(used, max)| used >= max / 2)
     }
 
-    /// Removes the forwarded connections that `command` terminates.
-    pub(super) fn end_forwarded(&mut self, command: &ServerOrder) {
+    /// Removes the forwarded connections that match `ends`.
+    pub(super) fn end_forwarded(&mut self, ends: impl Fn(&Shard, u32) -> bool) {
         for id in 0..self.forwarded_places().0 as u32 {
-            if self.is_forwarded_to(id, command) {
+            if ends(self, id) {
                 self.shared.digest.fold(u64::from(id) << 8 | ForwardChange::Ended as u64);
                 if self.forwarded(id).is_some_and(|entry| !entry.closed) {
                     let sum = &mut self.forwarding.account_mut(id).sum;

@@ -95,9 +95,16 @@ impl Shard {
             (config, &options),
             content,
         );
+        let changes_sources = config.sources != self.config.sources;
+        if changes_sources {
+            self.publish_sources(false);
+        }
         let old = std::mem::replace(&mut self.config, Arc::new(new));
         self.files = files;
         self.renumber(&old, &numbers);
+        if changes_sources {
+            self.publish_sources(true);
+        }
         self.reload_pools(&old);
         self.relist_handshakes();
         for id in 0..self.slots.all().len() as u32 {

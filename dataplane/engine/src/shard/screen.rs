@@ -26,6 +26,12 @@ impl Shard {
         }
     }
 
+    /// Returns whether a [looked-up](Self::look_up) segment would replace a connection in TIME-WAIT.
+    pub(crate) fn would_reopen(&self, segment: &Segment<'_>) -> bool {
+        let old = self.slots.tcb(segment.slot_hint).filter(|tcb| tcb.state == State::TimeWait);
+        old.is_some_and(|tcb| reopens(tcb, segment, self.config.tcp.timestamps))
+    }
+
     /// Returns whether a step at `now` may still send a challenge ACK (RFC 5961 7).
     pub(crate) fn may_challenge(&self, now: Instant) -> bool {
         !self.shared.challenges.is_exhausted(self.now.max(now))

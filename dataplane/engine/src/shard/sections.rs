@@ -15,6 +15,10 @@ const DEFERRED: u16 = 6;
 const KEPT_POOLS: u16 = 2;
 /// The section that records which backends of a standby pool have taken a connection's data.
 const STANDBY_INPUT: u16 = 8;
+/// The section that holds the single writer of each pool that has one.
+const WRITERS: u16 = 3;
+/// The section that lists the backend legs that have outlived their clients.
+const DRAINING: u16 = 4;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -22,6 +26,8 @@ impl Shard {
         save_section(DEFERRED, out, |out| self.save_deferred(out));
         save_section(KEPT_POOLS, out, |out| self.files.save_kept(out));
         save_section(STANDBY_INPUT, out, |out| self.replays.standbys.save_section(out));
+        save_section(WRITERS, out, |out| self.save_writers(out));
+        save_section(DRAINING, out, |out| self.slots.save_draining(out));
     }
 
     /// Reads sections up to the end of `input`.
@@ -33,6 +39,8 @@ impl Shard {
                 KEPT_POOLS => self.files.restore_kept(&mut Reader::new(body))?,
                 DEFERRED => self.restore_deferred(&mut Reader::new(body))?,
                 STANDBY_INPUT => self.replays.standbys.restore_section(&self.slots, body)?,
+                WRITERS => self.restore_writers(&mut Reader::new(body))?,
+                DRAINING => self.slots.restore_draining(&mut Reader::new(body))?,
                 _ => {}
             }
         }

@@ -165,6 +165,21 @@ impl Slots {
         Ok(())
     }
 
+    pub fn save_draining(&self, out: &mut Writer<'_>) {
+        let is_draining = |id: &u32| self.relay(*id).is_some_and(|relay| relay.is_draining);
+        (0..self.all.len() as u32).filter(is_draining).for_each(|id| out.u32(id));
+    }
+
+    pub fn restore_draining(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let id = input.u32("draining leg")?;
+            let leg =
+                self.leg(id).filter(|(_, it)| matches!(it.side, Side::Detached | Side::Resetting));
+            leg.ok_or_else(|| input.invalid("draining leg", id.into()))?.1.is_draining = true;
+        }
+        Ok(())
+    }
+
     pub fn check(&self, config: &Config) -> Result<(), &'static str> {
         ensure(self.all.len() <= config.max_connections as usize, "number of slots")?;
         let live = self.live().count();

@@ -91,6 +91,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                 .zip(slot.shard.pools())
                 .map(|(pool, _)| slot.shard.replay_causes(pool).collect())
                 .collect(),
+            writers: (0..)
+                .zip(slot.shard.pools())
+                .map(|(pool, _)| slot.shard.writer_of(pool))
+                .collect(),
             standbys: (0..)
                 .zip(slot.shard.pools())
                 .map(|(pool, _)| {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::shard::{ServerChange, ServerOrder};
+use engine::shard::{ServerChange, ServerOrder, Shard};
 
 use crate::checks::Findings;
 use crate::io::Io;
@@ -100,12 +100,28 @@ impl<N: Nic> Replica<N> {
         if !command.ends {
             return self.log_and_step(index, now, input, io);
         }
-        // The step removes forwarded connections, so log their final reports and send their RSTs first.
-        self.log_reports_before(command, index, now, io);
+        self.log_and_end(index, now, input, io, |shard, id| shard.is_forwarded_to(id, command))
+    }
+
+    /// Like [`log_and_step`](Self::log_and_step), for an input that removes the forwarded connections that match
+    /// `ends`. Their final reports are logged and their RSTs are sent first.
+    pub(super) fn log_and_end(
+        &mut self,
+        index: usize,
+        now: Now,
+        input: Input<'_>,
+        io: &mut Io<N>,
+        ends: impl Fn(&Shard, u32) -> bool,
+    ) -> bool {
+        let shard = &self.shards.slots[index].shard;
+        let ids: Vec<u32> =
+            (0..shard.forwarded_places().0 as u32).filter(|&id| ends(shard, id)).collect();
+        self.log_final_reports(&ids, index, now, io);
         if !self.has_capacity(index, input.body_len(), true, io) {
             return false;
         }
-        self.shards.slots[index].reset_forwarded(command, now.local_us, self.ownership.source, io);
-        self.step_of(index).0.run(now, input, None, io)
+        self.shards.slots[index].reset_forwarded(&ids, now.local_us, self.ownership.source, io);
+        self.step_of(index).0.run(now, input, None, io);
+        true
     }
 }

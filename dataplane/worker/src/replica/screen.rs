@@ -56,6 +56,8 @@ impl<N: Nic> Screen<'_, N> {
             let mut response = [0; MAX_ANSWER_LEN];
             let verdict = if unmatched {
                 guard.screen(shard, now, &segment, &mut response)
+            } else if let Some(verdict) = guard.screen_reopening(shard, now, &segment) {
+                verdict
             } else if flooded {
                 let before = waiting[..number].iter().enumerate();
                 let first = before

@@ -1,4 +1,5 @@
-//! The only path by which a primary changes a shard: it checks for space, logs the input, and runs the step.
+//! The only path by which a primary changes a shard: it checks for space, runs the step, and logs its decisions and
+//! its input.
 
 use engine::shard::{Arrival, Shard};
 use engine::time::Instant;
@@ -33,8 +34,8 @@ pub(super) struct Step<'a, N: Nic> {
 }
 
 impl<N: Nic> Step<'_, N> {
-    /// Logs the input and steps the shard. Returns false, with no effect, if the log is full. If `loan` is set,
-    /// the caller must add the frames of the large segments to the log's loans.
+    /// Steps the shard and logs the input. The caller must have checked [`Replica::has_capacity`]. If `loan` is set,
+    /// it must add the frames of the large segments to the log's loans.
     #[inline(always)]
     pub fn run<'i>(
         self,
@@ -42,15 +43,9 @@ impl<N: Nic> Step<'_, N> {
         input: Input<'i, impl Iterator<Item = Arrival<'i>> + Clone>,
         loan: Option<Loan>,
         io: &mut Io<N>,
-    ) -> bool {
+    ) {
         let Step { index: slot_index, source, shard, last_sent, touched, log } = self;
         let index = shard.index();
-        if log.needs_records(slot_index)
-            && !input
-                .encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, loan))
-        {
-            return false;
-        }
         let output = match log.gate.mode() {
             GateMode::Confirmed => Output::Gate(&mut log.gate, log.lsn),
             GateMode::Open => Output::Port,
@@ -59,10 +54,17 @@ impl<N: Nic> Step<'_, N> {
         counters.steps += 1;
         let mut egress =
             FrameEgress { lan, source, output, shard: slot_index, last_sent, now_us, counters };
-        let parsed = input.step(now.shard, shard, &mut egress);
+        let parsed = input.clone().step(now.shard, shard, &mut egress);
         debug_assert_eq!(parsed, Ok(()), "segments should have been validated on receive");
         *touched = true;
-        true
+        if !log.needs_records(slot_index) {
+            return shard.take_decisions(|_| ());
+        }
+        shard.take_decisions(|decisions| {
+            let input: Input<'_> = Input::Decisions(decisions);
+            input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, None));
+        });
+        input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, loan));
     }
 }
 
@@ -75,8 +77,11 @@ impl<N: Nic> Replica<N> {
         input: Input<'_>,
         io: &mut Io<N>,
     ) -> bool {
-        self.has_capacity(index, input.body_len(), input.may_send(), io)
-            && self.step_of(index).0.run(now, input, None, io)
+        let has_capacity = self.has_capacity(index, input.body_len(), input.may_send(), io);
+        if has_capacity {
+            self.step_of(index).0.run(now, input, None, io);
+        }
+        has_capacity
     }
 
     /// Returns the next step of the shard at `index`, and the segments that are queued for it.

@@ -1,6 +1,7 @@
 //! Promotes a backup to primary: applies the rest of the log, claims the VIP, and kicks the connections. This order
 //! ensures that no client sees a state older than what it has already been sent.
 
+use engine::time::Instant;
 use replication::{GateMode, Role};
 
 use super::{Kicks, Replica, State};
@@ -26,6 +27,7 @@ impl<N: Nic> Replica<N> {
             }
             let epoch = self.directive.epoch;
             self.state = State::Ready;
+            self.shards.slots.iter_mut().for_each(|slot| slot.shard.join_ledger(&self.ledger));
             self.mailbox.set_applied(epoch);
             let took_us = now_us.saturating_sub(since_us);
             io.events.emit_for_group(
@@ -75,7 +77,11 @@ impl<N: Nic> Replica<N> {
                 self.shards.slots.iter_mut().for_each(|slot| slot.shard.take_over(now));
             }
         }
-        self.shards.slots.iter_mut().for_each(|slot| slot.last_sent.begin());
+        let (now, local) = (self.shards.time(now_us), Instant::from_micros(now_us));
+        for slot in &mut self.shards.slots {
+            slot.shard.set_ledger_clock(now, local);
+            slot.last_sent.begin();
+        }
         // The previous primary has already logged these ended connections.
         self.shards.slots.iter_mut().for_each(|slot| _ = slot.shard.take_ended(|_| ()));
         self.begin_reinjection(now_us);

@@ -18,7 +18,7 @@ pub struct Forwarded {
     pub client: Flow,
     pub server: Flow,
     pub(in crate::shard) service: u16,
-    pub(super) pool: u16,
+    pub(in crate::shard) pool: u16,
     /// Index of the current backend. `first` is the index of the first backend tried.
     pub(super) index: u16,
     pub(super) first: u16,
@@ -37,6 +37,11 @@ pub struct Forwarded {
 }
 
 impl Forwarded {
+    /// Returns whether data may still flow. A direct connection counts as closed after the client's FIN.
+    pub(in crate::shard) fn may_be_open(&self) -> bool {
+        !self.closed || self.direct
+    }
+
     /// Returns the sequence number of the client's first byte if a PROXY header is still unacknowledged.
     #[must_use]
     pub fn introduced_at(&self) -> Option<SeqNumber> {

@@ -89,3 +89,17 @@ fn closed_client_is_removed_at_the_queue_timeout() {
     assert_eq!(net.relay.pools().next().unwrap().queue_timeouts, 1);
     assert!(net.backend_side(exchange).is_none());
 }
+
+#[test]
+fn backend_leg_counts_toward_the_limit_until_its_data_is_delivered() {
+    let mut net = full_backend(0);
+    net.run(100_000);
+    let backend_reads_at = net.now_us + 3_000_000;
+    let upload = net.begin(Exchange { up: 1 << 22, backend_reads_at, ..Exchange::default() });
+    net.run(500_000);
+    net.send_and_abort(upload, true, 0);
+    let next = send_and_reset(&mut net);
+    net.run(1_000_000);
+    assert!(net.backend_side(next).is_none());
+    assert_delivered(net, next);
+}

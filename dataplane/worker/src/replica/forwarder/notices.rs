@@ -2,7 +2,7 @@
 //! their SYNs, and logging their changes.
 
 use arrayvec::ArrayVec;
-use engine::shard::{ForwardChange, Forwarded, NO_SLOT, ServerOrder};
+use engine::shard::{ForwardChange, Forwarded, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
 use super::packets::Sender;
@@ -140,16 +140,14 @@ impl<F: Frame> Slot<F> {
     #[cold]
     pub(in crate::replica) fn reset_forwarded<N: Nic>(
         &mut self,
-        command: &ServerOrder,
+        ids: &[u32],
         now_us: u64,
         from: Mac,
         io: &mut Io<N>,
     ) {
-        for id in 0..self.shard.forwarded_places().0 as u32 {
-            if self.shard.is_forwarded_to(id, command) {
-                self.reset_endpoints(id, now_us, from, io);
-                self.tracker.drop_connection(id);
-            }
+        for &id in ids {
+            self.reset_endpoints(id, now_us, from, io);
+            self.tracker.drop_connection(id);
         }
     }
 

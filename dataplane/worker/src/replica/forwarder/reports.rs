@@ -1,7 +1,6 @@
 //! Logs the byte counts of forwarded connections for the other nodes, periodically and before a connection ends.
 
 use arrayvec::ArrayVec;
-use engine::shard::ServerOrder;
 
 use crate::io::Io;
 use crate::nic::Nic;
@@ -25,16 +24,13 @@ impl<N: Nic> Replica<N> {
 
     /// Logs the final reports of the connections that a command is about to terminate, as far as log space permits.
     #[cold]
-    pub(in crate::replica) fn log_reports_before(
+    pub(in crate::replica) fn log_final_reports(
         &mut self,
-        command: &ServerOrder,
+        ids: &[u32],
         index: usize,
         now: Now,
         io: &mut Io<N>,
     ) {
-        let shard = &self.shards.slots[index].shard;
-        let all = 0..shard.forwarded_places().0 as u32;
-        let ids: Vec<u32> = all.filter(|&id| shard.is_forwarded_to(id, command)).collect();
         for ids in ids.chunks(MAX_CHANGES) {
             if !self.log_reports_of(index, ids, now, io) {
                 return;

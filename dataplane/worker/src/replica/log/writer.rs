@@ -10,6 +10,7 @@
 //! released when the logs that it waits for are confirmed up to that LSN. When a log ends, packets wait only for the
 //! remaining logs.
 
+use engine::shard::MAX_DECISION_BYTES;
 use replication::{
     GateMode, GateQueue, Loan, Lsn, PeerIndex, PeerLog, RecordKind, Votes, confirmed_by_all,
     held_by_majority,
@@ -17,6 +18,7 @@ use replication::{
 
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
+use crate::replica::input::TIME_BYTES;
 
 use super::channel::Channel;
 use super::transfer::StateTransfer;
@@ -25,6 +27,8 @@ use super::{PeerLogs, WorkerLog, is_same};
 /// Per-record overhead in a batch, and the total size of a digest record, in bytes.
 const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
 const DIGEST_BYTES: usize = RECORD_BYTES + 8;
+/// The maximum size of the record of decisions that may precede an input.
+const DECISIONS_BYTES: usize = RECORD_BYTES + TIME_BYTES + MAX_DECISION_BYTES;
 
 /// Identifies the logs in which a record did not fit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,10 +131,14 @@ impl<F: Frame> WorkerLog<F> {
         }
     }
 
-    /// Returns the log space needed for a body of `body_len` bytes and for everything that may follow it in its batch.
+    /// Returns the log space needed for a body of `body_len` bytes and for everything that may accompany it in its batch.
     #[inline]
     pub fn space_needed(&self, body_len: usize, shards: usize) -> usize {
-        RECORD_BYTES + body_len + DIGEST_BYTES * shards + self.watermarks.reserved_bytes()
+        DECISIONS_BYTES
+            + RECORD_BYTES
+            + body_len
+            + DIGEST_BYTES * shards
+            + self.watermarks.reserved_bytes()
     }
 
     pub fn joiner(&self) -> Option<(&StateTransfer, &Channel)> {
@@ -177,7 +185,7 @@ impl<F: Frame> WorkerLog<F> {
         overflow
     }
 
-    /// Logs an input of the shard at `index`. Returns false if a required log is full and the input must wait. A
+    /// Logs an input of the shard at `index`. The required logs must have [space](Self::free_space) for it. A
     /// joining node never blocks input: if its log is full, the state transfer fails.
     #[inline]
     pub fn record(
@@ -187,15 +195,16 @@ impl<F: Frame> WorkerLog<F> {
         kind: RecordKind,
         parts: &[&[u8]],
         loan: Option<Loan>,
-    ) -> bool {
+    ) {
         let overflow = self.append(index, shard, kind, parts, loan);
+        // The input has already been stepped, so continuing would release packets that no backup can reproduce.
+        assert!(!overflow.required, "the log must have space for an input that was stepped");
         if let (true, Some(transfer)) = (overflow.joining, &mut self.transfer) {
             transfer.fail();
         }
-        if !overflow.required && self.gate.mode() == GateMode::Confirmed {
+        if self.gate.mode() == GateMode::Confirmed {
             self.watermarks.step();
         }
-        !overflow.required
     }
 
     /// Closes this iteration's batches, and returns how many were closed.

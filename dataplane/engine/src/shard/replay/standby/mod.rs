@@ -135,7 +135,7 @@ impl Shard {
             self.set_protection(client, Protection::Unprotected(ReplayCause::Reload));
             return true;
         }
-        let backend = self.pools[pool].standby_for(active, options.is_stateless, self.now);
+        let backend = self.select_standby(pool, active);
         let opened =
             backend.and_then(|backend| Some((self.connect_leg(client, pool, backend)?, backend)));
         let Some((id, backend)) = opened else {

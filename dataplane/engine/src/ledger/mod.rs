@@ -1,0 +1,62 @@
+//! The ledger holds the counts that all shards of a group share on its primary, so that limits and balancing apply to
+//! the group as a whole.
+//!
+//! The ledger is not replicated. Each new primary rebuilds it from its shards, and a step that consults it logs the
+//! outcome for the backups (see [`Shard::join_ledger`](crate::shard::Shard::join_ledger)). It is lock-free, so a stalled
+//! worker cannot block another. Its entries are keyed by hashes of names, so shards can reload one at a time.
+
+mod counts;
+mod rates;
+
+use std::hash::{Hash, Hasher};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+
+use siphasher::sip::SipHasher13;
+
+use crate::config::Config;
+pub(crate) use counts::{Counts, Share};
+pub(crate) use rates::{Buckets, Rates};
+
+/// The state that the shards of one group share.
+#[derive(Debug)]
+pub struct Ledger {
+    /// The connections of services and backends, the heads of queues, and the votes for writers.
+    pub(crate) counts: Counts,
+    /// The connections of each source. Clients choose these keys, so they must not displace the others.
+    pub(crate) sources: Counts,
+    pub(crate) rates: Rates,
+    /// Advances whenever a shard may have to wake a queue or change a writer.
+    version: AtomicU64,
+}
+
+impl Ledger {
+    /// Creates the ledger for a group whose shards have this configuration, or a reloaded version of it.
+    #[must_use]
+    pub fn new(config: &Config) -> Ledger {
+        let connections = config.max_connections as usize * usize::from(config.shards);
+        Ledger {
+            counts: Counts::with_capacity(connections.clamp(1 << 12, 1 << 17)),
+            sources: Counts::with_capacity(connections),
+            rates: Rates::new(),
+            version: AtomicU64::new(0),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(SeqCst)
+    }
+
+    /// Makes all shards look for [updates](crate::shard::Shard::next_pool_update) again.
+    pub fn notify(&self) {
+        self.version.fetch_add(1, SeqCst);
+    }
+}
+
+/// Returns the ledger's key for `name`.
+pub(crate) fn key(config: &Config, name: impl Hash) -> u64 {
+    let mut hasher = SipHasher13::new_with_key(&config.isn_key);
+    name.hash(&mut hasher);
+    hasher.finish()
+}

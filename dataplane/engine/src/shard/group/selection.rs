@@ -1,0 +1,232 @@
+//! Backend selection and queueing for shared pools.
+//!
+//! Each shard queues its own clients, and publishes the *rank* of the first, which is its deadline. Only a shard whose
+//! rank is lowest may select a backend, so the queues act as one. A shard cannot observe another within a step, so the
+//! primary polls for queues whose turn has come, and logs a [`PoolUpdate`] to wake them.
+
+use super::member::{Member, SharedPool};
+use crate::addr::Endpoint;
+use crate::config::Balance;
+use crate::egress::Egress;
+use crate::ledger::{Counts, key};
+use crate::pool::{Choice, Pool};
+use crate::shard::Shard;
+use crate::time::Instant;
+
+/// The decisions that are not the index of a backend.
+const FULL: u16 = u16::MAX;
+const UNAVAILABLE: u16 = u16::MAX - 1;
+/// The number of times that a selection is made while other workers keep taking the selected backend.
+const ATTEMPTS: u32 = 8;
+/// Ranks are milliseconds modulo this number, which is more than twice the longest `queue_ms`.
+const RANKS: u32 = 1 << 27;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum Priority {
+    /// The client must not overtake those that are queued in other shards.
+    InTurn,
+    /// The client has already had its turn.
+    Immediate,
+}
+
+/// An input that sets the writer of a pool and wakes its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolUpdate {
+    pub pool: u16,
+    /// The new writer, if it changes. The connections to all other backends are reset.
+    pub writer: Option<Endpoint>,
+}
+
+impl PoolUpdate {
+    #[must_use]
+    pub fn new(pool: u16, writer: Option<Endpoint>) -> PoolUpdate {
+        PoolUpdate { pool, writer }
+    }
+}
+
+impl SharedPool {
+    /// Returns whether no other shard has a client that has waited longer than this shard's next one.
+    fn has_turn(&self, shard: &Shard, counts: &Counts) -> bool {
+        let is_ahead = |other: u16| {
+            let rank = counts.get(key(&shard.config, (self.waiting.key, other)));
+            rank > 0 && (1..RANKS / 2).contains(&(self.head.count.wrapping_sub(rank) % RANKS))
+        };
+        counts.get(self.waiting.key) == self.waiting.count
+            || self.waiting.count > 0 && !(0..shard.config.shards).any(is_ahead)
+    }
+
+    /// Reserves a connection to a backend. If `is_strict`, fails if its count has risen since the view was refreshed.
+    fn claim(&mut self, counts: &Counts, backend: u16, is_strict: bool) -> bool {
+        self.view.usage(backend).is_some_and(|(seen, max)| {
+            self.backends[usize::from(backend)]
+                .claim(counts, if is_strict { seen + 1 } else { max })
+        })
+    }
+}
+
+impl Member {
+    fn select(
+        &mut self,
+        shard: &Shard,
+        index: usize,
+        priority: Priority,
+        mut choose: impl FnMut(&mut Pool) -> Choice,
+    ) -> Choice {
+        let writer = self.writer_choice(shard, index);
+        // This releases a claim that the step does not use.
+        self.touch(index);
+        let (counts, Some(pool)) = (&self.ledger.counts, &mut self.pools[index]) else {
+            return Choice::Unavailable;
+        };
+        if priority == Priority::InTurn && !pool.has_turn(shard, counts) {
+            return Choice::Full;
+        }
+        for attempt in 0..ATTEMPTS {
+            pool.view.refresh(
+                &shard.pools[index],
+                pool.backends.iter().map(|share| counts.get(share.key)),
+            );
+            match writer {
+                Some(Choice::Backend(writer)) => pool.view.restrict_to(writer),
+                Some(refusal) => return refusal,
+                None => {}
+            }
+            let choice = choose(&mut pool.view);
+            let Choice::Backend(backend) = choice else { return choice };
+            if shard.is_stateful(index) {
+                // The client needs its standby too. A retry would count the claims of this attempt.
+                let mut all = 0..pool.backends.len() as u16;
+                let has_all = all.all(|it| !pool.view.takes(it) || pool.claim(counts, it, false));
+                return if has_all { choice } else { Choice::Full };
+            }
+            let is_strict =
+                shard.config.pools[index].balance == Balance::Least && attempt < ATTEMPTS / 2;
+            if pool.claim(counts, backend, is_strict) {
+                return choice;
+            }
+        }
+        Choice::Full
+    }
+
+    fn publish(&mut self, shard: &Shard, index: usize) {
+        let (counts, Some(pool)) = (&self.ledger.counts, &mut self.pools[index]) else { return };
+        pool.is_touched = false;
+        let head = shard.clients.first(index).and_then(|client| shard.slots.tcb(client));
+        let rank = head.map_or(0, |tcb| {
+            let deadline_ms =
+                tcb.deadlines.service.as_micros().wrapping_add(self.clock_offset_us) / 1000;
+            1 + deadline_ms as u32 % RANKS
+        });
+        let mut has_changed = pool.head.set(counts, rank);
+        self.queues -= pool.waiting.count;
+        pool.waiting.set(counts, head.is_some().into());
+        self.queues += pool.waiting.count;
+        for (share, backend) in pool.backends.iter_mut().zip(shard.pools[index].backends()) {
+            has_changed |= share.set(counts, backend.connections);
+        }
+        if has_changed && counts.get(pool.waiting.key) > 0 {
+            self.ledger.notify();
+        }
+        self.review_election(index);
+    }
+
+    /// Returns the next pool whose queue may advance. A search starts only after the ledger has changed.
+    fn next_wake(&mut self, shard: &Shard) -> Option<usize> {
+        let (version, first) = match self.search {
+            (old, usize::MAX) => (Some(self.ledger.version()).filter(|new| Some(*new) != old)?, 0),
+            (version, next) => (version?, next),
+        };
+        let found = (first..self.pools.len()).find(|&index| {
+            let queued = self.pools[index].as_ref().filter(|pool| pool.waiting.count > 0);
+            queued.is_some_and(|pool| pool.has_turn(shard, &self.ledger.counts))
+        });
+        self.search = (Some(version), found.map_or(usize::MAX, |index| index + 1));
+        found
+    }
+}
+
+impl Shard {
+    /// Selects a backend with `choose`. For a shared pool, `choose` sees the connections of the whole group, and the
+    /// selected backend is reserved until the next selection or the end of the input.
+    #[inline]
+    pub(in crate::shard) fn select_backend(
+        &mut self,
+        pool: usize,
+        priority: Priority,
+        mut choose: impl FnMut(&mut Pool) -> Choice,
+    ) -> Choice {
+        if !self.group.is_shared(pool) {
+            return self.pools.get_mut(pool).map_or(Choice::Unavailable, &mut choose);
+        }
+        self.publish_pools();
+        let decision =
+            self.decide(|shard, member| match member.select(shard, pool, priority, choose) {
+                Choice::Backend(backend) => backend,
+                Choice::Full => FULL,
+                Choice::Unavailable => UNAVAILABLE,
+            });
+        match decision.unwrap_or(FULL) {
+            FULL => Choice::Full,
+            backend if self.pools[pool].usage(backend).is_some() => Choice::Backend(backend),
+            _ => Choice::Unavailable,
+        }
+    }
+
+    /// Returns the connections of a backend and its limit. A step must not call this.
+    pub(in crate::shard) fn backend_usage(&self, pool: usize, backend: u16) -> Option<(u32, u32)> {
+        let (own, max) = self.pools.get(pool)?.usage(backend)?;
+        let in_group = self.group.member.as_ref().and_then(|member| {
+            Some(
+                member
+                    .ledger
+                    .counts
+                    .get(member.pools[pool].as_ref()?.backends[usize::from(backend)].key),
+            )
+        });
+        Some((in_group.unwrap_or(own), max))
+    }
+
+    #[inline]
+    pub(super) fn publish_pools(&mut self) {
+        if let Some(mut member) = self.group.member.take_if(|member| !member.touched.is_empty()) {
+            while let Some(pool) = member.touched.pop() {
+                member.publish(self, pool);
+            }
+            self.group.member = Some(member);
+        }
+    }
+
+    /// Returns whether the shard has queued clients or a single writer, and therefore depends on other shards.
+    #[inline]
+    #[must_use]
+    pub fn watches_ledger(&self) -> bool {
+        self.group.member.as_ref().is_some_and(|it| it.queues > 0 || !it.elections.is_empty())
+    }
+
+    /// Returns an input that has become due at `now` because of other shards. Repeat the call until it returns
+    /// `None`. If an update cannot be [applied](Self::update_pool), [notify](crate::ledger::Ledger::notify) the ledger
+    /// to get it again.
+    pub fn next_pool_update(&mut self, now: Instant) -> Option<PoolUpdate> {
+        let mut member = self.group.member.take()?;
+        let update = member
+            .next_writer(self, now)
+            .or_else(|| Some(PoolUpdate::new(member.next_wake(self)? as u16, None)));
+        self.group.member = Some(member);
+        update
+    }
+
+    /// Applies a pool update. Replicated like a [`step`](Self::step).
+    pub fn update_pool<E: Egress>(&mut self, now: Instant, update: &PoolUpdate, egress: &mut E) {
+        self.now = self.now.max(now);
+        if usize::from(update.pool) >= self.pools.len() {
+            return;
+        }
+        if update.writer.is_some() {
+            self.change_writer(update);
+        }
+        self.wake_first(update.pool.into());
+        let mut budget = self.config.max_packets_per_step;
+        self.send_all(egress, &mut budget);
+    }
+}

@@ -1,0 +1,201 @@
+//! A group of shards that share a ledger, each with a backup that follows its decisions. One further shard plays all
+//! clients and backends, which stay connected until the test ends them.
+
+use std::sync::Arc;
+
+use engine::addr::Endpoint;
+use engine::config::{Config, PoolOptions, ServiceConfig, ServiceKind};
+use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::hash::{Division, flow_hash};
+use engine::ledger::Ledger;
+use engine::service::ByteStream;
+use engine::shard::{ConnectionId, ServerChange, ServerOrder, Shard};
+use engine::tcp::State;
+use engine::time::Instant;
+
+use crate::relay::net::{BACK, FRONT, backend_addr};
+use crate::support::{CLIENT, Recorder, SERVER, config, content, parse, shard};
+
+pub const SHARDS: u16 = 4;
+
+pub struct Rig {
+    pub config: Config,
+    /// The shard whose log is not being confirmed.
+    pub unconfirmed: Option<usize>,
+    /// Whether new connections pass a guard. Without one, only the steps enforce the limits.
+    pub is_guarded: bool,
+    options: PoolOptions,
+    /// The primary and the backup of each shard.
+    shards: Vec<[Shard; 2]>,
+    guards: Vec<Guard>,
+    endpoints: Shard,
+    to_endpoints: Vec<Vec<u8>>,
+    clients: u16,
+    now: Instant,
+}
+
+impl Rig {
+    pub fn new(group: Config, options: PoolOptions) -> Rig {
+        let group = Arc::new(Config { shards: SHARDS, ..group });
+        let new = |index| [(); 2].map(|()| Shard::new(index, Arc::clone(&group), content()));
+        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
+        let mut rig = Rig {
+            config: Config::clone(&group),
+            unconfirmed: None,
+            is_guarded: false,
+            options,
+            shards: (0..SHARDS).map(new).collect(),
+            guards: (0..SHARDS).map(|_| Guard::new(&group, 1)).collect(),
+            endpoints: shard(Config { services, max_connections: 1024, ..config() }),
+            to_endpoints: Vec::new(),
+            clients: 0,
+            now: Instant::from_micros(1_000_000),
+        };
+        rig.fail_over();
+        rig
+    }
+
+    /// Replaces all shards by snapshots of the backups, with a new ledger.
+    pub fn fail_over(&mut self) {
+        let ledger = Arc::new(Ledger::new(&self.config));
+        for pair in &mut self.shards {
+            assert_eq!(pair[0].full_digest(), pair[1].full_digest());
+            let mut bytes = Vec::new();
+            pair[1].save(&mut bytes);
+            for shard in &mut *pair {
+                let restored = Shard::restore(Arc::new(self.config.clone()), content(), &bytes);
+                *shard = restored.expect("the snapshot must be valid");
+                shard.set_pool_options([self.options].into());
+                shard.share_limits();
+            }
+            // Joining again must not count the connections twice.
+            (0..2).for_each(|_| pair[0].join_ledger(&ledger));
+        }
+        self.settle();
+    }
+
+    fn input(&mut self, index: usize, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
+        let ([primary, backup], mut out) = (&mut self.shards[index], Recorder::default());
+        input(primary, self.now, &mut out);
+        primary.take_decisions(|decisions| backup.follow_decisions(decisions));
+        input(backup, self.now, &mut Recorder::default());
+        assert_eq!((primary.digest(), primary.check()), (backup.digest(), Ok(())));
+        self.to_endpoints.extend(out.packets);
+    }
+
+    /// Applies `config` to one shard at a time.
+    pub fn reload(&mut self) {
+        let config = self.config.clone();
+        for index in 0..SHARDS.into() {
+            self.input(index, |shard, now, out| {
+                assert_eq!(shard.reload(now, &config, &content(), out), Ok(()))
+            });
+            self.settle();
+        }
+    }
+
+    /// Applies a change to one shard at a time.
+    pub fn change(&mut self, backend: u16, change: ServerChange) {
+        let command = ServerOrder { pool: 0, server: backend, change, ends: false };
+        for index in (0..SHARDS.into()).rev() {
+            self.input(index, |shard, now, out| shard.take_order(now, &command, out));
+            self.settle();
+        }
+    }
+
+    /// Connects clients one after another. Each sends its number, counting from zero.
+    pub fn connect(&mut self, count: u16) {
+        for number in self.clients..self.clients + count {
+            let (local, remote) = (client(number), Endpoint::new(SERVER, FRONT));
+            self.endpoints.open(self.now, local, remote, 0).expect("a slot must be free");
+            self.settle();
+            if let Some(mut stream) = self.find(number).and_then(|id| self.endpoints.stream(id)) {
+                stream.write(&[number as u8]);
+            }
+            self.settle();
+        }
+        self.clients += count;
+    }
+
+    fn find(&self, number: u16) -> Option<ConnectionId> {
+        self.established(client(number)).next()
+    }
+
+    fn established(&self, local: Endpoint) -> impl Iterator<Item = ConnectionId> {
+        let all = self.endpoints.connections(0);
+        all.filter(move |it| it.flow.local == local && it.state == State::Established)
+            .map(|it| ConnectionId(it.id))
+    }
+
+    pub fn abort(&mut self, number: u16) {
+        self.find(number)
+            .and_then(|id| self.endpoints.stream(id))
+            .expect("the client must be open")
+            .abort();
+        self.settle();
+    }
+
+    pub fn open_clients(&self) -> usize {
+        (0..self.clients).filter_map(|number| self.find(number)).count()
+    }
+
+    /// Returns the numbers of the clients whose data a backend has on its open connections.
+    pub fn clients_of(&mut self, backend: u8) -> Vec<u8> {
+        let ids: Vec<_> = self.established(Endpoint::new(backend_addr(backend), BACK)).collect();
+        let number = |id| self.endpoints.stream(id)?.read_slice().first().copied();
+        let mut numbers: Vec<u8> = ids.into_iter().filter_map(number).collect();
+        numbers.sort_unstable();
+        numbers
+    }
+
+    /// Returns the number of connections that each of three backends has, including half-open ones.
+    pub fn spread(&self) -> [usize; 3] {
+        let count =
+            |addr| self.endpoints.connections(0).filter(|it| it.flow.local.addr == addr).count();
+        [0, 1, 2].map(|backend| count(backend_addr(backend).into()))
+    }
+
+    /// Advances the time by a millisecond, and exchanges packets until there are none.
+    pub fn settle(&mut self) {
+        self.now = self.now.plus_us(1000);
+        assert!((0..200).any(|_| !self.exchange()), "the shards must not wake each other forever");
+    }
+
+    fn exchange(&mut self) -> bool {
+        let mut out = Recorder::default();
+        for packet in std::mem::take(&mut self.to_endpoints) {
+            self.endpoints.step(self.now, &[parse(&packet)], &mut out);
+            let in_use = self.spread().into_iter().filter(|count| *count > 0).count();
+            assert!(in_use <= 1 || !self.options.single_writer, "two backends have connections");
+        }
+        self.endpoints.flush(&mut out);
+        for packet in &out.packets {
+            let mut segments = [parse(packet)];
+            let index =
+                usize::from(Division::default().shard_of(flow_hash(&segments[0].flow), SHARDS));
+            let (primary, guard) = (&self.shards[index][0], &mut self.guards[index]);
+            guard.stepped();
+            if !(self.is_guarded && primary.look_up(&mut segments))
+                || guard.screen(primary, self.now, &segments[0], &mut [0; MAX_ANSWER_LEN])
+                    == Verdict::Log
+            {
+                self.input(index, |shard, now, out| shard.step(now, &segments, out));
+            }
+        }
+        let mut busy = !out.packets.is_empty();
+        for index in 0..SHARDS.into() {
+            while let Some(update) = self.shards[index][0].next_pool_update(self.now) {
+                self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
+                busy = true;
+            }
+            busy |=
+                self.shards[index][0].confirm_writers(1, (self.unconfirmed != Some(index)).into());
+        }
+        busy
+    }
+}
+
+fn client(number: u16) -> Endpoint {
+    // Irregular ports spread the clients unevenly over the shards.
+    Endpoint::new(CLIENT, 20_000 + number * number * 3 + number)
+}

@@ -1,0 +1,50 @@
+//! Logs the inputs that a shard needs because of other shards: the wake-ups of its queues, and new writers. See
+//! `engine/src/shard/group`.
+
+use replication::{GateMode, GateQueue};
+
+use crate::io::Io;
+use crate::nic::Nic;
+
+use super::Replica;
+use super::input::Input;
+use super::step::Now;
+
+impl<N: Nic> Replica<N> {
+    /// Logs and applies the pool updates that are due. Returns whether there were any.
+    #[inline(never)]
+    pub(super) fn update_pools(&mut self, now: Now, io: &mut Io<N>) -> bool {
+        let mut busy = false;
+        for index in 0..self.shards.slots.len() {
+            while let Some(update) = self.shards.slots[index].shard.next_pool_update(now.shard) {
+                let input = Input::PoolUpdate(update);
+                let is_logged = match update.writer {
+                    Some(_) => self.log_and_end(index, now, input, io, |shard, id| {
+                        shard.is_forwarded_displaced(id, &update)
+                    }),
+                    None => self.log_and_step(index, now, input, io),
+                };
+                if !is_logged {
+                    self.ledger.notify();
+                    return busy;
+                }
+                busy = true;
+            }
+        }
+        busy
+    }
+
+    /// Reports to the shards which of their packets have been sent. Must be called while no batch is open.
+    #[inline(never)]
+    pub(super) fn confirm_writers(&mut self) -> bool {
+        let (gate, logged) = (&self.log.gate, self.log.lsn.previous());
+        let confirmed = match gate.mode() {
+            GateMode::Confirmed => self.log.confirmed_by_all(),
+            GateMode::Open => logged,
+        };
+        let waiting = GateQueue::ALL.into_iter().filter(|queue| gate.len_of(*queue) > 0);
+        let sent = waiting.map(|queue| gate.last_released(queue)).fold(confirmed, Ord::min);
+        let slots = self.shards.slots.iter_mut();
+        slots.fold(false, |busy, slot| slot.shard.confirm_writers(logged.0, sent.0) | busy)
+    }
+}
