@@ -107,7 +107,7 @@ impl RelayClients {
         context.charge_to(tcb);
         let (flow, ended) = (tcb.flow, has_ended(tcb, relay));
         let mut stream = Stream::new(tcb, context);
-        let is_final = copy_initial_bytes(&stream, &mut self.first_bytes) || ended;
+        let is_final = copy_initial_bytes(&mut stream, &mut self.first_bytes) || ended;
         let proxied = match proxy::read(&self.first_bytes) {
             Told::Header(len, proxied) => {
                 stream.consume(len);
@@ -146,7 +146,7 @@ impl RelayClients {
         let Some((tcb, relay)) = slots.leg(client) else { return Routing::Wait };
         let ended = has_ended(tcb, relay);
         let is_final =
-            copy_initial_bytes(&Stream::new(tcb, context), &mut self.first_bytes) || ended;
+            copy_initial_bytes(&mut Stream::new(tcb, context), &mut self.first_bytes) || ended;
         let name = match hello::read(&mut self.first_bytes) {
             Hello::Server(name) => name,
             Hello::Partial if !is_final => return Routing::Wait,
@@ -233,8 +233,10 @@ fn has_ended(tcb: &Tcb, relay: &Relay) -> bool {
 }
 
 /// Copies a client's initial bytes into the contiguous buffer `bytes`. Returns whether the buffer is full.
-fn copy_initial_bytes(stream: &Stream<'_>, bytes: &mut Vec<u8>) -> bool {
+fn copy_initial_bytes(stream: &mut Stream<'_>, bytes: &mut Vec<u8>) -> bool {
     bytes.resize(stream.readable().min(hello::MAX_LEN), 0);
     stream.peek(0, bytes);
+    // The bytes are parsed again whenever more arrive.
+    stream.charge(2 * bytes.len() as u64);
     bytes.len() == hello::MAX_LEN
 }

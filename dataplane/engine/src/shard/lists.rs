@@ -8,11 +8,12 @@ use crate::snapshot::Writer;
 pub(super) struct List {
     pub oldest: u32,
     newest: u32,
+    pub len: u32,
 }
 
 impl Default for List {
     fn default() -> Self {
-        List { oldest: NONE, newest: NONE }
+        List { oldest: NONE, newest: NONE, len: 0 }
     }
 }
 
@@ -28,12 +29,14 @@ impl List {
             None => self.oldest = id,
         }
         self.newest = id;
+        self.len += 1;
     }
 
     /// Removes a connection, which must be in this list.
     pub fn unlink(&mut self, slots: &mut Slots, id: u32) {
         let Some(this) = slots.tcb_mut(id) else { return };
         let (older, newer) = (this.older, this.newer);
+        self.len -= 1;
         match slots.tcb_mut(older) {
             Some(tcb) => tcb.newer = newer,
             None => self.oldest = newer,

@@ -156,6 +156,8 @@ impl Shard {
         priority: Priority,
         mut choose: impl FnMut(&mut Pool) -> Choice,
     ) -> Choice {
+        let backends = self.config.pools.get(pool).map_or(0, |config| config.backends.len());
+        self.shared.work.charge(backends as u64 * 8 * crate::work::ENTRY);
         if !self.group.is_shared(pool) {
             return self.pools.get_mut(pool).map_or(Choice::Unavailable, &mut choose);
         }
