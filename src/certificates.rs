@@ -5,15 +5,21 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    path::Path,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::SystemTime,
 };
 
-use admin::CertificateStatus;
+use admin::{CertificateStatus, ClientTrustStatus, TlsStatus};
 use config::{NodeConfig, ServiceTls};
-use handshake::{Acceptor, CertificateInfo, Environment, Service, ServiceSettings};
+use handshake::{
+    Acceptor, CertificateInfo, ClientTrust, Environment, Service, ServiceSettings, TrustKind,
+};
 
-/// The remaining validity below which `holdfast status` warns. The alert rule uses the same value.
+/// The remaining validity below which `holdfast status` warns.
 const EXPIRY_WARNING_S: u64 = 14 * 86_400;
 /// The number of recent reloads on which the nodes may still agree.
 const MAX_OFFERS: usize = 4;
@@ -42,6 +48,7 @@ impl TlsServices {
                 alpn: tls.alpn.clone(),
                 client_ca_file: files.client_ca,
                 crl_file: files.crl,
+                disables_tickets: !tls.session_tickets,
             };
             let located = |text: String| config::printable(&format!("service {name}: {text}"));
             match Service::load(&settings, &Environment::default()) {
@@ -67,14 +74,51 @@ impl TlsServices {
         self.certificates().filter(|(_, certificate)| certificate.not_after < now_unix())
     }
 
-    pub fn status(&self) -> Vec<CertificateStatus> {
-        let status = |(service, certificate): (&String, &CertificateInfo)| CertificateStatus {
+    /// Returns the CAs and revocation lists of each service that requires client certificates.
+    pub fn client_trust(&self) -> impl Iterator<Item = (&String, &ClientTrust)> {
+        self.0.iter().filter_map(|(name, (_, service))| Some((name, service.client_trust()?)))
+    }
+
+    /// Adds the state of the files to `status`.
+    pub fn status(&self, mut status: TlsStatus) -> TlsStatus {
+        let now = now_unix();
+        let expiry = |service: &String, file: &Path, expires_unix| CertificateStatus {
             service: service.clone(),
-            file: certificate.file.display().to_string(),
-            expires_unix: certificate.not_after,
-            expires_soon: certificate.not_after <= now_unix() + EXPIRY_WARNING_S,
+            file: file.display().to_string(),
+            expires_unix,
+            expires_soon: expires_unix <= now + EXPIRY_WARNING_S,
         };
-        self.certificates().map(status).collect()
+        for (service, certificate) in self.certificates() {
+            status.certificates.push(expiry(service, &certificate.file, certificate.not_after));
+        }
+        for (service, trust) in self.client_trust() {
+            status.client_trust.extend(trust.expiries().into_iter().map(|it| ClientTrustStatus {
+                kind: if it.kind == TrustKind::Crl { "crl" } else { "ca" }.into(),
+                expiry: expiry(service, &it.file, it.not_after),
+                name: it.name,
+            }));
+            let problems = trust.problems(now).into_iter();
+            status.client_problems.extend(problems.map(|it| format!("service {service}: {it}")));
+        }
+        status
+    }
+}
+
+/// The digest of all client CAs and revocation lists in use. The poll loop reads it for its heartbeats.
+#[derive(Debug, Default, Clone)]
+pub struct TrustDigest(Arc<AtomicU64>);
+
+impl TrustDigest {
+    /// Returns `None` if no service requires client certificates.
+    pub fn get(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|digest| *digest != 0)
+    }
+
+    fn set(&self, services: &TlsServices) {
+        let digests: Vec<_> = services.client_trust().flat_map(|(_, it)| it.digest()).collect();
+        let hash = blake3::hash(&digests);
+        let digest = u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
+        self.0.store(if digests.is_empty() { 0 } else { digest.max(1) }, Ordering::Relaxed);
     }
 }
 
@@ -82,6 +126,7 @@ impl TlsServices {
 #[derive(Debug, Default)]
 pub struct Certificates {
     pub acceptor: Arc<Acceptor>,
+    pub trust: TrustDigest,
     state: Mutex<State>,
 }
 
@@ -93,6 +138,14 @@ struct State {
     offers: VecDeque<TlsServices>,
     /// The services in the acceptor. A new service is installed early, so that it is ready for its first client.
     installed: TlsServices,
+}
+
+impl State {
+    fn in_use(&self) -> TlsServices {
+        let mut services = self.installed.0.clone();
+        services.retain(|name, _| self.active.contains_key(name));
+        TlsServices(services)
+    }
 }
 
 impl Certificates {
@@ -144,16 +197,15 @@ impl Certificates {
         }
     }
 
-    /// Returns the certificates that clients receive.
-    pub fn status(&self) -> Vec<CertificateStatus> {
-        let state = self.lock();
-        let mut all = state.installed.status();
-        all.retain(|certificate| state.active.contains_key(&certificate.service));
-        all
+    /// Adds the state of the files in use to `status`.
+    pub fn status(&self, status: TlsStatus) -> TlsStatus {
+        let services = self.lock().in_use();
+        services.status(status)
     }
 
     /// Installs the newest version of each service that matches the active settings.
-    fn install(&self, State { active, offers, installed }: &mut State) {
+    fn install(&self, state: &mut State) {
+        let State { active, offers, installed } = state;
         installed.0.retain(|name, _| active.contains_key(name));
         for (name, offered) in offers.iter().flat_map(|offer| &offer.0) {
             if active.get(name).is_none_or(|tls| *tls == offered.0) {
@@ -163,6 +215,7 @@ impl Certificates {
         let services =
             installed.0.iter().map(|(name, (_, service))| (name.clone(), service.clone()));
         self.acceptor.install(services.collect());
+        self.trust.set(&state.in_use());
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -188,19 +241,19 @@ mod tests {
 
     fn in_use(certificates: &Certificates) -> String {
         let name = |it: CertificateStatus| it.file.rsplit('/').next().unwrap().to_owned();
-        certificates.status().into_iter().map(name).collect()
+        certificates.status(TlsStatus::default()).certificates.into_iter().map(name).collect()
     }
 
     #[test]
     fn only_an_expired_replacement_is_rejected() {
         let certificates = Certificates::new(load("expired.pem", "").0);
         let offer = |file| certificates.offer(load(file, "").0);
-        assert!(certificates.status()[0].expires_soon);
+        assert!(certificates.status(TlsStatus::default()).certificates[0].expires_soon);
         assert_eq!(offer("expired.pem"), Ok(Vec::new()));
         assert_eq!(offer("ecdsa.pem"), Ok(vec!["web".into()]));
         assert!(offer("expired.pem").unwrap_err().contains("expired.pem has expired"));
         assert_eq!(in_use(&certificates), "ecdsa.pem");
-        assert!(!certificates.status()[0].expires_soon);
+        assert!(!certificates.status(TlsStatus::default()).certificates[0].expires_soon);
     }
 
     #[test]
@@ -217,6 +270,24 @@ mod tests {
         assert_eq!(in_use(&certificates), "renewed.pem");
         certificates.activate(&BTreeMap::new());
         assert_eq!(in_use(&certificates), "");
+    }
+
+    #[test]
+    fn status_and_digest_follow_the_client_files() {
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata");
+        let ca = format!("tls_client_ca_file = '{directory}/ca.pem'");
+        let certificates = Certificates::new(load("ecdsa.pem", &ca).0);
+        let first = certificates.trust.get().unwrap();
+        certificates.offer(load("renewed.pem", &ca).0).unwrap();
+        assert_eq!(certificates.trust.get(), Some(first));
+        let with_crl = format!("{ca}\ntls_crl_file = '{directory}/crl.pem'");
+        certificates.offer(load("renewed.pem", &with_crl).0).unwrap();
+        assert_ne!(certificates.trust.get().unwrap(), first);
+        let entries = certificates.status(TlsStatus::default()).client_trust;
+        let entries: Vec<_> = entries.iter().map(|it| (&*it.kind, &*it.name)).collect();
+        assert_eq!(entries, [("ca", "CN=Test Root"), ("crl", "CN=Test Root")]);
+        certificates.activate(&BTreeMap::new());
+        assert_eq!(certificates.trust.get(), None);
     }
 
     #[test]

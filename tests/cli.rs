@@ -127,6 +127,17 @@ fn check_explains_certificate_problems() {
 }
 
 #[test]
+fn check_fails_if_the_client_ca_file_has_no_root() {
+    let chain = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata/ecdsa.pem");
+    for (file, code) in [(chain.replace("ecdsa.pem", "ca.pem"), 0), (chain.to_owned(), 1)] {
+        let keys = format!("port = 443\ntls_cert_file = '{chain}'\ntls_client_ca_file = '{file}'");
+        let output = check(&(NODE.replace("port = 80", &keys) + "[register]\nfence = '/f'"), &[]);
+        assert_code(&output, code);
+        assert_eq!(stderr(&output).contains("including the self-signed root"), code == 1);
+    }
+}
+
+#[test]
 fn check_warns_about_ignored_lines_and_succeeds() {
     let output = check(&format!("encryption none\n{NODE}"), &["--json"]);
     assert_code(&output, 0);

@@ -1,10 +1,10 @@
 //! Validates the health check keys of `[[cluster.pool]]`.
 
-use std::{fmt, path::Path};
+use std::{error::Error, fmt, path::Path};
 
 use engine::config::PoolConfig;
+use pem_file::PemReader;
 use serde::{Deserialize, Deserializer, de};
-use strict_toml::read_bytes;
 use worker::checks::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
 use super::{checker::Checker, schema::PoolSection};
@@ -259,17 +259,29 @@ fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checke
 /// Returns the certificate authorities that an `https` check trusts.
 fn trust(section: &PoolSection, key: &str, base: &Path, check: &mut Checker) -> Trust {
     let Some(file) = &section.check_ca_file else { return Trust::Anyone };
-    let path = base.join(file);
-    let pem = read_bytes(&path).map_err(|error| error.to_string());
-    match pem.and_then(|pem| Authorities::from_pem(&pem)) {
-        Ok(authorities) => Trust::Authorities(authorities),
+    let key = format!("{key}.check_ca_file");
+    match authorities(&base.join(file)) {
+        Ok((authorities, unused)) => {
+            unused.iter().for_each(|warning| check.fail_nonfatal(&key, warning, "remove it"));
+            Trust::Authorities(authorities)
+        }
         Err(error) => {
-            let message = format!("cannot load {}: {error}", path.display());
             let hint = "expected a PEM file with the CA certificates that signed the backends' certificates";
-            check.fail(&format!("{key}.check_ca_file"), message, hint);
+            check.fail(&key, error.to_string(), hint);
             Trust::Anyone
         }
     }
+}
+
+/// Returns the CAs in a file, and a warning for each other section.
+fn authorities(file: &Path) -> Result<(Authorities, Vec<String>), Box<dyn Error>> {
+    let (mut reader, mut authorities) = (PemReader::default(), Authorities::default());
+    for (location, der) in reader.certificates(file)? {
+        authorities
+            .add(der)
+            .map_err(|error| format!("invalid CA certificate in {location}: {error}"))?;
+    }
+    Ok((authorities, reader.finish()?))
 }
 
 /// Validates the database user name. It cannot contain NUL, which terminates the name on the wire.

@@ -124,9 +124,12 @@ fn tls(
         return None;
     };
     let tls = Tls { authorities, identity };
-    if let Err(error) = tls.check() {
-        let key = "register.ca_file, .cert_file, .key_file";
-        check.fail(key, error.to_string(), "expected PEM files that this user can read");
+    let key = "register.ca_file, .cert_file, .key_file";
+    match tls.check() {
+        Ok(unused) => unused.iter().for_each(|it| check.fail_nonfatal(key, it, "remove it")),
+        Err(error) => {
+            check.fail(key, error.to_string(), "expected PEM files that this user can read")
+        }
     }
     Some(tls)
 }

@@ -29,6 +29,9 @@ pub struct ServiceTls {
     pub min_version: Version,
     pub alpn: Vec<String>,
     pub requires_client_certificate: bool,
+    /// Omitted by default, because older releases lack the setting.
+    #[serde(skip_serializing_if = "bool::clone")]
+    pub session_tickets: bool,
 }
 
 fn version_name<S: Serializer>(version: &Version, serializer: S) -> Result<S::Ok, S::Error> {
@@ -83,6 +86,7 @@ fn reject_unused_keys(section: &ServiceSection, key: &str, check: &mut Checker) 
         ("tls_alpn", section.tls_alpn.is_some()),
         ("tls_client_ca_file", section.tls_client_ca_file.is_some()),
         ("tls_crl_file", section.tls_crl_file.is_some()),
+        ("tls_session_tickets", section.tls_session_tickets.is_some()),
         ("tls_handshake_ms", section.tls_handshake_ms.is_some()),
         ("tls_max_handshakes", section.tls_max_handshakes.is_some()),
     ] {
@@ -136,6 +140,7 @@ fn settings(section: &ServiceSection, key: &str, check: &mut Checker) -> Service
         min_version: min_version.unwrap_or_default(),
         alpn,
         requires_client_certificate: section.tls_client_ca_file.is_some(),
+        session_tickets: section.tls_session_tickets.unwrap_or(true),
     }
 }
 

@@ -151,6 +151,8 @@ pub struct Heartbeat {
     pub key_exchange: KeyExchange,
     /// Digests of the configuration and files that the sender offers for a reload. Not sent to the previous release.
     pub offered: Option<[[u8; 32]; 2]>,
+    /// The digest of the sender's TLS client CAs and revocation lists. Not sent to nodes with a log version below 7.
+    pub client_trust: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -354,6 +356,7 @@ impl Heartbeat {
             out.put(key);
         }
         self.offered.iter().flatten().for_each(|digest| out.put(digest));
+        self.client_trust.iter().for_each(|digest| out.u64(*digest));
     }
 
     fn read(reader: &mut Reader<'_>) -> Option<Heartbeat> {
@@ -389,8 +392,10 @@ impl Heartbeat {
             (true, true) => KeyExchange::PublicKey(reader.array()?),
             (false, true) => return None,
         };
-        let offered =
-            if reader.0.is_empty() { None } else { Some([reader.array()?, reader.array()?]) };
+        // The remaining length determines which of the optional fields are present.
+        let has_offer = reader.0.len() > size_of::<u64>();
+        let offered = if has_offer { Some([reader.array()?, reader.array()?]) } else { None };
+        let client_trust = if reader.0.is_empty() { None } else { Some(reader.u64()?) };
         Some(Heartbeat {
             priority,
             state,
@@ -418,6 +423,7 @@ impl Heartbeat {
             view: View { epoch, primary, in_sync },
             key_exchange,
             offered,
+            client_trust,
         })
     }
 }
@@ -543,7 +549,7 @@ mod tests {
             log in prop::option::of((1..u64::MAX).prop_map(Epoch)),
             keys in prop::collection::vec(any::<u32>(), 0..=MAX_KEYS),
             digests in any::<([u8; 32], [u8; 32])>(),
-            (offered, key_exchange) in (any::<Option<[[u8; 32]; 2]>>(), any_key_exchange()),
+            (offered, client_trust, key_exchange) in (any::<Option<[[u8; 32]; 2]>>(), any::<Option<u64>>(), any_key_exchange()),
             primary in prop::option::of(any_node()),
             in_sync in prop::collection::vec(any_node(), 0..=MAX_IN_SYNC),
         ) -> Heartbeat {
@@ -578,6 +584,7 @@ mod tests {
                 },
                 key_exchange,
                 offered,
+                client_trust,
             }
         }
     }

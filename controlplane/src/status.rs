@@ -96,6 +96,9 @@ pub struct PeerStatus {
     #[serde(default = "first_link")]
     pub active_link: u8,
     pub lan: PathStatus,
+    /// Whether the peer is reachable and has loaded other TLS client CAs or revocation lists than this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub client_trust_differs: bool,
     /// The LAN state that the peer reports.
     #[serde(default)]
     pub lan_state: LanState,

@@ -276,3 +276,28 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: right, service: web, file: a.pem}
             exp_annotations: {summary: "Certificate a.pem on node right expires within 14 days, or has expired."}
+  - name: client CAs and revocation lists expire or differ
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_tls_client_trust_expiry_timestamp_seconds{instance="left",kind="ca",name="CN=x"}', values: '1210200x20'}
+      - {series: 'holdfast_tls_client_trust_expiry_timestamp_seconds{instance="left",kind="crl",name="CN=x"}', values: '87000x20'}
+      - {series: 'holdfast_tls_client_trust_differs{instance="left",peer="right"}', values: '0x5 1x15'}
+    alert_rule_test:
+      - {alertname: HoldfastClientCaExpires, eval_time: 9m, exp_alerts: []}
+      - alertname: HoldfastClientCaExpires
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: left, kind: ca, name: CN=x}
+            exp_annotations: {summary: "Client CA CN=x on node left expires within 14 days, or has expired."}
+      - {alertname: HoldfastCrlExpires, eval_time: 9m, exp_alerts: []}
+      - alertname: HoldfastCrlExpires
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: left, kind: crl, name: CN=x}
+            exp_annotations: {summary: "The revocation list of CN=x on node left expires within a day, or has expired."}
+      - {alertname: HoldfastClientTrustDiffers, eval_time: 9m, exp_alerts: []}
+      - alertname: HoldfastClientTrustDiffers
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: left, peer: right}
+            exp_annotations: {summary: "Nodes left and right have different client CAs or revocation lists."}

@@ -127,3 +127,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Certificate {{ $labels.file }} on node {{ $labels.instance }} expires within 14 days, or has expired."
+      - alert: HoldfastClientCaExpires
+        expr: holdfast_tls_client_trust_expiry_timestamp_seconds{kind="ca"} - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Client CA {{ $labels.name }} on node {{ $labels.instance }} expires within 14 days, or has expired."
+      - alert: HoldfastCrlExpires
+        expr: holdfast_tls_client_trust_expiry_timestamp_seconds{kind="crl"} - time() < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The revocation list of {{ $labels.name }} on node {{ $labels.instance }} expires within a day, or has expired."
+      - alert: HoldfastClientTrustDiffers
+        expr: holdfast_tls_client_trust_differs == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes {{ $labels.instance }} and {{ $labels.peer }} have different client CAs or revocation lists."

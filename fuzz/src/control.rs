@@ -242,6 +242,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
             1 if action.epoch > 200 => KeyExchange::PublicKey([action.view; 32]),
             _ => KeyExchange::Off,
         },
+        client_trust: (action.wait & 0x1000 != 0).then_some(action.epoch.into()),
         offered: (action.wait & 0x4800 == 0x4800).then_some([[action.epoch; 32]; 2]),
     }
 }

@@ -20,7 +20,7 @@ use engine::{
 use serde::Serialize;
 
 use crate::{
-    certificates::TlsServices,
+    certificates::{TlsServices, now_unix},
     cli::CheckArgs,
     output::{text, warnings},
 };
@@ -47,6 +47,9 @@ pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     if let Some((service, _)) = tls.expired().next() {
         anyhow::bail!("clients will reject the expired certificate of service {service}");
     }
+    if let Some((service, _)) = tls.client_trust().find(|(_, it)| it.refuses_all(now_unix())) {
+        anyhow::bail!("service {service} has no usable root CA, so it will refuse all clients");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -69,10 +72,13 @@ struct Plan<'a> {
     content_digest: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificates: Vec<admin::CertificateStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    client_trust: Vec<admin::ClientTrustStatus>,
 }
 
 impl<'a> Plan<'a> {
     fn of(config: &'a NodeConfig, content: &Content, tls: &TlsServices) -> Self {
+        let tls = tls.status(admin::TlsStatus::default());
         Self {
             cluster: &config.cluster,
             node: &config.node,
@@ -86,7 +92,8 @@ impl<'a> Plan<'a> {
             manifest_digest: hex(config.manifest().digest()),
             keys: config.keys.ids().map(|key| key.to_string()).collect(),
             content_digest: hex(content_manifest(content).digest()),
-            certificates: tls.status(),
+            certificates: tls.certificates,
+            client_trust: tls.client_trust,
         }
     }
 }

@@ -323,6 +323,7 @@ mod tests {
             second_link: None,
             active_link: 1,
             lan: path,
+            client_trust_differs: false,
             lan_state: LanState::Untested,
         };
         MemberStatus { peers: vec![peer], ..member("primary", None) }

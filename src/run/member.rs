@@ -8,6 +8,8 @@ use crossbeam::channel::{Receiver, Sender, bounded};
 use replication::{Directive, KeyRing, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
+use crate::certificates::TrustDigest;
+
 /// Capacity of the event queue to the logging thread. When it is full, the member buffers events itself.
 const EVENTS: usize = 256;
 const QUERIES: usize = 16;
@@ -26,6 +28,7 @@ pub struct LocalMember {
     commands: Sender<PeerCommand>,
     /// The reply channel for this node's pending command.
     outcome: Option<Sender<bool>>,
+    trust: TrustDigest,
 }
 
 /// An operator command that was forwarded by another node.
@@ -66,13 +69,16 @@ pub struct MemberChannels {
 
 impl LocalMember {
     /// Wraps each group's member and creates the channels.
-    pub fn for_groups(members: Vec<Member<AnyRegister>>) -> (Vec<Self>, MemberChannels) {
+    pub fn for_groups(
+        members: Vec<Member<AnyRegister>>,
+        trust: &TrustDigest,
+    ) -> (Vec<Self>, MemberChannels) {
         let (events, their_events) = bounded(EVENTS * members.len());
         let (commands, their_commands) = bounded(QUERIES);
         let local = |(group, member)| {
             let (their_queries, queries) = bounded(QUERIES);
-            let (events, commands) = (events.clone(), commands.clone());
-            (Self { member, group, events, queries, commands, outcome: None }, their_queries)
+            let (events, commands, trust) = (events.clone(), commands.clone(), trust.clone());
+            (Self { member, group, events, queries, commands, outcome: None, trust }, their_queries)
         };
         let (members, queries) = (0..).zip(members).map(local).unzip();
         (members, MemberChannels { events: their_events, queries, commands: their_commands })
@@ -105,6 +111,7 @@ impl ControlPlane for LocalMember {
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
+        self.member.set_client_trust(self.trust.get());
         while let Ok(query) = self.queries.try_recv() {
             // The caller may be gone by now.
             let _gone = match query {

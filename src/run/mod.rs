@@ -165,7 +165,7 @@ fn start(
         assumed_ended.iter().for_each(|ended| member.assume_ended(*ended));
         members.push(member);
     }
-    let (members, channels) = LocalMember::for_groups(members);
+    let (members, channels) = LocalMember::for_groups(members, &configs.certificates.trust);
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));

@@ -82,7 +82,7 @@ pub struct ServiceSection {
     #[serde(default)]
     pub proxy_from: OneOrMore<String>,
     /// PEM file with a certificate chain, or a list of them. Enables [TLS termination](tls.md). The paths and contents
-    /// of all TLS files may differ between nodes. Default: none.
+    /// of certificate and key files may differ between nodes. Default: none.
     #[serde(default)]
     pub tls_cert_file: OneOrMore<String>,
     /// PEM file with the private key, or a list in the order of `tls_cert_file`. Default: `tls_cert_file`.
@@ -92,10 +92,13 @@ pub struct ServiceSection {
     pub tls_min_version: Option<String>,
     /// Application protocols (ALPN) to accept, in order of preference. Default: `http/1.1` for `http`, otherwise none.
     pub tls_alpn: Option<OneOrMore<String>>,
-    /// PEM file with CA certificates. If set, every client needs a certificate from one of them. Default: none.
+    /// PEM file with CA certificates, including their roots. If set, every client needs a
+    /// [certificate](tls.md#client-certificates) from one of them. Default: none.
     pub tls_client_ca_file: Option<String>,
-    /// PEM file with the revocation lists for client certificates. Default: none.
+    /// PEM file with a current revocation list for each CA in the clients' chains. Default: none.
     pub tls_crl_file: Option<String>,
+    /// Whether clients can resume TLS sessions with tickets. Default: `true`.
+    pub tls_session_tickets: Option<bool>,
     /// Time allowed for a TLS handshake, 100 to 600000 ms. Default: 10000.
     pub tls_handshake_ms: Option<u32>,
     /// Maximum concurrent TLS handshakes, 1 to 1048576. At the limit, a new one displaces an older one. Default: 4096.

@@ -50,6 +50,7 @@ fn keys_become_options_and_files() {
 fn settings_are_compared_between_nodes_but_files_are_not() {
     let own = "tls_cert_file = 'a.pem'";
     assert!(!manifest("").contains("cluster.tls"));
+    assert!(!manifest(own).contains("tickets"));
     assert_ne!(manifest(own), manifest(""));
     assert_eq!(manifest(own), manifest("tls_cert_file = ['b', 'c']\ntls_key_file = ['d', 'e']"));
     let with_ca = |keys: &str| manifest(&format!("{own}\ntls_client_ca_file = {keys}"));
@@ -57,6 +58,7 @@ fn settings_are_compared_between_nodes_but_files_are_not() {
     for key in [
         "tls_min_version = '1.3'",
         "tls_alpn = 'h2'",
+        "tls_session_tickets = false",
         "tls_client_ca_file = 'a'",
         "tls_handshake_ms = 500",
         "tls_max_handshakes = 5",

@@ -21,9 +21,9 @@ pub use server::{AdminSource, CommandError, RequestError, Unavailable, router, s
 pub use socket::{AdminSocket, BindError};
 pub use types::{
     ApiError, BackendCommand, BackendHealth, BackendLeg, BackendStatus, CertificateStatus,
-    ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts, Counters, Coverage,
-    EtcdStatus, EventRecord, GroupStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus,
-    PortStatus, RegisterStatus, ReloadMismatch, ReloadReport, ServiceStatus, StandbyStatus,
-    StateTransferStatus, Status, TcpState, TlsStatus, UnreachedGroup, VipStatus, VoterStatus,
-    VotingStatus, WorkerStatus,
+    ClientTrustStatus, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts,
+    Counters, Coverage, EtcdStatus, EventRecord, GroupStatus, KeyNames, LinkStatus, MemoryStatus,
+    PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadReport, ServiceStatus,
+    StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus, UnreachedGroup, VipStatus,
+    VoterStatus, VotingStatus, WorkerStatus,
 };

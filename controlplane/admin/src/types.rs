@@ -184,6 +184,22 @@ pub struct TlsStatus {
     pub failures: Counters,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_trust: Vec<ClientTrustStatus>,
+    /// A message for each client CA whose clients are refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_problems: Vec<String>,
+}
+
+/// A client CA or a revocation list that a service uses on this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientTrustStatus {
+    /// `ca` or `crl`.
+    pub kind: String,
+    /// The distinguished name of the CA.
+    pub name: String,
+    #[serde(flatten)]
+    pub expiry: CertificateStatus,
 }
 
 /// A certificate that a service uses on this node.

@@ -1,18 +1,12 @@
 //! TLS configuration for etcd: trusted CAs and the client certificate.
 
-use std::fs::File;
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use pem_file::{Location, PemError, PemReader};
 use rustls::{ClientConfig, RootCertStore};
 use thiserror::Error;
 use tokio_rustls::TlsConnector;
-
-/// Maximum size of a PEM file. The limit also prevents an endless read from a pipe or device.
-const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// Paths of PEM files. The files are read for each connection, so renewed certificates apply without a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,33 +26,36 @@ pub struct Identity {
 
 #[derive(Debug, Error)]
 pub enum TlsError {
-    #[error("{}: {error}", .path.display())]
-    Unreadable { path: PathBuf, error: io::Error },
-    #[error("{}: invalid PEM file: expected {expected}: {error}", .path.display())]
-    NotPem { path: PathBuf, expected: &'static str, error: pem::Error },
-    #[error("{}: no certificate found", .path.display())]
-    Empty { path: PathBuf },
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    #[error("invalid CA certificate in {0}: {1}")]
+    InvalidAuthority(Location, rustls::Error),
     #[error("{}: {error}", .path.display())]
     Rejected { path: PathBuf, error: rustls::Error },
 }
 
 impl Tls {
-    /// Checks that the files can be loaded.
+    /// Checks that the files can be loaded, and returns a warning for each section that is not used.
     ///
     /// # Errors
     /// Returns an error if a file is missing or invalid.
-    pub fn check(&self) -> Result<(), TlsError> {
-        self.connector().map(drop)
+    pub fn check(&self) -> Result<Vec<String>, TlsError> {
+        Ok(self.load()?.1)
     }
 
     pub(crate) fn connector(&self) -> Result<TlsConnector, TlsError> {
+        Ok(TlsConnector::from(Arc::new(self.load()?.0)))
+    }
+
+    fn load(&self) -> Result<(ClientConfig, Vec<String>), TlsError> {
+        let mut reader = PemReader::default();
         let rejected = |path: &Path| {
             let path = path.to_owned();
             move |error| TlsError::Rejected { path, error }
         };
         let mut roots = RootCertStore::empty();
-        for authority in certificates(&self.authorities)? {
-            roots.add(authority).map_err(rejected(&self.authorities))?;
+        for (location, authority) in reader.certificates(&self.authorities)? {
+            roots.add(authority).map_err(|error| TlsError::InvalidAuthority(location, error))?;
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let versions = ClientConfig::builder_with_provider(provider)
@@ -67,59 +64,13 @@ impl Tls {
         let config = versions.with_root_certificates(roots);
         let config = match &self.identity {
             None => config.with_no_client_auth(),
-            Some(Identity { certificate, key }) => config
-                .with_client_auth_cert(certificates(certificate)?, private_key(key)?)
-                .map_err(rejected(certificate))?,
+            Some(Identity { certificate, key }) => {
+                let chain = reader.certificates(certificate)?.into_iter().map(|(_, der)| der);
+                config
+                    .with_client_auth_cert(chain.collect(), reader.key(key)?)
+                    .map_err(rejected(certificate))?
+            }
         };
-        Ok(TlsConnector::from(Arc::new(config)))
-    }
-}
-
-fn read_file(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
-    let mut bytes = Vec::new();
-    let file = File::open(path).map_err(unreadable)?;
-    file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    if bytes.len() > MAX_FILE_BYTES {
-        let message = format!(
-            "the file exceeds the limit of {} MiB; check the path, or make the file smaller",
-            MAX_FILE_BYTES >> 20
-        );
-        return Err(unreadable(io::Error::new(io::ErrorKind::FileTooLarge, message)));
-    }
-    Ok(bytes)
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = read_file(path)?;
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let not_pem =
-        |error| TlsError::NotPem { path: path.to_owned(), expected: "certificates", error };
-    let all = all.map_err(not_pem)?;
-    if all.is_empty() { Err(TlsError::Empty { path: path.to_owned() }) } else { Ok(all) }
-}
-
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let not_pem =
-        |error| TlsError::NotPem { path: path.to_owned(), expected: "a private key", error };
-    PrivateKeyDer::from_pem_slice(&read_file(path)?).map_err(not_pem)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn files_above_the_size_limit_are_rejected() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let path = file.path();
-        file.as_file().set_len(MAX_FILE_BYTES as u64).unwrap();
-        assert_eq!(read_file(path).unwrap().len(), MAX_FILE_BYTES);
-
-        file.as_file().set_len(MAX_FILE_BYTES as u64 + 1).unwrap();
-        let expected = format!("{}: the file exceeds the limit of 4 MiB", path.display());
-        for error in [certificates(path).unwrap_err(), private_key(path).unwrap_err()] {
-            assert!(error.to_string().starts_with(&expected), "{error}");
-        }
+        Ok((config, reader.finish()?))
     }
 }

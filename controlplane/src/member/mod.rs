@@ -27,6 +27,7 @@
 mod admission;
 mod backup;
 mod change;
+mod client_trust;
 mod commands;
 #[cfg(test)]
 mod fence_tests;
@@ -102,6 +103,7 @@ pub struct Member<R = PairRegister> {
     lan: Lan,
     majority: MajorityState,
     reloads: Reloads,
+    client_trust: Option<u64>,
     switchovers: Switchovers,
     takeover: Takeover,
     events: EventQueue,
@@ -219,6 +221,7 @@ impl<R: Register> Member<R> {
             lan: Lan::default(),
             majority: MajorityState::default(),
             reloads: Reloads::default(),
+            client_trust: None,
             switchovers: Switchovers::default(),
             takeover: Takeover::default(),
             events: EventQueue::default(),
@@ -515,6 +518,7 @@ impl<R: Register> Member<R> {
             view: self.register.view().clone(),
             key_exchange: self.peers.exchanges.step_for(to, peer.introduced()),
             offered: self.offered_to(to),
+            client_trust: self.client_trust_for(to),
         }
     }
 

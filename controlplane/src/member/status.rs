@@ -158,6 +158,7 @@ impl<R: Register> Member<R> {
             second_link: second.map(|link| path(Path::Link(link))),
             active_link: 1 + peer.link() as u8,
             lan: path(Path::Lan),
+            client_trust_differs: self.client_trust_differs(now_us, index),
             lan_state: beat.map(|beat| beat.lan).unwrap_or_default(),
         }
     }

@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::asn1::{ObjectIdentifier, UintRef};
-use x509_cert::der::oid::db::{rfc5912, rfc8410};
-use x509_cert::der::{DateTime, Decode};
+use x509_cert::der::asn1::{Any, BmpString, ObjectIdentifier, UintRef};
+use x509_cert::der::oid::db::{rfc4519, rfc5912, rfc8410};
+use x509_cert::der::{DateTime, Decode, Encode, Tag, Tagged};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 
 const EXPIRY_WARNING_DAYS: u64 = 14;
-/// The largest RSA key whose signature takes less than a millisecond.
-const MAX_FAST_RSA_BITS: usize = 2048;
-/// With a larger RSA key, a signature could stall a worker for long enough to cause a failover.
+/// With a larger RSA key, a few clients could use up the CPU time for handshakes.
 const MAX_RSA_BITS: usize = 4096;
 
 pub(crate) type Certificate = CertificateInner<Raw>;
@@ -109,38 +107,74 @@ impl CertificateInfo {
                  certificate; add the intermediate certificates, as in certbot's fullchain.pem"
             ));
         }
-        let (start, end) = (date(self.not_before), date(self.not_after));
-        if now > self.not_after {
-            problems.push(format!("expired at {end}; renew it and run `holdfast reload`"));
-        } else if now < self.not_before {
+        if now < self.not_before {
+            let start = date(self.not_before);
             problems.push(format!("is not valid until {start}; check the system clock"));
-        } else if self.not_after - now <= EXPIRY_WARNING_DAYS * 86_400 {
-            problems.push(format!(
-                "expires within {EXPIRY_WARNING_DAYS} days, at {end}; renew it and run `holdfast reload`"
-            ));
-        }
-        if matches!(self.key_type, KeyType::Rsa { bits } if bits > MAX_FAST_RSA_BITS) {
-            problems.push(format!(
-                "has an {} key, so each full handshake pauses the poll loop for milliseconds; use ECDSA P-256 or \
-                 RSA {MAX_FAST_RSA_BITS}",
-                self.key_type
-            ));
+        } else {
+            problems.extend(expiry_warning(self.not_after, now));
         }
         let file = self.file.display();
         problems.iter().map(|problem| format!("the certificate in {file} {problem}")).collect()
     }
 }
 
+/// Returns the predicate of a warning if `not_after` is near or has passed.
+pub(crate) fn expiry_warning(not_after: u64, now: u64) -> Option<String> {
+    let state = match not_after.checked_sub(now) {
+        None => "expired".to_owned(),
+        Some(left) if left > EXPIRY_WARNING_DAYS * 86_400 => return None,
+        Some(_) => format!("expires within {EXPIRY_WARNING_DAYS} days,"),
+    };
+    Some(format!("{state} at {}; renew it and run `holdfast reload`", date(not_after)))
+}
+
 pub(crate) fn parse(der: &[u8]) -> Option<Certificate> {
-    Certificate::from_der(der).ok()
+    let retry = || Certificate::from_der(&without_long_ids(der)?).ok();
+    Certificate::from_der(der).ok().or_else(retry)
+}
+
+/// Removes the noncritical extensions whose identifier `x509-cert` cannot represent, such as a UUID below 2.25.
+fn without_long_ids(der: &[u8]) -> Option<Vec<u8>> {
+    let mut parts = Vec::<Any>::from_der(der).ok()?;
+    let mut fields: Vec<Any> = parts.first()?.decode_as().ok()?;
+    let last = fields.last_mut()?;
+    let mut extensions = Vec::<Vec<Any>>::from_der(last.value()).ok()?;
+    extensions
+        .retain(|it| !matches!(&it[..], [id, _] if id.decode_as::<ObjectIdentifier>().is_err()));
+    *last = Any::new(last.tag(), extensions.to_der().ok()?).ok()?;
+    parts[0] = Any::encode_from(&fields).ok()?;
+    parts.to_der().ok()
 }
 
 pub(crate) fn not_after(certificate: &Certificate) -> u64 {
     certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs()
 }
 
+/// Returns the last common name, which is the most specific one, as in `/DC=org/CN=Users/CN=alice`.
 pub(crate) fn common_name(certificate: &Certificate) -> Option<String> {
-    Some(certificate.tbs_certificate().subject().common_name().ok()??.value().into_owned())
+    text(attributes(certificate, rfc4519::COMMON_NAME).last()?)
+}
+
+/// Returns the values of one type in the subject.
+pub(crate) fn attributes(
+    certificate: &Certificate,
+    id: ObjectIdentifier,
+) -> impl Iterator<Item = &Any> {
+    let subject = certificate.tbs_certificate().subject();
+    subject.iter().filter(move |attribute| attribute.oid == id).map(|attribute| &attribute.value)
+}
+
+/// Decodes a string in a name. Like OpenSSL, this reads all single-byte types as Latin-1, because CAs often exceed
+/// their character sets.
+pub(crate) fn text(value: &Any) -> Option<String> {
+    match value.tag() {
+        Tag::Utf8String => String::from_utf8(value.value().to_vec()).ok(),
+        Tag::BmpString => Some(value.decode_as::<BmpString>().ok()?.to_string()),
+        Tag::PrintableString | Tag::Ia5String | Tag::TeletexString | Tag::NumericString => {
+            Some(value.value().iter().copied().map(char::from).collect())
+        }
+        _ => None,
+    }
 }
 
 /// Returns false if a certificate's issuer appears before it in the chain, but not after it. Additional certificates

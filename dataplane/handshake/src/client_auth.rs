@@ -1,54 +1,21 @@
-//! Verifies client certificates. Each success is recorded, so that later steps do not repeat the work.
+//! Connects [`ClientTrust`] to rustls. Each success is recorded, so that later steps do not repeat the work.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::context::{self, input};
-use crate::pem::PemFile;
+use crate::ClientTrust;
+use crate::context::{self, input, invalid_input};
 use crate::recording::Kind;
-use crate::{Digest, Environment, LoadError, certificate, digest};
 
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
-    base: Arc<dyn ClientCertVerifier>,
-    /// Identifies the authorities and revocation lists.
-    pub digest: Digest,
-}
-
-impl ClientVerifier {
-    pub fn load(
-        ca_file: &Path,
-        crl_file: Option<&Path>,
-        environment: &Environment,
-    ) -> Result<ClientVerifier, LoadError> {
-        let authorities = PemFile::read(ca_file)?.certificates()?;
-        let mut roots = RootCertStore::empty();
-        for (index, authority) in authorities.iter().enumerate() {
-            let added = roots.add(authority.clone());
-            added.map_err(|_| LoadError::InvalidCertificate(ca_file.into(), index + 1))?;
-        }
-        let mut crls: Vec<CertificateRevocationListDer<'_>> = Vec::new();
-        if let Some(file) = crl_file {
-            crls = PemFile::read(file)?.sections()?;
-            if crls.is_empty() {
-                return Err(LoadError::NoCrl(file.into()));
-            }
-        }
-        let digest = digest([digest(&authorities), digest(&crls)]);
-        let provider = Arc::clone(&environment.provider);
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-        // There is at least one authority, so only a revocation list can be at fault.
-        let base = builder.with_crls(crls).build().map_err(|error| {
-            LoadError::InvalidCrl(crl_file.unwrap_or(ca_file).into(), error.to_string())
-        })?;
-        Ok(ClientVerifier { base, digest })
-    }
+    pub trust: Arc<ClientTrust>,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 fn verify_once<T>(verify: impl FnOnce() -> Result<T, Error>) -> Result<(), Error> {
@@ -57,7 +24,7 @@ fn verify_once<T>(verify: impl FnOnce() -> Result<T, Error>) -> Result<(), Error
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.base.root_hint_subjects()
+        &self.trust.subjects
     }
 
     fn verify_client_cert(
@@ -66,9 +33,11 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        verify_once(|| self.base.verify_client_cert(leaf, intermediates, now))?;
-        // Resumption does not verify the certificate again, so a ticket must not outlive it.
-        let not_after = certificate::parse(leaf).map_or(0, |leaf| certificate::not_after(&leaf));
+        let value = input(Kind::ClientVerified, |_| {
+            Ok(self.trust.verify(leaf, intermediates, now.as_secs())?.to_le_bytes().to_vec())
+        })?;
+        // Resumption does not verify the chain again, so a ticket must not outlive its certificates or their lists.
+        let not_after = u64::from_le_bytes(*value.first_chunk().ok_or_else(invalid_input)?);
         context::with(|context| context.ticket_deadline = context.ticket_deadline.min(not_after));
         Ok(ClientCertVerified::assertion())
     }
@@ -79,7 +48,7 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_once(|| self.base.verify_tls12_signature(message, certificate, signature))?;
+        verify_once(|| verify_tls12_signature(message, certificate, signature, &self.algorithms))?;
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -89,11 +58,11 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_once(|| self.base.verify_tls13_signature(message, certificate, signature))?;
+        verify_once(|| verify_tls13_signature(message, certificate, signature, &self.algorithms))?;
         Ok(HandshakeSignatureValid::assertion())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.base.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }

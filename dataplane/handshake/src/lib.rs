@@ -9,18 +9,18 @@
 //! and is never sent, so a node with other certificates or another version of rustls cannot reuse a nonce.
 //!
 //! Start reading at `handshaker`. `recording` stores the inputs, and `provider`, `resolver`, `client_auth` and
-//! `tickets` intercept them. `service` and `pem` load the configuration.
+//! `tickets` intercept them. `service` and `chain` load the configuration, and `trust` verifies client certificates.
 
 mod acceptor;
 mod cache;
 mod certificate;
+mod chain;
 mod client_auth;
 mod context;
 mod environment;
 mod error;
 mod handshaker;
 mod outcome;
-mod pem;
 mod provider;
 mod recording;
 mod resolver;
@@ -30,6 +30,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod tickets;
+mod trust;
 
 pub use acceptor::Acceptor;
 pub use certificate::{CertificateInfo, KeyType};
@@ -37,6 +38,7 @@ pub use environment::Environment;
 pub use error::LoadError;
 pub use handshaker::Handshaker;
 pub use service::{Service, ServiceSettings};
+pub use trust::{ClientTrust, Expiry, TrustKind};
 
 /// A BLAKE3 hash.
 type Digest = [u8; blake3::OUT_LEN];

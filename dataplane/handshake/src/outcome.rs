@@ -50,13 +50,14 @@ pub(crate) fn established(tls: ServerConnection, context: &Context) -> Option<Ou
     Some(Outcome::established(send, receive, details))
 }
 
-fn details(tls: &ServerConnection) -> Option<Details> {
+pub(crate) fn details(tls: &ServerConnection) -> Option<Details> {
     let mut details = Details::default();
     if tls.protocol_version()? == ProtocolVersion::TLSv1_2 {
         details.version = Version::Tls12;
     }
     details.cipher_suite = openssl_name(tls.negotiated_cipher_suite()?.suite()).to_owned();
-    details.server_name = tls.server_name().unwrap_or_default().to_owned();
+    // rustls keeps a trailing dot, with which a client could evade a backend's rule for the name in the PROXY header.
+    details.server_name = tls.server_name().unwrap_or_default().trim_end_matches('.').to_owned();
     details.alpn = String::from_utf8_lossy(tls.alpn_protocol().unwrap_or_default()).into_owned();
     details.client_name = tls.peer_certificates().and_then(<[_]>::first).map(|leaf| {
         certificate::parse(leaf).and_then(|it| certificate::common_name(&it)).unwrap_or_default()

@@ -142,7 +142,8 @@ impl ActiveKeyExchange for PendingExchange {
             let key = context.ephemeral_keys.take(self.id, now, |key| key.pub_key() == self.public);
             Ok(key.ok_or_else(|| context.interrupt())?.complete(peer)?.secret_bytes().to_vec())
         })?;
-        Ok(secret.as_slice().into())
+        // rustls panics if a damaged recording supplies an empty secret.
+        if secret.is_empty() { Err(invalid_input()) } else { Ok(secret.as_slice().into()) }
     }
 
     fn pub_key(&self) -> &[u8] {

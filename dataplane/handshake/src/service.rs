@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engine::tls::{MAX_FLIGHT_BYTES, Version};
+use pem_file::PemReader;
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 
@@ -16,7 +16,7 @@ use crate::outcome::TrafficSecrets;
 use crate::provider::{Clock, recording_provider};
 use crate::resolver::Resolver;
 use crate::tickets::Ticketer;
-use crate::{CertificateInfo, Digest, Environment, LoadError, digest, pem};
+use crate::{CertificateInfo, ClientTrust, Digest, Environment, LoadError, chain, digest};
 
 /// The space in a flight for the chain and the names of client authorities. The rest suffices for all other messages.
 const MAX_CERTIFICATE_BYTES: usize = MAX_FLIGHT_BYTES - (4 << 10);
@@ -36,6 +36,8 @@ pub struct ServiceSettings {
     pub client_ca_file: Option<PathBuf>,
     /// A file with revocation lists. If this is set, the file must contain a list for every issuer in a client's chain.
     pub crl_file: Option<PathBuf>,
+    /// Whether session tickets are neither issued nor accepted.
+    pub disables_tickets: bool,
 }
 
 /// The certificates and settings of a service, ready for [`Acceptor::install`](crate::Acceptor::install).
@@ -46,6 +48,9 @@ pub struct Service {
     pub(crate) settings: Digest,
     chains: Digest,
     certificates: Vec<CertificateInfo>,
+    trust: Option<Arc<ClientTrust>>,
+    /// A warning for each PEM section that has no effect.
+    unused: Vec<String>,
 }
 
 impl Service {
@@ -62,9 +67,10 @@ impl Service {
             let (certificates, keys) = (cert_files.len(), key_files.len());
             return Err(LoadError::KeyFileCount { certificates, keys });
         }
+        let mut reader = PemReader::default();
         let chains = cert_files.iter().enumerate().map(|(index, file)| {
-            let key_file = key_files.get(index).map(PathBuf::as_path);
-            let (key, info) = pem::load_chain(file, key_file, environment)?;
+            let key_file = key_files.get(index).unwrap_or(file);
+            let (key, info) = chain::load(&mut reader, file, key_file, environment)?;
             match chain_len(&key) {
                 ..=MAX_CERTIFICATE_BYTES => Ok((key, info)),
                 len => {
@@ -74,7 +80,7 @@ impl Service {
             }
         });
         let (keys, certificates) = chains.collect::<Result<_, _>>()?;
-        Service::new(keys, certificates, settings, environment)
+        Service::new(keys, certificates, reader, settings, environment)
     }
 
     /// Creates a service from `keys` instead of the certificate and key files in `settings`. The certificates are not
@@ -87,7 +93,7 @@ impl Service {
         settings: &ServiceSettings,
         environment: &Environment,
     ) -> Result<Service, LoadError> {
-        Service::new(keys, Vec::new(), settings, environment)
+        Service::new(keys, Vec::new(), PemReader::default(), settings, environment)
     }
 
     /// Returns the server's certificates in configuration order, without their intermediates.
@@ -96,10 +102,22 @@ impl Service {
         &self.certificates
     }
 
-    /// Returns the problems that an operator should fix, but that do not prevent handshakes.
+    /// Returns the client CAs and revocation lists, if clients need a certificate.
+    #[must_use]
+    pub fn client_trust(&self) -> Option<&ClientTrust> {
+        self.trust.as_deref()
+    }
+
+    /// Returns the problems that an operator should fix, but that do not prevent the service from starting.
     #[must_use]
     pub fn warnings(&self, now_unix: u64) -> Vec<String> {
-        self.certificates.iter().flat_map(|certificate| certificate.warnings(now_unix)).collect()
+        let mut all: Vec<_> = self.unused.iter().map(|it| format!("{it}; remove it")).collect();
+        all.extend(self.certificates.iter().flat_map(|certificate| certificate.warnings(now_unix)));
+        if let Some(trust) = &self.trust {
+            all.extend(trust.expiries().iter().filter_map(|expiry| expiry.warning(now_unix)));
+            all.extend(trust.problems(now_unix));
+        }
+        all
     }
 
     /// Returns whether both services have the same settings and file contents.
@@ -111,13 +129,15 @@ impl Service {
     fn new(
         keys: Vec<CertifiedKey>,
         certificates: Vec<CertificateInfo>,
+        mut reader: PemReader,
         settings: &ServiceSettings,
         environment: &Environment,
     ) -> Result<Service, LoadError> {
         let longest_chain =
             keys.iter().map(chain_len).max().ok_or(LoadError::NoCertificateFiles)?;
-        let verifier = client_verifier(settings, longest_chain, environment)?;
-        let client_auth = verifier.as_ref().map(|verifier| verifier.digest).unwrap_or_default();
+        let trust = load_trust(&mut reader, settings, longest_chain, environment)?.map(Arc::new);
+        let unused = reader.finish()?;
+        let client_auth = trust.as_deref().map(ClientTrust::digest).unwrap_or_default();
         let resolver = Resolver::new(keys, &certificates);
         let chains = resolver.digest();
 
@@ -129,22 +149,30 @@ impl Service {
         let builder = ServerConfig::builder_with_details(provider, Arc::new(Clock))
             .with_protocol_versions(versions)
             .map_err(LoadError::Provider)?;
-        let builder = match verifier {
-            Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
+        let algorithms = environment.provider.signature_verification_algorithms;
+        let builder = match trust.clone() {
+            Some(trust) => {
+                builder.with_client_cert_verifier(Arc::new(ClientVerifier { trust, algorithms }))
+            }
             None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_cert_resolver(Arc::new(resolver));
         config.alpn_protocols = settings.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         // A session cache would be local to this node, and it takes a lock.
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.ticketer = Arc::new(Ticketer { client_auth });
-        config.send_tls13_tickets = 1;
+        if !settings.disables_tickets {
+            config.ticketer = Arc::new(Ticketer { client_auth });
+        }
+        config.send_tls13_tickets = usize::from(!settings.disables_tickets);
         config.key_log = Arc::new(TrafficSecrets);
         config.enable_secret_extraction = true;
 
         let version = settings.min_version.name().as_bytes();
-        let settings = digest([version, &digest(&settings.alpn), &client_auth]);
-        Ok(Service { config: Arc::new(config), settings, chains, certificates })
+        // The default adds nothing to the digest, so that handshakes can continue during an upgrade.
+        let tickets = settings.disables_tickets.then_some(&b"no tickets"[..]);
+        let settings =
+            digest([version, &digest(&settings.alpn), &client_auth].into_iter().chain(tickets));
+        Ok(Service { config: Arc::new(config), settings, chains, certificates, trust, unused })
     }
 }
 
@@ -159,21 +187,22 @@ fn chain_len(key: &CertifiedKey) -> usize {
     key.cert.iter().map(|certificate| certificate.len() + ENTRY_OVERHEAD).sum()
 }
 
-fn client_verifier(
+fn load_trust(
+    reader: &mut PemReader,
     settings: &ServiceSettings,
     longest_chain: usize,
     environment: &Environment,
-) -> Result<Option<ClientVerifier>, LoadError> {
+) -> Result<Option<ClientTrust>, LoadError> {
     let (ca_file, crl_file) = match (&settings.client_ca_file, settings.crl_file.as_deref()) {
         (Some(ca_file), crl_file) => (ca_file, crl_file),
         (None, Some(crl_file)) => return Err(LoadError::CrlWithoutAuthorities(crl_file.into())),
         (None, None) => return Ok(None),
     };
-    let verifier = ClientVerifier::load(ca_file, crl_file, environment)?;
-    let names = verifier.root_hint_subjects().iter();
+    let trust = ClientTrust::load(reader, ca_file, crl_file, environment)?;
+    let names = trust.subjects.iter();
     let names_len: usize = names.map(|name| name.as_ref().len() + ENTRY_OVERHEAD).sum();
     if longest_chain + names_len > MAX_CERTIFICATE_BYTES {
         return Err(LoadError::TooManyAuthorities(ca_file.clone()));
     }
-    Ok(Some(verifier))
+    Ok(Some(trust))
 }

@@ -60,7 +60,8 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     let limit = text::count(counts.limit);
     let (open, half_open) = (text::count(counts.open), text::count(counts.half_open));
     line("connections", format!("{} open, {} of them half-open, limit {limit}", open, half_open));
-    for (index, text) in status.tls.iter().flat_map(|it| tls::lines(it, now_unix())).enumerate() {
+    let tls = status.tls.iter().flat_map(|it| tls::lines(it, &status.member.peers, now_unix()));
+    for (index, text) in tls.enumerate() {
         line(if index == 0 { "TLS" } else { "" }, text);
     }
     line("memory", memory(status));

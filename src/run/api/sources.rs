@@ -12,7 +12,7 @@ use admin::{
     AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, CommandError,
     ConnPage, ConnRow, ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport,
     LinkStatus, MemoryStatus, PoolStatus, ReloadReport, RequestError, ServiceStatus,
-    StateTransferStatus, Status, TlsStatus, Unavailable, VipStatus, WorkerStatus, types::Counters,
+    StateTransferStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
@@ -140,10 +140,8 @@ impl AdminSource for Sources {
             memory: memory(&summaries),
             services: services(&summaries, cluster),
             pools: pools(&summaries, cluster),
-            tls: tls::totals(&summaries, cluster).map(|totals| TlsStatus {
-                certificates: self.configs.certificates.status(),
-                ..totals
-            }),
+            tls: tls::totals(&summaries, cluster)
+                .map(|totals| self.configs.certificates.status(totals)),
             link: link(&summaries, now_us),
             handover: handover(&summaries),
             register: self.register.as_ref().map(Health::status),
@@ -559,6 +557,7 @@ mod tests {
             second_link: None,
             active_link: 1,
             lan: path,
+            client_trust_differs: false,
             lan_state: LanState::Untested,
         }
     }

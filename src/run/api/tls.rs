@@ -18,6 +18,6 @@ pub fn totals(summaries: &[Summary], cluster: &Cluster) -> Option<TlsStatus> {
         in_progress,
         key_updates: counts.key_updates,
         failures: counts.failures().map(|(reason, count)| (reason.name().into(), count)).collect(),
-        certificates: Vec::new(),
+        ..TlsStatus::default()
     })
 }

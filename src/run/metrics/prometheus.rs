@@ -155,7 +155,7 @@ pub fn text(status: &Status, latency: &LatencyReport) -> String {
     ports(status, &mut metrics);
     services(status, &mut metrics);
     pools(status, &mut metrics);
-    status.tls.iter().for_each(|status| tls(status, &mut metrics));
+    status.tls.iter().for_each(|it| tls(it, &status.member.peers, &mut metrics));
     let link = &status.link;
     let help = "Packets held in the gate until the log is confirmed.";
     metrics.gauge("gate_packets", help, &[], link.gate_waiting as f64);
@@ -387,7 +387,7 @@ fn pools(status: &Status, metrics: &mut Metrics) {
     }
 }
 
-fn tls(tls: &TlsStatus, metrics: &mut Metrics) {
+fn tls(tls: &TlsStatus, peers: &[controlplane::status::PeerStatus], metrics: &mut Metrics) {
     for (name, help, value) in [
         ("handshakes", "Completed TLS handshakes, including resumed ones.", tls.handshakes),
         ("resumed", "TLS handshakes that resumed a session from a ticket.", tls.resumed),
@@ -406,6 +406,19 @@ fn tls(tls: &TlsStatus, metrics: &mut Metrics) {
         let help = "Time at which the loaded certificate expires, in seconds since the Unix epoch.";
         let name = "tls_certificate_expiry_timestamp_seconds";
         metrics.gauge(name, help, &labels, certificate.expires_unix as f64);
+    }
+    for admin::ClientTrustStatus { kind, name, expiry } in &tls.client_trust {
+        let labels =
+            [("service", &*expiry.service), ("file", &expiry.file), ("kind", kind), ("name", name)];
+        let help = "Time at which a client CA (kind `ca`) or its revocation list (kind `crl`) expires, in seconds \
+                    since the Unix epoch.";
+        let name = "tls_client_trust_expiry_timestamp_seconds";
+        metrics.gauge(name, help, &labels, expiry.expires_unix as f64);
+    }
+    for peer in peers {
+        let help = "1 if the peer has loaded other client CAs or revocation lists than this node.";
+        let differs = f64::from(peer.client_trust_differs);
+        metrics.gauge("tls_client_trust_differs", help, &[("peer", &peer.name)], differs);
     }
 }
 

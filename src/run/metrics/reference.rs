@@ -27,7 +27,9 @@ pub fn all_metrics() -> String {
     let causes = named("", [("body", 0)]);
     status.pools[0].standby = Some(admin::StandbyStatus { causes, ..Default::default() });
     let (failures, certificates) = (named("", [("timeout", 0)]), vec![Default::default()]);
-    status.tls = Some(admin::TlsStatus { failures, certificates, ..Default::default() });
+    let client_trust = vec![Default::default()];
+    status.tls =
+        Some(admin::TlsStatus { failures, certificates, client_trust, ..Default::default() });
     status.link.counters = named("", SessionCounters::default().iter());
     let gate = ["held", "released", "discarded", "refused"].map(|name| (name, 0));
     status.link.counters.extend(named("gate_", gate));

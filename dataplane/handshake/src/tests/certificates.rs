@@ -110,3 +110,19 @@ fn a_client_must_have_the_key_of_its_certificate() {
         assert_eq!(result, Err(TlsFailure::ClientCertificateInvalid));
     }
 }
+
+#[test]
+fn a_trailing_dot_is_removed_from_the_server_name() {
+    // A rustls client never sends the dot, so it is patched into the hello.
+    let mut client = Client::for_name(&config(Version::Tls13, None), "localhostx");
+    client.flush();
+    let start = client.in_transit.windows(10).position(|bytes| bytes == b"localhostx").unwrap();
+    client.in_transit[start + 9] = b'.';
+    let builder = rustls::ServerConfig::builder_with_provider(environment(|_| {}).provider);
+    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let config = builder.with_single_cert(chain(ECDSA), key(ECDSA)).unwrap();
+    let mut server = rustls::ServerConnection::new(Arc::new(config)).unwrap();
+    server.read_tls(&mut &client.in_transit[..]).unwrap();
+    server.process_new_packets().unwrap();
+    assert_eq!(crate::outcome::details(&server).unwrap().server_name, "localhost");
+}

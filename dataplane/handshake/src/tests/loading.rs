@@ -78,7 +78,7 @@ fn certificate_errors_name_the_file() {
         (&[key], "no certificate in"),
         (&[leaf, issuer], "no private key in"),
         (&[key, &leaf[..200]], "invalid PEM data"),
-        (&[leaf, garbage, key], "certificate 2 in"),
+        (&[leaf, garbage, key], "invalid X.509 certificate"),
         (&[issuer, leaf, key], "out of order"),
         (&[leaf, CA, issuer, key], "out of order"),
         (&[&sections(CLIENT_SELF_SIGNED)[0], leaf, key], "out of order"),
@@ -122,17 +122,22 @@ fn key_errors_name_the_file() {
     for (key, expected) in cases {
         assert_error(Files { keys: &[key], ..PLAIN }.load(), &[expected, "key0.pem"]);
     }
-    assert_error(load(&[&parts(ECDSA)[0], traditional].concat()), &["cert0.pem is encrypted"]);
+    assert_error(
+        load(&[&parts(ECDSA)[0], traditional].concat()),
+        &["cert0.pem at line", "is encrypted"],
+    );
     assert_error(Files { keys: &[ECDSA, RSA], ..PLAIN }.load(), &["tls_key_file lists 2"]);
 }
 
 #[test]
 fn client_authority_errors_name_the_file() {
     let garbage = |label| format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+    let combined = [CA, CRL].concat();
     let (bad_ca, bad_crl) = (garbage("CERTIFICATE"), garbage("X509 CRL"));
     let cases = [
         (Some(CRL), None, ["no certificate in", "ca.pem"]),
-        (Some(&bad_ca), None, ["certificate 1 in", "ca.pem"]),
+        (Some(&bad_ca), None, ["invalid X.509 certificate", "ca.pem at line 1"]),
+        (Some(&combined), None, ["would not be checked", "ca.pem at line 10"]),
         (None, Some(CRL), ["set tls_client_ca_file", "crl.pem"]),
         (Some(CA), Some(CA), ["no revocation list in", "crl.pem"]),
         (Some(CA), Some(&bad_crl), ["invalid revocation list", "crl.pem"]),
@@ -154,7 +159,7 @@ fn warnings_name_the_file_and_the_problem() {
         (ECDSA, NOT_AFTER, Some("expires within")),
         (ECDSA, NOT_BEFORE - 1, Some("is not valid until 2020-01-01")),
         (EXPIRED, NOW, Some("expired at 2021-01-01")),
-        (RSA_3072, NOW, Some("has an RSA 3072 key")),
+        (&(CA.replace("CERTIFICATE", "DH PARAMETERS") + ECDSA), NOW, Some("at line 1 is not used")),
         (&(leaf + &key), NOW, Some("is not followed by its issuer \"CN=Test Intermediate\"")),
     ];
     for (server, now, expected) in cases {

@@ -1,6 +1,7 @@
 //! Tests with a rustls client in memory.
 
 mod certificates;
+mod clients;
 mod failover;
 mod hostile;
 mod loading;
@@ -61,6 +62,7 @@ struct Files<'a> {
     alpn: &'a [&'a str],
     client_ca: Option<&'a str>,
     crl: Option<&'a str>,
+    disables_tickets: bool,
 }
 
 const PLAIN: Files<'_> = Files {
@@ -70,11 +72,16 @@ const PLAIN: Files<'_> = Files {
     alpn: &[],
     client_ca: None,
     crl: None,
+    disables_tickets: false,
 };
 const MUTUAL: Files<'_> = Files { client_ca: Some(CA), ..PLAIN };
 
 impl Files<'_> {
     fn load(&self) -> Result<Service, LoadError> {
+        self.load_in(&Environment::default())
+    }
+
+    fn load_in(&self, environment: &Environment) -> Result<Service, LoadError> {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| testing::write(directory.path(), name, text);
         let write_all = |prefix, texts: &[&str]| {
@@ -91,18 +98,14 @@ impl Files<'_> {
             alpn: self.alpn.iter().map(|name| name.to_string()).collect(),
             client_ca_file: self.client_ca.map(|text| write("ca.pem", text)),
             crl_file: self.crl.map(|text| write("crl.pem", text)),
+            disables_tickets: self.disables_tickets,
         };
-        Service::load(&settings, &Environment::default())
+        Service::load(&settings, environment)
     }
 
     /// Starts a node that shares nothing with any other.
     fn node(&self) -> Node {
-        let clock = Arc::new(Clock(NOW.into()));
-        let environment = Environment { time: clock.clone(), ..Environment::default() };
-        let acceptor = Arc::new(Acceptor::new(environment));
-        let node = Node { worker: Handshaker::new(Arc::clone(&acceptor)), acceptor, clock };
-        node.install(self);
-        node
+        Node::new(self.load().unwrap())
     }
 }
 
@@ -113,6 +116,14 @@ struct Node {
 }
 
 impl Node {
+    fn new(service: Service) -> Node {
+        let clock = Arc::new(Clock(NOW.into()));
+        let environment = Environment { time: clock.clone(), ..Environment::default() };
+        let acceptor = Arc::new(Acceptor::new(environment));
+        acceptor.install(BTreeMap::from([(SERVICE.to_owned(), service)]));
+        Node { worker: Handshaker::new(Arc::clone(&acceptor)), acceptor, clock }
+    }
+
     fn install(&self, files: &Files<'_>) {
         self.acceptor.install(BTreeMap::from([(SERVICE.to_owned(), files.load().unwrap())]));
     }

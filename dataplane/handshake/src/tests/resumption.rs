@@ -102,3 +102,13 @@ fn a_ticket_expires_with_the_client_certificate() {
         assert_eq!(resumed, [Ok(false), Ok(true), Err(TlsFailure::ClientCertificateExpired)]);
     }
 }
+
+#[test]
+fn disabled_tickets_are_neither_issued_nor_accepted() {
+    for version in VERSIONS {
+        let files = [PLAIN, Files { disables_tickets: true, ..PLAIN }];
+        let [mut on, mut off] = files.map(|files| files.node().with_keys(&[1]));
+        assert!(!resumes(version, &mut off, &mut on));
+        assert!(!resumes(version, &mut on, &mut off));
+    }
+}

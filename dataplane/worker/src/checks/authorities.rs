@@ -4,26 +4,21 @@ use std::fmt;
 
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde::{Serialize, Serializer};
 
 /// A set of CA certificates. Nodes compare its digest, because the file name may differ between nodes.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Authorities(Vec<CertificateDer<'static>>);
 
 impl Authorities {
-    /// Parses CA certificates from PEM data.
+    /// Adds a CA certificate.
     ///
     /// # Errors
-    /// Fails if the data is not valid PEM, contains no certificate, or contains one that is not usable as a CA.
-    pub fn from_pem(pem: &[u8]) -> Result<Authorities, String> {
-        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-        let authorities = Authorities(all.map_err(|error| error.to_string())?);
-        if authorities.0.is_empty() {
-            return Err("no certificate found".to_owned());
-        }
-        authorities.store().map_err(|error| error.to_string())?;
-        Ok(authorities)
+    /// Fails if the certificate is malformed.
+    pub fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), rustls::Error> {
+        RootCertStore::empty().add(certificate.clone())?;
+        self.0.push(certificate);
+        Ok(())
     }
 
     pub(super) fn store(&self) -> Result<RootCertStore, rustls::Error> {

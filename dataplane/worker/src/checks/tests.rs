@@ -492,8 +492,12 @@ fn https_check_evaluates_the_status_code() {
 
 #[test]
 fn certificate_is_verified_against_the_configured_cas() {
-    let trusted = Authorities::from_pem(include_bytes!("testdata/ca.pem")).unwrap();
-    let untrusted = Authorities::from_pem(include_bytes!("testdata/server.pem")).unwrap();
+    let [trusted, untrusted] =
+        [include_str!("testdata/ca.pem"), include_str!("testdata/server.pem")].map(|pem| {
+            let mut authorities = Authorities::default();
+            authorities.add(CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap();
+            authorities
+        });
     let result = |host, authorities: &Authorities| {
         let trust = Trust::Authorities(authorities.clone());
         let (is_up, fault) =

@@ -1,0 +1,113 @@
+//! Decides whether a client's certificate chain is trusted.
+//!
+//! A chain that OpenSSL refuses, as HAProxy and nginx configure it, must be refused here too. webpki is not sufficient
+//! for that: it ignores key usage and most fields of a root, uses only an issuer's first revocation list, and tries all
+//! orders of the client's certificates. Therefore `path` selects one path and has webpki verify it, and `usage`,
+//! `names` and `revocation` add the missing checks. `report` describes the files to the operator.
+
+mod cert;
+mod names;
+mod path;
+mod report;
+mod revocation;
+mod usage;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use pem_file::{Location, PemReader};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
+use rustls::{CertificateError, DistinguishedName};
+
+use crate::{Digest, Environment, LoadError, digest};
+use cert::Cert;
+pub use report::{Expiry, TrustKind};
+use revocation::Crl;
+
+/// The number of certificates that a client may send, including its own and any that are not needed.
+const MAX_CERTIFICATES: usize = 10;
+/// Change this when a check is added, so that tickets from nodes without that check are not accepted.
+const RULES: &[u8] = b"client certificate rules 2";
+
+type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
+
+/// The client CAs and revocation lists of a service.
+#[derive(Debug)]
+pub struct ClientTrust {
+    authorities: Vec<(Location, Cert)>,
+    /// Empty if revocation is not checked.
+    crls: Vec<(Location, Crl)>,
+    algorithms: Algorithms,
+    pub(crate) subjects: Vec<DistinguishedName>,
+    digest: Digest,
+}
+
+impl ClientTrust {
+    pub(crate) fn load(
+        reader: &mut PemReader,
+        ca_file: &Path,
+        crl_file: Option<&Path>,
+        environment: &Environment,
+    ) -> Result<ClientTrust, LoadError> {
+        let (mut authorities, mut subjects, mut crls) = (Vec::new(), Vec::new(), Vec::new());
+        let mut digests = BTreeSet::from([digest([RULES])]);
+        for (location, der) in reader.certificates(ca_file)? {
+            let (Ok(cert), Ok(anchor)) =
+                (Cert::parse(&der), webpki::anchor_from_trusted_cert(&der))
+            else {
+                return Err(LoadError::InvalidCertificate(location));
+            };
+            digests.insert(digest([&der]));
+            subjects.push(DistinguishedName::in_sequence(&anchor.subject));
+            authorities.push((location, cert));
+        }
+        for (location, der) in crl_file.map_or(Ok(Vec::new()), |file| reader.crls(file))? {
+            digests.insert(digest([&der]));
+            match Crl::parse(&der) {
+                Ok(crl) => crls.push((location, crl)),
+                Err(error) => return Err(LoadError::InvalidCrl(location, error.to_string())),
+            }
+        }
+        let algorithms = environment.provider.signature_verification_algorithms.all;
+        Ok(ClientTrust { authorities, crls, algorithms, subjects, digest: digest(digests) })
+    }
+
+    /// Identifies the CAs and lists, regardless of their order, their formatting and the file names.
+    #[must_use]
+    pub fn digest(&self) -> [u8; 32] {
+        self.digest
+    }
+
+    /// Verifies a chain, and returns the last second in which the result is valid.
+    pub(crate) fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: u64,
+    ) -> Result<u64, CertificateError> {
+        if others.len() >= MAX_CERTIFICATES {
+            return Err(CertificateError::ApplicationVerificationFailure);
+        }
+        let parse =
+            |der: &CertificateDer<'_>| Cert::parse(der).or(Err(CertificateError::BadEncoding));
+        let (leaf, others) =
+            (parse(leaf)?, others.iter().map(parse).collect::<Result<Vec<_>, _>>()?);
+        let path = self.select_path(&leaf, &others, now).ok_or(CertificateError::UnknownIssuer)?;
+        path.iter().try_for_each(|cert| cert.check_validity(now))?;
+        // The signatures come before all checks whose cost depends on the contents of the certificates.
+        path::verify(&path, self.algorithms, now)?;
+        usage::check(&path)?;
+        names::check(&path)?;
+        let mut valid_until = u64::MAX;
+        for (index, cert) in path.iter().enumerate() {
+            let issuer = path.get(index + 1).unwrap_or(cert);
+            let next_update = self.check_revocation(cert, issuer, now)?;
+            valid_until = valid_until.min(cert.not_after()).min(next_update);
+        }
+        Ok(valid_until)
+    }
+
+    fn listed(&self) -> impl Iterator<Item = &Cert> {
+        self.authorities.iter().map(|(_, cert)| cert)
+    }
+}
