@@ -306,6 +306,8 @@ pub fn parse(
     let base = path.parent().unwrap_or(Path::new(""));
     let profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
     let config = validate::validate(&file, base, profiles).map_err(invalid)?;
+    let unsafe_pools = standby::warnings(&config.cluster.pool_options);
+    warnings.extend(unsafe_pools.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, ..config })
 }

@@ -5,7 +5,10 @@ use std::{net::IpAddr, sync::Arc};
 use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName};
 use engine::{buffer::BLOCK_BYTES, config::ServiceOptions, content::Content, wire::ethernet::Mac};
 use replication::{Incarnation, Protection};
-use worker::{AddressConfig, NetworkConfig, checks::Findings};
+use worker::{
+    AddressConfig, NetworkConfig,
+    checks::{Findings, Marks},
+};
 
 use serde::Serialize;
 
@@ -147,16 +150,27 @@ impl NodeConfig {
     }
 
     /// Returns the manifests in the form that older releases compare.
-    pub fn older(&self, content: &Content) -> Option<LegacyManifests> {
-        Some(LegacyManifests {
-            log_version: older::LOG_VERSION,
-            config: self.manifest().with_values(self.older_defaults.iter()),
-            content: manifest_of(content.older_manifest()),
-        })
+    pub fn older(&self, content: &Content) -> Vec<LegacyManifests> {
+        let manifest = self.manifest();
+        let manifests = |log_version| LegacyManifests {
+            log_version,
+            config: manifest.with_values(self.older_defaults.at(log_version)),
+            content: match log_version {
+                3 => manifest_of(content.older_manifest()),
+                _ => content_manifest(content),
+            },
+        };
+        older::LOG_VERSIONS.map(manifests).into()
     }
 
-    pub fn worker(&self, incarnation: Incarnation, content: Arc<Content>) -> worker::WorkerConfig {
-        let checks = Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools));
+    pub fn worker(
+        &self,
+        incarnation: Incarnation,
+        content: Arc<Content>,
+        marks: Marks,
+    ) -> worker::WorkerConfig {
+        let checks =
+            Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools).with_marks(marks));
         let group = |group| worker::GroupConfig {
             shard: Arc::new(self.cluster.engine(group)),
             pool_options: self.cluster.options_of_pools(),

@@ -30,6 +30,7 @@ pub fn options(section: &PoolSection, key: &str, check: &mut Checker) -> Option<
     let mut options = StandbyOptions::default();
     options.is_http = protocol == Replay::Http;
     options.is_stateless = section.standby_stateless.unwrap_or(false);
+    options.waits_for_both = !options.is_stateless;
     if let Some(word) = &section.standby_release {
         let choices = [("active", false), ("both", true)];
         options.waits_for_both =
@@ -45,6 +46,18 @@ pub fn options(section: &PoolSection, key: &str, check: &mut Checker) -> Option<
     }
     check_pool(section, key, options.is_stateless, check);
     Some(options)
+}
+
+/// Returns a warning for each stateful pool whose release rule can lose writes.
+pub fn warnings(options: &BTreeMap<String, PoolOptions>) -> impl Iterator<Item = String> {
+    let is_unsafe = |it: StandbyOptions| !it.is_stateless && !it.waits_for_both;
+    options.iter().filter(move |(_, it)| it.standby.is_some_and(is_unsafe)).map(|(name, _)| {
+        format!(
+            "pool \"{name}\" can lose acknowledged writes with standby_release = \"active\", because a later \
+             connection can overtake them on the standby; remove standby_release, or set standby_stateless = true if \
+             the backends keep no state"
+        )
+    })
 }
 
 /// Rejects the settings that contradict a standby.

@@ -109,9 +109,9 @@ pub struct Identity {
     pub snapshot_version: u16,
     /// Number of workers on this node, at least 1. Each worker has its own session channel.
     pub workers: u16,
-    /// The manifests to compare with peers that run the previous release. Without them, a changed default would cause
-    /// an upgrade to drop all connections.
-    pub older: Option<LegacyManifests>,
+    /// The manifests to compare with peers that run older releases, oldest first. Without them, a changed default
+    /// would cause an upgrade to drop all connections.
+    pub older: Vec<LegacyManifests>,
 }
 
 /// The configuration and content manifests as an older release generates them.
@@ -136,7 +136,7 @@ impl Identity {
     pub fn manifests_for(&self, log_version: Option<u16>) -> [&Manifest; 2] {
         let is_old =
             |older: &&LegacyManifests| log_version.is_some_and(|log| log <= older.log_version);
-        match self.older.as_ref().filter(is_old) {
+        match self.older.iter().find(is_old) {
             Some(older) => [&older.config, &older.content],
             None => [&self.config, &self.content],
         }
@@ -163,7 +163,7 @@ impl Identity {
             link_version: 1,
             snapshot_version: 1,
             workers: 1,
-            older: None,
+            older: Vec::new(),
         }
     }
 }

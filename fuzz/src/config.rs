@@ -46,7 +46,7 @@ fn node_file(text: &str) {
         .expect("the accepted configuration has invalid node names");
     assert!(!identity.config.text().contains(SECRET), "the manifest leaks the secret");
     assert!(shard.vips.len() <= worker::MAX_VIPS, "the accepted configuration has too many VIPs");
-    let worker = config.worker(Incarnation(1), content);
+    let worker = config.worker(Incarnation(1), content, Default::default());
     let links = || worker.links.iter();
     assert!(
         (1..=2).contains(&links().count()),

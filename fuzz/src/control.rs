@@ -92,7 +92,7 @@ fn member() -> Member {
         link_version: 3,
         snapshot_version: 6,
         workers: 2,
-        older: None,
+        older: Vec::new(),
     };
     let config = MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() };
     let mut member = Member::new(config, identity, 1_000_000)

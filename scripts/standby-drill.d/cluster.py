@@ -75,12 +75,15 @@ class Cluster(Pair):
 
         wait_until("the backends to be up", are_up)
 
-    def restore(self, resynchronize: Callable[[str, str], None]) -> None:
-        """Returns every stale backend to service with the procedure from the manual."""
+    def restore(self, pools: list[str], resynchronize: Callable[[str, str], None]) -> None:
+        """Returns the stale backends of these pools to service with the procedure from the manual."""
+        self.wait_for_health(pools)
         for backend in self.stale():
             pool, stale = backend.split("/")
+            if pool not in pools:
+                continue
             good = STANDBY if stale == ACTIVE else ACTIVE
             self.change("disable", f"{pool}/{good}")
             resynchronize(pool, good)
             self.change("enable", backend)
-            self.change("enable", f"{pool}/{good}")
+            self.change("undrain", f"{pool}/{good}")

@@ -68,10 +68,17 @@ def result(case: str, killed: str) -> Iterator[list[str]]:
 def serving(*kinds: type[Workload]) -> Iterator[list[Backend]]:
     backends = [Backend(program, host) for program in {kind.program for kind in kinds} for host in (ACTIVE, STANDBY)]
     try:
+        # The backends of an earlier case have been killed, so they have refused health checks.
+        restore(*kinds)
         yield backends
     finally:
         for backend in backends:
             backend.kill()
+
+
+def restore(*kinds: type[Workload]) -> None:
+    """Clears the marks of both pools of each workload, which share their backends' addresses."""
+    cluster.restore([f"{kind.name}-active" for kind in kinds], resynchronize)
 
 
 def resynchronize(pool: str, good: str) -> None:
@@ -163,7 +170,7 @@ def kill_round(kinds: list[type[Workload]], backends: list[Backend], kill: Kill,
         backend.start()
     if kill.is_silent:
         victims[0].plug(True)
-    cluster.restore(resynchronize)
+    restore(*kinds)
     cluster.rejoin()
 
 
@@ -181,15 +188,15 @@ def differs(case: str, kind: type[Workload]) -> None:
         pool, earlier = f"{kind.name}-active", len(cluster.events("backend_stale"))
         cluster.wait_for_health([pool])
         load = kind()
-        wait_until("a difference", lambda: cluster.stale() or not load.is_running())
+        wait_until("a difference", lambda: f"{pool}/{STANDBY}" in cluster.stale() or not load.is_running())
         problems += check_outcome(load, ACTIVE, STANDBY)
         causes = next(it for it in cluster.rows("backends") if it["name"] == pool)["standby"]["causes"]
         if cluster.stale().get(f"{pool}/{STANDBY}") != "body" or not causes.get("body"):
             problems.append(f"expected the cause 'body', found {cluster.stale()} and unprotected connections {causes}")
-        events = cluster.events("backend_stale")[earlier:]
+        events = [text for text in cluster.events("backend_stale")[earlier:] if pool in text]
         if len(events) != 1 or f"{pool}/{STANDBY}" not in events[0]:
             problems.append(f"expected one backend_stale event, found {events}")
-        cluster.restore(resynchronize)
+        restore(kind)
 
 
 def stale() -> None:
@@ -216,7 +223,6 @@ def stale() -> None:
         problems += check_outcome(load, STANDBY, ACTIVE)
         active.start()
         problems += check_excluded("the backend's restart")
-        # After the second takeover, the mark can only have come from the restarted node's snapshot.
         for node in "ab" if cluster.primary() == "a" else "ba":
             cluster.kill(node)
             cluster.wait_for_takeover()

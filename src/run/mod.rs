@@ -12,6 +12,7 @@ mod events;
 mod fence;
 mod lines;
 mod logging;
+mod marks;
 mod member;
 mod metrics;
 mod names;
@@ -47,6 +48,7 @@ use crate::{
     certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
 };
 pub use logging::install as install_log;
+use marks::{MarkStore, MarkThreads};
 use member::LocalMember;
 use names::ResolverThread;
 use ports::{OpenPort, Ports};
@@ -76,6 +78,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     info!(files = content.len(), bytes = content.size(), "content loaded");
     config.nonfatal.iter().for_each(|issue| warn!("{}:{issue}", args.config.display()));
     let tls = load_tls(&config)?;
+    let marks = MarkStore::open(&config)?;
 
     let incarnation = incarnation()?;
     // Do this before EAL starts, because EAL pins this thread, and any thread spawned from it later, to one core.
@@ -85,8 +88,14 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let eal = Arc::new(ports::start_eal(&config)?);
     let ports = ports::open(&eal, &config)?;
     let assumed_ended = args.assume_ended.clone();
-    let configs =
-        ConfigStore::new(args.config.clone(), config.clone(), Arc::clone(&content), tls, &log);
+    let configs = ConfigStore::new(
+        args.config.clone(),
+        config.clone(),
+        Arc::clone(&content),
+        tls,
+        marks,
+        &log,
+    );
     let core =
         Core { incarnation, registers, register_task, assumed_ended, content, configs, socket };
     let node = start(&config, core, &eal, ports)?;
@@ -141,6 +150,7 @@ struct Node {
     admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
     names: ResolverThread,
+    marks: MarkThreads,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Notifier>,
@@ -174,7 +184,8 @@ fn start(
     let with_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
     let shares = lan.into_iter().map(with_links).collect();
-    let mut worker_config = config.worker(incarnation, content);
+    let mut worker_config =
+        config.worker(incarnation, content, configs.marks.marks_for(&config.cluster));
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
     let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
@@ -197,8 +208,18 @@ fn start(
     let nics = nics::start(config, ports, channels.queries.clone(), nic_status.clone())
         .context("cannot start the NIC monitoring thread")?;
     let queries = (channels.queries, built.queries);
-    let sources = api::Sources::new(config, configs, clock, queries, history, health, nic_status);
+    let sources = api::Sources::new(
+        config,
+        Arc::clone(&configs),
+        clock,
+        queries,
+        history,
+        health,
+        nic_status,
+    );
     let sources = Arc::new(sources);
+    let marks = MarkThreads::start(&configs, Arc::clone(&sources))
+        .context("cannot start the threads that store stale marks")?;
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let lone_start = Duration::from_micros(config.member().lone_start_us);
     let supervisor = supervisor::watch(&sources, lone_start)?;
@@ -214,7 +235,19 @@ fn start(
     }
     let logs = [log, connections];
     let (workers, register) = (threads, register_task);
-    Ok(Node { stop, workers, nics, admin, logs, names, metrics, claims, supervisor, register })
+    Ok(Node {
+        stop,
+        workers,
+        nics,
+        admin,
+        logs,
+        names,
+        marks,
+        metrics,
+        claims,
+        supervisor,
+        register,
+    })
 }
 
 /// Returns one handle to the port per worker. The available queues are assigned to the first workers.
@@ -249,6 +282,7 @@ impl Node {
             // queues, and closes its channels to the logging thread.
             drop(worker.join());
         }
+        self.marks.stop();
         // The logging threads exit on their own once the last worker has been dropped.
         for log in self.logs {
             let _panicked = log.join();

@@ -16,7 +16,7 @@ use engine::{config::PoolConfig, content::Content};
 use tracing::{info, warn};
 use worker::{Settings, checks::Findings};
 
-use super::logging::Logging;
+use super::{logging::Logging, marks::MarkStore};
 use crate::certificates::{Certificates, TlsServices};
 use config::content_loader;
 use config::{
@@ -48,6 +48,7 @@ pub struct ConfigStore {
     /// The configuration at startup, whose register and forward secrecy remain in effect.
     started: NodeConfig,
     pub certificates: Certificates,
+    pub marks: MarkStore,
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
     current: AtomicU64,
@@ -74,6 +75,7 @@ impl ConfigStore {
         config: NodeConfig,
         content: Arc<Content>,
         tls: TlsServices,
+        marks: MarkStore,
         log: &Arc<Logging>,
     ) -> Arc<Self> {
         let started = config.clone();
@@ -82,6 +84,7 @@ impl ConfigStore {
             path,
             started,
             certificates: Certificates::new(tls),
+            marks,
             loaded: RwLock::new(vec![first]),
             current: AtomicU64::new(0),
             reload_lock: Mutex::default(),
@@ -135,7 +138,7 @@ impl ConfigStore {
         let is_unchanged = offer.digests() == active.map(|manifest| *manifest.digest());
         let number = offer.number();
         let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
-        let checks = Arc::new(checks);
+        let checks = Arc::new(checks.with_marks(self.marks.marks_for(&config.cluster)));
         let group_settings = |group| Settings {
             number,
             config: Arc::new(config.cluster.engine(group)),

@@ -32,7 +32,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
     let [mut active, mut standby] = listeners.each_ref().map(accept);
     client.write_all(b"write").unwrap();
     [&active, &standby].into_iter().for_each(|backend| expect(backend, b"write"));
-    active.write_all(b"do").unwrap();
+    [&mut active, &mut standby].into_iter().for_each(|backend| backend.write_all(b"do").unwrap());
     expect(&client, b"do");
     let pool = first_of("backends", "a");
     let name_of = |index: usize| pool["backends"][index]["name"].as_str().unwrap();
@@ -43,7 +43,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
 
     lab.run(&["kill", "a"]);
     drop(active);
-    standby.write_all(b"done").unwrap();
+    standby.write_all(b"ne").unwrap();
     expect(&client, b"ne");
     assert_eq!(
         first_of("conns", "b")["standby"],
@@ -56,7 +56,12 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
     });
     assert!(lab.holdfast("events", "b", &[]).contains("is stale (active_lost)"));
 
-    lab.run(&["start", "a"]);
+    // Node a was down when the mark was set, so the mark can only come from the disk of node b.
+    lab.run(&["stop"]);
+    lab.run(&["start"]);
+    wait_for("the stored mark", 10, || {
+        first_of("backends", "a")["backends"][0]["stale"].is_string()
+    });
     lab.run(&["kill", "b"]);
     let backend = format!("{}/{}", pool["name"].as_str().unwrap(), name_of(0));
     lab.holdfast("backends", "a", &["undrain", &backend]);
@@ -67,7 +72,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
         drop(accept(&listeners[1]));
         assert_eq!(client.read(&mut [0]).unwrap(), 0);
     }
-    assert_eq!(first_of("backends", "a")["backends"][0]["opened"], 1);
+    assert_eq!(first_of("backends", "a")["backends"][0]["opened"], 0);
 
     lab.holdfast("backends", "a", &["enable", &backend]);
     let _open = (connect(), listeners.each_ref().map(accept));

@@ -43,7 +43,7 @@ pub struct PoolSection {
     #[serde(default)]
     pub standby: ProtocolSetting,
     /// Whether a byte is sent to the client once the `active` backend has produced it, or only once `both` have.
-    /// Default: `active`.
+    /// `active` can lose writes. Default: `both`, or `active` if stateless.
     pub standby_release: Option<String>,
     /// How far the standby may fall behind before the client is paused, 64 to 1048576 KiB. Default: 1024.
     pub standby_lag_kib: Option<u32>,

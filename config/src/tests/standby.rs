@@ -21,10 +21,9 @@ const TWO: &[(&str, &str)] = &[("10.77.0.11:80", ""), ("10.77.0.12:80", "")];
 fn standby_keys_become_options_and_are_compared_between_nodes() {
     let options = |keys| with_backends(keys, TWO).unwrap().cluster.options_of_pools()[0].standby;
     assert_eq!([options(""), options("standby = false")], [None; 2]);
-    assert_eq!(
-        [options("standby = true"), options("standby = \"plain\"")],
-        [Some(StandbyOptions::default()); 2]
-    );
+    let mut default = StandbyOptions::default();
+    default.waits_for_both = true;
+    assert_eq!([options("standby = true"), options("standby = \"plain\"")], [Some(default); 2]);
     let keys = "standby = \"http\"\nstandby_release = \"both\"\nstandby_lag_kib = 64\nstandby_wait_ms = 250\n\
         standby_stateless = true";
     let StandbyOptions { is_http, waits_for_both, is_stateless, max_lag_bytes, wait_us, .. } =
@@ -38,6 +37,32 @@ fn standby_keys_become_options_and_are_compared_between_nodes() {
     assert!(!manifest("replay = true\nreplay_pause_ms = 9000").contains("standby"));
     assert_ne!(manifest("standby = true"), manifest(""));
     assert_ne!(manifest("standby = true"), manifest("standby = true\nstandby_wait_ms = 250"));
+}
+
+#[test]
+fn only_a_stateful_pool_with_the_active_release_rule_gets_a_warning() {
+    for (keys, waits, warnings) in [
+        ("", true, 0),
+        ("standby_release = \"active\"", false, 1),
+        ("standby_stateless = true", false, 0),
+    ] {
+        let cluster = with_backends(&format!("standby = true\n{keys}"), TWO).unwrap().cluster;
+        assert_eq!(cluster.options_of_pools()[0].standby.unwrap().waits_for_both, waits);
+        assert_eq!(crate::standby::warnings(&cluster.pool_options).count(), warnings);
+    }
+}
+
+#[test]
+fn omitted_release_rule_equals_the_default_of_the_previous_release() {
+    let manifest = |keys: &str, log_version| {
+        let config = with_backends(&format!("standby = true\n{keys}"), TWO).unwrap();
+        let identity = config.identity(replication::Incarnation(1), &Default::default()).unwrap();
+        identity.manifests_for(Some(log_version))[0].text().to_owned()
+    };
+    let (active, both) = ("standby_release = \"active\"", "standby_release = \"both\"");
+    assert_eq!(manifest("", 6), manifest(active, 7));
+    assert_eq!(manifest("", 7), manifest(both, 7));
+    assert_eq!(manifest(both, 6), manifest(both, 7));
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub struct Offer {
     /// See [`Identity::content`].
     pub content: Manifest,
     /// See [`Identity::older`].
-    pub older: Option<LegacyManifests>,
+    pub older: Vec<LegacyManifests>,
 }
 
 impl Offer {
@@ -129,7 +129,8 @@ impl<R: Register> Member<R> {
 
     /// Returns the digests of the pending offer, to be sent in a heartbeat to the given peer.
     pub(super) fn offered_to(&self, index: PeerIndex) -> Option<[[u8; 32]; 2]> {
-        let older = self.peers.identity().older.as_ref().map_or(0, |older| older.log_version);
+        // Only the oldest releases lack reloads.
+        let older = self.peers.identity().older.first().map_or(0, |older| older.log_version);
         let supports_reload = self.peers[index].log_version().is_some_and(|log| log > older);
         self.pending().filter(|_| supports_reload).map(Offer::digests)
     }

@@ -100,7 +100,7 @@ impl Peers {
         &mut self,
         config: Manifest,
         content: Manifest,
-        older: Option<LegacyManifests>,
+        older: Vec<LegacyManifests>,
     ) {
         (self.identity.config, self.identity.content, self.identity.older) =
             (config, content, older);

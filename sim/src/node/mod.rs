@@ -229,7 +229,7 @@ impl Process {
     /// Reloads the machine's configuration. As in `holdfast reload`, the workers receive it before the members.
     pub fn reload(&mut self, machine: &Machine, misconfig: Option<Misconfig>) {
         let identity = identity(machine, self.incarnation, misconfig);
-        let offer = Offer { config: identity.config, content: identity.content, older: None };
+        let offer = Offer { config: identity.config, content: identity.content, older: Vec::new() };
         let groups = config(machine, self.incarnation, misconfig, &self.acceptor).groups;
         let mut receipts = Vec::new();
         for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {

@@ -12,7 +12,7 @@ fn offer(config: &str) -> Offer {
     Offer {
         config: Manifest::new(config),
         content: Manifest::new("c0ffee 12 index.html\n"),
-        older: None,
+        older: Vec::new(),
     }
 }
 
@@ -94,7 +94,7 @@ fn offer_is_not_sent_to_previous_release() {
         content: Manifest::new("c0ffee 12 index.html\n"),
     };
     let mut new = identity("a", 1);
-    (new.log_version, new.older) = (2, Some(older));
+    (new.log_version, new.older) = (2, vec![older]);
     let mut pair = Pair::new(Some(new), Some(identity("b", 2)));
     read(&mut pair, 0, "new\n");
     // The previous release would reject a heartbeat with an unknown field, and `Pair` panics on rejections.

@@ -272,7 +272,7 @@ fn mixed_releases_compare_older_defaults() {
         ..identity("b", 2)
     };
     let older = LegacyManifests { log_version: 1, config: a.config, content: a.content };
-    let mut pair = upgraded_to(Identity { older: Some(older), ..newer.clone() });
+    let mut pair = upgraded_to(Identity { older: vec![older], ..newer.clone() });
     let differs = |e: &Event| {
         matches!(e, Event::Refused { what: Difference::Config | Difference::Content, .. })
     };

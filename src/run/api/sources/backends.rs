@@ -15,6 +15,7 @@ use tracing::{info, warn};
 use worker::{Query, query::Summary};
 
 use super::{QUERY_TIMEOUT, Sources, send_query};
+use crate::run::marks::Record;
 use crate::run::member::{MemberQuery, PeerCommand};
 use config::Cluster;
 
@@ -82,7 +83,17 @@ impl Sources {
         }
     }
 
+    /// Reports a stored mark to the primary of the first group. Returns whether it was delivered.
+    pub fn report_mark(&self, record: Record) -> bool {
+        let _one_at_a_time = self.command_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        self.send_to_primary(0, &record).unwrap_or(false)
+    }
+
     fn execute_for_peer(&self, group: u8, text: &[u8]) -> anyhow::Result<bool> {
+        if let Ok(record) = serde_json::from_slice(text) {
+            self.configs.marks.recall(record);
+            return Ok(true);
+        }
         let command: BackendCommand = serde_json::from_slice(text)?;
         let done = self.execute(group.into(), &command)?;
         if done {
@@ -95,7 +106,11 @@ impl Sources {
         Ok(done)
     }
 
-    fn send_to_primary(&self, group: usize, command: &BackendCommand) -> Result<bool, Unavailable> {
+    fn send_to_primary(
+        &self,
+        group: usize,
+        command: &impl serde::Serialize,
+    ) -> Result<bool, Unavailable> {
         let text = serde_json::to_vec(command).map_err(|error| Unavailable(error.to_string()))?;
         send_query(&self.members[group], |outcome| MemberQuery::Command(text, outcome))
     }
