@@ -1,8 +1,8 @@
 //! `holdfast run`: assembles and runs a node.
 //!
 //! A node runs one worker thread on each core in `node.cores`; the first also runs the control plane member. Other
-//! threads handle NIC monitoring, logging, the admin API and, if it is shared with other voters or stored in etcd, the
-//! register. The main thread waits for signals.
+//! threads handle TLS handshakes, NIC monitoring, logging, the admin API and, if it is shared with other voters or
+//! stored in etcd, the register. The main thread waits for signals.
 
 mod api;
 mod claim;
@@ -10,6 +10,7 @@ mod command;
 mod connection_log;
 mod events;
 mod fence;
+mod handshakes;
 mod lines;
 mod logging;
 mod marks;
@@ -189,6 +190,8 @@ fn start(
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
     let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
+    handshakes::start(built.handshakes, &config.node.cores)
+        .context("cannot start the TLS handshake threads")?;
 
     let history = Arc::new(api::EventLog::default());
     let claims = claim::start(config).context("cannot start the node.claim thread")?;

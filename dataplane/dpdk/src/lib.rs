@@ -55,5 +55,5 @@ pub use port::{
     Stats, Steering, TxQueue,
 };
 pub use system::KERNEL_DRIVERS;
-pub use thread::ThreadRegistration;
+pub use thread::{ThreadRegistration, use_batch_scheduling};
 pub use wiping::WipingAllocator;

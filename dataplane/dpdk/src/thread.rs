@@ -41,3 +41,15 @@ impl Drop for ThreadRegistration {
         }
     }
 }
+
+/// Gives the calling thread the `SCHED_BATCH` policy, so that it does not preempt a poll loop when it wakes up. This
+/// also replaces an inherited real-time policy.
+///
+/// # Errors
+/// Fails if the kernel rejects the change.
+pub fn use_batch_scheduling() -> std::io::Result<()> {
+    let parameters = libc::sched_param { sched_priority: 0 };
+    // SAFETY: the call only reads `parameters`, which outlives it.
+    let status = unsafe { libc::sched_setscheduler(0, libc::SCHED_BATCH, &raw const parameters) };
+    if status == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
+}

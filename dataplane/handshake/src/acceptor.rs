@@ -5,7 +5,7 @@ use std::iter;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use engine::tls::TicketKey;
+use engine::tls::{Secret, TicketKey};
 
 use crate::tickets::TicketKeys;
 use crate::{Environment, Service};
@@ -39,6 +39,14 @@ impl Acceptor {
             let older = generations.iter().filter(|old| !is_equivalent(old, &new));
             iter::once(&new).chain(older).take(MAX_GENERATIONS).cloned().collect::<Vec<_>>()
         });
+    }
+
+    /// Returns a new secret for a ticket key, or `None` if the random number generator fails.
+    #[must_use]
+    pub fn new_ticket_secret(&self) -> Option<Secret<[u8; 32]>> {
+        let mut secret = Secret::new([0; 32]);
+        self.environment.fill_random(&mut *secret).ok()?;
+        Some(secret)
     }
 
     /// Replaces the ticket keys of a group. `keys` lists the newest first.

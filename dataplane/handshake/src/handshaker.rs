@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use engine::tls::{HandshakeRequest, HandshakeResult, Outcome, Secret, TlsFailure, record_len};
+use engine::tls::{HandshakeRequest, HandshakeResult, Outcome, TlsFailure, record_len};
 use rustls::{Error, ServerConfig, ServerConnection};
 
 use crate::cache::Cache;
@@ -41,14 +41,6 @@ impl Handshaker {
         services.find_map(|service| self.try_step(service, request)).unwrap_or_else(|| {
             request.result(request.processed, Vec::new(), Outcome::Failed(TlsFailure::Interrupted))
         })
-    }
-
-    /// Returns a new secret for a ticket key, or `None` if the random number generator fails.
-    #[must_use]
-    pub fn new_ticket_secret(&self) -> Option<Secret<[u8; 32]>> {
-        let mut secret = Secret::new([0; 32]);
-        self.acceptor.environment.fill_random(&mut *secret).ok()?;
-        Some(secret)
     }
 
     /// Returns `None` if this generation of the service cannot continue the handshake.

@@ -8,6 +8,8 @@
 //! A repetition is cheap, because it needs no public key operation. Its output is compared by hash with the original
 //! and is never sent, so a node with other certificates or another version of rustls cannot reuse a nonce.
 //!
+//! A client chooses what a step costs, so steps run on their own threads, behind the `queue`.
+//!
 //! Start reading at `handshaker`. `recording` stores the inputs, and `provider`, `resolver`, `client_auth` and
 //! `tickets` intercept them. `service` and `chain` load the configuration, and `trust` verifies client certificates.
 
@@ -22,6 +24,7 @@ mod error;
 mod handshaker;
 mod outcome;
 mod provider;
+mod queue;
 mod recording;
 mod resolver;
 mod service;
@@ -37,6 +40,7 @@ pub use certificate::{CertificateInfo, KeyType};
 pub use environment::Environment;
 pub use error::LoadError;
 pub use handshaker::Handshaker;
+pub use queue::{Completed, StepQueue, StepRunner};
 pub use service::{Service, ServiceSettings};
 pub use trust::{ClientTrust, Expiry, TrustKind};
 

@@ -12,7 +12,7 @@ use engine::addr::Addr;
 use engine::shard::EndRecord;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
-use handshake::Handshaker;
+use handshake::{Handshaker, StepRunner};
 use replication::{Link, MAX_LINKS, Path};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity, set_current_timer_slack};
 
@@ -54,6 +54,8 @@ pub struct Shares<N> {
 pub struct Workers<N: Nic, S: ControlPlane> {
     /// The workers, by index. Worker 0 is the main worker.
     pub workers: Vec<Worker<N, S>>,
+    /// For each worker, the runner of its TLS handshake steps. The caller must run it on another thread.
+    pub handshakes: Vec<StepRunner>,
     /// One query channel per group and worker, ordered by group and then by worker.
     pub queries: Vec<Sender<Query>>,
     pub events: Receiver<Stamped>,
@@ -186,7 +188,6 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             probe: None,
             dispatches_from: None,
             limits: Limits::default(),
-            handshakes: Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor))),
             counters: Counters::default(),
             recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
@@ -208,8 +209,12 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             queries.push(sender);
         }
     }
-    let workers = parts.into_iter().map(|(io, groups)| Worker::new(io, groups.into())).collect();
-    Ok(Workers { workers, queries, events, ends })
+    let finish = |(io, groups): (_, Vec<_>)| {
+        let (handshakes, runner) = Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor)));
+        (Worker::new(io, groups.into(), handshakes), runner)
+    };
+    let (workers, handshakes) = parts.into_iter().map(finish).unzip();
+    Ok(Workers { workers, handshakes, queries, events, ends })
 }
 
 /// Pins the calling thread to a core, and restores its previous affinity when dropped.

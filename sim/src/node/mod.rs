@@ -2,6 +2,7 @@
 //! clock.
 
 mod config;
+mod handshakes;
 mod member;
 pub mod nic;
 pub mod offloads;
@@ -26,6 +27,7 @@ use crate::plan::{MAX_NODES, Machine};
 use crate::time::{DriftingClock, MS, US};
 pub use config::member_config;
 use config::{config, identity};
+use handshakes::HandshakeThread;
 use member::{LocalMember, MemberView};
 use nic::{NicHandle, SimNic};
 use trigger::{Point, Trigger};
@@ -46,6 +48,7 @@ const RESPONSE_LOOPS: u32 = 70;
 #[derive(Debug)]
 pub struct Process {
     workers: Vec<Worker<SimNic, LocalMember>>,
+    handshakes: Vec<HandshakeThread>,
     queries: Vec<Sender<Query>>,
     events: Receiver<worker::events::Stamped>,
     /// One member per group.
@@ -166,6 +169,11 @@ impl Process {
             .expect("the plan's node configuration should be valid");
         Process {
             workers: built.workers,
+            handshakes: built
+                .handshakes
+                .into_iter()
+                .map(|it| HandshakeThread::new(it, id))
+                .collect(),
             queries: built.queries,
             events: built.events,
             members,
@@ -293,7 +301,7 @@ impl Process {
         let mut wake_ns = now_ns + MAX_SLEEP_NS;
         self.trigger.start_iteration();
         self.offer_reload();
-        for worker in &mut self.workers {
+        for (worker, handshakes) in self.workers.iter_mut().zip(&mut self.handshakes) {
             let mut clock = LoopClock {
                 begin_ns: now_ns,
                 clock: self.clock,
@@ -310,7 +318,7 @@ impl Process {
                 (false, true) => now_ns + PEER_POLL_NS,
                 (false, false) => deadline_ns.unwrap_or(u64::MAX),
             };
-            wake_ns = wake_ns.min(next_ns);
+            wake_ns = wake_ns.min(next_ns).min(handshakes.run(now_ns));
         }
         outcome.fired_at = self.trigger.fired_at();
         let end_ns = now_ns + self.loop_ns;

@@ -166,7 +166,7 @@ fn a_seed_determines_every_result() {
         let mut client = Client::for_name(&config, "other.test");
         client.finish(&mut node).unwrap();
         let results: Vec<_> = client.history.into_iter().map(|(_, result)| result).collect();
-        (results, node.worker.new_ticket_secret().unwrap())
+        (results, node.acceptor.new_ticket_secret().unwrap())
     };
     for version in VERSIONS {
         let (first, other) = (run(version, 1), run(version, 2));

@@ -28,7 +28,6 @@ use crate::counters::Counters;
 use crate::events::Events;
 use crate::latency::Recorder;
 use crate::nic::Nic;
-use crate::replica::handshakes::Handshakes;
 
 use self::lan_probe::LanProbe;
 use self::limit::RateLimit;
@@ -61,7 +60,6 @@ pub(crate) struct Io<N: Nic> {
     /// The source MAC address for passing frames on to peers, if the switch delivers all groups' frames here.
     pub dispatches_from: Option<Mac>,
     pub limits: Limits,
-    pub handshakes: Handshakes,
     pub counters: Counters,
     pub recorder: Recorder,
     pub events: Events,

@@ -34,6 +34,7 @@ impl<N: Nic> Replica<N> {
         let segments_before = io.counters.segments_applied;
         let (channels, shards) = (&mut self.log.channels, &mut self.shards);
         shards.applied_us = now_us;
+        shards.budget.renew();
         for index in 0..channels.len() {
             match apply_channel(channels, index, shards, max - applied, &mut io.counters) {
                 Ok((records, remote)) => {

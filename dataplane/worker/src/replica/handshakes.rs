@@ -1,13 +1,12 @@
-//! Performs the TLS handshake steps that the shards request, and keeps the ticket keys current.
+//! Queues the TLS handshake steps that the shards request, logs their results, and keeps the ticket keys current.
 //!
-//! A step takes from 0.1 ms to several milliseconds, so an iteration runs only a short burst of them. While there is
-//! other work, handshakes get at most half of the worker's time.
+//! A step stays pending in its shard until its result is logged. A result can therefore always be dropped: if the step
+//! is still needed, whichever node is the primary queues it again.
 
 use engine::config::ServiceOptions;
-use engine::tls::{HandshakeResult, TicketKey};
-use handshake::Handshaker;
+use engine::tls::{HandshakeId, HandshakeResult, TicketKey};
+use handshake::{Completed, Handshaker, StepQueue, StepRunner};
 
-use crate::clock::{Clock, NS_PER_US};
 use crate::control_plane::ControlPlane;
 use crate::group::Group;
 use crate::io::Io;
@@ -17,46 +16,53 @@ use super::input::{Input, TIME_BYTES};
 use super::step::Now;
 use super::{Replica, State};
 
-/// The time after which a burst starts no further step. The steps of a burst share their log batch and system calls.
-const BURST_US: u64 = 500;
-/// Bursts that take longer than this must not delay the release of gated packets.
-const SLOW_BURST_US: u64 = 1_000;
-/// An upper bound on a burst's duration. A longer measurement includes a stall.
-const MAX_BURST_US: u64 = 20_000;
+/// Identifies a step within a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Tag {
+    group: u8,
+    shard: u16,
+    id: HandshakeId,
+}
 
 /// A worker's handshake state, shared by its groups.
 pub(crate) struct Handshakes {
-    handshaker: Handshaker,
-    budget: Budget,
+    queue: StepQueue<Tag>,
     /// The group that is the first to be asked for a handshake.
     next_group: usize,
 }
 
 impl Handshakes {
-    pub fn new(handshaker: Handshaker) -> Handshakes {
-        Handshakes { handshaker, budget: Budget::default(), next_group: 0 }
+    pub fn new(handshaker: Handshaker) -> (Handshakes, StepRunner) {
+        let (queue, runner) = StepQueue::new(handshaker);
+        (Handshakes { queue, next_group: 0 }, runner)
+    }
+
+    /// Logs the results that have arrived, and queues further steps. Returns whether any work was done.
+    #[inline(never)]
+    pub fn run<N: Nic, S: ControlPlane>(
+        &mut self,
+        groups: &mut [Group<N, S>],
+        now_us: u64,
+        io: &mut Io<N>,
+    ) -> bool {
+        let mut busy = false;
+        for group in groups.iter_mut() {
+            busy |= group.replica.finish_handshakes(&mut self.queue, now_us, io);
+        }
+        while !self.queue.is_full()
+            && let Some(group) = rotation(self.next_group, groups.len())
+                .find(|&group| groups[group].replica.submit_handshake(&mut self.queue))
+        {
+            (self.next_group, busy) = (group + 1, true);
+        }
+        self.queue.flush();
+        busy
     }
 }
 
-/// Divides a worker's time between handshakes and other work.
-#[derive(Debug, Default)]
-struct Budget {
-    /// The time until which other work has priority.
-    yield_until_us: u64,
-    was_slow: bool,
-}
-
-impl Budget {
-    fn allows_burst(&self, now_us: u64, is_busy: bool, has_gated_packets: bool) -> bool {
-        let has_other_work = is_busy || has_gated_packets && self.was_slow;
-        now_us >= self.yield_until_us || !has_other_work
-    }
-
-    fn record_burst(&mut self, began_us: u64, ended_us: u64) {
-        let duration_us = ended_us.saturating_sub(began_us).min(MAX_BURST_US);
-        (self.yield_until_us, self.was_slow) =
-            (ended_us + duration_us, duration_us > SLOW_BURST_US);
-    }
+/// Returns all indices below `count`, starting at `first`.
+fn rotation(first: usize, count: usize) -> impl Iterator<Item = usize> {
+    (first..count).chain(0..first.min(count))
 }
 
 /// The TLS state of one group on one worker.
@@ -76,57 +82,64 @@ impl GroupTls {
     }
 }
 
-/// Runs a burst of handshake steps if the time budget allows it. `is_busy` indicates that the iteration has done other
-/// work. Returns whether a step has run or is waiting only for the budget.
-#[inline(never)]
-pub(crate) fn run_burst<N: Nic, S: ControlPlane>(
-    groups: &mut [Group<N, S>],
-    (now_us, clock): (u64, &mut impl Clock),
-    is_busy: bool,
-    io: &mut Io<N>,
-) -> bool {
-    let has_gated_packets = groups.iter().any(|group| !group.replica.log.gate.is_empty());
-    let first = io.handshakes.next_group;
-    let next = (first..groups.len())
-        .chain(0..first)
-        .find_map(|group| Some((group, groups[group].replica.shard_with_handshake(io)?)));
-    let Some((group, shard)) = next else { return false };
-    if !io.handshakes.budget.allows_burst(now_us, is_busy, has_gated_packets) {
-        return true;
-    }
-    let (replica, began_us) = (&mut groups[group].replica, clock.now_ns() / NS_PER_US);
-    let (mut shard, mut ended_us) = (Some(shard), began_us);
-    while let Some(index) = shard.filter(|_| ended_us < began_us + BURST_US) {
-        replica.step_handshake(index, now_us, io);
-        (shard, ended_us) = (replica.shard_with_handshake(io), clock.now_ns() / NS_PER_US);
-    }
-    replica.end_batch(io);
-    replica.log.send(now_us, io);
-    io.handshakes.budget.record_burst(began_us, ended_us);
-    io.handshakes.next_group = group + 1;
-    true
-}
-
 impl<N: Nic> Replica<N> {
-    /// Returns the index of a shard whose next handshake step can be logged now.
-    fn shard_with_handshake(&self, io: &Io<N>) -> Option<usize> {
-        let is_active = self.state == State::Serving && self.ownership.serves();
-        if !is_active || self.is_quiescing() || self.settings_due {
-            return None;
-        }
-        let slots = &self.shards.slots;
-        let first = self.tls.next_shard.min(slots.len());
-        let index =
-            (first..slots.len()).chain(0..first).find(|&it| slots[it].shard.has_handshake())?;
-        self.has_capacity(index, TIME_BYTES + HandshakeResult::MAX_LEN, true, io).then_some(index)
+    fn may_log_handshakes(&self) -> bool {
+        self.state == State::Serving
+            && self.ownership.serves()
+            && !self.is_quiescing()
+            && !self.settings_due
     }
 
-    fn step_handshake(&mut self, index: usize, now_us: u64, io: &mut Io<N>) {
-        let Some(request) = self.shards.slots[index].shard.next_handshake() else { return };
-        let result = io.handshakes.handshaker.step(&request);
-        let now = Now { shard: self.shards.time(now_us), local_us: now_us };
-        self.log_and_step(index, now, Input::Handshake(&result), io);
+    /// Queues the most urgent step of the next shard that has one. Returns false if there is none.
+    fn submit_handshake(&mut self, queue: &mut StepQueue<Tag>) -> bool {
+        if !self.may_log_handshakes() {
+            return false;
+        }
+        let (group, slots) = (self.ownership.group, &self.shards.slots);
+        let next = rotation(self.tls.next_shard, slots.len()).find_map(|index| {
+            let shard = Some(&slots[index].shard).filter(|shard| shard.has_handshake())?;
+            let mut tags =
+                shard.pending_handshakes().map(|id| Tag { group, shard: shard.index(), id });
+            let tag = tags.find(|tag| !queue.contains(tag))?;
+            Some((index, tag, shard.handshake_request(tag.id)?))
+        });
+        let Some((index, tag, request)) = next else { return false };
         self.tls.next_shard = index + 1;
+        queue.submit(tag, request)
+    }
+
+    /// Logs the results for this group, and drops those that are outdated. Returns whether any was logged.
+    fn finish_handshakes(
+        &mut self,
+        queue: &mut StepQueue<Tag>,
+        now_us: u64,
+        io: &mut Io<N>,
+    ) -> bool {
+        let mut has_logged = false;
+        queue.collect(|tag, Completed { request, result }| {
+            // The first result ignores the work budget, so that other work cannot starve handshakes.
+            if tag.group != self.ownership.group || has_logged && self.shards.budget.is_spent() {
+                return false;
+            }
+            let index = self.shards.index_of(tag.shard).filter(|&index| {
+                self.state == State::Serving
+                    && self.shards.slots[index].shard.awaits_handshake(request)
+            });
+            let Some(index) = index else { return true };
+            if !self.may_log_handshakes()
+                || !self.has_capacity(index, TIME_BYTES + HandshakeResult::MAX_LEN, true, io)
+            {
+                return false;
+            }
+            let now = Now { shard: self.shards.time(now_us), local_us: now_us };
+            has_logged = true;
+            self.log_and_step(index, now, Input::Handshake(result), io)
+        });
+        if has_logged {
+            self.end_batch(io);
+            self.log.send(now_us, io);
+        }
+        has_logged
     }
 
     /// Returns the index of the shard that stores the group's ticket keys, if this worker has it.
@@ -140,7 +153,7 @@ impl<N: Nic> Replica<N> {
         let Some(index) = self.ticket_shard(io) else { return };
         let newest = self.shards.slots[index].shard.ticket_keys().first();
         if newest.is_none_or(|key| now.shard.since_us(key.added_at) >= TicketKey::ROTATION_US)
-            && let Some(secret) = io.handshakes.handshaker.new_ticket_secret()
+            && let Some(secret) = io.node.acceptor.new_ticket_secret()
         {
             self.log_and_step(index, now, Input::TicketKey(&secret), io);
         }
@@ -154,37 +167,5 @@ impl<N: Nic> Replica<N> {
             io.node.acceptor.set_ticket_keys(self.ownership.group, keys);
             self.tls.published = keys.first().cloned();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the share of one second, in percent, that bursts of `burst_us` get next to iterations of 10 µs.
-    fn share(burst_us: u64, is_busy: bool, has_gated_packets: bool) -> u64 {
-        let (mut budget, mut now_us, mut used_us) = (Budget::default(), 0, 0);
-        while now_us < 1_000_000 {
-            if budget.allows_burst(now_us, is_busy, has_gated_packets) {
-                budget.record_burst(now_us, now_us + burst_us);
-                (now_us, used_us) = (now_us + burst_us, used_us + burst_us);
-            }
-            now_us += 10;
-        }
-        used_us * 100 / now_us
-    }
-
-    #[test]
-    fn handshakes_get_half_of_a_busy_worker_and_all_of_an_idle_one() {
-        for burst_us in [200, 5_000] {
-            assert!((45..=50).contains(&share(burst_us, true, false)), "{burst_us}");
-            assert!(share(burst_us, false, false) >= 95, "{burst_us}");
-        }
-    }
-
-    #[test]
-    fn only_slow_bursts_wait_for_gated_packets() {
-        assert!(share(200, false, true) >= 95);
-        assert!(share(5_000, false, true) <= 50);
     }
 }

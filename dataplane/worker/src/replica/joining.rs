@@ -68,8 +68,9 @@ impl IncomingShards {
         counters: &mut Counters,
     ) -> Result<bool, Fault> {
         let mut budget = RECORDS_PER_ITERATION;
+        shards.budget.renew();
         for channel in channels {
-            while budget > 0 {
+            while budget > 0 && !shards.budget.is_spent() {
                 let Some((position, record)) = channel.log.pop_record() else { break };
                 channel.tail.observe(&record);
                 self.handle_record(position, &record, context, shards, counters)?;
@@ -77,6 +78,8 @@ impl IncomingShards {
                 budget -= 1;
             }
         }
+        // The backlogs have their own budget, so that the live log cannot starve them.
+        shards.budget.renew();
         self.advance(context, shards, counters)?;
         Ok(budget < RECORDS_PER_ITERATION || !self.is_idle())
     }
@@ -213,6 +216,9 @@ impl IncomingShard {
         let remaining = Records::new(&self.backlog[self.applied..]);
         let mut applied = 0;
         for record in remaining.take(RECORDS_PER_ITERATION as usize).filter_map(Result::ok) {
+            if shards.budget.is_spent() {
+                break;
+            }
             apply_record(BatchNumber::START, &record, shards, counters)?;
             self.applied += replication::record::HEADER_BYTES + record.body.len();
             applied += 1;

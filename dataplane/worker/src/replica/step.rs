@@ -10,6 +10,7 @@ use crate::io::Io;
 use crate::nic::Nic;
 
 use super::Replica;
+use super::budget::Budget;
 use super::early::LastSent;
 use super::egress::{FrameEgress, Output};
 use super::input::Input;
@@ -30,6 +31,7 @@ pub(super) struct Step<'a, N: Nic> {
     shard: &'a mut Shard,
     last_sent: &'a mut LastSent,
     touched: &'a mut bool,
+    budget: &'a mut Budget,
     log: &'a mut WorkerLog<N::Frame>,
 }
 
@@ -44,7 +46,7 @@ impl<N: Nic> Step<'_, N> {
         loan: Option<Loan>,
         io: &mut Io<N>,
     ) {
-        let Step { index: slot_index, source, shard, last_sent, touched, log } = self;
+        let Step { index: slot_index, source, shard, last_sent, touched, budget, log } = self;
         let index = shard.index();
         let output = match log.gate.mode() {
             GateMode::Confirmed => Output::Gate(&mut log.gate, log.lsn),
@@ -54,7 +56,9 @@ impl<N: Nic> Step<'_, N> {
         counters.steps += 1;
         let mut egress =
             FrameEgress { lan, source, output, shard: slot_index, last_sent, now_us, counters };
+        let work = shard.work_done();
         let parsed = input.clone().step(now.shard, shard, &mut egress);
+        budget.charge(shard.work_done() - work);
         debug_assert_eq!(parsed, Ok(()), "segments should have been validated on receive");
         *touched = true;
         if !log.needs_records(slot_index) {
@@ -95,6 +99,7 @@ impl<N: Nic> Replica<N> {
                 shard,
                 last_sent,
                 touched,
+                budget: &mut self.shards.budget,
                 log: &mut self.log,
             },
             waiting,

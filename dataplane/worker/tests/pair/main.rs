@@ -32,6 +32,7 @@ mod several;
 mod switchover;
 mod traffic;
 mod unserved;
+mod work;
 mod world;
 
 use std::collections::HashSet;

@@ -1,0 +1,75 @@
+//! Tests that an iteration does a bounded amount of work, however many shards are busy.
+
+use engine::addr::{Endpoint, Flow};
+use engine::config::{Config, ServiceConfig, ServiceKind};
+use engine::shard::Shard;
+use engine::wire::ethernet::ETHERTYPE_IPV4;
+use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
+use engine::wire::{checksum, tcp};
+
+use crate::network::Location;
+use crate::world::{VIP, VMAC, World, shard_config};
+use crate::{TEST_HOST, frame, syn_from};
+
+/// The budget of an iteration, and the work of its last step.
+const MAX_ITERATION_WORK: u64 = 2_100_000;
+
+fn shards(world: &World, node: usize) -> impl Iterator<Item = &Shard> {
+    world.nodes[node].workers[0].groups()[0].shards()
+}
+
+/// Sends a segment that starts `offset` bytes after the next expected one.
+fn send(world: &mut World, port: u16, offset: u32, data: &[u8]) {
+    let (local, remote) = (Endpoint::new(TEST_HOST, port), Endpoint::new(VIP, 80));
+    let standing = shards(world, 0)
+        .find_map(|it| it.standing(&Flow { local: remote, remote: local }))
+        .unwrap();
+    let header = SegmentHeader {
+        flow: Flow { local, remote },
+        seq: standing.rcv_nxt + offset,
+        ack: standing.snd_nxt,
+        flags: tcp::Flags::ACK,
+        window: 1000,
+        options: tcp::Options::default(),
+    };
+    let mut bytes = [0; MAX_HEADER_LEN];
+    let len = header.emit(data.len() as u16, &mut bytes);
+    checksum::finish_tcp(&mut bytes[..len], ip_header_len(local.addr), &[data]);
+    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &[&bytes[..len], data].concat()));
+}
+
+#[test]
+fn primary_and_backup_spread_expensive_steps_over_iterations() {
+    let http = ServiceKind::Http { root: "www".into(), directory_index: false };
+    let config = Config {
+        shards: 16,
+        services: vec![ServiceConfig::new("web", 80, http)],
+        ..shard_config()
+    };
+    let mut world = World::with(1, 0, [1, 1], [config.clone(), config]);
+    let ports = 4000..4024;
+    for port in ports.clone() {
+        world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &syn_from(port, 80)));
+        world.run_for(1_000);
+        (0..15).for_each(|index| send(&mut world, port, 1 + index * 1400, &[b'\n'; 1400]));
+        world.run_for(1_000);
+    }
+    ports.for_each(|port| send(&mut world, port, 0, b"\n"));
+    // The backup then receives many steps at once.
+    world.pause(1, 2_000);
+    let work =
+        |world: &World| [0, 1].map(|node| shards(world, node).map(Shard::work_done).sum::<u64>());
+    for _ in 0..300 {
+        let before = work(&world);
+        world.run_for(1);
+        for (node, after) in work(&world).into_iter().enumerate() {
+            assert!(
+                after - before[node] <= MAX_ITERATION_WORK,
+                "node {node}: {}",
+                after - before[node]
+            );
+        }
+    }
+    assert!(work(&world).iter().all(|total| *total > 5 * MAX_ITERATION_WORK));
+    assert!(shards(&world, 0).all(|shard| shard.memory().pool_used == 0) && world.converges(0, 1));
+}
