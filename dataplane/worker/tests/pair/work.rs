@@ -59,7 +59,8 @@ fn primary_and_backup_spread_expensive_steps_over_iterations() {
     world.pause(1, 2_000);
     let work =
         |world: &World| [0, 1].map(|node| shards(world, node).map(Shard::work_done).sum::<u64>());
-    for _ in 0..300 {
+    let end_us = world.now_us + 5_000;
+    while world.now_us < end_us {
         let before = work(&world);
         world.run_for(1);
         for (node, after) in work(&world).into_iter().enumerate() {
@@ -70,6 +71,6 @@ fn primary_and_backup_spread_expensive_steps_over_iterations() {
             );
         }
     }
-    assert!(work(&world).iter().all(|total| *total > 5 * MAX_ITERATION_WORK));
+    assert!(work(&world).iter().all(|total| *total > 5 * MAX_ITERATION_WORK), "{:?}", work(&world));
     assert!(shards(&world, 0).all(|shard| shard.memory().pool_used == 0) && world.converges(0, 1));
 }
