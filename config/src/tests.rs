@@ -120,7 +120,7 @@ fn dual_stack_lan_is_supported() {
     let config = read(&text).unwrap();
     assert_eq!(config.cluster.vips.len(), 2);
     let content = std::sync::Arc::new(engine::content::Content::new([]).unwrap());
-    let worker = config.worker(replication::Incarnation(1), content);
+    let worker = config.worker(replication::Incarnation(1), content, Default::default());
     let hop = |text: &str| worker.lan.next_hop(text.parse().unwrap()).to_string();
     assert_eq!(hop("fd77::9"), "fd77::9");
     assert_eq!(hop("2001:db8::9"), "fe80::1");
@@ -147,7 +147,8 @@ fn link_may_be_ipv6() {
     let text = GOOD.replace("10.78.0.1/24", "fd78::1/64").replace("10.78.0.2", "fd78::2");
     let config = read(&text).unwrap();
     let content = std::sync::Arc::new(engine::content::Content::new([]).unwrap());
-    let link = config.worker(replication::Incarnation(1), content).links.remove(0);
+    let link =
+        config.worker(replication::Incarnation(1), content, Default::default()).links.remove(0);
     assert_eq!((link.addresses.len(), link.peers[0]), (1, "fd78::2".parse().unwrap()));
     let message = read(&text.replace("\"fd78::2\"", "\"10.78.0.2\"")).unwrap_err().to_string();
     assert_contains(&message, &["peer.link", "10.78.0.2 is not in the network", "fd78::1/64"]);
@@ -174,7 +175,9 @@ fn commit_rule_and_limits_are_validated() {
         with(head, &format!("[cluster.commit]\n{keys}\n{head}"))
     };
     let content = || std::sync::Arc::new(engine::content::Content::default());
-    let worker = |config: NodeConfig| config.worker(replication::Incarnation(1), content()).commit;
+    let worker = |config: NodeConfig| {
+        config.worker(replication::Incarnation(1), content(), Default::default()).commit
+    };
     assert_eq!(worker(read(GOOD).unwrap()), worker::ConfirmLimits::default());
     let keys = "rule = \"none\"\nconfirm_bytes = 1000\nconfirm_delay_us = 7";
     let expected =
@@ -252,7 +255,8 @@ fn majority_rule_is_set_per_service_or_by_default() {
         "the commit rule must be in the manifest"
     );
     let content = std::sync::Arc::new(engine::content::Content::default());
-    let worker = read("quorum", "").worker(replication::Incarnation(1), content);
+    let worker =
+        read("quorum", "").worker(replication::Incarnation(1), content, Default::default());
     assert!(worker.commit.waits, "packets must wait as each service's rule requires");
 }
 
@@ -287,7 +291,7 @@ fn cluster_may_have_more_than_two_nodes() {
     let content = std::sync::Arc::new(engine::content::Content::default());
     let identity = config.identity(replication::Incarnation(1), &content).unwrap();
     assert_eq!(identity.peers.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["b", "c"]);
-    let worker = config.worker(replication::Incarnation(1), content);
+    let worker = config.worker(replication::Incarnation(1), content, Default::default());
     assert_eq!((worker.lan.peers.len(), worker.links[0].peers.len()), (2, 2));
     assert_eq!(worker.links[0].peers[1], "10.78.0.3".parse().unwrap());
 }
@@ -364,7 +368,9 @@ fn manifest_has_shared_settings_but_not_the_secret() {
 #[test]
 fn log_is_encrypted_by_default() {
     let protection = |config: NodeConfig| {
-        config.worker(replication::Incarnation(1), Default::default()).protection
+        config
+            .worker(replication::Incarnation(1), Default::default(), Default::default())
+            .protection
     };
     assert!(matches!(protection(read(GOOD).unwrap()), Protection::Sealed(_)));
     let off = with("vip =", "encryption = \"none\"\nvip =").unwrap();
@@ -513,7 +519,7 @@ fn second_link_has_its_own_port_and_addresses() {
     assert_eq!(config.member().links, 2);
     assert_eq!((config.profiles.links.len(), config.node.links[1].mtu), (2, 8000));
     let content = std::sync::Arc::default();
-    let links = config.worker(replication::Incarnation(1), content).links;
+    let links = config.worker(replication::Incarnation(1), content, Default::default()).links;
     let seen: Vec<_> =
         links.iter().map(|link| (link.addresses[0].address, link.peers[0])).collect();
     let expected = [("10.78.0.1", "10.78.0.2"), ("10.80.0.1", "10.80.0.2")]
