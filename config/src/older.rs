@@ -43,7 +43,11 @@ fn until_log_3(section: &ClusterSection) -> Values {
 
 fn until_log_6(section: &ClusterSection) -> Values {
     let pools = section.pools.iter().filter(|pool| pool.standby_release.is_none());
-    pools
-        .map(|pool| (format!("cluster.pool_options.{}.standby.waits_for_both", pool.name), "false"))
-        .collect()
+    let release = pools.map(|pool| {
+        (format!("cluster.pool_options.{}.standby.waits_for_both", pool.name), "false")
+    });
+    // The `http` service did not accept its second protocol, `http/1.0`.
+    let services = section.services.iter().filter(|service| service.tls_alpn.is_none());
+    let alpn = services.map(|service| (format!("cluster.tls.{}.alpn[1]", service.name), ""));
+    release.chain(alpn).collect()
 }

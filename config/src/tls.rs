@@ -127,7 +127,7 @@ fn settings(section: &ServiceSection, key: &str, check: &mut Checker) -> Service
     let min_version = check.choice(&format!("{key}.tls_min_version"), word, &versions);
     let alpn = match &section.tls_alpn {
         Some(protocols) => protocols.0.clone(),
-        None if section.kind == "http" => vec!["http/1.1".into()],
+        None if section.kind == "http" => vec!["http/1.1".into(), "http/1.0".into()],
         None => Vec::new(),
     };
     let is_name = |name: &String| (1..=255).contains(&name.len());

@@ -38,13 +38,18 @@ impl Manifest {
         Ok(Manifest::new(text))
     }
 
-    /// Returns a copy with the given values replaced. A line is identified by the key before its ` = `.
+    /// Returns a copy with the given values replaced. A line is identified by the key before its ` = `, and an
+    /// empty value removes it.
     #[must_use]
     pub fn with_values<'a>(&self, values: impl Iterator<Item = (&'a str, &'a str)>) -> Manifest {
         let values: BTreeMap<&str, &str> = values.collect();
-        let lines = self.text.lines().map(|line| {
+        let lines = self.text.lines().filter_map(|line| {
             let name = line.split(" = ").next().unwrap_or(line);
-            values.get(name).map_or_else(|| line.to_owned(), |value| format!("{name} = {value}"))
+            match values.get(name) {
+                None => Some(line.to_owned()),
+                Some(&"") => None,
+                Some(value) => Some(format!("{name} = {value}")),
+            }
         });
         Manifest::new(lines.map(|line| line + "\n").collect::<String>())
     }

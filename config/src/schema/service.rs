@@ -90,7 +90,8 @@ pub struct ServiceSection {
     pub tls_key_file: OneOrMore<String>,
     /// Oldest TLS version to accept: `"1.2"` or `"1.3"`. Default: `"1.2"`.
     pub tls_min_version: Option<String>,
-    /// Application protocols (ALPN) to accept, in order of preference. Default: `http/1.1` for `http`, otherwise none.
+    /// Application protocols (ALPN) to accept, in order of preference. Default: `http/1.1` and `http/1.0` for `http`,
+    /// otherwise none.
     pub tls_alpn: Option<OneOrMore<String>>,
     /// PEM file with CA certificates, including their roots. If set, every client needs a
     /// [certificate](tls.md#client-certificates) from one of them. Default: none.

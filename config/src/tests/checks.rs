@@ -64,7 +64,7 @@ fn https_accepts_any_certificate_without_a_ca_file() {
     let directory = tempfile::tempdir().unwrap();
     let (good, bad) = (directory.path().join("ca.pem"), directory.path().join("bad.pem"));
     let pem = include_bytes!("../../../dataplane/worker/src/checks/testdata/ca.pem");
-    std::fs::write(&good, pem).unwrap();
+    std::fs::write(&good, ["\u{feff}".as_bytes(), pem].concat()).unwrap();
     std::fs::write(&bad, "no certificate").unwrap();
     let trust = |keys: &str| match kind(&format!("check = \"https\"\n{keys}")) {
         CheckKind::Http { tls, .. } => tls,

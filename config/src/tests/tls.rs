@@ -36,7 +36,7 @@ fn keys_become_options_and_files() {
     // Each of the four shards gets a quarter and a statistical margin.
     assert_eq!((options[1].tls, limits.handshake_us, limits.max_handshakes), (None, 500_000, 46));
     let (tls, files) = (&config.cluster.tls["tls"], &config.tls_files["tls"]);
-    assert_eq!((tls.min_version, &*tls.alpn), (Version::Tls13, &["http/1.1".to_owned()][..]));
+    assert_eq!((tls.min_version, &*tls.alpn.join(",")), (Version::Tls13, "http/1.1,http/1.0"));
     assert_eq!(files.certificates, [PathBuf::from("/etc/holdfast/a.pem")]);
     assert_eq!(files.keys, [PathBuf::from("/a.key")]);
     assert!(config.member().forward_secrecy);
@@ -65,6 +65,19 @@ fn settings_are_compared_between_nodes_but_files_are_not() {
     ] {
         assert_ne!(manifest(own), manifest(&format!("{own}\n{key}")), "{key}");
     }
+}
+
+#[test]
+fn older_nodes_are_compared_with_their_default_protocol() {
+    let manifest = |keys: &str, log_version| {
+        let config = with("", &format!("{HTTP}\n{keys}"), FENCE).unwrap();
+        let identity = config.identity(replication::Incarnation(1), &Default::default()).unwrap();
+        identity.manifests_for(Some(log_version))[0].text().to_owned()
+    };
+    let (old, new) = ("tls_alpn = 'http/1.1'", "tls_alpn = ['http/1.1', 'http/1.0']");
+    assert_eq!(manifest("", 6), manifest(old, 6));
+    assert_ne!(manifest("", 6), manifest(new, 6));
+    assert_eq!(manifest("", 7), manifest(new, 7));
 }
 
 #[test]
