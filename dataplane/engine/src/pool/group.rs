@@ -48,10 +48,4 @@ impl Pool {
     pub fn first_eligible(&self, config: &PoolConfig) -> Option<Endpoint> {
         self.endpoint(config, self.backends.iter().position(self.in_rotation())?)
     }
-
-    /// Returns whether a backend without an address precedes the [first eligible](Self::first_eligible) one.
-    pub fn awaits_address(&self) -> bool {
-        let in_rotation = self.in_rotation();
-        self.backends.iter().take_while(|it| !in_rotation(it)).any(|it| it.counts.addr.is_none())
-    }
 }

@@ -16,7 +16,7 @@ impl<N: Nic> Replica<N> {
     pub(super) fn update_pools(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let mut busy = false;
         for index in 0..self.shards.slots.len() {
-            while let Some(update) = self.shards.slots[index].shard.next_pool_update(now.shard) {
+            while let Some(update) = self.shards.slots[index].shard.next_pool_update() {
                 let input = Input::PoolUpdate(update);
                 let is_logged = match update.writer {
                     Some(_) => self.log_and_end(index, now, input, io, |shard, id| {

@@ -128,7 +128,7 @@ impl Member {
         if has_changed && counts.get(pool.waiting.key) > 0 {
             self.ledger.notify();
         }
-        self.review_election(index);
+        self.publish_election(shard, index);
     }
 
     /// Returns the next pool whose queue may advance. A search starts only after the ledger has changed.
@@ -170,7 +170,10 @@ impl Shard {
             });
         match decision.unwrap_or(FULL) {
             FULL => Choice::Full,
-            backend if self.pools[pool].usage(backend).is_some() => Choice::Backend(backend),
+            backend if self.pools[pool].usage(backend).is_some() => {
+                self.pools[pool].has_used_writer = self.pools[pool].writer.is_some();
+                Choice::Backend(backend)
+            }
             _ => Choice::Unavailable,
         }
     }
@@ -206,13 +209,13 @@ impl Shard {
         self.group.member.as_ref().is_some_and(|it| it.queues > 0 || !it.elections.is_empty())
     }
 
-    /// Returns an input that has become due at `now` because of other shards. Repeat the call until it returns
+    /// Returns an input that has become due because of other shards. Repeat the call until it returns
     /// `None`. If an update cannot be [applied](Self::update_pool), [notify](crate::ledger::Ledger::notify) the ledger
     /// to get it again.
-    pub fn next_pool_update(&mut self, now: Instant) -> Option<PoolUpdate> {
+    pub fn next_pool_update(&mut self) -> Option<PoolUpdate> {
         let mut member = self.group.member.take()?;
         let update = member
-            .next_writer(self, now)
+            .next_writer(self)
             .or_else(|| Some(PoolUpdate::new(member.next_wake(self)? as u16, None)));
         self.group.member = Some(member);
         update

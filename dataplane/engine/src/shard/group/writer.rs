@@ -17,19 +17,16 @@ use crate::shard::Shard;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
 use crate::tcp::tcb::TcbFlags;
-use crate::time::Instant;
-
-/// How long the choice of a pool's first writer waits for the host names of preferred backends to be resolved.
-const RESOLUTION_WAIT_US: u64 = 5_000_000;
 
 #[derive(Debug)]
 pub(super) struct Election {
     pool: usize,
     proposal: Share,
     vote: Share,
+    /// One if the shard has sent a client to the writer.
+    used: Share,
     /// The log position by which the shard had reset its connections to other backends.
     cleared_at: Option<u64>,
-    unresolved_since: Option<Instant>,
     /// The ledger's version when the writer was last reviewed, or `None` if the pool has changed since.
     reviewed_at: Option<u64>,
 }
@@ -48,18 +45,18 @@ impl Election {
             pool,
             proposal: Share::new(proposal),
             vote: Share::new(key(&shard.config, ("vote", proposal))),
+            used: Share::new(key(&shard.config, ("used", proposal))),
             cleared_at: None,
-            unresolved_since: None,
             reviewed_at: None,
         })
     }
 
-    pub fn shares(&mut self) -> [&mut Share; 2] {
-        [&mut self.proposal, &mut self.vote]
+    pub fn shares(&mut self) -> [&mut Share; 3] {
+        [&mut self.proposal, &mut self.vote, &mut self.used]
     }
 
     /// Returns the backend that should be the writer, or `None` if the current one stays.
-    fn review(&mut self, shard: &Shard, ledger: &Ledger, now: Instant) -> Option<Endpoint> {
+    fn review(&mut self, shard: &Shard, ledger: &Ledger) -> Option<Endpoint> {
         let (pool, config) = (&shard.pools[self.pool], &shard.config.pools[self.pool]);
         if shard.index > 0 {
             let mut all =
@@ -69,15 +66,10 @@ impl Election {
         if self.proposal.set(&ledger.counts, 1) {
             ledger.notify();
         }
-        if pool.writer.is_none()
-            && pool.awaits_address()
-            && now.since_us(*self.unresolved_since.get_or_insert(now)) < RESOLUTION_WAIT_US
-        {
-            self.reviewed_at = None;
-            return None;
-        }
-        let stays =
-            pool.usable_writer(config).is_some() && !shard.options_of_pool(self.pool).failback;
+        // An unused writer gives way, or else the timing of health checks and DNS responses would decide.
+        let stays = pool.usable_writer(config).is_some()
+            && !shard.options_of_pool(self.pool).failback
+            && ledger.counts.get(self.used.key) > 0;
         pool.first_eligible(config).filter(|_| !stays)
     }
 
@@ -106,8 +98,12 @@ impl Member {
         Some(&mut self.elections[index])
     }
 
-    pub fn review_election(&mut self, pool: usize) {
-        self.election(pool).into_iter().for_each(|election| election.reviewed_at = None);
+    pub fn publish_election(&mut self, shard: &Shard, pool: usize) {
+        if let Ok(index) = self.elections.binary_search_by_key(&pool, |election| election.pool) {
+            let election = &mut self.elections[index];
+            election.used.set(&self.ledger.counts, shard.pools[pool].has_used_writer.into());
+            election.reviewed_at = None;
+        }
     }
 
     /// Returns the only possible choice in a pool with a single writer, and `None` in any other pool.
@@ -126,11 +122,11 @@ impl Member {
         })
     }
 
-    pub fn next_writer(&mut self, shard: &Shard, now: Instant) -> Option<PoolUpdate> {
+    pub fn next_writer(&mut self, shard: &Shard) -> Option<PoolUpdate> {
         let version = Some(self.ledger.version());
         self.elections.iter_mut().filter(|it| it.reviewed_at != version).find_map(|election| {
             election.reviewed_at = version;
-            let writer = Some(election.review(shard, &self.ledger, now)?);
+            let writer = Some(election.review(shard, &self.ledger)?);
             (writer != shard.pools[election.pool].writer)
                 .then(|| PoolUpdate::new(election.pool as u16, writer))
         })
@@ -171,7 +167,7 @@ impl Shard {
 
     pub(super) fn change_writer(&mut self, update: &PoolUpdate) {
         let pool = usize::from(update.pool);
-        self.pools[pool].writer = update.writer;
+        (self.pools[pool].writer, self.pools[pool].has_used_writer) = (update.writer, false);
         if let Some((new, member)) = Election::new(self, pool).zip(self.group.member.as_mut())
             && let Some(mut old) = member.election(pool).map(|old| std::mem::replace(old, new))
         {
@@ -205,6 +201,7 @@ impl Shard {
             out.u16(pool);
             out.raw(&writer.addr.octets());
             out.u16(writer.port);
+            out.bool(self.pools[usize::from(pool)].has_used_writer);
         }
     }
 
@@ -218,6 +215,7 @@ impl Shard {
             let pool = pool.ok_or_else(|| input.invalid("pool of a writer", index.into()))?;
             let addr = Addr::from_octets(input.array("writer address")?);
             pool.writer = Some(Endpoint { addr, port: input.u16("writer port")? });
+            pool.has_used_writer = input.bool("use of a writer")?;
         }
         Ok(())
     }

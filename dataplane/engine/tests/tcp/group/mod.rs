@@ -155,3 +155,13 @@ fn writer_that_moves_or_is_removed_loses_its_connections() {
     rig.connect(8);
     assert_eq!(rig.spread(), [0, 8, 0]);
 }
+
+#[test]
+fn order_of_recovery_does_not_decide_the_writer() {
+    let mut rig = rig(3, |_, options| options.single_writer = true);
+    rig.connect(4);
+    (0..3).for_each(|backend| rig.change(backend, ServerChange::Down));
+    [2, 1].into_iter().for_each(|backend| rig.change(backend, ServerChange::Up));
+    rig.connect(4);
+    assert_eq!(rig.spread(), [0, 4, 0]);
+}

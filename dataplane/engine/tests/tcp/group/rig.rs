@@ -184,7 +184,7 @@ impl Rig {
         }
         let mut busy = !out.packets.is_empty();
         for index in 0..SHARDS.into() {
-            while let Some(update) = self.shards[index][0].next_pool_update(self.now) {
+            while let Some(update) = self.shards[index][0].next_pool_update() {
                 self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
                 busy = true;
             }
