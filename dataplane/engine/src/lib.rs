@@ -5,7 +5,7 @@
 //! node, in both debug and release builds.
 //!
 //! This crate must never read a clock, perform I/O, start a thread, generate its own random numbers, or depend on the
-//! iteration order of a hash map.
+//! iteration order of a hash map. Whatever a step reads from the shared [`ledger`] is logged as a further input.
 //!
 //! Start reading at `shard`, then `tcp` (RFC 9293 and related RFCs), then `service`. They build on [`wire`] (packet
 //! formats), [`buffer`] (in-flight data), [`timer`] and [`table`].
