@@ -79,9 +79,9 @@ fn long_head_is_not_parsed_again_for_each_segment_of_its_body() {
     peer.send(ACK, 1, 1, head.as_bytes());
     let byte = |index| peer.packet(ACK, head.len() as i64 + index, 1, b"x", Options::default());
     let packets: Vec<_> = (1..=64).map(byte).collect();
-    let replies = [step(&mut peer, &config(), &packets), peer.wait(0)].concat();
+    let replies = step(&mut peer, &config(), &packets);
     assert!(replies.iter().any(|reply| reply.payload.starts_with(b"HTTP/1.1 404")));
-    assert!(peer.shard.extra_counters().deferred_turns > 0);
+    assert_eq!(peer.shard.extra_counters().deferred_turns, 0);
 }
 
 #[test]

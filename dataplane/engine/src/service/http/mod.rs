@@ -60,6 +60,8 @@ pub struct Http {
     phase: Phase,
     /// The number of readable bytes already scanned without finding the end of the head.
     scanned: u16,
+    /// The length of a request whose body is incomplete, or 0. Its head is parsed again only once the body is complete.
+    awaited: u16,
     head_timer_armed: bool,
     /// The number of response head bytes that were queued before memory ran out. The request stays in the receive queue
     /// until the rest is queued, so that the same head can be regenerated.
@@ -114,7 +116,11 @@ impl Http {
                     self.finish(close, stream);
                 }
                 Phase::Parts { .. } => {
-                    if stream.defer_if_busy() || !self.serve_general(context, stream) {
+                    // The request is parsed again for each attempt, so wait until a part is certain to fit.
+                    if stream.writable() < MAX_RESPONSE_HEAD
+                        || stream.defer_if_busy()
+                        || !self.serve_general(context, stream)
+                    {
                         break;
                     }
                 }
@@ -148,6 +154,10 @@ impl Http {
     /// Serves a request on the general path. Not inlined, to keep its buffers off the fast path's stack.
     #[inline(never)]
     fn serve_general<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
+        if stream.readable() < self.awaited.into() {
+            return self.wait_for_more(context, stream);
+        }
+        self.awaited = 0;
         if !skip_empty_lines(stream) {
             return false;
         }
@@ -180,6 +190,7 @@ impl Http {
         if stream.readable() < len {
             // Rewind so that the next scan finds the same end of the head.
             self.scanned = end.saturating_sub(3) as u16;
+            self.awaited = len as u16;
             return self.wait_for_more(context, stream);
         }
         self.scanned = 0;
@@ -312,7 +323,7 @@ impl Http {
     fn finish<S: ByteStream>(&mut self, close: bool, stream: &mut S) {
         if close {
             stream.close();
-            self.phase = Phase::Closing;
+            (self.phase, self.awaited) = (Phase::Closing, 0);
         } else {
             self.phase = Phase::Head;
         }
@@ -320,6 +331,10 @@ impl Http {
 
     pub(super) fn save(&self, out: &mut Writer<'_>) {
         match self.phase {
+            Phase::Head if self.awaited > 0 => {
+                out.u8(4);
+                out.u16(self.awaited);
+            }
             Phase::Head => out.u8(0),
             Phase::Body { file, offset, len, close } => {
                 out.u8(1);
@@ -345,6 +360,7 @@ impl Http {
         input: &mut Reader<'_>,
         range_exists: impl Fn(FileId, u64, u64) -> bool,
     ) -> Result<Http, SnapshotError> {
+        let mut awaited = 0;
         let phase = match input.u8("HTTP phase")? {
             0 => Phase::Head,
             1 => {
@@ -364,6 +380,10 @@ impl Http {
                 }
                 Phase::Parts { queued, written }
             }
+            4 => {
+                awaited = input.u16("HTTP request length")?;
+                Phase::Head
+            }
             other => return Err(input.invalid("HTTP phase", other.into())),
         };
         let scanned = input.u16("HTTP scan offset")?;
@@ -375,7 +395,7 @@ impl Http {
         if usize::from(head_written) > MAX_RESPONSE_HEAD {
             return Err(input.invalid("HTTP response head offset", head_written.into()));
         }
-        Ok(Http { phase, scanned, head_timer_armed, head_written })
+        Ok(Http { phase, scanned, awaited, head_timer_armed, head_written })
     }
 }
 
