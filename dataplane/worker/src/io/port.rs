@@ -281,14 +281,20 @@ impl<N: Nic> Port<N> {
         })
     }
 
-    /// Drops the queued frames of a group for which this node may no longer send. If `group` is `None` or there is only
-    /// one group, drops the frames of all groups and of health checks.
+    /// Drops the queued frames of a group for which this node may no longer send. If `group` is `None`,
+    /// drops the frames of all groups and of health checks.
     pub fn drop_service_frames(&mut self, group: Option<u8>, counters: &mut Counters) {
         let (local, before) = (&self.local, self.waiting());
         let is_other = |frame: &N::Frame| match group.filter(|_| local.layout.groups > 1) {
             // Dispatched and directly forwarded frames have a client's IP address, but would pull the VMAC back here.
             Some(group) if frame.bytes()[6..12] == local.layout.vmac(local.vmac, group).0 => false,
             Some(group) => !is_from_group(local, group, frame.bytes()),
+            // Health checks continue in every role, and a lost SYN could mark a healthy backend as down.
+            None if group.is_some()
+                && sender(frame.bytes()).is_some_and(|from| local.own.contains(&from)) =>
+            {
+                true
+            }
             None => !is_from_vip(&local.vips, frame.bytes()) && !is_tcp(frame.bytes()),
         };
         self.queue.retain(is_other);

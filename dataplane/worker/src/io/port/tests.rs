@@ -136,6 +136,8 @@ fn frames_awaiting_resolution_are_dropped_on_role_change() {
     send(&mut port, NODE, ipv4::PROTOCOL_TCP, CLIENT);
     port.burst.clear();
     let mut counters = Counters::default();
+    port.drop_service_frames(Some(0), &mut counters);
+    assert_eq!(counters.drop_role_ended, 1, "a health check should outlast the role");
     port.drop_service_frames(None, &mut counters);
     assert_eq!(counters.drop_role_ended, 2);
     port.learn(1, CLIENT, Mac([2, 0, 0, 0, 0, 9]), &mut Counters::default());
