@@ -124,6 +124,7 @@ fn tls_settings(machine: &Machine) -> ServiceSettings {
     ServiceSettings {
         min_version: if machine.tls.requires_tls13 { Tls13 } else { Tls12 },
         alpn: machine.tls.has_alpn.then(|| ALPN.to_owned()).into_iter().collect(),
+        disables_tickets: machine.tls.disables_tickets,
         ..ServiceSettings::default()
     }
 }

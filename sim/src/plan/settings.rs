@@ -28,6 +28,8 @@ pub(super) fn vary(plan: &mut Plan, random: &mut Random) {
         plan.hosts.iter_mut().flat_map(|host| &mut host.jobs).flat_map(|job| &mut job.tls);
     clients.for_each(|client| client.expects_alpn = has_alpn);
     plan.finalize_faults(random);
+    let disables_tickets = random.permille(300);
+    plan.machines.iter_mut().for_each(|machine| machine.tls.disables_tickets = disables_tickets);
 }
 
 fn vary_pool(plan: &mut Plan, random: &mut Random, index: usize) {

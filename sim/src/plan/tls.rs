@@ -45,6 +45,7 @@ pub struct TlsServices {
     pub certificate_len: usize,
     pub requires_tls13: bool,
     pub has_alpn: bool,
+    pub disables_tickets: bool,
     /// The maximum number of concurrent handshakes, and their timeout in microseconds.
     pub handshake_limits: Option<(u32, u64)>,
 }

@@ -5,6 +5,7 @@ mod limits;
 mod replay;
 mod standby;
 mod store;
+mod writer;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,6 +31,7 @@ pub(super) struct Backends {
     unreachable_until_ns: u64,
     /// Whether an operator has changed a backend's weight.
     is_reweighted: bool,
+    writer: Option<writer::Writer>,
 }
 
 /// Time after which a relay may give up on an unreachable backend.
@@ -57,6 +59,7 @@ impl Backends {
             outages: Vec::new(),
             unreachable_until_ns: 0,
             is_reweighted: false,
+            writer: None,
         }
     }
 
@@ -281,6 +284,7 @@ impl World {
     /// Returns whether a pool ends connections when the health of a backend changes.
     fn resets_on_health(&self, pool: usize) -> bool {
         self.plan.machines[0].checks.get(pool).is_some_and(|it| it.resets || it.resets_backups)
+            || self.plan.machines[0].pool_options[pool].single_writer
     }
 
     /// Returns whether an exchange may be lost, because its backend crashed or no backend would accept it.

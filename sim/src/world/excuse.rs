@@ -13,7 +13,7 @@ use crate::time::{MS, US};
 const SHORT_STALL_NS: u64 = 200 * MS;
 /// Maximum difference between the recorded length of a stall and the length that the node measures.
 const STALL_ERROR_NS: u64 = 10 * MS;
-/// Time after a fault within which every running node is in sync again, including the backoff of a repeated join.
+/// Time after a fault within which every running node is in sync again.
 const SETTLE_NS: u64 = 2500 * MS;
 
 /// A reason why a group's connections are allowed to be lost.
@@ -61,7 +61,9 @@ impl World {
             Register::Fenced(fence) => fence.delay_ns + fence.command_ns,
             _ => 0,
         };
-        time_ns.start.saturating_sub(SETTLE_NS + home_ns + fence_ns)..time_ns.end
+        // Nodes back off further with each fault.
+        let settle_ns = SETTLE_NS * self.record.disturbances(&(0..time_ns.start)) as u64;
+        time_ns.start.saturating_sub(settle_ns + home_ns + fence_ns)..time_ns.end
     }
 
     /// Returns whether injected faults or commands can explain a change of roles during `time_ns`.

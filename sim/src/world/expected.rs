@@ -41,7 +41,15 @@ const EFFECTS: &[(&str, &[&str])] = &[
             "refused at the SYN",
         ],
     ),
-    ("limits", &["a full service", "a full backend", "a choice by least connections"]),
+    (
+        "limits",
+        &[
+            "a full service",
+            "a full backend",
+            "a choice by least connections",
+            "a change of the single writer",
+        ],
+    ),
     ("store", &["a backend restarted empty", "a read returned the last write"]),
     ("standby", &["active_lost", "standby_lost", "body", "stale"]),
 ];

@@ -58,6 +58,8 @@ pub(super) struct GroupState {
     views: [View; MAX_NODES],
     /// The last time at which any node served the group.
     served_ns: u64,
+    /// The last time at which no node served the group.
+    pub unserved_ns: u64,
     overlap_since_ns: Option<u64>,
 }
 
@@ -232,6 +234,8 @@ impl World {
         let serving = self.processes().filter(|(_, process)| is_serving(process)).count();
         if serving > 0 {
             self.groups[group].served_ns = self.now_ns;
+        } else {
+            self.groups[group].unserved_ns = self.now_ns;
         }
         if self.is_lost(group) {
             return Ok(());

@@ -260,6 +260,7 @@ impl World {
         }
         let (group, mtu) = (self.plan.group_of(frame), self.plan.machines[index].mtu);
         self.check_ciphertext(group, frame)?;
+        self.check_writer(frame)?;
         let Some(run) = self.nodes[index].process.as_ref().filter(|_| !self.is_lost(group)) else {
             return Ok(());
         };

@@ -137,6 +137,7 @@ impl Values {
                 ("tls_cert_file", &machine.tls.certificate_len),
                 ("tls_min_version", &settings.min_version),
                 ("tls_alpn", &settings.alpn),
+                ("tls_session_tickets", &settings.disables_tickets),
                 ("tls_handshake_ms", &options.handshake_us),
                 ("tls_max_handshakes", &options.max_handshakes),
             ],
@@ -149,7 +150,8 @@ impl Values {
             &[
                 ("name", &pool.name),
                 ("source", &pool.sources),
-                ("balance", &pool.balance),
+                ("balance", &(pool.balance, options.single_writer)),
+                ("failback", &options.failback),
                 ("proxy_header", &pool.proxy_header),
                 ("forward", &pool.forward),
                 ("replay", &pool.replay),

@@ -1,6 +1,8 @@
 //! Checks that each client reaches only the service and pool that the [rules](crate::plan::Rules) allow, and that the
 //! backend receives its address and ClientHello. A client that the rules admit is checked like any other.
 
+use rustls::HandshakeKind;
+
 use super::{CheckResult, World};
 use crate::host::backend::BackendConnection;
 use crate::host::preamble::Preamble;
@@ -104,6 +106,10 @@ impl World {
             if served.hello != preamble.hello() {
                 return Err("reached its backend with a different ClientHello".to_owned());
             }
+        }
+        let is_resumed = job.tls().and_then(|tls| tls.handshake()) == Some(HandshakeKind::Resumed);
+        if is_resumed && self.plan.machines[0].tls.disables_tickets {
+            return Err("resumed a TLS session although tickets are disabled".to_owned());
         }
         let is_built_in = !matches!(job.plan().work, Work::Exchange(_) | Work::Session(_));
         if is_built_in && job.times.connected_ns.is_some() && !verdicts.contains(&Verdict::Served) {

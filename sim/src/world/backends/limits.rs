@@ -10,10 +10,10 @@ use engine::config::{AtLimit, Balance, ServiceConfig};
 use super::{CheckResult, World};
 use crate::host::exchange::RELAY_PORT;
 use crate::host::work::{Job, Work};
-use crate::time::{MS, S};
+use crate::time::MS;
 
-/// How long a client retries while a service drops its segments. A SYN cookie expires after about this time.
-const RETRY_NS: u64 = 60 * S;
+/// How long every client retries while a service drops its SYNs.
+const RETRY_US: u64 = 60_000_000;
 
 /// A connection that delivered all of its client's data.
 struct Occupant<'a> {
@@ -63,8 +63,9 @@ impl World {
         let others = self.competitors(job, job.lost_ns().unwrap_or(self.now_ns)).count() as u32;
         let is_reached = |limit: Option<u32>| limit.is_some_and(|limit| others >= limit);
         let (limits, handshakes) = (&service.limits, job.tls().and(machine.tls.handshake_limits));
-        let is_refused =
-            job.is_lost() && (limits.at_limit == AtLimit::Reset || expired(RETRY_NS / 1000));
+        // A client that returns a SYN cookie considers itself connected, so it is always reset.
+        let is_refused = job.is_lost()
+            && (limits.at_limit == AtLimit::Reset || self.plan.is_stateless() || expired(RETRY_US));
         if is_refused && (is_reached(limits.max_connections) || limits.rate.is_some()) {
             Some("service limit")
         } else if handshakes.is_some_and(|(max, timeout_us)| others >= max || expired(timeout_us)) {
@@ -149,6 +150,7 @@ impl World {
         self.initial_balance == Some(Balance::Least)
             && self.record.revision_at(at_ns) == 0
             && self.capacity().is_none()
+            && !self.plan.machines[0].pool_options[0].single_writer
             && !self.may_change_health(0)
             && !self.backends.is_reweighted
     }

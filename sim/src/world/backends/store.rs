@@ -27,7 +27,8 @@ impl World {
     /// guarantee, as is that of the only current backend, so the data survives if other faults make either possible.
     pub(super) fn erase_restarted(&mut self) {
         let time_ns = self.now_ns.saturating_sub(NOTICED_NS)..self.now_ns;
-        if self.may_seem_down(0, 0) || self.record.is_disturbed(&time_ns) {
+        let had_no_primary = self.groups.iter().any(|group| group.unserved_ns > time_ns.start);
+        if had_no_primary || self.may_seem_down(0, 0) || self.record.is_disturbed(&time_ns) {
             return;
         }
         for outage in &self.backends.outages {

@@ -1,0 +1,88 @@
+//! Checks a single-writer pool from the segments that nodes send: once a backend is offered a connection, no data goes
+//! to any other backend, and the writer changes only for a reason.
+
+use std::collections::BTreeSet;
+
+use super::{CheckResult, RECHECKED_NS, World};
+use crate::check::segment::{AddrPort, flags};
+use crate::host::Address;
+use crate::plan::is_node;
+use crate::wire::Header;
+
+/// The backend that received the latest SYN.
+#[derive(Debug)]
+pub(super) struct Writer {
+    backend: usize,
+    /// The sources of the connections that the backend has been offered since it became the writer.
+    connections: BTreeSet<AddrPort>,
+}
+
+impl World {
+    /// Checks a frame that a node sends on the LAN.
+    pub(in crate::world) fn check_writer(&mut self, frame: &[u8]) -> CheckResult {
+        if !self.plan.machines[0].pool_options[0].single_writer || self.is_lost(0) {
+            return Ok(());
+        }
+        // In a direct pool, only the MAC address identifies the backend.
+        let is_addressed = |it: &usize| {
+            frame[..6] == Address::of_backend(*it, self.plan.backends[*it].version).mac.0
+        };
+        let header = Header::verified(frame).filter(|header| !is_node(header.source.0));
+        let Some((backend, header)) = self.plan.backends_of(0).find(is_addressed).zip(header)
+        else {
+            return Ok(());
+        };
+        if header.has(flags::SYN) {
+            self.check_choice(backend)?;
+            if let Some(old) = self.backends.writer.take_if(|it| it.backend != backend) {
+                self.coverage.count("limits", "a change of the single writer");
+                self.trace.note(
+                    self.now_ns,
+                    format_args!(
+                        "backend {backend} replaced backend {} as the writer",
+                        old.backend
+                    ),
+                );
+            }
+            let writer = self
+                .backends
+                .writer
+                .get_or_insert(Writer { backend, connections: BTreeSet::new() });
+            writer.connections.insert(header.source);
+        }
+        let is_current =
+            |it: &Writer| it.backend == backend && it.connections.contains(&header.source);
+        if header.payload_len > 0 && !self.backends.writer.as_ref().is_some_and(is_current) {
+            return Err(format!(
+                "two writers: backend {backend} received data from {:?} after it was replaced",
+                header.source
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that faults explain why a connection goes to `backend` rather than to the writer or a preferred backend.
+    fn check_choice(&self, backend: usize) -> CheckResult {
+        if self.may_seem_down(0, 0) || self.backends.is_reweighted {
+            return Ok(());
+        }
+        let machine = &self.plan.machines[0];
+        let (rank, failback) = (
+            |it: usize| (machine.shard.pools[0].backends[it].backup, it),
+            machine.pool_options[0].failback,
+        );
+        let recent_ns = self.now_ns.saturating_sub(RECHECKED_NS);
+        let since_ns =
+            if failback && !self.may_fail_over(recent_ns..self.now_ns) { recent_ns } else { 0 };
+        let stays = |other| {
+            !failback && self.backends.writer.as_ref().is_some_and(|it| it.backend == other)
+        };
+        let is_preferred = |other: &usize| {
+            (rank(*other) < rank(backend) || *other != backend && stays(*other))
+                && !self.backends.had_outage(*other, since_ns, |_| true)
+        };
+        self.plan.backends_of(0).find(is_preferred).map_or(Ok(()), |other| {
+            Err(format!("backend {backend} was offered a connection although backend {other} should be the writer"))
+        })
+    }
+}
