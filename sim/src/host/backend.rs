@@ -138,13 +138,18 @@ impl Backend {
     }
 
     /// Reboots the host, which loses all connection state.
+    pub fn reboot(&mut self) {
+        self.device = Queues::new(self.settings.mtu);
+        self.interface = interface(&self.settings, &mut self.device);
+        self.restart();
+    }
+
+    /// Drops all connections. The host keeps its neighbor cache, without which smoltcp cannot refuse a SYN.
     pub fn restart(&mut self) {
         self.listening.clear();
         self.checks.clear();
         self.sockets = SocketSet::new(Vec::new());
-        self.device = Queues::new(self.settings.mtu);
         self.corrections = Corrections::default();
-        self.interface = interface(&self.settings, &mut self.device);
         for (served, handle) in &mut self.served {
             if handle.take().is_some() && !served.fully_received {
                 served.lost = Some("lost in a reboot");
@@ -400,6 +405,10 @@ impl BackendConnection {
             if !plan.http
                 && self.exchange.is_none_or(|exchange| self.received != exchange.upload_len())
             {
+                if plan.may_idle_out {
+                    (self.lost, self.closed) = (Some("closed early"), true);
+                    return pipe.close();
+                }
                 let received = self.received;
                 let exchange = self.exchange;
                 self.error.get_or_insert(format!(

@@ -566,7 +566,9 @@ impl Job {
                     pipe.close();
                 }
                 self.result = Some(JobResult::Done);
-            } else if !self.has_received_all() && matches!(self.plan.work, Work::Session(_)) {
+            } else if !self.has_received_all()
+                && (self.plan.may_idle_out || matches!(self.plan.work, Work::Session(_)))
+            {
                 pipe.abort();
                 self.result = Some(JobResult::Lost(CLOSED_EARLY));
             } else if !self.has_received_all() {

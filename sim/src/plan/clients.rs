@@ -67,13 +67,22 @@ pub struct JobPlan {
     pub behavior: Behavior,
     pub tls: Option<TlsPlan>,
     pub preamble: Preamble,
+    /// Whether the service has an idle timeout, so that an early FIN counts as a loss rather than as corruption.
+    pub may_idle_out: bool,
 }
 
 impl JobPlan {
     /// Creates the plan of a connection without TLS or a preamble.
     #[must_use]
     pub fn new(start_ns: u64, work: Work, behavior: Behavior) -> JobPlan {
-        JobPlan { start_ns, work, behavior, tls: None, preamble: Preamble::default() }
+        JobPlan {
+            start_ns,
+            work,
+            behavior,
+            tls: None,
+            preamble: Preamble::default(),
+            may_idle_out: false,
+        }
     }
 }
 

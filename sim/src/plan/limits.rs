@@ -123,7 +123,14 @@ fn limit_resources(plan: &mut Plan, random: &mut Random) {
         (service.limits.rate, service.limits.max_blocks) = (Some(rate), Some(128));
         service.idle_timeout_us = idle_timeout_us;
     });
-    let handshakes = (random.pick(&[2, 4096]), 4_000_000);
+    if idle_timeout_us.is_some() {
+        plan.backends.iter_mut().for_each(|backend| backend.may_idle_out = true);
+        plan.hosts
+            .iter_mut()
+            .flat_map(|host| &mut host.jobs)
+            .for_each(|job| job.may_idle_out = true);
+    }
+    let handshakes = (random.pick(&[2, 4096]), 3_000_000);
     plan.machines.iter_mut().for_each(|machine| machine.tls.handshake_limits = Some(handshakes));
     plan.hosts[0].jobs[0].preamble.silence_ns = 5 * S;
 }

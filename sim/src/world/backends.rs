@@ -74,8 +74,10 @@ impl Backends {
     pub fn fail(&mut self, now_ns: u64, backend: usize, kind: OutageKind, for_ns: u64) {
         let outage = Outage { backend, kind, from_ns: now_ns, until_ns: now_ns + for_ns };
         self.outages.push(outage);
-        if matches!(kind, OutageKind::Crash | OutageKind::Restart) {
-            self.machines[backend].restart();
+        match kind {
+            OutageKind::Crash => self.machines[backend].reboot(),
+            OutageKind::Restart => self.machines[backend].restart(),
+            _ => {}
         }
         self.apply_outages(now_ns);
     }
