@@ -36,7 +36,11 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     let routed = (!plan.is_direct() && random.permille(700)).then(|| add_pool(&mut plan, random));
     for service in plan.machines[0].shard.services.clone() {
-        let revisions = revisions(&plan, random, &service, routed);
+        let mut revisions = revisions(&plan, random, &service, routed);
+        if matches!(service.kind, ServiceKind::Http { .. }) {
+            // An `http` connection adopts new rules between responses, and is closed if they deny its client.
+            revisions = [(); 3].map(|()| revisions[0].clone());
+        }
         let at_limit = random.pick(&[AtLimit::Drop, AtLimit::Reset]);
         plan.edit_service(service.port, |service| {
             revisions[0].configure(service);
