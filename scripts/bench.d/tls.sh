@@ -71,6 +71,10 @@ tls_cert_file = '$WORK/ecdsa.pem'
 name = 'files'
 backend = [{ name = 'nginx', address = '$BACKEND_ADDRESS:80' }]"
     serve_in_lab af_packet 'a b' 20000 "$CALM_MS"
+    # The peers have one core for everything, so the handshake thread must share the poll loop's.
+    local pid
+    read -r pid _ <"$LAB_DIR/a.pid"
+    taskset -apc "$SERVER_CORE" "$pid" >/dev/null
     serve_tls_backend
 }
 
