@@ -234,7 +234,7 @@ fn idle_client_that_requires_timestamps_stays_connected() {
 #[test]
 fn reset_direct_connection_is_removed_near_a_limit() {
     let mut config = config(Mode::Direct, &[BACKEND]);
-    config.pools[0].backends[0].max_connections = Some(config.shards.into());
+    config.pools[0].backends[0].max_connections = Some(1);
     let mut rig = connected(&config);
     rig.backend.abort();
     rig.run_ms(2_000);
