@@ -18,8 +18,6 @@ const SLOW: u16 = 1003;
 const SMALL: u16 = 1004;
 const COOKIES: u16 = 1005;
 
-/// Cluster-wide limits. They are split among four shards, each with a margin for uneven distribution. The trailing
-/// comments give the resulting effective maximums.
 const LIMITS: &str = r#"
 [[cluster.service]]
 name = "open"
@@ -31,7 +29,7 @@ at_limit = "reset"
 name = "few"
 kind = "echo"
 port = 1002
-max_connections = 40                # 92
+max_connections = 40
 at_limit = "reset"
 
 [[cluster.service]]
@@ -39,7 +37,7 @@ name = "slow"
 kind = "echo"
 port = 1003
 connections_per_s = 20
-connections_burst = 20              # 56
+connections_burst = 20
 at_limit = "reset"
 
 [[cluster.service]]
@@ -56,9 +54,9 @@ port = 1005
 syn_cookies_above = 0
 
 [cluster.per_source]
-max_connections = 200               # 316
+max_connections = 200
 connections_per_s = 300
-connections_burst = 300             # 432
+connections_burst = 300
 "#;
 
 /// A long detection timeout, to prevent a takeover when a flood overloads the machine.
@@ -189,7 +187,7 @@ fn limits_are_enforced_counted_and_isolated() {
 fn check_service_connection_limit(lab: &Lab) {
     let source = lab.add_source(Ipv4Addr::new(10, 77, 0, 21));
     let mut streams = lab.as_client(|| open_many(source, FEW, 200));
-    assert!((40..=92).contains(&streams.len()), "{} connections", streams.len());
+    assert_eq!(streams.len(), 40);
     assert_eq!(lab.refused("few", "connections"), 200 - streams.len() as u64);
     assert_eq!(count(&lab.service("few")["connections"]), streams.len() as u64);
     streams.iter_mut().for_each(assert_echoes);
@@ -203,7 +201,7 @@ fn check_service_rate_limit(lab: &Lab) {
     let source = lab.add_source(Ipv4Addr::new(10, 77, 0, 22));
     let started = std::time::Instant::now();
     let opened = lab.as_client(|| open_many(source, SLOW, 150)).len();
-    let allowed = 56 + 20 * (started.elapsed().as_secs() as usize + 1);
+    let allowed = 20 + 20 * (started.elapsed().as_secs() as usize + 1);
     assert!(
         (20..=allowed).contains(&opened),
         "{opened} connections opened, expected at most {allowed}"
@@ -250,7 +248,7 @@ fn check_per_source_limits(lab: &Lab) {
     let [first_source, second_source] =
         [first_source, second_source].map(|source| lab.add_source(source));
     let mut streams = lab.as_client(|| open_many(first_source, OPEN, 430));
-    assert!((200..=316).contains(&streams.len()), "{} connections", streams.len());
+    assert_eq!(streams.len(), 200);
     assert!(lab.refused("open", "source_connections") > 0);
     streams.iter_mut().for_each(assert_echoes);
     // A different source has its own limits.

@@ -56,8 +56,9 @@ fn referenced_files_have_a_size_limit() {
         ("cores = [0]", "key_file = '/dev/zero'".to_owned()),
         ("cores = [0]", "profile_file = '/dev/zero'".to_owned()),
         ("[peer]", format!("{etcd}\npassword_file = '/dev/zero'\n[peer]")),
-        ("[peer]", format!("{https}\ncheck_ca_file = '/dev/zero'\n[peer]")),
     ] {
         assert_contains(&error_with(old, &new), &["/dev/zero", "limit of 4 MiB"]);
     }
+    let pem = format!("{https}\ncheck_ca_file = '/dev/zero'\n[peer]");
+    assert_contains(&error_with("[peer]", &pem), &["/dev/zero", "not a regular file"]);
 }
