@@ -88,7 +88,7 @@ pub(super) fn add_pool_of(
         (config.pools[pool].replay_kib, config.pool_blocks) = (kib, blocks);
         config.shards = config.shards.min(4);
         config.tcp.msl_us = config.tcp.msl_us.min(200_000);
-        // With cookies, late duplicates of a client's segments could repeat its POST.
+        // After a total loss, a SYN cookie could reopen a connection and repeat its POST.
         config.services.last_mut().expect("the last service should be the relay").cookies_above =
             COOKIES_NEVER;
     }

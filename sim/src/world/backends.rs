@@ -390,8 +390,10 @@ impl World {
             if let (true, Some(reason)) = (is_complete, served.lost) {
                 return Err(format!("backend {backend}: connection was {reason}: {exchange:?}"));
             }
-            // With cookies, a late duplicate of the cookie ACK can reopen a connection.
-            if received.insert(exchange.number, backend).is_some() && !self.plan.is_stateless() {
+            // A group that has lost its state has also forgotten which SYN cookies are spent.
+            let may_reopen = self.plan.is_stateless()
+                && (0..self.plan.groups().len()).any(|group| self.is_lost(group));
+            if received.insert(exchange.number, backend).is_some() && !may_reopen {
                 return Err(format!("backend {backend}: exchange received twice: {exchange:?}"));
             }
         }

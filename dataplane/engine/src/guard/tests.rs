@@ -444,6 +444,25 @@ fn client_whose_first_segments_were_lost_is_not_reset() {
 
 /// The RST followed data that the client did not receive, so the client responds with a challenge ACK.
 #[test]
+fn retransmitted_first_segment_does_not_reopen_a_reset_connection() {
+    let mut config = always_cookies();
+    config.services[0].idle_timeout_us = Some(300_000);
+    let mut harness = Harness::new(config.clone());
+    let Response::Cookie(cookie) = harness.receive(&syn(1, options())) else { panic!("no cookie") };
+    let first = ack_for(&cookie, b"data");
+    harness.receive(&first);
+    assert_eq!(harness.established(), 1);
+    harness.wait(400_000);
+    // The segment arrives again at a node that joined after the connection had ended.
+    let mut snapshot = Vec::new();
+    harness.shard.save(&mut snapshot);
+    harness.shard = Shard::restore(config.into(), Arc::default(), &snapshot).unwrap();
+    assert_eq!(harness.receive(&first), Response::Reset);
+    harness.step(&[Segment::parse(&first, Checksums::Trusted).unwrap()]);
+    assert_eq!(harness.established(), 0, "the step must not rely on the guard");
+}
+
+#[test]
 fn challenge_ack_after_reset_gets_another_rst() {
     let mut config = config();
     config.services[0].idle_timeout_us = Some(300_000);

@@ -32,6 +32,11 @@ impl Shard {
         old.is_some_and(|tcb| reopens(tcb, segment, self.config.tcp.timestamps))
     }
 
+    /// Returns whether `ack` returns a SYN cookie whose connection has already ended.
+    pub(crate) fn has_spent(&self, ack: &Segment<'_>) -> bool {
+        self.spent_cookies.contains(ack, self.now)
+    }
+
     /// Returns whether a step at `now` may still send a challenge ACK (RFC 5961 7).
     pub(crate) fn may_challenge(&self, now: Instant) -> bool {
         !self.shared.challenges.is_exhausted(self.now.max(now))

@@ -19,6 +19,8 @@ const STANDBY_INPUT: u16 = 8;
 const WRITERS: u16 = 3;
 /// The section that lists the backend legs that have outlived their clients.
 const DRAINING: u16 = 4;
+/// The section that lists the SYN cookies that have opened a connection and have not expired.
+const SPENT_COOKIES: u16 = 5;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -28,6 +30,7 @@ impl Shard {
         save_section(STANDBY_INPUT, out, |out| self.replays.standbys.save_section(out));
         save_section(WRITERS, out, |out| self.save_writers(out));
         save_section(DRAINING, out, |out| self.slots.save_draining(out));
+        save_section(SPENT_COOKIES, out, |out| self.spent_cookies.save(self.now, out));
     }
 
     /// Reads sections up to the end of `input`.
@@ -41,6 +44,7 @@ impl Shard {
                 STANDBY_INPUT => self.replays.standbys.restore_section(&self.slots, body)?,
                 WRITERS => self.restore_writers(&mut Reader::new(body))?,
                 DRAINING => self.slots.restore_draining(&mut Reader::new(body))?,
+                SPENT_COOKIES => self.spent_cookies.restore(&mut Reader::new(body))?,
                 _ => {}
             }
         }

@@ -17,6 +17,7 @@ const COOKIE: u8 = 3;
 const SOURCE: u8 = 4;
 const RANDOM: u8 = 5;
 const BACKEND: u8 = 6;
+const COOKIE_ID: u8 = 7;
 
 /// Returns ISN = M + F(local, remote, key), where M is a clock with 4 µs ticks (RFC 6528 3).
 pub(crate) fn initial_sequence(key: &[u8; 16], flow: &Flow, now: Instant) -> SeqNumber {
@@ -40,6 +41,13 @@ pub(crate) fn cookie(key: &[u8; 16], flow: &Flow, words: [u32; 3]) -> u32 {
     let mut hasher = hasher(key, COOKIE, flow);
     words.iter().for_each(|word| hasher.write(&word.to_be_bytes()));
     hasher.finish() as u32
+}
+
+/// Returns a keyed hash that identifies the SYN cookie that is acknowledged by `ack`.
+pub(crate) fn cookie_id(key: &[u8; 16], flow: &Flow, ack: SeqNumber) -> u64 {
+    let mut hasher = hasher(key, COOKIE_ID, flow);
+    hasher.write(&ack.0.to_be_bytes());
+    hasher.finish()
 }
 
 /// Returns a keyed hash that identifies a source address. A peer cannot predict which sources collide.

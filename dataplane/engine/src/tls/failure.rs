@@ -59,7 +59,7 @@ failures! {
     ClientCertificateExpired = "client_certificate_expired",
     /// The client's certificate has been revoked.
     ClientCertificateRevoked = "client_certificate_revoked",
-    /// The client's certificate has an unknown issuer, or is invalid.
+    /// The client's certificate is invalid, or its issuer is unknown or has no current revocation list.
     ClientCertificateInvalid = "client_certificate_invalid",
     /// The client sent a fatal alert.
     Alert = "alert",
