@@ -70,7 +70,9 @@ pub(super) fn config(
     let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
     // Lossy lines stall a backend for longer than any realistic limit, but the checker expects the replay to succeed.
     let mut pool_options = machine.pool_options[..machine.shard.pools.len()].to_vec();
-    pool_options.iter_mut().for_each(|options| options.replay_pause_us = 3_600_000_000);
+    let replaying =
+        pool_options.iter_mut().zip(&machine.shard.pools).filter(|it| !it.1.replay.is_off());
+    replaying.for_each(|(options, _)| options.replay_pause_us = 3_600_000_000);
     machine.standby.iter().for_each(|(pool, standby)| pool_options[*pool].standby = Some(*standby));
     let group = |group| worker::GroupConfig {
         shard: machine.shard_of(group),

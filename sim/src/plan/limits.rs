@@ -162,6 +162,7 @@ fn use_least(plan: &mut Plan) {
 fn use_single_writer(plan: &mut Plan, random: &mut Random) {
     follow_health(plan, random);
     let failback = random.permille(500);
+    plan.edit_pool(0, |pool| pool.balance = Balance::default());
     for machine in &mut plan.machines {
         let options = &mut machine.pool_options[0];
         (options.single_writer, options.failback) = (true, failback);

@@ -44,8 +44,9 @@ impl Machine {
             }
             let (name, port) = (format!("added-{revision}"), 100 + u16::from(revision));
             config.services.insert(0, ServiceConfig::new(&name, port, ServiceKind::Echo));
-            for pool in &mut config.pools {
+            for (pool, options) in config.pools.iter_mut().zip(&self.pool_options) {
                 pool.balance = match pool.balance {
+                    unchanged if options.single_writer => unchanged,
                     Balance::RoundRobin => Balance::Least,
                     Balance::Least | Balance::Source => Balance::RoundRobin,
                 };

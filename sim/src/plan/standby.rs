@@ -39,7 +39,7 @@ pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> 
     }
     for machine in &mut plan.machines {
         let config = &mut Arc::make_mut(&mut machine.shard).pools[pool];
-        config.replay = Replay::Off;
+        (config.replay, config.replay_kib) = (Replay::Off, 64);
         config.backends.iter_mut().for_each(|backend| backend.backup &= options.is_stateless);
         machine.standby = Some((pool, options));
     }
