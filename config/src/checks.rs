@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, path::Path};
 
-use engine::config::PoolConfig;
+use engine::settings::PoolSettings;
 use pem_file::PemReader;
 use serde::{Deserialize, Deserializer, de};
 use worker::checks::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
@@ -86,11 +86,11 @@ impl<'de> Deserialize<'de> for Payload {
 /// Returns the health check of each pool that has one. `pools` corresponds to `sections`; paths are relative to `base`.
 pub fn checks(
     sections: &[PoolSection],
-    pools: &[PoolConfig],
+    pools: &[PoolSettings],
     base: &Path,
     check: &mut Checker,
 ) -> Vec<PoolCheck> {
-    let check_for_pool = |(index, (section, pool)): (u16, (&PoolSection, &PoolConfig))| {
+    let check_for_pool = |(index, (section, pool)): (u16, (&PoolSection, &PoolSettings))| {
         let key = format!("cluster.pool[{index}]");
         let pool_check = pool_check(section, &key, index, base, check)?;
         require_check_port(pool, &pool_check, &key, check);
@@ -101,7 +101,7 @@ pub fn checks(
 
 /// Requires `check_port` if a backend has no port. Such a backend is reached on the port that the client connected to,
 /// but a health check has no client.
-fn require_check_port(pool: &PoolConfig, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
+fn require_check_port(pool: &PoolSettings, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
     let portless = pool.backends.iter().find(|backend| backend.endpoint.port == 0);
     if let Some(backend) = portless.filter(|_| pool_check.port.is_none()) {
         let message = format!("missing, and backend \"{}\" has no port to check", backend.name);

@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use engine::{
-    config::{Clients, Route, ServiceKind},
     network::Network,
+    settings::{Clients, Route, ServiceKind},
 };
 
 use super::{

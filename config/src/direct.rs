@@ -5,7 +5,7 @@ use std::{collections::HashMap, fmt, net::IpAddr};
 
 use engine::{
     addr::Addr,
-    config::{PoolConfig, PortRange, ProxyHeader, ServiceConfig, ServiceKind},
+    settings::{PoolSettings, PortRange, ProxyHeader, ServiceKind, ServiceSettings},
 };
 use serde::{Deserialize, Deserializer, de};
 
@@ -48,18 +48,21 @@ impl<'de> Deserialize<'de> for Forward {
     }
 }
 
-fn direct_pool<'p>(service: &ServiceConfig, pools: &'p [PoolConfig]) -> Option<&'p PoolConfig> {
+fn direct_pool<'p>(
+    service: &ServiceSettings,
+    pools: &'p [PoolSettings],
+) -> Option<&'p PoolSettings> {
     let ServiceKind::Relay { pool } = service.kind else { return None };
-    pools.get(usize::from(pool)).filter(|pool| pool.direct)
+    pools.get(usize::from(pool)).filter(|pool| pool.is_direct())
 }
 
 /// Disables SYN cookies for services that cannot relay, since a connection opened by a cookie can only be relayed.
 pub fn without_cookies(
-    mut services: Vec<ServiceConfig>,
+    mut services: Vec<ServiceSettings>,
     sections: &[ServiceSection],
-    pools: &[PoolConfig],
+    pools: &[PoolSettings],
     check: &mut Checker,
-) -> Vec<ServiceConfig> {
+) -> Vec<ServiceSettings> {
     let indices: HashMap<&str, usize> =
         sections.iter().map(|section| &*section.name).zip(0..).collect();
     for service in &mut services {
@@ -84,13 +87,13 @@ pub fn without_cookies(
 
 /// Rejects settings that cannot work with direct pools.
 pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
-    let mut services_by_pool: HashMap<usize, Vec<&ServiceConfig>> = HashMap::new();
+    let mut services_by_pool: HashMap<usize, Vec<&ServiceSettings>> = HashMap::new();
     for service in &cluster.services {
         if let ServiceKind::Relay { pool } = service.kind {
             services_by_pool.entry(pool.into()).or_default().push(service);
         }
     }
-    for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.direct) {
+    for (index, pool) in cluster.pools.iter().enumerate().filter(|(_, pool)| pool.is_direct()) {
         let key = format!("cluster.pool[{index}]");
         let message = "the backends of a direct pool receive the clients' original packets";
         let hint = "remove proxy_header; the backends already see the client addresses";
@@ -104,7 +107,7 @@ pub fn pools(cluster: &Cluster, lan: &Lan, check: &mut Checker) {
 }
 
 /// Checks that the backends are on the service LAN, since packets reach them only by MAC address.
-fn backends(pool: &PoolConfig, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &mut Checker) {
+fn backends(pool: &PoolSettings, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &mut Checker) {
     for backend in &pool.backends {
         let (ip, key) = (backend.endpoint.addr, format!("{key}.backend"));
         let message =
@@ -122,8 +125,8 @@ fn backends(pool: &PoolConfig, key: &str, (lan, vips): (&Lan, &[Cidr]), check: &
 }
 
 /// Checks that each backend's port matches that of its services, since forwarded packets keep their port.
-fn ports(services: &[&ServiceConfig], pool: &PoolConfig, key: &str, check: &mut Checker) {
-    let single_port = |service: &ServiceConfig| {
+fn ports(services: &[&ServiceSettings], pool: &PoolSettings, key: &str, check: &mut Checker) {
+    let single_port = |service: &ServiceSettings| {
         let is_single =
             |range: PortRange| (range.first(), range.last()) == (service.port, service.port);
         service.port_ranges().all(is_single).then_some(service.port)
@@ -150,8 +153,8 @@ fn ports(services: &[&ServiceConfig], pool: &PoolConfig, key: &str, check: &mut 
 
 /// Checks IP versions and source addresses. Packets keep their destination, so backends must own their services' VIPs.
 fn addresses(
-    services: &[&ServiceConfig],
-    pool: &PoolConfig,
+    services: &[&ServiceSettings],
+    pool: &PoolSettings,
     key: &str,
     vips: &[Cidr],
     check: &mut Checker,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use engine::{
     addr::Addr,
-    config::{PoolConfig, ServiceConfig, ServiceKind},
+    settings::{PoolSettings, ServiceKind, ServiceSettings},
     wire::ethernet::Mac,
 };
 use replication::MAX_PEERS;
@@ -65,7 +65,7 @@ impl Cluster {
     }
 
     /// Returns each pool with the VIPs of the services that use it.
-    pub(super) fn pools_with_vips(&self) -> impl Iterator<Item = (&PoolConfig, BTreeSet<Addr>)> {
+    pub(super) fn pools_with_vips(&self) -> impl Iterator<Item = (&PoolSettings, BTreeSet<Addr>)> {
         let mut by_pool = vec![BTreeSet::new(); self.pools.len()];
         for service in &self.services {
             let vips = self.vips.iter().map(|vip| Addr::from(vip.address));
@@ -83,9 +83,9 @@ impl Cluster {
     pub(super) fn pool_of(
         &self,
         group: u8,
-        pool: &PoolConfig,
+        pool: &PoolSettings,
         vips: &BTreeSet<Addr>,
-    ) -> PoolConfig {
+    ) -> PoolSettings {
         let mut pool = pool.clone();
         if self.group_by == Some(GroupBy::Address) {
             // A backend's replies go to the group that owns the source address.
@@ -100,7 +100,7 @@ impl Cluster {
     }
 }
 
-pub fn pools_of(service: &ServiceConfig) -> Vec<u16> {
+pub fn pools_of(service: &ServiceSettings) -> Vec<u16> {
     let ServiceKind::Relay { pool } = service.kind else { return Vec::new() };
     let routed = service.clients.routes.iter().map(|route| route.pool);
     routed.chain((!service.clients.routes_only).then_some(pool)).collect()
@@ -171,7 +171,7 @@ pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
         let users = cluster.groups_at(|vip| vips.contains(&vip));
         users.iter().for_each(|group| sources(cluster, *group, index, &vips, check));
         let min = users.len() as u32;
-        if min > 1 && cluster.pool_options.get(&pool.name).is_some_and(|it| it.single_writer) {
+        if min > 1 && pool.has_single_writer() {
             let message = format!("{min} groups use this pool, and could choose different writers");
             let hint = "set cluster.group_by = \"address\" and give the pool's services the vip of one group, or remove cluster.groups";
             check.fail(&format!("cluster.pool[{index}].balance"), message, hint);
@@ -196,7 +196,7 @@ fn sources(cluster: &Cluster, group: u8, index: usize, used: &BTreeSet<Addr>, ch
         pool.backends
             .iter()
             .any(|backend| !backend.host.is_empty() || same_version(&backend.endpoint.addr))
-            && (pool.direct || vips.any(|vip| !same_version(&vip)))
+            && (pool.is_direct() || vips.any(|vip| !same_version(&vip)))
             && !own.iter().any(same_version)
     };
     let first_of_version = |ipv4| pool.sources.iter().find(|source| source.is_ipv4() == ipv4);

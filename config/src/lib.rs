@@ -45,7 +45,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use engine::config::{PoolConfig, ServiceConfig, SourceLimits, TcpConfig};
+use engine::settings::{PoolSettings, ServiceSettings, SourceLimits, TcpConfig};
 use replication::KeyRing;
 use serde::{Serialize, de::DeserializeOwned};
 use strict_toml::Lines;
@@ -124,13 +124,10 @@ pub struct Cluster {
     #[serde(rename = "per_source")]
     pub sources: SourceLimits,
     #[serde(rename = "service")]
-    pub services: Vec<ServiceConfig>,
+    pub services: Vec<ServiceSettings>,
     /// The backend pools of `relay` services.
-    #[serde(rename = "pool", skip_serializing_if = "Vec::is_empty")]
-    pub pools: Vec<PoolConfig>,
-    /// Options by pool name, only for pools with non-default options.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub pool_options: BTreeMap<String, engine::config::PoolOptions>,
+    #[serde(flatten, serialize_with = "engine::settings::stored::serialize_pools")]
+    pub pools: Vec<PoolSettings>,
     #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<PoolCheck>,
     /// Names of the `http` services that serve dotfiles.
@@ -306,7 +303,7 @@ pub fn parse(
     let base = path.parent().unwrap_or(Path::new(""));
     let profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
     let config = validate::validate(&file, base, profiles).map_err(invalid)?;
-    let unsafe_pools = standby::warnings(&config.cluster.pool_options);
+    let unsafe_pools = standby::warnings(&config.cluster.pools);
     warnings.extend(unsafe_pools.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
     Ok(NodeConfig { nonfatal, ..config })

@@ -3,7 +3,7 @@
 
 use engine::{
     buffer::BLOCK_BYTES,
-    config::{AtLimit, Rate, ServiceConfig, ServiceLimits, SourceLimits, bounds},
+    settings::{AtLimit, Rate, ServiceLimits, ServiceSettings, SourceLimits, bounds},
 };
 
 use super::{
@@ -33,7 +33,7 @@ pub fn sources(section: &PerSourceSection, check: &mut Checker) -> SourceLimits 
 
 /// Validates and applies a service's backlog, SYN cookie threshold and limits.
 pub fn service(
-    config: &mut ServiceConfig,
+    config: &mut ServiceSettings,
     section: &ServiceSection,
     key: &str,
     check: &mut Checker,
@@ -106,23 +106,26 @@ impl Portion {
 
 /// Returns the service's configuration for a group with `shards` shards. The shards share the connection limit and
 /// the rate, but each has its own backlog and memory.
-pub fn service_of_group(service: &ServiceConfig, portion: Portion, shards: u16) -> ServiceConfig {
+pub fn service_of_group(
+    service: &ServiceSettings,
+    portion: Portion,
+    shards: u16,
+) -> ServiceSettings {
     let (limits, shards) = (&service.limits, u32::from(shards) * portion.groups);
     let backlog = share(service.backlog, shards);
-    ServiceConfig {
-        backlog,
-        cookies_above: match service.uses_cookies() {
+    service.clone().with(|it| {
+        it.backlog = backlog;
+        it.cookies_above = match service.uses_cookies() {
             true => service.cookies_above.div_ceil(shards),
             false => backlog,
-        },
-        limits: ServiceLimits {
+        };
+        it.limits = ServiceLimits {
             max_connections: limits.max_connections.map(|total| portion.of(total)),
             max_blocks: limits.max_blocks.map(|total| (total / shards).max(bounds::BLOCKS.min)),
             rate: limits.rate.map(|rate| portion.of_rate(rate)),
             at_limit: limits.at_limit,
-        },
-        ..service.clone()
-    }
+        };
+    })
 }
 
 pub fn sources_of_group(sources: &SourceLimits, portion: Portion) -> SourceLimits {

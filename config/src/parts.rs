@@ -3,7 +3,9 @@
 use std::{net::IpAddr, sync::Arc};
 
 use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName};
-use engine::{buffer::BLOCK_BYTES, config::ServiceOptions, content::Content, wire::ethernet::Mac};
+use engine::{
+    buffer::BLOCK_BYTES, content::Content, settings::SettingsBuilder, wire::ethernet::Mac,
+};
 use replication::{Incarnation, Protection};
 use worker::{
     AddressConfig, NetworkConfig,
@@ -29,36 +31,25 @@ struct Compared<'a> {
 
 impl Cluster {
     pub fn waits_for_majority(&self) -> bool {
-        self.services.iter().any(|service| service.commit == engine::config::CommitRule::Majority)
-    }
-
-    /// Returns the options of each pool, in pool order.
-    pub fn options_of_pools(&self) -> Arc<[engine::config::PoolOptions]> {
-        let options = |name| self.pool_options.get(name).copied().unwrap_or_default();
-        self.pools.iter().map(|pool| options(&pool.name)).collect()
-    }
-
-    /// Returns the options of each service, in configuration order, with the limits scaled down to one shard.
-    pub fn options_of_services(&self) -> Arc<[ServiceOptions]> {
-        let options = |service: &engine::config::ServiceConfig| {
-            let mut options = ServiceOptions::default();
-            if let Some(tls) = self.tls.get(&service.name) {
-                let groups = self.groups_at(|vip| service.has_vip(vip)).len().max(1) as u32;
-                let limits = options.tls.insert(tls.limits);
-                limits.max_handshakes =
-                    limits::share(limits.max_handshakes, u32::from(self.shards) * groups);
-            }
-            options
-        };
-        self.services.iter().map(options).collect()
+        self.services.iter().any(|service| service.commit == engine::settings::CommitRule::Majority)
     }
 
     /// Returns the configuration of a group's shards. It depends only on `[cluster]`, so it is identical on all nodes.
-    pub fn engine(&self, group: u8) -> engine::config::Config {
+    pub fn engine(&self, group: u8) -> SettingsBuilder {
         let shards = u32::from(self.shards) * u32::from(self.groups);
-        let service = |service: &engine::config::ServiceConfig| {
+        let service = |service: &engine::settings::ServiceSettings| {
             let groups = self.groups_at(|vip| service.has_vip(vip));
-            limits::service_of_group(service, limits::Portion::new(group, &groups), self.shards)
+            let mut own = limits::service_of_group(
+                service,
+                limits::Portion::new(group, &groups),
+                self.shards,
+            );
+            own.tls = self.tls.get(&service.name).map(|tls| tls.limits);
+            if let Some(tls) = &mut own.tls {
+                let shards = u32::from(self.shards) * groups.len().max(1) as u32;
+                tls.max_handshakes = limits::share(tls.max_handshakes, shards);
+            }
+            own
         };
         let has_service = |vip| self.services.iter().any(|service| service.has_vip(vip));
         let portion = limits::Portion::new(group, &self.groups_at(has_service));
@@ -66,19 +57,18 @@ impl Cluster {
         let mut isn_key = [0; 16];
         isn_key.copy_from_slice(&self.secret.derive("initial sequence numbers")[..16]);
         let blocks_per_mib = (1 << 20) / BLOCK_BYTES as u32;
-        engine::config::Config {
-            vips: self.vips.iter().map(|vip| vip.address.into()).collect(),
-            shards: self.layout().shards,
-            max_connections: shard_connections(self.max_connections, shards),
-            pool_blocks: self.buffer_mib * blocks_per_mib / shards,
-            mtu: self.mtu,
-            isn_key,
-            tcp: self.tcp.clone(),
-            services: self.services.iter().map(service).collect(),
-            sources: limits::sources_of_group(&self.sources, portion),
-            pools: pools.collect(),
-            ..Default::default()
-        }
+        SettingsBuilder::default().with(|it| {
+            it.vips = self.vips.iter().map(|vip| vip.address.into()).collect();
+            it.shards = self.layout().shards;
+            it.max_connections = shard_connections(self.max_connections, shards);
+            it.pool_blocks = self.buffer_mib * blocks_per_mib / shards;
+            it.mtu = self.mtu;
+            it.isn_key = isn_key;
+            it.tcp = self.tcp.clone();
+            it.services = self.services.iter().map(service).collect();
+            it.sources = limits::sources_of_group(&self.sources, portion);
+            it.pools = pools.collect();
+        })
     }
 }
 
@@ -172,9 +162,11 @@ impl NodeConfig {
         let checks =
             Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools).with_marks(marks));
         let group = |group| worker::GroupConfig {
-            shard: Arc::new(self.cluster.engine(group)),
-            pool_options: self.cluster.options_of_pools(),
-            service_options: self.cluster.options_of_services(),
+            shard: self
+                .cluster
+                .engine(group)
+                .build()
+                .expect("a validated file should give valid settings"),
             content: Arc::clone(&content),
             checks: Arc::clone(&checks),
         };

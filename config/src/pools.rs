@@ -7,7 +7,7 @@ use std::{
 
 use engine::{
     addr::{Addr, Endpoint},
-    config::{BackendConfig, Balance, PoolConfig, ProxyHeader, bounds},
+    settings::{BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, bounds},
 };
 
 use super::{
@@ -27,16 +27,16 @@ const SINGLE_WRITER: &str = "single_writer";
 
 #[derive(Debug)]
 pub struct PoolIndex<'a> {
-    pools: &'a [PoolConfig],
+    pools: &'a [PoolSettings],
     by_name: HashMap<&'a str, u16>,
 }
 
 impl<'a> PoolIndex<'a> {
-    pub fn new(pools: &'a [PoolConfig]) -> Self {
+    pub fn new(pools: &'a [PoolSettings]) -> Self {
         Self { pools, by_name: pools.iter().map(|pool| &*pool.name).zip(0..=u16::MAX).collect() }
     }
 
-    pub fn get(&self, name: &str) -> Option<&'a PoolConfig> {
+    pub fn get(&self, name: &str) -> Option<&'a PoolSettings> {
         self.by_name.get(name).map(|index| &self.pools[usize::from(*index)])
     }
 
@@ -69,8 +69,8 @@ pub fn pools(
     sections: &[PoolSection],
     vips: Option<&[Cidr]>,
     check: &mut Checker,
-) -> Vec<PoolConfig> {
-    let mut pools: Vec<PoolConfig> = Vec::new();
+) -> Vec<PoolSettings> {
+    let mut pools: Vec<PoolSettings> = Vec::new();
     let mut names = HashSet::new();
     for (index, section) in sections.iter().enumerate() {
         let key = format!("cluster.pool[{index}]");
@@ -83,7 +83,7 @@ pub fn pools(
         let hint = "expected 1 to 1024, e.g. [[cluster.pool.backend]] name=\"pg1\" address=\"10.0.5.11:5432\"";
         let is_valid = (1..=bounds::BACKENDS.max as usize).contains(&count);
         check.require(is_valid, &format!("{key}.backend"), message, hint);
-        let mut pool = PoolConfig::new(&name, &[]);
+        let mut pool = PoolSettings::new(&name, &[]);
         pool.backends = backends(section, &key, vips, check);
         let all_zero =
             count > 0 && section.backends.iter().all(|backend| backend.weight == Some(0));
@@ -98,15 +98,17 @@ pub fn pools(
                 ("round_robin", Balance::RoundRobin),
                 ("least", Balance::Least),
                 ("source", Balance::Source),
-                (SINGLE_WRITER, Balance::default()),
+                (
+                    SINGLE_WRITER,
+                    Balance::SingleWriter { failback: section.failback.unwrap_or(false) },
+                ),
             ];
             let balance = check.choice(&format!("{key}.balance"), word, &choices);
             pool.balance = balance.unwrap_or_default();
         }
-        (pool.proxy_header, _) = proxy_header(section, &key, check);
-        pool.forward = section.forward != Forward::No;
-        pool.direct = section.forward == Forward::Direct;
-        replay::read(section, &key, &mut pool, check);
+        (pool.proxy_header, pool.proxy_tls) = proxy_header(section, &key, check);
+        pool.mode = mode(section, &key, check);
+        check_single_writer(section, &key, check);
         if let Some(ms) = section.connect_timeout_ms {
             let ms = check.range(&format!("{key}.connect_timeout_ms"), ms, 100, 600_000);
             pool.connect_timeout_us = u64::from(ms) * 1000;
@@ -124,8 +126,19 @@ pub fn pools(
     pools
 }
 
+/// Returns the pool's mode. If the section selects several, a problem is reported.
+fn mode(section: &PoolSection, key: &str, check: &mut Checker) -> PoolMode {
+    let replay = replay::read(section, key, check).map(PoolMode::Replay);
+    let standby = super::standby::read(section, key, check).map(PoolMode::Standby);
+    match section.forward {
+        Forward::No => replay.or(standby).unwrap_or_default(),
+        Forward::Direct => PoolMode::Direct,
+        _ => PoolMode::Forward,
+    }
+}
+
 /// Returns the version of the pool's PROXY header, and whether the header describes the client's TLS session.
-pub fn proxy_header(section: &PoolSection, key: &str, check: &mut Checker) -> (ProxyHeader, bool) {
+fn proxy_header(section: &PoolSection, key: &str, check: &mut Checker) -> (ProxyHeader, bool) {
     let choices = [
         ("none", (ProxyHeader::None, false)),
         ("v1", (ProxyHeader::V1, false)),
@@ -238,13 +251,12 @@ fn limit(max: u32, key: &str, check: &mut Checker) -> u32 {
     check.range(&format!("{key}.max_connections"), max, 1, bounds::CONNECTIONS.max)
 }
 
-/// Returns whether the pool has a single writer, and whether it fails back.
-pub fn single_writer(section: &PoolSection, key: &str, check: &mut Checker) -> (bool, bool) {
+fn check_single_writer(section: &PoolSection, key: &str, check: &mut Checker) {
     if section.balance.as_deref() != Some(SINGLE_WRITER) {
         let hint = "set balance = \"single_writer\", or remove failback";
         let message = "has no effect without a single writer";
         check.require(section.failback.is_none(), &format!("{key}.failback"), message, hint);
-        return (false, false);
+        return;
     }
     let message =
         "a single writer is replaced only when it fails its health checks, but the pool has none";
@@ -261,7 +273,6 @@ pub fn single_writer(section: &PoolSection, key: &str, check: &mut Checker) -> (
         message,
         "use failback = true instead",
     );
-    (true, section.failback.unwrap_or(false))
 }
 
 fn sources(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use controlplane::{Manifest, manifest::difference};
-use engine::config::SourceLimits;
+use engine::settings::SourceLimits;
 use serde::Serialize;
 
 use super::{Cluster, Node, NodeConfig, Peer, register::Common};
@@ -53,7 +53,6 @@ fn without_reloadable(cluster: Cluster) -> Cluster {
         sources: _,
         services: _,
         pools: _,
-        pool_options: _,
         checks: _,
         dotfiles: _,
         tls: _,
@@ -83,7 +82,6 @@ fn without_reloadable(cluster: Cluster) -> Cluster {
         sources: SourceLimits::default(),
         services: Vec::new(),
         pools: Vec::new(),
-        pool_options: BTreeMap::new(),
         checks: Vec::new(),
         dotfiles: Vec::new(),
         tls: BTreeMap::new(),

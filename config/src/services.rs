@@ -8,8 +8,8 @@ use std::{
 
 use engine::{
     addr::Addr,
-    config::{
-        CommitRule, CongestionControl, Keepalive, PortMap, PortRange, ServiceConfig, ServiceKind,
+    settings::{
+        CommitRule, CongestionControl, Keepalive, PortMap, PortRange, ServiceKind, ServiceSettings,
         StreamLength, bounds,
     },
 };
@@ -44,16 +44,16 @@ pub fn services(
     rule: Rule,
     base: &Path,
     check: &mut Checker,
-) -> (Vec<ServiceConfig>, Vec<ContentRoot>) {
+) -> (Vec<ServiceSettings>, Vec<ContentRoot>) {
     let mut roots = Vec::new();
-    let mut services: Vec<ServiceConfig> = Vec::new();
+    let mut services: Vec<ServiceSettings> = Vec::new();
     // Invalid services are included, so that conflicts with their names and ports are also reported.
-    let mut listeners: Vec<ServiceConfig> = Vec::new();
+    let mut listeners: Vec<ServiceSettings> = Vec::new();
     let (mut names, mut ports) = (HashSet::new(), PortMap::default());
     for (index, section) in sections.iter().enumerate() {
         let key = format!("cluster.service[{index}]");
         let listener = listener(section, &key, vips, check);
-        if let Some((earlier, port)) = ports.insert(index, &listener) {
+        if let Some((earlier, port)) = ports.add(index, &listener) {
             let both = format!("\"{}\" and \"{}\"", listeners[earlier].name, listener.name);
             let hint = "give each service its own port or its own vip";
             check.fail(&format!("{key}.port"), format!("{both} both use port {port}"), hint);
@@ -75,11 +75,11 @@ pub fn services(
 }
 
 /// Checks that relays have enough source ports. They can use only ports on which no service listens.
-fn check_free_ports(services: &[ServiceConfig], vips: &[Cidr], check: &mut Checker) {
+fn check_free_ports(services: &[ServiceSettings], vips: &[Cidr], check: &mut Checker) {
     for vip in vips {
         let listeners = services.iter().filter(|service| service.has_vip(vip.address.into()));
         let size = |range: PortRange| u64::from(range.last() - range.first()) + 1;
-        let count: u64 = listeners.flat_map(ServiceConfig::port_ranges).map(size).sum();
+        let count: u64 = listeners.flat_map(ServiceSettings::port_ranges).map(size).sum();
         let message = format!("services listen on {count} ports of {}", vip.address);
         let hint = "expected at most 32768 if there is a relay, which needs source ports to reach its backends";
         check.require(count <= MAX_PORTS, "cluster.service", message, hint);
@@ -92,7 +92,7 @@ fn listener(
     key: &str,
     vips: Option<&[Cidr]>,
     check: &mut Checker,
-) -> ServiceConfig {
+) -> ServiceSettings {
     let name = check.name(&format!("{key}.name"), &section.name);
     let hint = "expected 1 to 65535, e.g. port = 5432, port = \"50000-50100\" or port = [80, 443]";
     let port_key = format!("{key}.port");
@@ -104,7 +104,7 @@ fn listener(
         ports.extend(range);
     }
     let first = ports.first().map_or(0, |range| range.first());
-    let mut config = ServiceConfig::new(&name, first, ServiceKind::Discard);
+    let mut config = ServiceSettings::new(&name, first, ServiceKind::Discard);
     if ports.len() > 1 || ports.iter().any(|range| range.last() > first) {
         config.ports = ports;
     }
@@ -118,20 +118,20 @@ fn listener(
     }
     if config.vips.len() < section.vip.0.len() {
         // The intended addresses are unknown, so use port 0 to skip the conflict check.
-        return ServiceConfig::new(&name, 0, ServiceKind::Discard);
+        return ServiceSettings::new(&name, 0, ServiceKind::Discard);
     }
     config
 }
 
 fn service(
     section: &ServiceSection,
-    mut config: ServiceConfig,
+    mut config: ServiceSettings,
     key: &str,
     (pools, rule): (&PoolIndex<'_>, Rule),
     base: &Path,
     check: &mut Checker,
     roots: &mut Vec<ContentRoot>,
-) -> Option<ServiceConfig> {
+) -> Option<ServiceSettings> {
     reject_unused_keys(section, key, check);
     config.kind = match section.kind.as_str() {
         "echo" => ServiceKind::Echo,
@@ -158,7 +158,7 @@ fn service(
 }
 
 /// Formats a service's ports, followed by its VIPs unless it listens on all of them.
-pub fn format_listeners(service: &ServiceConfig) -> String {
+pub fn format_listeners(service: &ServiceSettings) -> String {
     let ports: Vec<String> = service.port_ranges().map(|range| range.to_string()).collect();
     let vips: Vec<String> = service.vips.iter().map(ToString::to_string).collect();
     let at = if vips.is_empty() { "" } else { " at " };
@@ -246,7 +246,12 @@ fn keepalive(idle_us: u64) -> Keepalive {
     Keepalive { idle_us, interval_us: KEEPALIVE_INTERVAL_US, probes: KEEPALIVE_PROBES }
 }
 
-fn settings(config: &mut ServiceConfig, section: &ServiceSection, key: &str, check: &mut Checker) {
+fn settings(
+    config: &mut ServiceSettings,
+    section: &ServiceSection,
+    key: &str,
+    check: &mut Checker,
+) {
     const DAY_S: u32 = 86_400;
     if let Some(word) = &section.commit {
         let choices = [

@@ -1,15 +1,13 @@
 //! Validates a pool's `standby` keys, which give each client a connection to a second backend.
 
-use std::collections::BTreeMap;
-
-use engine::config::{PoolOptions, Replay, StandbyOptions};
+use engine::settings::{PoolSettings, Replay, StandbySettings};
 
 use super::{
     backend_address::BackendAddress, checker::Checker, direct::Forward, schema::PoolSection,
 };
 
 /// Returns the pool's standby settings, or `None` if it has no standby.
-pub fn options(section: &PoolSection, key: &str, check: &mut Checker) -> Option<StandbyOptions> {
+pub fn read(section: &PoolSection, key: &str, check: &mut Checker) -> Option<StandbySettings> {
     let Some(protocol) = section.standby.protocol(Replay::Plain) else {
         for (name, is_set) in [
             ("standby_release", section.standby_release.is_some()),
@@ -27,7 +25,7 @@ pub fn options(section: &PoolSection, key: &str, check: &mut Checker) -> Option<
         }
         return None;
     };
-    let mut options = StandbyOptions::default();
+    let mut options = StandbySettings::default();
     options.is_http = protocol == Replay::Http;
     options.is_stateless = section.standby_stateless.unwrap_or(false);
     options.waits_for_both = !options.is_stateless;
@@ -49,9 +47,9 @@ pub fn options(section: &PoolSection, key: &str, check: &mut Checker) -> Option<
 }
 
 /// Returns a warning for each stateful pool whose release rule can lose writes.
-pub fn warnings(options: &BTreeMap<String, PoolOptions>) -> impl Iterator<Item = String> {
-    let is_unsafe = |it: StandbyOptions| !it.is_stateless && !it.waits_for_both;
-    options.iter().filter(move |(_, it)| it.standby.is_some_and(is_unsafe)).map(|(name, _)| {
+pub fn warnings(pools: &[PoolSettings]) -> impl Iterator<Item = String> {
+    let is_unsafe = |it: StandbySettings| !it.is_stateless && !it.waits_for_both;
+    pools.iter().filter(move |it| it.standby().is_some_and(is_unsafe)).map(|PoolSettings { name, .. }| {
         format!(
             "pool \"{name}\" can lose acknowledged writes with standby_release = \"active\", because a later \
              connection can overtake them on the standby; remove standby_release, or set standby_stateless = true if \
@@ -121,13 +119,8 @@ fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut 
 
 /// Rejects a stateful pool if `is_partial` is set, which means that some nodes do not hold every group. A node learns
 /// of a stale backend only from the groups that it holds.
-pub fn check_copies(
-    options: &BTreeMap<String, PoolOptions>,
-    is_partial: bool,
-    check: &mut Checker,
-) {
-    for (name, _) in options.iter().filter(|(_, it)| it.standby.is_some_and(|it| !it.is_stateless))
-    {
+pub fn check_copies(pools: &[PoolSettings], is_partial: bool, check: &mut Checker) {
+    for PoolSettings { name, .. } in pools.iter().filter(|it| it.is_stateful()) {
         let message = format!("pool \"{name}\" has a standby, so every node must hold every group");
         let hint = "remove copies, or set standby_stateless = true if the backends keep no state";
         check.require(!is_partial, "cluster.copies", message, hint);

@@ -14,8 +14,8 @@ mod tls;
 mod typing;
 mod warnings;
 
-use engine::config::{AtLimit, Rate, ServiceLimits};
 use engine::content::Content;
+use engine::settings::{AtLimit, Rate, ServiceLimits};
 use replication::{Incarnation, Protection};
 
 use super::{
@@ -44,7 +44,7 @@ fn defaults_come_from_the_profile() {
     assert_eq!(config.admin_socket.to_str(), Some("/run/holdfast/a.sock"));
     assert_eq!(config.cluster.vmac.0[..3], [0x02, 0x48, 0x46]);
     assert_eq!(config.member().validate(), Ok(()));
-    assert_eq!(config.cluster.engine(0).validate(), Ok(()));
+    assert_eq!(config.cluster.engine(0).build().map(drop), Ok(()));
 }
 
 #[test]
@@ -198,8 +198,8 @@ fn service_may_use_the_early_commit_rule() {
         let config = with("name = \"echo\"", &format!("name = \"echo\"\n{word}"))?;
         Ok::<_, ConfigError>(config.cluster.services[0].commit)
     };
-    assert_eq!(commit("").unwrap(), engine::config::CommitRule::All);
-    assert_eq!(commit("commit = \"swfr\"").unwrap(), engine::config::CommitRule::Early);
+    assert_eq!(commit("").unwrap(), engine::settings::CommitRule::All);
+    assert_eq!(commit("commit = \"swfr\"").unwrap(), engine::settings::CommitRule::Early);
     let message = commit("commit = \"none\"").unwrap_err().to_string();
     assert_contains(
         &message,
@@ -231,7 +231,7 @@ fn both_spellings_of_a_commit_rule_give_the_released_manifest() {
 
 #[test]
 fn majority_rule_is_set_per_service_or_by_default() {
-    use engine::config::CommitRule;
+    use engine::settings::CommitRule;
     let read = |rule: &str, word: &str| {
         let head = "[[cluster.service]]\nname = \"echo\"";
         let rule = format!("[cluster.commit]\nrule = \"{rule}\"\n");
@@ -396,7 +396,7 @@ fn only_backlog_and_memory_are_divided_among_shards() {
                 connections_per_s = 400\nat_limit = \"reset\"\n";
     let config = with("port = 7", keys).unwrap();
     let engine = config.cluster.engine(0);
-    assert_eq!(engine.validate(), Ok(()));
+    assert_eq!(engine.clone().build().map(drop), Ok(()));
     let service = &engine.services[0];
     assert_eq!(service.limits.max_connections, Some(8000));
     assert_eq!(service.limits.rate, Some(Rate { per_second: 400, burst: 400 }));

@@ -9,7 +9,7 @@ use std::{
 };
 
 use engine::{
-    config::{CommitRule, Replay, ServiceConfig, ServiceKind, TlsOptions},
+    settings::{CommitRule, ServiceKind, ServiceSettings, TlsSettings},
     tls::Version,
 };
 use serde::{Serialize, Serializer};
@@ -24,7 +24,7 @@ use super::{
 pub struct ServiceTls {
     /// The limits for the whole cluster.
     #[serde(flatten)]
-    pub limits: TlsOptions,
+    pub limits: TlsSettings,
     #[serde(serialize_with = "version_name")]
     pub min_version: Version,
     pub alpn: Vec<String>,
@@ -114,7 +114,7 @@ fn check_files(section: &ServiceSection, key: &str, check: &mut Checker) {
 }
 
 fn settings(section: &ServiceSection, key: &str, check: &mut Checker) -> ServiceTls {
-    let mut limits = TlsOptions::default();
+    let mut limits = TlsSettings::default();
     if let Some(ms) = section.tls_handshake_ms {
         let ms = check.range(&format!("{key}.tls_handshake_ms"), ms, 100, 600_000);
         limits.handshake_us = u64::from(ms) * 1000;
@@ -184,7 +184,7 @@ pub fn cross_check(
 }
 
 fn check_service(
-    service: &ServiceConfig,
+    service: &ServiceSettings,
     tls: &ServiceTls,
     cluster: &Cluster,
     key: &str,
@@ -206,12 +206,12 @@ fn check_service(
     let pools =
         || pools_of(service).into_iter().filter_map(|it| cluster.pools.get(usize::from(it)));
     for pool in pools() {
-        let standby = cluster.pool_options.get(&pool.name).and_then(|options| options.standby);
-        if pool.replay == Replay::Http || standby.is_some_and(|standby| standby.is_http) {
+        if pool.replay().is_some_and(|it| it.is_http) || pool.standby().is_some_and(|it| it.is_http)
+        {
             reject_h2(format!("the backend failover of pool \"{}\" needs HTTP/1", pool.name));
         }
     }
-    if let Some(pool) = pools().find(|pool| pool.forward) {
+    if let Some(pool) = pools().find(|pool| pool.forwards()) {
         check.fail(
             &format!("{key}.tls_cert_file"),
             format!("cannot terminate TLS, because pool \"{}\" forwards packets", pool.name),

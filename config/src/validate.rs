@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use engine::config::{Ecn, TcpConfig};
+use engine::settings::{Ecn, TcpConfig};
 use hw_profiles::Profile;
 use replication::KeyRing;
 
@@ -165,9 +165,8 @@ fn cluster(
     let sources = limits::sources(&section.per_source, check);
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
     let pools = pools::pools(&section.pools, vips.as_deref(), check);
-    let pool_options = super::replay::options(&section.pools, check);
     let is_partial = groups > 1 && copies.is_some_and(|copies| usize::from(copies) <= peers);
-    super::standby::check_copies(&pool_options, is_partial, check);
+    super::standby::check_copies(&pools, is_partial, check);
     let checks = checks::checks(&section.pools, &pools, base, check);
     let known = (vips.as_deref(), &pools::PoolIndex::new(&pools));
     let (services, roots) = services::services(&section.services, known, rule, base, check);
@@ -197,7 +196,6 @@ fn cluster(
         sources,
         services,
         pools,
-        pool_options,
         checks,
         dotfiles: roots.iter().filter(|root| root.dotfiles).map(|root| root.name.clone()).collect(),
         tls,

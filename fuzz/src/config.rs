@@ -34,7 +34,7 @@ fn node_file(text: &str) {
     let shard = config.cluster.engine(0);
     for group in 0..config.cluster.groups {
         assert_eq!(
-            config.cluster.engine(group).validate(),
+            config.cluster.engine(group).build().map(drop),
             Ok(()),
             "the accepted configuration has an invalid engine configuration"
         );

@@ -5,9 +5,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, LazyLock};
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, Keepalive, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
 use engine::egress::CountingEgress;
 use engine::seq::SeqNumber;
+use engine::settings::{
+    Keepalive, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings,
+    SettingsBuilder,
+};
 use engine::shard::{
     Arrival, ForwardChange, ForwardReport, NO_SLOT, ServerChange, ServerOrder, Shard,
 };
@@ -25,31 +28,37 @@ pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
 
 /// Returns a configuration with the forwarding services, and with limits and timeouts that a short input can reach.
 #[must_use]
-pub fn config() -> Config {
+pub fn config() -> SettingsBuilder {
     let pool = |name, host: Addr| {
-        let mut pool = PoolConfig::new(name, &[8001, 8002].map(|port| Endpoint::new(host, port)));
+        let mut pool = PoolSettings::new(name, &[8001, 8002].map(|port| Endpoint::new(host, port)));
         pool.backends[0].max_connections = Some(2);
-        PoolConfig { forward: true, connect_timeout_us: 600_000, ..pool }
+        pool.with(|it| {
+            it.mode = PoolMode::Forward;
+            it.connect_timeout_us = 600_000;
+        })
     };
-    let service = |(pool, port)| ServiceConfig {
-        keepalive: Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 2 }),
-        ..ServiceConfig::new(&format!("forward-{port}"), port, ServiceKind::Relay { pool })
+    let service = |(pool, port)| {
+        ServiceSettings::new(&format!("forward-{port}"), port, ServiceKind::Relay { pool }).with(
+            |it| {
+                it.keepalive =
+                    Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 2 })
+            },
+        )
     };
-    Config {
-        vips: vec![VIP.into(), VIP_V6.into()],
-        max_connections: 8,
-        pool_blocks: 64,
-        tx_segments: 64,
-        max_packets_per_step: 16,
-        services: (0..).zip(PORTS).map(service).collect(),
-        pools: vec![
+    SettingsBuilder::default().with(|it| {
+        it.vips = vec![VIP.into(), VIP_V6.into()];
+        it.max_connections = 8;
+        it.pool_blocks = 64;
+        it.tx_segments = 64;
+        it.max_packets_per_step = 16;
+        it.services = (0..).zip(PORTS).map(service).collect();
+        it.pools = vec![
             pool("plain", CLIENT.into()),
-            PoolConfig { proxy_header: ProxyHeader::V2, ..pool("proxy", CLIENT.into()) },
-            PoolConfig { direct: true, ..pool("direct", CLIENT.into()) },
+            pool("proxy", CLIENT.into()).with(|it| it.proxy_header = ProxyHeader::V2),
+            pool("direct", CLIENT.into()).with(|it| it.mode = PoolMode::Direct),
             pool("ipv6", CLIENT_V6.into()),
-        ],
-        ..Config::default()
-    }
+        ];
+    })
 }
 
 /// Returns a client's SYN. `number` selects both the source port and the service.
@@ -80,12 +89,13 @@ pub fn backend_command(bits: u8) -> ServerOrder {
     ServerOrder { pool, server, change: changes[usize::from(bits >> 3 & 3)], ends: bits & 32 != 0 }
 }
 
-static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| Arc::new(config()));
+static CONFIG: LazyLock<Arc<Settings>> =
+    LazyLock::new(|| config().build().expect("the settings should be valid"));
 
 /// Returns a snapshot with one connection in the state after each [`ForwardChange`].
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
-    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
+    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
     (0..8).for_each(|number| act(&mut shard, [8, number]));
     (0..8).for_each(|number| act(&mut shard, [number, number]));
     save(&shard)
@@ -93,15 +103,15 @@ pub fn snapshot() -> Vec<u8> {
 
 /// Restores a shard, unless the snapshot is rejected, and runs `actions` on it. The shard must stay consistent.
 pub fn restore_and_run(snapshot: &[u8], actions: &[u8]) {
-    let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
+    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
     };
     actions.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
     assert_restorable(&shard, &CONFIG);
 }
 
-pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Config>) {
-    match Shard::restore(Arc::clone(config), Arc::default(), &save(shard)) {
+pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Settings>) {
+    match Shard::restore_with(Arc::clone(config), Arc::default(), &save(shard)) {
         Ok(twin) => assert_eq!(twin.full_digest(), shard.full_digest()),
         Err(error) => {
             assert!(

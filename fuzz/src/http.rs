@@ -1,6 +1,9 @@
 //! Fuzzes the HTTP service. The output must be the same whether the input arrives whole, in chunks, or with very little
 //! memory for responses. No response may contain a file from another document root.
 
+// Only the released API can call a service without a shard.
+#![allow(clippy::disallowed_types)]
+
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use arbitrary::{Arbitrary, Unstructured};
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::content::Content;
 use engine::seq::SeqNumber;
+use engine::settings::{ServiceKind, ServiceSettings};
 use engine::shard::Shard;
 use engine::wire::ethernet::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header, Mac};
 use engine::wire::plain::Plain;
@@ -131,10 +131,10 @@ fn protection() -> Protection {
 
 impl World {
     fn new(link_over_ipv6: bool) -> World {
-        let mut config = Config { shards: 2, ..forwarding::config() };
+        let mut config = forwarding::config().with(|it| it.shards = 2);
         config.services.extend([
-            ServiceConfig::new("echo", 7, ServiceKind::Echo),
-            ServiceConfig::new("discard", 9, ServiceKind::Discard),
+            ServiceSettings::new("echo", 7, ServiceKind::Echo),
+            ServiceSettings::new("discard", 9, ServiceKind::Discard),
         ]);
         let port = |address: Ipv4Addr, peers: [Ipv4Addr; 2]| {
             NetworkConfig::new(
@@ -176,9 +176,7 @@ impl World {
             vmac: VMAC,
             split: worker::Split::Hash,
             groups: vec![worker::GroupConfig {
-                pool_options: Arc::default(),
-                service_options: Arc::default(),
-                shard: Arc::new(config),
+                shard: config.build().expect("the settings should be valid"),
                 content: Arc::new(Content::default()),
                 checks: Arc::default(),
             }],

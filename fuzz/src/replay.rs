@@ -4,9 +4,11 @@
 use std::sync::{Arc, LazyLock};
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, PoolConfig, Replay, ServiceConfig, ServiceKind};
 use engine::egress::CountingEgress;
 use engine::seq::SeqNumber;
+use engine::settings::{
+    PoolMode, PoolSettings, ReplaySettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder,
+};
 use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
@@ -56,25 +58,32 @@ const AFTER: &[Action] = &[
     (WAIT, 20, ""),
 ];
 
-static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
+static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let backends = [8001, 8002].map(|port| Endpoint::new(CLIENT, port));
-    let pool =
-        |name, replay| PoolConfig { replay, replay_kib: 1, ..PoolConfig::new(name, &backends) };
-    let service = |name, pool| ServiceConfig::new(name, 80 + pool, ServiceKind::Relay { pool });
-    Arc::new(Config {
-        vips: vec![VIP.into()],
-        max_connections: 14,
-        pool_blocks: 64,
-        tx_segments: 64,
-        services: vec![service("http", 0), service("plain", 1)],
-        pools: vec![pool("http", Replay::Http), pool("plain", Replay::Plain)],
-        ..Config::default()
-    })
+    let pool = |name, is_http| {
+        PoolSettings::new(name, &backends).with(|it| {
+            let replay =
+                ReplaySettings::default().with(|it| (it.is_http, it.max_kib) = (is_http, 1));
+            it.mode = PoolMode::Replay(replay);
+        })
+    };
+    let service = |name, pool| ServiceSettings::new(name, 80 + pool, ServiceKind::Relay { pool });
+    SettingsBuilder::default()
+        .with(|it| {
+            it.vips = vec![VIP.into()];
+            it.max_connections = 14;
+            it.pool_blocks = 64;
+            it.tx_segments = 64;
+            it.services = vec![service("http", 0), service("plain", 1)];
+            it.pools = vec![pool("http", true), pool("plain", false)];
+        })
+        .build()
+        .expect("the settings should be valid")
 });
 
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
-    let mut shard = Shard::new(0, Arc::clone(&CONFIG), Arc::default());
+    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
     for kind in [SYN, DATA] {
         (0..CLIENTS).for_each(|client| act(&mut shard, kind, 2 * client, &[]));
     }
@@ -108,7 +117,7 @@ pub(crate) fn actions(mut encoded: &[u8]) -> impl Iterator<Item = (u8, u8, &[u8]
 /// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
 /// consistent.
 pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
-    let Ok(mut shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
+    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
         return;
     };
     actions(encoded).for_each(|(kind, peer, payload)| act(&mut shard, kind, peer, payload));
@@ -180,7 +189,8 @@ mod tests {
 
     /// Returns a client's replay coverage after `actions`, and the number of bytes sent to it during them.
     fn run_from_version_10(peer: u8, actions: &[(u8, u8, &str)]) -> (Option<Coverage>, u32) {
-        let mut shard = Shard::restore(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
+        let mut shard =
+            Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), VERSION_10).unwrap();
         assert_restorable(&shard, &CONFIG);
         let flow = flow_of(&shard, peer).unwrap();
         let id = ConnectionId(shard.connections(0).find(|info| info.flow == flow).unwrap().id);

@@ -4,7 +4,10 @@
 use std::sync::{Arc, LazyLock};
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, PoolConfig, PoolOptions, ServiceConfig, ServiceKind, StandbyOptions};
+use engine::settings::{
+    PoolMode, PoolSettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder,
+    StandbySettings,
+};
 use engine::shard::{ConnectionId, Shard};
 
 use crate::forwarding::{CLIENT, VIP, assert_restorable, save};
@@ -42,37 +45,33 @@ const AFTER: &[Action] = &[
     (DATA, 17, "done"),
 ];
 
-static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
+static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let backends = BACKEND_PORTS.map(|port| Endpoint::new(CLIENT, port));
     let names = ["http", "both", "plain"];
-    let service = |(pool, name)| ServiceConfig::new(name, 80 + pool, ServiceKind::Relay { pool });
-    Arc::new(Config {
-        vips: vec![VIP.into()],
-        max_connections: 24,
-        pool_blocks: 48,
-        tx_segments: 64,
-        services: (0..).zip(names).map(service).collect(),
-        pools: names.map(|name| PoolConfig::new(name, &backends)).into(),
-        ..Config::default()
-    })
+    let service = |(pool, name)| ServiceSettings::new(name, 80 + pool, ServiceKind::Relay { pool });
+    SettingsBuilder::default()
+        .with(|it| {
+            it.vips = vec![VIP.into()];
+            it.max_connections = 24;
+            it.pool_blocks = 48;
+            it.tx_segments = 64;
+            it.services = (0..).zip(names).map(service).collect();
+            it.pools = names.map(|name| PoolSettings::new(name, &backends)).into();
+            for (index, pool) in it.pools.iter_mut().enumerate() {
+                let mut standby = StandbySettings::default();
+                (standby.is_http, standby.waits_for_both, standby.is_stateless) =
+                    (index < 2, index == 1, index == 1);
+                (standby.max_lag_bytes, standby.wait_us) = (300, 1_000_000);
+                pool.mode = PoolMode::Standby(standby);
+            }
+        })
+        .build()
+        .expect("the settings should be valid")
 });
-
-fn with_options(mut shard: Shard) -> Shard {
-    let options = [0, 1, 2].map(|pool| {
-        let (mut all, mut standby) = (PoolOptions::default(), StandbyOptions::default());
-        (standby.is_http, standby.waits_for_both, standby.is_stateless) =
-            (pool < 2, pool == 1, pool == 1);
-        (standby.max_lag_bytes, standby.wait_us) = (300, 1_000_000);
-        all.standby = Some(standby);
-        all
-    });
-    shard.set_pool_options(options.into());
-    shard
-}
 
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
-    let mut shard = with_options(Shard::new(0, Arc::clone(&CONFIG), Arc::default()));
+    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
     for client in 0..CLIENTS {
         [SYN, DATA].into_iter().for_each(|kind| act(&mut shard, kind, 3 * client, &[]));
     }
@@ -89,8 +88,9 @@ pub fn seed() -> Vec<u8> {
 /// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
 /// consistent.
 pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
-    let Ok(shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else { return };
-    let mut shard = with_options(shard);
+    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
+        return;
+    };
     actions(encoded).for_each(|(kind, peer, payload)| act(&mut shard, kind, peer, payload));
     assert_restorable(&shard, &CONFIG);
 }

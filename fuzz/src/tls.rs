@@ -4,9 +4,11 @@
 use std::sync::{Arc, LazyLock};
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind, ServiceOptions, TlsOptions};
 use engine::egress::{Egress, Outgoing};
 use engine::seq::SeqNumber;
+use engine::settings::{
+    PoolSettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder, TlsSettings,
+};
 use engine::shard::{Arrival, NO_SLOT, Shard};
 use engine::tls::{Details, Outcome, Secret, TlsFailure};
 use engine::wire::tcp::{Flags, Options};
@@ -72,25 +74,30 @@ const AFTER: &[Action] = &[
     (WAIT, 20, ""),
 ];
 
-static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
+static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let relay = ServiceKind::Relay { pool: 0 };
-    Arc::new(Config {
-        vips: vec![VIP.into()],
-        max_connections: 12,
-        pool_blocks: 32,
-        tx_segments: 64,
-        services: vec![
-            ServiceConfig::new("echo", 80, ServiceKind::Echo),
-            ServiceConfig::new("relay", 81, relay),
-        ],
-        pools: vec![PoolConfig::new("relay", &[Endpoint::new(CLIENT, 8001)])],
-        ..Config::default()
-    })
+    SettingsBuilder::default()
+        .with(|it| {
+            it.vips = vec![VIP.into()];
+            it.max_connections = 12;
+            it.pool_blocks = 32;
+            it.tx_segments = 64;
+            it.services = vec![
+                ServiceSettings::new("echo", 80, ServiceKind::Echo),
+                ServiceSettings::new("relay", 81, relay),
+            ];
+            it.services
+                .iter_mut()
+                .for_each(|it| it.tls.insert(TlsSettings::default()).max_handshakes = 4);
+            it.pools = vec![PoolSettings::new("relay", &[Endpoint::new(CLIENT, 8001)])];
+        })
+        .build()
+        .expect("the settings should be valid")
 });
 
 /// The snapshot, and the state of the clients at that point.
 static PREPARED: LazyLock<(Vec<u8>, Vec<Client>)> = LazyLock::new(|| {
-    let mut shard = with_options(Shard::new(0, Arc::clone(&CONFIG), Arc::default()));
+    let mut shard = Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default());
     let mut clients = vec![Client { sealer: Sealer::new(0), unsent: Vec::new() }; CLIENTS.into()];
     let opening = (0..CLIENTS).flat_map(|client| [(SYN, client, ""), (ACK, client, "")]);
     for (kind, client, text) in opening.chain(BEFORE.iter().copied()) {
@@ -122,14 +129,6 @@ impl Egress for Wire {
     }
 }
 
-pub(crate) fn with_options(mut shard: Shard) -> Shard {
-    let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
-    tls.max_handshakes = 4;
-    options.tls = Some(tls);
-    shard.set_service_options([options; 2].into());
-    shard
-}
-
 #[must_use]
 pub fn snapshot() -> Vec<u8> {
     PREPARED.0.clone()
@@ -143,8 +142,10 @@ pub fn seed() -> Vec<u8> {
 /// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
 /// consistent.
 pub fn restore_and_run(snapshot: &[u8], mut encoded: &[u8]) {
-    let Ok(shard) = Shard::restore(Arc::clone(&CONFIG), Arc::default(), snapshot) else { return };
-    let (mut shard, mut clients) = (with_options(shard), PREPARED.1.clone());
+    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
+        return;
+    };
+    let mut clients = PREPARED.1.clone();
     while let [kind, client, len, rest @ ..] = encoded {
         let payload;
         (payload, encoded) = rest.split_at(rest.len().min(usize::from(*len)));

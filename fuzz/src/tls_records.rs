@@ -9,9 +9,9 @@
 use std::sync::{Arc, LazyLock};
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::seq::SeqNumber;
 use engine::service::ByteStream;
+use engine::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, TlsSettings};
 use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
 use engine::tls::{Details, Outcome};
 use engine::wire::tcp::{Flags, Options};
@@ -20,7 +20,7 @@ use crate::forwarding::{CLIENT, VIP, assert_restorable};
 use crate::packets::Segment;
 use crate::replay::encode;
 use crate::sealer::{APPLICATION_DATA, HANDSHAKE, Sealer};
-use crate::tls::{HELLO, Wire, with_options};
+use crate::tls::{HELLO, Wire};
 
 /// Encrypts the payload as application data. The argument is the length of the padding.
 const DATA: u8 = 0;
@@ -47,15 +47,18 @@ const MAX_ACTIONS: usize = 64;
 const MAX_PLAINTEXT_LEN: usize = 1 << 14;
 const PORT: u16 = 443;
 
-static CONFIG: LazyLock<Arc<Config>> = LazyLock::new(|| {
-    Arc::new(Config {
-        vips: vec![VIP.into()],
-        max_connections: 2,
-        pool_blocks: 64,
-        tx_segments: 64,
-        services: vec![ServiceConfig::new("records", PORT, ServiceKind::External)],
-        ..Config::default()
-    })
+static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
+    SettingsBuilder::default()
+        .with(|it| {
+            it.vips = vec![VIP.into()];
+            it.max_connections = 2;
+            it.pool_blocks = 64;
+            it.tx_segments = 64;
+            it.services = vec![ServiceSettings::new("records", PORT, ServiceKind::External)];
+            it.services[0].tls = Some(TlsSettings::default());
+        })
+        .build()
+        .expect("the settings should be valid")
 });
 
 struct Session {
@@ -106,7 +109,7 @@ impl Session {
     fn establish(sealer: Sealer) -> Session {
         let outcome = Outcome::established(sealer.keys(), sealer.keys(), Details::default());
         let mut session = Session {
-            shard: with_options(Shard::new(0, Arc::clone(&CONFIG), Arc::default())),
+            shard: Shard::with_settings(0, Arc::clone(&CONFIG), Arc::default()),
             sealer,
             stream: HELLO.into(),
             sent: 0,

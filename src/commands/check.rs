@@ -14,8 +14,8 @@ use config::{
     format_listeners,
 };
 use engine::{
-    config::{CommitRule, ServiceConfig, ServiceKind, StreamLength},
     content::Content,
+    settings::{CommitRule, ServiceKind, ServiceSettings, StreamLength},
 };
 use serde::Serialize;
 
@@ -266,7 +266,7 @@ fn ingress(ingress: IngressSettings) -> String {
 }
 
 fn describe_service(
-    service: &ServiceConfig,
+    service: &ServiceSettings,
     config: &NodeConfig,
     roots: &HashMap<&str, &Path>,
 ) -> String {
@@ -290,12 +290,15 @@ fn describe_service(
         ServiceKind::Relay { pool } => {
             let pool = config.cluster.pools.get(usize::from(*pool));
             let name = pool.map_or("", |pool| &pool.name);
-            let action = match pool.is_some_and(|pool| pool.forward) {
+            let action = match pool.is_some_and(|pool| pool.forwards()) {
                 true => "forwards packets",
                 false => "proxies connections",
             };
-            let direct =
-                if pool.is_some_and(|pool| pool.direct) { " (direct server return)" } else { "" };
+            let direct = if pool.is_some_and(|pool| pool.is_direct()) {
+                " (direct server return)"
+            } else {
+                ""
+            };
             format!("{action} to the backends of pool {name}{direct}")
         }
     }

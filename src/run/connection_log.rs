@@ -7,7 +7,7 @@ use std::{
 };
 
 use crossbeam::channel::Receiver;
-use engine::shard::{Coverage, EndRecord, Protection, ReplayCause};
+use engine::shard::{ConnectionEnd, Coverage, Protection, ReplayCause};
 use engine::tls::{TlsFailure, Version};
 use tracing::info;
 
@@ -16,7 +16,7 @@ use config::Cluster;
 
 /// Starts the connection logging thread, which exits when all workers have been dropped.
 pub fn start(
-    records: Receiver<EndRecord>,
+    records: Receiver<ConnectionEnd>,
     configs: Arc<ConfigStore>,
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
@@ -40,7 +40,7 @@ struct Names {
 
 impl Names {
     fn of(cluster: &Cluster) -> Names {
-        let backends = |pool: &engine::config::PoolConfig| {
+        let backends = |pool: &engine::settings::PoolSettings| {
             pool.backends.iter().map(|backend| format!("{}/{}", pool.name, backend.name)).collect()
         };
         Names {
@@ -55,8 +55,7 @@ impl Names {
     }
 }
 
-fn write(record: &EndRecord, names: &Names) {
-    let ended = &record.ended;
+fn write(ended: &ConnectionEnd, names: &Names) {
     let service = names.services.get(usize::from(ended.service)).map_or("-", String::as_str);
     let client = ended.behind.unwrap_or(ended.flow.remote);
     let proxy = ended.behind.map(|_| tracing::field::display(ended.flow.remote));
@@ -76,10 +75,10 @@ fn write(record: &EndRecord, names: &Names) {
         lasted_ms = ended.lasted_us / 1000,
         reason = ended.why.name(),
         replay = ended.coverage.map(Coverage::name),
-        replay_cause = record.replay_cause.map(ReplayCause::name),
-        standby = record.protection.map(Protection::name),
-        standby_cause = record.protection.and_then(Protection::cause).map(ReplayCause::name),
-        tls = record.tls_version.map(Version::name),
-        tls_failure = record.tls_failure.map(TlsFailure::name),
+        replay_cause = ended.replay_cause.map(ReplayCause::name),
+        standby = ended.protection.map(Protection::name),
+        standby_cause = ended.protection.and_then(Protection::cause).map(ReplayCause::name),
+        tls = ended.tls_version.map(Version::name),
+        tls_failure = ended.tls_failure.map(TlsFailure::name),
     );
 }

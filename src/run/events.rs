@@ -7,7 +7,7 @@ use std::{
 
 use controlplane::Severity;
 use crossbeam::channel::{Receiver, Sender};
-use engine::config::PoolConfig;
+use engine::settings::PoolSettings;
 use replication::{GateMode, Role};
 use worker::{Event, events::Origin};
 
@@ -32,7 +32,7 @@ pub fn start(
     workers: Receiver<worker::events::Stamped>,
     history: Arc<EventLog>,
     claims: Option<Sender<bool>>,
-    pools: impl Fn(u64) -> Vec<PoolConfig> + Send + 'static,
+    pools: impl Fn(u64) -> Vec<PoolSettings> + Send + 'static,
 ) -> std::io::Result<JoinHandle<()>> {
     let log = move || {
         let (mut member, mut workers) = (Some(member), Some(workers));
@@ -82,7 +82,7 @@ fn worker_event(
     Origin { worker, group }: Origin,
     at_us: u64,
     event: Event,
-    pools: &[PoolConfig],
+    pools: &[PoolSettings],
     history: &EventLog,
 ) {
     macro_rules! log {
@@ -181,7 +181,7 @@ mod tests {
         let (member, members) = crossbeam::channel::unbounded();
         let (worker, workers) = crossbeam::channel::unbounded();
         let history = Arc::new(EventLog::default());
-        let pools = |_| ["web", "db"].map(|name| PoolConfig::new(name, &[])).into();
+        let pools = |_| ["web", "db"].map(|name| PoolSettings::new(name, &[])).into();
         let thread = start(1, members, workers, Arc::clone(&history), None, pools).unwrap();
         worker
             .send((Origin { worker: 0, group: None }, 7, Event::NoBackend { pool: 1, clients: 1 }))
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn health_events_name_the_backend_and_the_fault() {
         let backend = engine::addr::Endpoint::new(std::net::Ipv4Addr::new(10, 0, 5, 11), 5432);
-        let mut pool = PoolConfig::new("db", &[backend]);
+        let mut pool = PoolSettings::new("db", &[backend]);
         pool.backends[0].name = "pg1".into();
         let (pools, history) = ([pool], EventLog::default());
         let (pool, backend, fault) = (0, 0, Fault::Status(503));

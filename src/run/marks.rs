@@ -41,9 +41,7 @@ pub struct MarkStore {
 }
 
 fn stateful_pools(cluster: &Cluster) -> Vec<Vec<Endpoint>> {
-    let standby = |name| cluster.pool_options.get(name)?.standby;
-    let pools =
-        cluster.pools.iter().filter(|pool| standby(&pool.name).is_some_and(|it| !it.is_stateless));
+    let pools = cluster.pools.iter().filter(|pool| pool.is_stateful());
     pools.map(|pool| pool.backends.iter().map(|backend| backend.endpoint).collect()).collect()
 }
 

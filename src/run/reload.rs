@@ -12,9 +12,9 @@ use std::{
 
 use admin::{ReloadMismatch, ReloadReport, RequestError};
 use controlplane::{Offer, OfferMismatch, ReloadView, manifest::difference};
-use engine::{config::PoolConfig, content::Content};
+use engine::{content::Content, settings::PoolSettings};
 use tracing::{info, warn};
-use worker::{Settings, checks::Findings};
+use worker::{Revision, checks::Findings};
 
 use super::{logging::Logging, marks::MarkStore};
 use crate::certificates::{Certificates, TlsServices};
@@ -62,7 +62,7 @@ pub struct ConfigStore {
 /// The operations that a reload performs on the running node.
 pub trait RunningNode {
     /// Passes a loaded configuration to the workers and then to the members. `settings` has one entry per group.
-    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), RequestError>;
+    fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError>;
 
     /// Returns the reload's progress, and whether all local shards use the settings with this number.
     fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError>;
@@ -105,7 +105,7 @@ impl ConfigStore {
     }
 
     /// Makes the configuration with this number the active one, and returns its pools.
-    pub fn activate(&self, number: u64) -> Vec<PoolConfig> {
+    pub fn activate(&self, number: u64) -> Vec<PoolSettings> {
         self.current.store(number, Ordering::Relaxed);
         let cluster = &self.get(number).config.cluster;
         self.certificates.activate(&cluster.tls);
@@ -139,11 +139,13 @@ impl ConfigStore {
         let number = offer.number();
         let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
         let checks = Arc::new(checks.with_marks(self.marks.marks_for(&config.cluster)));
-        let group_settings = |group| Settings {
+        let group_settings = |group| Revision {
             number,
-            config: Arc::new(config.cluster.engine(group)),
-            pool_options: config.cluster.options_of_pools(),
-            service_options: config.cluster.options_of_services(),
+            config: config
+                .cluster
+                .engine(group)
+                .build()
+                .expect("the settings were validated on loading"),
             content: Arc::clone(content),
             checks: Arc::clone(&checks),
         };
@@ -201,8 +203,9 @@ impl ConfigStore {
         warnings
             .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));
         for group in 0..config.cluster.groups {
-            let running = current.config.cluster.engine(group);
-            running.may_become(&config.cluster.engine(group)).map_err(|error| error.to_string())?;
+            let [running, new] = [&current.config.cluster, &config.cluster]
+                .map(|cluster| cluster.engine(group).build().map_err(|error| error.to_string()));
+            running?.may_become(&*new?).map_err(|error| error.to_string())?;
         }
         let content = content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"));
         let content = content.map_err(|error| error.to_string())?;

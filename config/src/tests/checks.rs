@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use engine::addr::Endpoint;
-use engine::config::PoolConfig;
+use engine::settings::PoolSettings;
 use worker::checks::{Bytes, CheckKind, Trust};
 
 use super::super::{
@@ -159,7 +159,7 @@ fn backends_without_a_port_require_check_port() {
         let section: PoolSection = strict_toml::from_toml(&text, "pool").unwrap();
         let backend: Endpoint =
             Endpoint::new("10.0.5.11".parse::<engine::addr::Addr>().unwrap(), 0);
-        let mut pool = PoolConfig::new("pg", &[backend]);
+        let mut pool = PoolSettings::new("pg", &[backend]);
         pool.backends[0].name = "pg1".into();
         let mut check = Checker::default();
         checks::checks(&[section], &[pool], Path::new(""), &mut check);

@@ -13,7 +13,7 @@ fn direct_pool_accepts_backends_on_the_lan() {
         backend_table("pg1", "10.77.0.11:5432", "") + &backend_table("pg2", "10.77.0.12", "");
     let config = with_direct("", "", &backends).unwrap().cluster.engine(0);
     let pool = &config.pools[0];
-    assert_eq!((pool.forward, pool.direct, pool.can_relay()), (true, true, false));
+    assert_eq!((pool.forwards(), pool.is_direct(), pool.can_relay()), (true, true, false));
     let service = config.services.iter().find(|service| service.name == "db").unwrap();
     assert!(!service.uses_cookies(), "a direct pool cannot relay a connection opened by a cookie");
 }

@@ -46,7 +46,7 @@ fn groups_by_hash_share_one_configuration() {
 fn limits_are_divided_among_the_groups_that_have_the_service() {
     let shares = |text: &str, group: u8| {
         let engine = file(SECOND, text, "").unwrap().cluster.engine(group);
-        assert_eq!((engine.validate(), engine.shards), (Ok(()), 4));
+        assert_eq!((engine.clone().build().map(drop), engine.shards), (Ok(()), 4));
         assert_eq!(engine.pools[0].sources, [engine.vips[usize::from(group)]]);
         (
             engine.services[0].limits.rate.unwrap().per_second,

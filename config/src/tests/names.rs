@@ -1,6 +1,6 @@
 //! Tests for backend address formats, and for host names that expand to several backends.
 
-use engine::config::BackendConfig;
+use engine::settings::BackendConfig;
 
 use super::{
     assert_contains,

@@ -1,6 +1,7 @@
 //! Tests for relays and their pools.
 
 use super::{ConfigError, GOOD, NodeConfig, assert_contains, read, with};
+use engine::settings::Balance;
 
 #[test]
 fn relay_names_a_pool_of_backends() {
@@ -14,7 +15,7 @@ fn relay_names_a_pool_of_backends() {
     let named = format!("{relay}pool = \"postgres\"\n");
     let config = read(&named, &format!("{pool}{}", backend("10.0.5.11:5432"))).unwrap();
     let service = &config.cluster.services[0];
-    assert_eq!(service.kind, engine::config::ServiceKind::Relay { pool: 0 });
+    assert_eq!(service.kind, engine::settings::ServiceKind::Relay { pool: 0 });
     assert!(service.keepalive.is_some() && service.idle_timeout_us.is_none());
     assert_eq!(config.cluster.engine(0).pools[0].backends.len(), 1);
     for (relay, pool, words) in [
@@ -191,8 +192,8 @@ fn single_writer_needs_a_check_and_excludes_other_policies() {
     let pool = |keys: &str| with_relay("", &format!("{keys}\n{backends}"));
     let valid = "balance = \"single_writer\"\ncheck = \"connect\"\n";
     for (keys, failback) in [("", false), ("failback = true", true)] {
-        let options = pool(&format!("{valid}{keys}")).unwrap().cluster.options_of_pools()[0];
-        assert_eq!((options.single_writer, options.failback), (true, failback));
+        let balance = pool(&format!("{valid}{keys}")).unwrap().cluster.pools[0].balance;
+        assert_eq!(balance, Balance::SingleWriter { failback });
     }
     for (keys, words) in [
         ("failback = true", "without a single writer"),

@@ -1,6 +1,6 @@
 //! Tests for pools with replay.
 
-use engine::config::Replay;
+use engine::settings::Replay;
 
 use super::relays::{backend_table, with_relay};
 use super::{ConfigError, NodeConfig, assert_contains};
@@ -20,7 +20,11 @@ fn replay_keys_are_in_the_manifest_only_if_enabled() {
     ] {
         let config = with_keys(keys).unwrap();
         let pool = &config.cluster.engine(0).pools[0];
-        assert_eq!((pool.replay, pool.replay_kib), (replay, kib), "{keys}");
+        assert_eq!(
+            pool.replay().map(|it| (it.is_http, it.max_kib)),
+            (!replay.is_off()).then_some((replay == Replay::Http, kib)),
+            "{keys}"
+        );
         assert_eq!(config.manifest().text().contains("replay"), !replay.is_off(), "{keys}");
     }
 }
@@ -29,8 +33,8 @@ fn replay_keys_are_in_the_manifest_only_if_enabled() {
 fn only_non_default_options_are_in_the_manifest() {
     let config =
         with_keys("replay = true\nreplay_validators = false\nreplay_pause_ms = 9000").unwrap();
-    let options = config.cluster.options_of_pools()[0];
-    assert_eq!((options.replay_validators, options.replay_pause_us), (false, 9_000_000));
+    let options = config.cluster.pools[0].replay().unwrap();
+    assert_eq!((options.compares_validators, options.max_pause_us), (false, 9_000_000));
     let manifest = |keys| with_keys(keys).unwrap().manifest().text().to_owned();
     assert_ne!(config.manifest().text(), manifest("replay = true"));
     assert_eq!(manifest("replay = true\nreplay_validators = true"), manifest("replay = true"));

@@ -27,7 +27,7 @@ fn services_may_share_a_port_at_different_addresses() {
         (service("orders", vip), service("billing", &vip.replace("100", "101")));
     let config = with_services(&format!("{orders}{billing}")).unwrap();
     let services = &config.cluster.engine(0).services;
-    assert_eq!(config.cluster.engine(0).validate(), Ok(()));
+    assert_eq!(config.cluster.engine(0).build().map(drop), Ok(()));
     assert_eq!(format_listeners(&services[0]), "5432 at 10.77.0.100, fd77::100");
     assert_eq!(format_listeners(&services[1]), "5432 at 10.77.0.101, fd77::101");
     let everywhere = service("all", "port = 5432");

@@ -1,6 +1,6 @@
 //! Tests for pools with a hot standby.
 
-use engine::config::StandbyOptions;
+use engine::settings::StandbySettings;
 
 use super::relays::{backend_table, with_relay};
 use super::{ConfigError, NodeConfig, THREE_VOTERS, assert_contains, read, text_with_nodes};
@@ -19,14 +19,14 @@ const TWO: &[(&str, &str)] = &[("10.77.0.11:80", ""), ("10.77.0.12:80", "")];
 
 #[test]
 fn standby_keys_become_options_and_are_compared_between_nodes() {
-    let options = |keys| with_backends(keys, TWO).unwrap().cluster.options_of_pools()[0].standby;
+    let options = |keys| with_backends(keys, TWO).unwrap().cluster.pools[0].standby();
     assert_eq!([options(""), options("standby = false")], [None; 2]);
-    let mut default = StandbyOptions::default();
+    let mut default = StandbySettings::default();
     default.waits_for_both = true;
     assert_eq!([options("standby = true"), options("standby = \"plain\"")], [Some(default); 2]);
     let keys = "standby = \"http\"\nstandby_release = \"both\"\nstandby_lag_kib = 64\nstandby_wait_ms = 250\n\
         standby_stateless = true";
-    let StandbyOptions { is_http, waits_for_both, is_stateless, max_lag_bytes, wait_us, .. } =
+    let StandbySettings { is_http, waits_for_both, is_stateless, max_lag_bytes, wait_us, .. } =
         options(keys).unwrap();
     assert_eq!(
         (is_http, waits_for_both, is_stateless, max_lag_bytes, wait_us),
@@ -47,8 +47,8 @@ fn only_a_stateful_pool_with_the_active_release_rule_gets_a_warning() {
         ("standby_stateless = true", false, 0),
     ] {
         let cluster = with_backends(&format!("standby = true\n{keys}"), TWO).unwrap().cluster;
-        assert_eq!(cluster.options_of_pools()[0].standby.unwrap().waits_for_both, waits);
-        assert_eq!(crate::standby::warnings(&cluster.pool_options).count(), warnings);
+        assert_eq!(cluster.pools[0].standby().unwrap().waits_for_both, waits);
+        assert_eq!(crate::standby::warnings(&cluster.pools).count(), warnings);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use engine::{config::ProxyHeader, tls::Version};
+use engine::{settings::ProxyHeader, tls::Version};
 
 use super::{ConfigError, GOOD, NodeConfig, assert_contains, read};
 use crate::reload::non_reloadable_changes;
@@ -31,7 +31,7 @@ fn manifest(keys: &str) -> String {
 fn keys_become_options_and_files() {
     let keys = "tls_key_file = '/a.key'\ntls_min_version = '1.3'\ntls_handshake_ms = 500\ntls_max_handshakes = 100";
     let config = with("", &format!("{HTTP}\n{keys}"), FENCE).unwrap();
-    let options = config.cluster.options_of_services();
+    let options = config.cluster.engine(0).services;
     let limits = options[2].tls.unwrap();
     // Each of the four shards gets a quarter and a statistical margin.
     assert_eq!((options[1].tls, limits.handshake_us, limits.max_handshakes), (None, 500_000, 46));
@@ -131,7 +131,7 @@ fn only_v2_tls_extends_the_proxy_header() {
         let tables = pool("web", &format!("proxy_header = '{word}'")) + FENCE;
         let cluster = with("", RELAY, &tables).unwrap().cluster;
         assert_eq!(cluster.pools[0].proxy_header, ProxyHeader::V2);
-        assert_eq!(cluster.options_of_pools()[0].proxy_tls, is_extended);
+        assert_eq!(cluster.pools[0].proxy_tls, is_extended);
     }
 }
 

@@ -108,7 +108,11 @@ impl Engine {
     /// Creates a shard with capacity for `connections` connections.
     #[must_use]
     pub fn new(connections: u32) -> Engine {
-        let shard = Shard::new(0, Arc::new(shard_config(connections, 1)), content());
+        let shard = Shard::with_settings(
+            0,
+            shard_config(connections, 1).build().expect("the settings should be valid"),
+            content(),
+        );
         Engine { shard, now_us: 0 }
     }
 }
@@ -264,9 +268,9 @@ fn node_config(index: u8, size: Size, protection: Protection) -> WorkerConfig {
         vmac: VMAC,
         split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
-            pool_options: Arc::default(),
-            service_options: Arc::default(),
-            shard: Arc::new(shard_config(size.connections, size.shards)),
+            shard: shard_config(size.connections, size.shards)
+                .build()
+                .expect("the settings should be valid"),
             content: content(),
             checks: Arc::default(),
         }],

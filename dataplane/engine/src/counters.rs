@@ -1,20 +1,24 @@
 //! Per-shard counters. They are part of the replicated state, so all replicas have the same values.
 
+use std::ops::{Deref, DerefMut};
+
+#[allow(clippy::disallowed_types)]
+pub use crate::compat::ExtraCounters;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 
 macro_rules! counters {
-    ($(#[$meta:meta])* $set:ident { $($(#[doc = $doc:literal])* $name:ident,)* }) => {
+    ($(#[$meta:meta])* $set:ident $(: $base:ident)? { $($(#[doc = $doc:literal])* $name:ident,)* }) => {
         $(#[$meta])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct $set {
+            $(pub(crate) base: $base,)?
             $($(#[doc = $doc])* pub $name: u64,)*
         }
 
         impl $set {
             const DESCRIPTIONS: &[(&str, &str)] = &[$((stringify!($name), concat!($($doc),*))),*];
 
-            /// Returns the name and value of each counter, in declaration order.
-            pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
+            pub(crate) fn named(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 let all: [(&'static str, u64); _] = [$((stringify!($name), self.$name)),*];
                 all.into_iter()
             }
@@ -29,8 +33,38 @@ macro_rules! counters {
 /// Returns the description of the counter with this name.
 #[must_use]
 pub fn describe(name: &str) -> Option<&'static str> {
-    let mut all = Counters::DESCRIPTIONS.iter().chain(ExtraCounters::DESCRIPTIONS);
+    let mut all = Counters::DESCRIPTIONS.iter().chain(Stats::DESCRIPTIONS);
     all.find(|(own, _)| *own == name).map(|(_, description)| description.trim_ascii())
+}
+
+impl Stats {
+    /// Returns the name and value of each counter.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.base.named().chain(self.named())
+    }
+}
+
+impl Deref for Stats {
+    type Target = Counters;
+
+    #[inline(always)]
+    fn deref(&self) -> &Counters {
+        &self.base
+    }
+}
+
+impl DerefMut for Stats {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Counters {
+        &mut self.base
+    }
+}
+
+impl Counters {
+    /// Returns the name and value of each counter, in declaration order.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.named()
+    }
 }
 
 impl Snapshot for Counters {
@@ -48,9 +82,10 @@ impl Snapshot for Counters {
 }
 
 counters! {
-    /// Counters that were added after release 0.3.0. Snapshots store them by name, so adding one is compatible.
+    /// All event counts since the shard was created, including the fields of [`Counters`]. Snapshots store the fields
+    /// below by name, so adding one is compatible.
     #[non_exhaustive]
-    ExtraCounters {
+    Stats: Counters {
         /// Turns in which a connection continued work that had exceeded the budget of a step.
         deferred_turns,
         /// TLS sessions that the client ended with a FIN but no `close_notify`, so that their data may be incomplete.
@@ -59,7 +94,7 @@ counters! {
 }
 
 counters! {
-    /// Event counts since the shard was created. The list is fixed by the snapshot format; extend [`ExtraCounters`].
+    /// The part of [`Stats`] that snapshots store by position. This list is frozen.
     Counters {
         /// TCP segments received.
         segments_in,

@@ -13,6 +13,7 @@
 pub mod addr;
 pub mod buffer;
 mod compat;
+#[path = "compat/config.rs"]
 pub mod config;
 pub mod content;
 pub mod counters;
@@ -27,6 +28,7 @@ mod renumbering;
 mod retired;
 pub mod seq;
 pub mod service;
+pub mod settings;
 pub mod shard;
 pub mod snapshot;
 mod sources;

@@ -4,10 +4,10 @@
 //! first match wins, so the old-to-new mapping is not the inverse of the new-to-old mapping. Connections use the
 //! old-to-new mapping, and inherited state uses the new-to-old mapping.
 
-use crate::config::{BackendConfig, Config, PoolConfig};
+use crate::settings::{BackendConfig, PoolSettings, Settings};
 
 /// Returns, for each service in `from`, the index of the first service in `to` with the same name.
-pub(crate) fn match_services(from: &Config, to: &Config) -> Vec<Option<u16>> {
+pub(crate) fn match_services(from: &Settings, to: &Settings) -> Vec<Option<u16>> {
     let matches = first_matches(&from.services, &to.services, |service| &service.name);
     matches.map(|index| u16::try_from(index?).ok()).collect()
 }
@@ -22,7 +22,7 @@ pub(crate) struct PoolMatch {
 }
 
 impl PoolMap {
-    pub fn new(from: &[PoolConfig], to: &[PoolConfig]) -> PoolMap {
+    pub fn new(from: &[PoolSettings], to: &[PoolSettings]) -> PoolMap {
         let matches = first_matches(from, to, |pool| &pool.name);
         let pools = from.iter().zip(matches).map(|(pool, index)| {
             let index = index?;
@@ -83,8 +83,8 @@ mod tests {
     #[test]
     fn backends_are_matched_within_same_named_pool() {
         let [a, b, c] = [1, 2, 3].map(|n| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, n]), 80));
-        let old = [PoolConfig::new("removed", &[a]), PoolConfig::new("kept", &[a, b, c, b])];
-        let mut new = [PoolConfig::new("kept", &[c, b, b, a]), PoolConfig::new("added", &[a])];
+        let old = [PoolSettings::new("removed", &[a]), PoolSettings::new("kept", &[a, b, c, b])];
+        let mut new = [PoolSettings::new("kept", &[c, b, b, a]), PoolSettings::new("added", &[a])];
         // The name and weight are settings, but the host name is part of the key.
         (new[0].backends[0].name, new[0].backends[0].weight) = ("renamed".into(), 7);
         new[0].backends[3].host = "web.example.org".into();

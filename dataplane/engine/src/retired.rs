@@ -10,10 +10,8 @@ mod save;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use crate::config::{Config, PoolConfig, PoolOptions};
 use crate::content::{Content, FileId};
+use crate::settings::{PoolSettings, Settings};
 pub(crate) use plan::{Needs, Plan};
 
 /// A zero-filled buffer that is larger than any packet's payload.
@@ -35,13 +33,7 @@ pub(crate) struct Retired {
     pools: Option<KeptPools>,
 }
 
-type KeptPools = BTreeMap<u16, Arc<KeptPool>>;
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct KeptPool {
-    pub config: PoolConfig,
-    pub options: PoolOptions,
-}
+type KeptPools = BTreeMap<u16, Arc<PoolSettings>>;
 
 /// Maps each service to the files that its connections are served from.
 #[derive(Debug)]
@@ -52,22 +44,14 @@ pub(crate) struct Files {
     retired: Vec<Retired>,
     /// The number of the first pool that only retired services use.
     first_pool: u16,
-    /// The options of those pools.
-    removed_options: Vec<PoolOptions>,
 }
 
 impl Files {
     /// Creates the mapping for a configuration without retired services.
-    pub fn new(content: Arc<Content>, config: &Config) -> Files {
+    pub fn new(content: Arc<Content>, config: &Settings) -> Files {
         let number = |count| u16::try_from(count).unwrap_or(u16::MAX);
         let (first, first_pool) = (number(config.services.len()), number(config.pools.len()));
-        Files {
-            current: content,
-            first,
-            retired: Vec::new(),
-            first_pool,
-            removed_options: Vec::new(),
-        }
+        Files { current: content, first, retired: Vec::new(), first_pool }
     }
 
     #[inline(always)]
@@ -94,18 +78,8 @@ impl Files {
 
     /// Returns the settings that a pool has for the connections of `service`, if they differ from the current ones.
     #[inline]
-    pub fn kept_pool(&self, service: u16, pool: usize) -> Option<&Arc<KeptPool>> {
+    pub fn kept_pool(&self, service: u16, pool: usize) -> Option<&Arc<PoolSettings>> {
         self.retired(service)?.pools.as_ref()?.get(&u16::try_from(pool).ok()?)
-    }
-
-    /// Returns the options of a pool, given those of the `configured` pools.
-    #[inline]
-    pub fn pool_options(&self, configured: &[PoolOptions], pool: usize) -> PoolOptions {
-        let options = match pool.checked_sub(self.first_pool.into()) {
-            None => configured.get(pool),
-            Some(removed) => self.removed_options.get(removed),
-        };
-        options.copied().unwrap_or_default()
     }
 
     /// Returns the files of a service. A node that does not have them falls back to the current files. If its response
@@ -178,16 +152,21 @@ impl Files {
     }
 
     /// Returns the shard's configuration without the retired services and their pools.
-    pub fn without_retired(&self, config: &Config) -> Config {
+    pub fn without_retired(&self, config: &Settings) -> Settings {
         let mut config = config.clone();
-        config.services.truncate(self.first.into());
-        config.pools.truncate(self.first_pool.into());
+        config.0.services.truncate(self.first.into());
+        config.0.pools.truncate(self.first_pool.into());
         config
     }
 
     /// Returns the numbers of the services that are defined in the configuration file.
     pub fn configured(&self) -> std::ops::Range<u16> {
         0..self.first
+    }
+
+    /// Returns the pools that are defined in the configuration file.
+    pub fn configured_pools<'a>(&self, config: &'a Settings) -> &'a [PoolSettings] {
+        &config.pools[..self.first_pool.into()]
     }
 
     /// Returns the retired versions of a service.

@@ -9,7 +9,7 @@ use std::thread::{Builder, JoinHandle};
 use arrayvec::ArrayVec;
 use crossbeam::channel::{Receiver, Sender};
 use engine::addr::Addr;
-use engine::shard::EndRecord;
+use engine::shard::ConnectionEnd;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
 use handshake::{Handshaker, StepRunner};
@@ -60,7 +60,7 @@ pub struct Workers<N: Nic, S: ControlPlane> {
     pub queries: Vec<Sender<Query>>,
     pub events: Receiver<Stamped>,
     /// Records of closed connections, for services that have connection logging enabled.
-    pub ends: Receiver<EndRecord>,
+    pub ends: Receiver<ConnectionEnd>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
-use engine::config::Config as ShardConfig;
 use engine::content::Content;
+use engine::settings::Settings as ShardConfig;
 use engine::wire::ethernet::Mac;
 use hw_profiles::Idle;
 use replication::{Incarnation, MAX_LINKS, MAX_PEERS, Protection};
@@ -133,10 +133,6 @@ pub struct WorkerConfig {
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
     pub shard: Arc<ShardConfig>,
-    /// Additional settings of the group's pools.
-    pub pool_options: Arc<[engine::config::PoolOptions]>,
-    /// Additional settings of the group's services.
-    pub service_options: Arc<[engine::config::ServiceOptions]>,
     pub content: Arc<Content>,
     /// The health checks of the pools and their results, shared by all workers.
     pub checks: Arc<Findings>,
@@ -202,16 +198,8 @@ impl WorkerConfig {
 }
 
 impl GroupConfig {
-    /// Applies the settings that are not part of a shard's configuration or snapshot.
-    pub(crate) fn with_options(&self, mut shard: engine::shard::Shard) -> engine::shard::Shard {
-        shard.set_pool_options(Arc::clone(&self.pool_options));
-        shard.set_service_options(Arc::clone(&self.service_options));
-        shard.share_limits();
-        shard
-    }
-
     pub(crate) fn waits_for_majority(&self) -> bool {
-        let majority = engine::config::CommitRule::Majority;
+        let majority = engine::settings::CommitRule::Majority;
         self.shard.services.iter().any(|service| service.commit == majority)
     }
 

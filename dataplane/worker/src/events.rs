@@ -3,8 +3,8 @@
 
 use crossbeam::channel::{Receiver, Sender, TrySendError, bounded};
 use engine::addr::Addr;
-use engine::config::Config;
-use engine::shard::EndRecord;
+use engine::settings::Settings;
+use engine::shard::ConnectionEnd;
 use engine::snapshot::SnapshotError;
 use engine::wire::ethernet::Mac;
 use replication::snapshot::SnapshotRejected;
@@ -160,7 +160,7 @@ pub enum RefusedRecord {
     #[error(
         "the record refers to a configuration that this node has not loaded: restart this node"
     )]
-    Settings,
+    Revision,
     /// The record's timestamp is earlier than the shard's time.
     #[error("the record's timestamp is earlier than the shard's time")]
     Time,
@@ -185,7 +185,7 @@ pub(crate) struct Events {
     sender: Sender<Stamped>,
     lost: u64,
     /// Records of closed connections use a separate channel, so that they cannot crowd out events.
-    ends: Sender<EndRecord>,
+    ends: Sender<ConnectionEnd>,
 }
 
 /// Creates the event channel to the control thread. Each worker gets a clone of the sender.
@@ -194,18 +194,20 @@ pub(crate) fn channel() -> (Sender<Stamped>, Receiver<Stamped>) {
 }
 
 /// Creates the channel for records of closed connections. It is minimal unless a service logs its connections.
-pub(crate) fn end_record_channel(config: &Config) -> (Sender<EndRecord>, Receiver<EndRecord>) {
+pub(crate) fn end_record_channel(
+    config: &Settings,
+) -> (Sender<ConnectionEnd>, Receiver<ConnectionEnd>) {
     let logs = config.services.iter().any(|service| service.clients.log);
     bounded(if logs { ENDS_CAPACITY } else { 1 })
 }
 
 impl Events {
-    pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<EndRecord>) -> Events {
+    pub fn new(worker: u16, sender: Sender<Stamped>, ends: Sender<ConnectionEnd>) -> Events {
         Events { worker, sender, lost: 0, ends }
     }
 
     /// Queues the record of a closed connection for logging. Returns `false` if the channel is full.
-    pub fn emit_end(&self, ended: EndRecord) -> bool {
+    pub fn emit_end(&self, ended: ConnectionEnd) -> bool {
         self.ends.try_send(ended).is_ok()
     }
 

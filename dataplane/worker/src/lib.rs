@@ -29,7 +29,7 @@ mod monitor;
 pub mod nic;
 pub mod query;
 mod replica;
-mod settings;
+mod revision;
 pub mod worker;
 
 pub use build::{BuildError, Shares, Workers, build, build_on, spawn};
@@ -52,5 +52,5 @@ pub use nic::memory::{MemoryNic, Wire};
 pub use nic::{Frame, Nic, Offloads, RxChecksum, TxChecksum};
 pub use query::Query;
 pub use replica::input::LOG_VERSION;
-pub use settings::Settings;
+pub use revision::Revision;
 pub use worker::{LoopOutcome, Worker};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::addr::Endpoint;
-use engine::counters::Counters as ShardCounters;
+use engine::counters::Stats;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
 use engine::shard::{
@@ -21,7 +21,7 @@ use crate::checks::Finding;
 use crate::counters::Counters;
 use crate::io::conflict::ConflictingHost;
 use crate::latency::Latency;
-use crate::settings::Settings;
+use crate::revision::Revision;
 
 const CAPACITY: usize = 16;
 pub const CONNECTIONS_PER_CHUNK: usize = 256;
@@ -36,7 +36,7 @@ pub enum Query {
     /// Replaces the log's encryption keys. An unencrypted log remains unencrypted.
     Keys(KeyRing, Sender<()>),
     /// Registers settings that later log records may refer to.
-    Settings(Arc<Settings>, Sender<()>),
+    Settings(Arc<Revision>, Sender<()>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(ServerOrder, Sender<bool>),
     /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,
@@ -121,8 +121,7 @@ pub struct ShardSummary {
     /// The number of the settings that the shard uses; 0 means the node's initial settings.
     pub settings: u64,
     pub now_us: u64,
-    pub counters: ShardCounters,
-    pub extra_counters: engine::counters::ExtraCounters,
+    pub counters: Stats,
     pub memory: MemoryUse,
     /// The shard's services, in configuration order.
     pub services: Vec<ServiceSummary>,

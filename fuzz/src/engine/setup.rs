@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, LazyLock};
 
-use engine::config::{
-    CommitRule, Config, CongestionControl, Keepalive, ServiceConfig, ServiceKind, StreamLength,
-    TcpConfig,
-};
 use engine::content::{Content, SourceFile};
+use engine::settings::{
+    CommitRule, CongestionControl, Keepalive, ServiceKind, ServiceSettings, SettingsBuilder,
+    StreamLength, TcpConfig,
+};
 
 /// The ports of the services: echo, discard, endless stream, requested stream, HTTP, and the external application.
 pub const PORTS: [u16; 6] = [7, 9, 19, 20, 80, 4444];
@@ -20,7 +20,7 @@ pub const SEED: u64 = 77;
 
 /// Returns the configuration selected by the bits of `variant`.
 #[must_use]
-pub fn config(variant: u8) -> Config {
+pub fn config(variant: u8) -> SettingsBuilder {
     let bit = |n: u32| variant >> n & 1 == 1;
     let stream = |length| ServiceKind::Stream { length, rate_bps: None, seed: SEED };
     let paced = ServiceKind::Stream {
@@ -36,35 +36,36 @@ pub fn config(variant: u8) -> Config {
         ServiceKind::Http { root: "www".to_owned(), directory_index: true },
         ServiceKind::External,
     ];
-    let services = PORTS.iter().zip(kinds).map(|(&port, kind)| ServiceConfig {
-        nagle: bit(3),
-        commit: if bit(3) { CommitRule::Early } else { CommitRule::All },
-        congestion: if bit(4) { CongestionControl::NewReno } else { CongestionControl::Cubic },
-        keepalive: bit(5).then_some(KEEPALIVE),
-        send_buffer_bytes: 16_384,
-        recv_buffer_bytes: if bit(6) { 262_144 } else { 16_384 },
-        backlog: 3,
-        idle_timeout_us: bit(6).then_some(60_000_000),
-        ..ServiceConfig::new(&format!("service-{port}"), port, kind)
+    let services = PORTS.iter().zip(kinds).map(|(&port, kind)| {
+        ServiceSettings::new(&format!("service-{port}"), port, kind).with(|it| {
+            it.nagle = bit(3);
+            it.commit = if bit(3) { CommitRule::Early } else { CommitRule::All };
+            it.congestion =
+                if bit(4) { CongestionControl::NewReno } else { CongestionControl::Cubic };
+            it.keepalive = bit(5).then_some(KEEPALIVE);
+            it.send_buffer_bytes = 16_384;
+            it.recv_buffer_bytes = if bit(6) { 262_144 } else { 16_384 };
+            it.backlog = 3;
+            it.idle_timeout_us = bit(6).then_some(60_000_000);
+        })
     });
-    Config {
-        max_connections: 6,
-        pool_blocks: if bit(7) { 24 } else { 64 },
-        tx_segments: 64,
-        max_packets_per_step: if bit(7) { 3 } else { 16 },
-        mtu: if bit(6) { 9000 } else { 1500 },
-        isn_key: *b"a key for fuzzes",
-        tcp: TcpConfig {
+    SettingsBuilder::default().with(|it| {
+        it.max_connections = 6;
+        it.pool_blocks = if bit(7) { 24 } else { 64 };
+        it.tx_segments = 64;
+        it.max_packets_per_step = if bit(7) { 3 } else { 16 };
+        it.mtu = if bit(6) { 9000 } else { 1500 };
+        it.isn_key = *b"a key for fuzzes";
+        it.tcp = TcpConfig {
             sack: !bit(0),
             timestamps: !bit(1),
             window_scaling: !bit(2),
             msl_us: 1_000_000,
             quantum_packets: 4,
             ..TcpConfig::default()
-        },
-        services: services.collect(),
-        ..Config::default()
-    }
+        };
+        it.services = services.collect();
+    })
 }
 
 const KEEPALIVE: Keepalive = Keepalive { idle_us: 5_000_000, interval_us: 1_000_000, probes: 3 };

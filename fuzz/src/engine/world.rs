@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use engine::config::Config;
 use engine::egress::{CountingEgress, Egress, Outgoing};
 use engine::service::ByteStream;
 use engine::service::external::Events;
+use engine::settings::Settings;
 use engine::shard::Shard;
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -25,7 +25,7 @@ const MAX_IDLE_STEPS: usize = 200;
 const END_OF_TIME: Instant = Instant::from_micros(1 << 62);
 
 pub struct World {
-    config: Arc<Config>,
+    config: Arc<Settings>,
     shard: Shard,
     twin: Shard,
     now: Instant,
@@ -61,8 +61,8 @@ struct Program {
 impl World {
     #[must_use]
     pub fn new(variant: u8) -> World {
-        let config = Arc::new(setup::config(variant));
-        let shard = || Shard::new(0, Arc::clone(&config), setup::content());
+        let config = setup::config(variant).build().expect("the settings should be valid");
+        let shard = || Shard::with_settings(0, Arc::clone(&config), setup::content());
         let mut world = World::from_shards(Arc::clone(&config), shard(), shard());
         world.validates = true;
         world
@@ -72,12 +72,12 @@ impl World {
     /// packets.
     #[must_use]
     pub fn restored(variant: u8, snapshot: &[u8]) -> Option<World> {
-        let config = Arc::new(setup::config(variant));
-        let shard = || Shard::restore(Arc::clone(&config), setup::content(), snapshot).ok();
+        let config = setup::config(variant).build().expect("the settings should be valid");
+        let shard = || Shard::restore_with(Arc::clone(&config), setup::content(), snapshot).ok();
         Some(World::from_shards(Arc::clone(&config), shard()?, shard()?))
     }
 
-    fn from_shards(config: Arc<Config>, shard: Shard, twin: Shard) -> World {
+    fn from_shards(config: Arc<Settings>, shard: Shard, twin: Shard) -> World {
         World {
             config,
             now: shard.now(),
@@ -258,7 +258,7 @@ impl World {
     /// Replaces the twin with a shard restored from the current snapshot, and asserts that the state is identical.
     fn replace_twin(&mut self) {
         let bytes = self.save();
-        let restored = Shard::restore(Arc::clone(&self.config), setup::content(), &bytes);
+        let restored = Shard::restore_with(Arc::clone(&self.config), setup::content(), &bytes);
         if !self.validates && restored.as_ref().is_err_and(crate::snapshot::is_counter_overflow) {
             return;
         }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, Ecn, ServiceConfig, ServiceKind};
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};
 use engine::service::ByteStream;
 use engine::service::external::Events;
+use engine::settings::{Ecn, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, End, Shard, Stream};
 use engine::tcp::State;
 use engine::time::Instant;
@@ -50,26 +50,29 @@ impl EngineHost {
     /// Creates a host on the service LAN, with receive buffers of up to `buffer` bytes.
     #[must_use]
     pub fn new(settings: Settings, buffer: u32, msl_us: Option<u64>) -> EngineHost {
-        let mut service = ServiceConfig::new("client", 1, ServiceKind::External);
+        let mut service = ServiceSettings::new("client", 1, ServiceKind::External);
         service.recv_buffer_bytes = buffer;
         let isn_key = std::array::from_fn(|i| (settings.seed >> (i % 8 * 8)) as u8);
-        let mut config = Config {
-            vips: vec![Addr::from(settings.address.ip)],
-            max_connections: 16,
-            pool_blocks: 4096,
-            tx_segments: 4096,
-            mtu: settings.mtu,
-            isn_key,
-            services: vec![service],
-            ..Config::default()
-        };
+        let mut config = SettingsBuilder::default().with(|it| {
+            it.vips = vec![Addr::from(settings.address.ip)];
+            it.max_connections = 16;
+            it.pool_blocks = 4096;
+            it.tx_segments = 4096;
+            it.mtu = settings.mtu;
+            it.isn_key = isn_key;
+            it.services = vec![service];
+        });
         // A half-closed client must outlast black hole detection.
         config.tcp.fin_wait_2_us = 700_000_000;
         config.tcp.msl_us = msl_us.map_or(config.tcp.msl_us, |us| us as _);
         if settings.ecn {
             config.tcp.ecn = Ecn::Ask;
         }
-        let shard = Shard::new(0, Arc::new(config), Arc::new(Content::default()));
+        let shard = Shard::with_settings(
+            0,
+            config.build().expect("the settings should be valid"),
+            Arc::new(Content::default()),
+        );
         let wire =
             Wire { address: settings.address, hop: None, waiting: Vec::new(), sent: Vec::new() };
         EngineHost {

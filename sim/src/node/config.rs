@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use controlplane::{Identity, Manifest, MemberConfig, NodeName};
-use engine::config::{ServiceConfig, ServiceOptions, TlsOptions};
+use engine::settings::{Settings, TlsSettings};
 use engine::shard::SNAPSHOT_VERSION;
 use handshake::{Acceptor, Service, ServiceSettings};
 use replication::{Incarnation, KeyRing, Protection, frame};
@@ -68,21 +68,8 @@ pub(super) fn config(
         }
     };
     let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
-    // Lossy lines stall a backend for longer than any realistic limit, but the checker expects the replay to succeed.
-    let mut pool_options = machine.pool_options[..machine.shard.pools.len()].to_vec();
-    let replaying =
-        pool_options.iter_mut().zip(&machine.shard.pools).filter(|it| !it.1.replay.is_off());
-    replaying.for_each(|(options, _)| options.replay_pause_us = 3_600_000_000);
-    machine.standby.iter().for_each(|(pool, standby)| pool_options[*pool].standby = Some(*standby));
     let group = |group| worker::GroupConfig {
-        shard: machine.shard_of(group),
-        pool_options: pool_options.as_slice().into(),
-        service_options: machine
-            .shard_of(group)
-            .services
-            .iter()
-            .map(|it| service_options(machine, it))
-            .collect(),
+        shard: settings(machine, group),
         content: Arc::clone(&machine.content),
         checks: Arc::clone(&checks),
     };
@@ -112,13 +99,16 @@ pub(super) fn config(
     }
 }
 
-fn service_options(machine: &Machine, service: &ServiceConfig) -> ServiceOptions {
-    let (mut options, mut tls) = (ServiceOptions::default(), TlsOptions::default());
+fn settings(machine: &Machine, group: u8) -> Arc<Settings> {
+    let (mut builder, mut tls) =
+        (Arc::unwrap_or_clone(machine.shard_of(group)), TlsSettings::default());
     // Lossy links can delay a handshake for longer than any realistic limit, but the checker expects it to succeed.
     (tls.max_handshakes, tls.handshake_us) =
         machine.tls.handshake_limits.unwrap_or((tls.max_handshakes, 3_600_000_000));
-    options.tls = machine.tls.ports.contains(&service.port).then_some(tls);
-    options
+    for service in &mut builder.services {
+        service.tls = machine.tls.ports.contains(&service.port).then_some(tls);
+    }
+    builder.build().expect("a plan should have valid settings")
 }
 
 fn tls_settings(machine: &Machine) -> ServiceSettings {
@@ -133,7 +123,7 @@ fn tls_settings(machine: &Machine) -> ServiceSettings {
 
 fn install_certificates(machine: &Machine, acceptor: &Acceptor) {
     let services = machine.shard.services.iter().filter(|it| machine.tls.ports.contains(&it.port));
-    let load = |service: &ServiceConfig| {
+    let load = |service: &engine::settings::ServiceSettings| {
         let keys = vec![crypto::certificate(machine.tls.certificate_len)];
         let loaded = Service::from_keys(keys, &tls_settings(machine), &crypto::environment());
         (service.name.clone(), loaded.expect("a service with a certificate should be valid"))

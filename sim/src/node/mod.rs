@@ -19,7 +19,7 @@ use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::query::{ListCursor, Summary};
-use worker::{Clock, Event, Group, Query, Settings, Shares, Worker, build};
+use worker::{Clock, Event, Group, Query, Revision, Shares, Worker, build};
 
 use crate::net;
 use crate::plan::misconfig::Misconfig;
@@ -241,21 +241,8 @@ impl Process {
         let groups = config(machine, self.incarnation, misconfig, &self.acceptor).groups;
         let mut receipts = Vec::new();
         for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
-            let worker::GroupConfig {
-                shard: config,
-                pool_options,
-                service_options,
-                content,
-                checks,
-            } = group;
-            let settings = Arc::new(Settings {
-                number: offer.number(),
-                config,
-                pool_options,
-                service_options,
-                content,
-                checks,
-            });
+            let worker::GroupConfig { shard: config, content, checks } = group;
+            let settings = Arc::new(Revision { number: offer.number(), config, content, checks });
             for worker in workers {
                 let (sender, receipt) = bounded(1);
                 let sent = worker.try_send(Query::Settings(Arc::clone(&settings), sender));

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use engine::config::{AtLimit, ServiceConfig, ServiceKind};
+use engine::settings::{AtLimit, ServiceKind, ServiceSettings};
 
 use super::rules::{Network, Rules, Verdict};
 use super::{Fault, JobPlan, LAN, Level, Plan, Version, relays, reload, settings};
@@ -79,7 +79,7 @@ fn add_pool(plan: &mut Plan, random: &mut Random) -> usize {
 fn revisions(
     plan: &Plan,
     random: &mut Random,
-    service: &ServiceConfig,
+    service: &ServiceSettings,
     routed: Option<usize>,
 ) -> [Rules; 3] {
     let mut fixed = Rules { fallback: Verdict::Served, ..Rules::default() };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::config::Config;
+use engine::settings::SettingsBuilder;
 
 use super::{COOKIES_NEVER, NODES, Plan};
 use crate::random::Random;
@@ -24,7 +24,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 
 /// Changes the backup's configuration without changing its manifest, and returns the name of the change. Each change
 /// affects the state of a connection long before it affects a packet.
-pub(super) fn diverge(random: &mut Random, shard: &mut Arc<Config>) -> &'static str {
+pub(super) fn diverge(random: &mut Random, shard: &mut Arc<SettingsBuilder>) -> &'static str {
     let config = Arc::make_mut(shard);
     // A node with a different key cannot validate the cookies of the previous primary.
     let cookies = config.services.iter().any(|service| service.cookies_above < COOKIES_NEVER);

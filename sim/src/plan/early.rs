@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::config::CommitRule;
+use engine::settings::CommitRule;
 
 use super::faults::{halt, restart};
 use super::{Fault, Plan, TimedFault};

@@ -41,9 +41,9 @@ pub const FEATURES: &[Feature] = &[
     ("forwarding", Plan::forwards),
     ("direct forwarding", Plan::is_direct),
     ("replay", |plan| plan.replay_pool().is_some()),
-    ("a standby", |plan| plan.machines[0].standby.is_some()),
+    ("a standby", |plan| plan.machines[0].standby().is_some()),
     ("a standby, groups and a reload", |plan| {
-        plan.machines[0].standby.is_some() && plan.groups().len() > 1 && reloads(plan)
+        plan.machines[0].standby().is_some() && plan.groups().len() > 1 && reloads(plan)
     }),
     ("TLS", |plan| !plan.machines[0].tls.ports.is_empty()),
     ("health checks", Plan::has_health_checks),

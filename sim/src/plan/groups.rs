@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::config::Config;
 use engine::hash::flow_hash;
+use engine::settings::SettingsBuilder;
 use worker::{Layout, Split};
 
 use super::{Fault, Machine, Plan, is_vip};
@@ -77,7 +77,7 @@ impl Machine {
 
     /// Returns the configuration of a group's shards. Relays connect only from addresses that belong to that group.
     #[must_use]
-    pub fn shard_of(&self, group: u8) -> Arc<Config> {
+    pub fn shard_of(&self, group: u8) -> Arc<SettingsBuilder> {
         let (mut config, vips) = (Arc::clone(&self.shard), &self.shard.vips);
         if self.split == Split::Address {
             let own = || {
@@ -88,7 +88,7 @@ impl Machine {
             Arc::make_mut(&mut config)
                 .pools
                 .iter_mut()
-                .filter(|pool| !pool.direct)
+                .filter(|pool| !pool.is_direct())
                 .for_each(|pool| pool.sources = own().collect());
         }
         config

@@ -1,6 +1,6 @@
 //! Generates many short, overlapping connections to a relay that has a limit, a timeout or a balancing policy.
 
-use engine::config::{AtLimit, Balance, Rate};
+use engine::settings::{AtLimit, Balance, Rate};
 
 use super::{Fault, JobPlan, Level, OutageKind, Plan, relays, settings, tls};
 use crate::host::exchange::{Exchange, HEADER_LEN, RELAY_PORT};
@@ -162,11 +162,7 @@ fn use_least(plan: &mut Plan) {
 fn use_single_writer(plan: &mut Plan, random: &mut Random) {
     follow_health(plan, random);
     let failback = random.permille(500);
-    plan.edit_pool(0, |pool| pool.balance = Balance::default());
-    for machine in &mut plan.machines {
-        let options = &mut machine.pool_options[0];
-        (options.single_writer, options.failback) = (true, failback);
-    }
+    plan.edit_pool(0, |pool| pool.balance = Balance::SingleWriter { failback });
     // A late client shows which backend is the writer after all backends have recovered.
     plan.hosts[0].jobs[0].start_ns = 5 * S;
 }

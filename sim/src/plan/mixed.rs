@@ -35,7 +35,7 @@ pub(super) fn plan(seed: u64, has_standby: bool) -> Plan {
     }
     // `holdfast check` rejects a stateful standby pool unless every node holds every group.
     for machine in
-        plan.machines.iter_mut().filter(|it| it.standby.is_some_and(|(_, it)| !it.is_stateless))
+        plan.machines.iter_mut().filter(|it| it.standby().is_some_and(|(_, it)| !it.is_stateless))
     {
         machine.member.copies = None;
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::config::{Balance, CongestionControl, ServiceConfig, ServiceKind};
+use engine::settings::{Balance, CongestionControl, PoolMode, ServiceKind, ServiceSettings};
 
 use super::{Fault, Machine, Plan};
 use crate::random::Random;
@@ -43,14 +43,16 @@ impl Machine {
                 };
             }
             let (name, port) = (format!("added-{revision}"), 100 + u16::from(revision));
-            config.services.insert(0, ServiceConfig::new(&name, port, ServiceKind::Echo));
-            for (pool, options) in config.pools.iter_mut().zip(&self.pool_options) {
+            config.services.insert(0, ServiceSettings::new(&name, port, ServiceKind::Echo));
+            for pool in &mut config.pools {
                 pool.balance = match pool.balance {
-                    unchanged if options.single_writer => unchanged,
                     Balance::RoundRobin => Balance::Least,
                     Balance::Least | Balance::Source => Balance::RoundRobin,
+                    single_writer => single_writer,
                 };
-                pool.forward &= pool.direct || revision < 2;
+                if pool.mode == PoolMode::Forward && revision >= 2 {
+                    pool.mode = PoolMode::Relay;
+                }
             }
         }
         machine

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use engine::config::Replay;
+use engine::settings::{PoolMode, ReplaySettings};
 
 use super::clients::behavior;
 use super::{COOKIES_NEVER, Fault, Plan, TimedFault, relays};
@@ -84,8 +84,11 @@ pub(super) fn add_pool_of(
     let blocks = if random.permille(100) { 64 } else { AMPLE_BLOCKS };
     for machine in &mut plan.machines {
         let config = Arc::make_mut(&mut machine.shard);
-        config.pools[pool].replay = if http { Replay::Http } else { Replay::Plain };
-        (config.pools[pool].replay_kib, config.pool_blocks) = (kib, blocks);
+        config.pools[pool].mode = PoolMode::Replay(ReplaySettings::default().with(|it| {
+            // Lossy lines stall a backend for longer than any realistic limit, but the replay is expected to succeed.
+            (it.is_http, it.max_kib, it.max_pause_us) = (http, kib, 3_600_000_000);
+        }));
+        config.pool_blocks = blocks;
         config.shards = config.shards.min(4);
         config.tcp.msl_us = config.tcp.msl_us.min(200_000);
         // After a total loss, a SYN cookie could reopen a connection and repeat its POST.

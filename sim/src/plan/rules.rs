@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use engine::config::{Route, ServiceConfig};
+use engine::settings::{Route, ServiceSettings};
 
 use crate::host::preamble::Preamble;
 
@@ -67,7 +67,7 @@ impl Rules {
         contains(&self.proxy_from, source)
     }
 
-    pub(super) fn configure(&self, service: &mut ServiceConfig) {
+    pub(super) fn configure(&self, service: &mut ServiceSettings) {
         let parse = |(address, len): &Network| {
             format!("{address}/{len}").parse().expect("the plan's networks should be valid")
         };

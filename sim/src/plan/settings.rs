@@ -1,6 +1,6 @@
 //! Varies the settings that must not change the outcome of any connection.
 
-use engine::config::ProxyHeader;
+use engine::settings::{PoolMode, ProxyHeader};
 
 use super::Plan;
 use crate::random::Random;
@@ -22,8 +22,8 @@ pub(super) fn vary(plan: &mut Plan, random: &mut Random) {
     let extra_wait_us = random.pick(&[0, 5_000_000]);
     for machine in &mut plan.machines {
         (machine.tls.requires_tls13, machine.tls.has_alpn) = (requires_tls13, has_alpn);
-        machine.standby.iter_mut().for_each(|(_, standby)| standby.wait_us += extra_wait_us);
     }
+    plan.edit_standby(|standby| standby.wait_us += extra_wait_us);
     let clients =
         plan.hosts.iter_mut().flat_map(|host| &mut host.jobs).flat_map(|job| &mut job.tls);
     clients.for_each(|client| client.expects_alpn = has_alpn);
@@ -38,13 +38,13 @@ fn vary_pool(plan: &mut Plan, random: &mut Random, index: usize) {
     pool.slow_start_us = random.pick(&[0, 2_000_000]);
     pool.backends.iter_mut().for_each(|backend| backend.weight = random.pick(&[1, 1, 1, 3]));
     // The checker of forwarded packets expects a version 1 header.
-    if pool.proxy_header == ProxyHeader::V1 && !pool.forward && random.permille(600) {
+    if pool.proxy_header == ProxyHeader::V1 && !pool.forwards() && random.permille(600) {
         pool.proxy_header = ProxyHeader::V2;
     }
-    let mut options = plan.machines[0].pool_options[index];
-    options.proxy_tls = pool.proxy_header == ProxyHeader::V2 && random.permille(500);
+    pool.proxy_tls = pool.proxy_header == ProxyHeader::V2 && random.permille(500);
     let may_differ = plan.backends[plan.backends_of(index)].iter().any(|it| it.differs);
-    options.replay_validators = pool.replay.is_off() || may_differ || random.permille(500);
+    if let PoolMode::Replay(replay) = &mut pool.mode {
+        replay.compares_validators = may_differ || random.permille(500);
+    }
     plan.edit_pool(index, |config| config.clone_from(&pool));
-    plan.machines.iter_mut().for_each(|machine| machine.pool_options[index] = options);
 }

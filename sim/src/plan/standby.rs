@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use engine::config::{Replay, StandbyOptions};
+use engine::settings::{PoolMode, StandbySettings};
 
-use super::{Plan, replay};
+use super::{Machine, Plan, replay};
 use crate::host::session::RequestKind;
 use crate::host::work::Work;
 use crate::random::Random;
@@ -14,7 +14,7 @@ const WAIT_US: u64 = 40_000_000;
 
 /// Adds a pool with a standby. `uses` selects the connections that use it, by index.
 pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> bool) {
-    let mut options = StandbyOptions::default();
+    let mut options = StandbySettings::default();
     (options.is_stateless, options.waits_for_both) = (random.permille(300), random.permille(300));
     (options.max_lag_bytes, options.wait_us) = (random.pick(&[8 << 10, 8 << 10, 1 << 20]), WAIT_US);
     let counts: &[u64] = if options.is_stateless { &[2, 3] } else { &[2] };
@@ -39,8 +39,24 @@ pub(super) fn add_pool(plan: &mut Plan, random: &mut Random, uses: fn(usize) -> 
     }
     for machine in &mut plan.machines {
         let config = &mut Arc::make_mut(&mut machine.shard).pools[pool];
-        (config.replay, config.replay_kib) = (Replay::Off, 64);
+        config.mode = PoolMode::Standby(options);
         config.backends.iter_mut().for_each(|backend| backend.backup &= options.is_stateless);
-        machine.standby = Some((pool, options));
+    }
+}
+
+impl Machine {
+    /// Returns the index and settings of the pool with a hot standby, if there is one.
+    #[must_use]
+    pub fn standby(&self) -> Option<(usize, StandbySettings)> {
+        self.shard.pools.iter().enumerate().find_map(|(index, pool)| Some((index, pool.standby()?)))
+    }
+}
+
+impl Plan {
+    pub(super) fn edit_standby(&mut self, edit: impl FnOnce(&mut StandbySettings)) {
+        if let Some((pool, mut standby)) = self.machines[0].standby() {
+            edit(&mut standby);
+            self.edit_pool(pool, |pool| pool.mode = PoolMode::Standby(standby));
+        }
     }
 }

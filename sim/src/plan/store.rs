@@ -13,15 +13,13 @@ pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 42);
     let mut plan = Plan::find(random, &[Level::Standby, Level::Tls, Level::Tls], |plan| {
         let machine = &plan.machines[0];
-        machine.standby.is_some_and(|(_, options)| !options.is_stateless)
+        machine.standby().is_some_and(|(_, options)| !options.is_stateless)
             && machine.shard.pool_blocks >= AMPLE_BLOCKS
     });
     let pool = plan.session_pool().expect("the plan should have a standby");
     let (backends, is_http) = (plan.backends_of(pool), random.permille(500));
-    for (_, options) in plan.machines.iter_mut().flat_map(|machine| &mut machine.standby) {
-        // With the other release rule, a write can overtake its predecessor on the standby.
-        (options.waits_for_both, options.is_http) = (true, is_http);
-    }
+    // With the other release rule, a write can overtake its predecessor on the standby.
+    plan.edit_standby(|it| (it.waits_for_both, it.is_http) = (true, is_http));
     for backend in &mut plan.backends[backends.clone()] {
         (backend.http, backend.differs, backend.closes_first) = (true, false, false);
         (backend.crash, backend.max_lag_ns) = (None, random.pick(&[20 * MS, 200 * MS]));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engine::config::{CommitRule, ServiceKind};
+use engine::settings::{CommitRule, ServiceKind};
 
 use super::{Level, Plan};
 use crate::random::Random;
@@ -55,7 +55,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     let level = random.pick(&[Level::Mixed, Level::Mixed, Level::Standby, Level::Replay]);
     let mut plan = Plan::at(level, seed);
     let config = &plan.machines[0].shard;
-    let forwards = |kind: &ServiceKind| matches!(kind, ServiceKind::Relay { pool } if config.pools[usize::from(*pool)].forward);
+    let forwards = |kind: &ServiceKind| matches!(kind, ServiceKind::Relay { pool } if config.pools[usize::from(*pool)].forwards());
     let services = config.services.iter().filter(|it| !forwards(&it.kind) && random.permille(900));
     let ports: Vec<u16> = services.map(|service| service.port).collect();
     let tls = TlsServices {

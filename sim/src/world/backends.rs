@@ -263,7 +263,7 @@ impl World {
     pub(super) fn is_excused_without_tls(&self, job: &Job) -> bool {
         match &job.plan().work {
             _ if self.may_be_denied(job) => true,
-            Work::Session(session) if self.plan.machines[0].standby.is_some() => {
+            Work::Session(session) if self.plan.machines[0].standby().is_some() => {
                 self.excuse_mirrored(job, session).is_some()
             }
             Work::Session(session) => self.excuse_session(job, session).is_some(),
@@ -286,7 +286,7 @@ impl World {
     /// Returns whether a pool ends connections when the health of a backend changes.
     fn resets_on_health(&self, pool: usize) -> bool {
         self.plan.machines[0].checks.get(pool).is_some_and(|it| it.resets || it.resets_backups)
-            || self.plan.machines[0].pool_options[pool].single_writer
+            || self.plan.machines[0].shard.pools[pool].has_single_writer()
     }
 
     /// Returns whether an exchange may be lost, because its backend crashed or no backend would accept it.

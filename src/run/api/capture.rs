@@ -16,7 +16,7 @@ use admin::{
     filter::{Compare, Expression, Network, Side as End},
 };
 use crossbeam::channel::Sender;
-use engine::config::ServiceConfig;
+use engine::settings::ServiceSettings;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tracing::info;
 use worker::{
@@ -63,7 +63,7 @@ impl Captures {
     pub fn start(
         &self,
         (filter, request): (&Filter, CaptureRequest),
-        (device, services): (&str, &[ServiceConfig]),
+        (device, services): (&str, &[ServiceSettings]),
         workers: Vec<Sender<Query>>,
         clock: MonotonicClock,
     ) -> Result<CaptureStream, RequestError> {
@@ -232,7 +232,7 @@ fn comment(reason: Counter) -> String {
 }
 
 /// Translates a connection filter into a condition on packets.
-fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Condition, String> {
+fn condition(expression: &Expression, services: &[ServiceSettings]) -> Result<Condition, String> {
     let all = |parts: &[Expression]| -> Result<Vec<_>, String> {
         parts.iter().map(|part| condition(part, services)).collect()
     };
@@ -276,7 +276,7 @@ fn condition(expression: &Expression, services: &[ServiceConfig]) -> Result<Cond
     Ok(found)
 }
 
-fn packets_of(service: &ServiceConfig) -> Condition {
+fn packets_of(service: &ServiceSettings) -> Condition {
     let ports = service.port_ranges();
     let ports = ports.map(|range| Condition::Ports(Side::Local, range.first()..=range.last()));
     let vips = service.vips.iter().map(|&vip| {
@@ -307,12 +307,12 @@ fn negate_unless(condition: Condition, wanted: bool) -> Condition {
 
 #[cfg(test)]
 mod tests {
-    use engine::config::ServiceKind;
+    use engine::settings::ServiceKind;
 
     use super::*;
 
     fn parse_condition(filter: &str) -> Result<Condition, String> {
-        let services = [ServiceConfig::new("web", 80, ServiceKind::Echo)];
+        let services = [ServiceSettings::new("web", 80, ServiceKind::Echo)];
         condition(Filter::parse(filter).unwrap().expression().unwrap(), &services)
     }
 
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn service_matches_by_ports_and_addresses() {
-        let mut ftp = ServiceConfig::new("ftp", 21, ServiceKind::Echo);
+        let mut ftp = ServiceSettings::new("ftp", 21, ServiceKind::Echo);
         ftp.ports = ["21", "50000-50100"].map(|range| range.parse().unwrap()).to_vec();
         let ports = Condition::Any(
             [21..=21, 50_000..=50_100].map(|p| Condition::Ports(Side::Local, p)).into(),

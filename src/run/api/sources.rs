@@ -19,10 +19,10 @@ use controlplane::{
 };
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
-use engine::config::{BackendConfig, PoolConfig, ServiceConfig};
+use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
 use tracing::info;
 use worker::{
-    Clock, MonotonicClock, Query, Settings,
+    Clock, MonotonicClock, Query, Revision,
     query::{AfterReading, ListCursor, Summary},
 };
 
@@ -264,7 +264,7 @@ impl AdminSource for Sources {
 }
 
 impl RunningNode for Sources {
-    fn offer(&self, settings: &[Arc<Settings>], offer: Offer) -> Result<(), RequestError> {
+    fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError> {
         for (group, settings) in settings.iter().enumerate() {
             for worker in self.workers_of(group) {
                 send_query(worker, |reply| Query::Settings(Arc::clone(settings), reply))?;
@@ -333,7 +333,7 @@ impl Sources {
         let shards = || all.iter().filter(same_worker).flat_map(|other| &other.shards);
         let mut counters = named(summary.counters.iter());
         for shard in shards() {
-            add(&mut counters, "tcp_", shard.counters.iter().chain(shard.extra_counters.iter()));
+            add(&mut counters, "tcp_", shard.counters.iter());
         }
         counters.insert("events_lost".into(), summary.events_lost);
         let gauges = named([("neighbours", summary.neighbors as u64)].into_iter());
@@ -408,7 +408,7 @@ fn memory(summaries: &[Summary]) -> MemoryStatus {
 }
 
 fn services(summaries: &[Summary], cluster: &Cluster) -> Vec<ServiceStatus> {
-    let status = |(index, config): (usize, &ServiceConfig)| {
+    let status = |(index, config): (usize, &ServiceSettings)| {
         let (name, port) = (config.name.clone(), config.port);
         let listens = config::format_listeners(config);
         let mut all = ServiceStatus { name, port, listens, ..ServiceStatus::default() };
@@ -445,7 +445,7 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
     // Weights and addresses may differ between groups. Show those of a group whose primary is this node.
     let mut served_last: Vec<_> = summaries.iter().collect();
     served_last.sort_by_key(|summary| summary.serving);
-    let status = |(index, config): (usize, &PoolConfig)| {
+    let status = |(index, config): (usize, &PoolSettings)| {
         let backend = |backend: &BackendConfig| BackendStatus {
             name: backend.name.clone(),
             address: address(backend),
@@ -461,11 +461,10 @@ fn pools(summaries: &[Summary], cluster: &Cluster) -> Vec<PoolStatus> {
             let causes =
                 shard.replay_causes[index].iter().map(|(cause, count)| (cause.name(), *count));
             let (open, staleness) = &shard.standbys[index];
-            if !config.replay.is_off() {
+            if config.replay().is_some() {
                 add(&mut all.counters, "", counts.replay.iter());
                 add(&mut all.replay_causes, "", causes);
-            } else if cluster.pool_options.get(&config.name).is_some_and(|it| it.standby.is_some())
-            {
+            } else if config.standby().is_some() {
                 let standby = all.standby.get_or_insert_default();
                 standby.protected += u64::from(open.protected);
                 standby.unprotected += u64::from(open.unprotected);

@@ -35,8 +35,7 @@ pub fn all_metrics() -> String {
     status.link.counters.extend(named("gate_", gate));
     status.link.gauges = named("", [("window_high_water", 0)]);
     let mut counters = named("", worker::Counters::default().iter().chain([("events_lost", 0)]));
-    counters.extend(named("tcp_", engine::counters::Counters::default().iter()));
-    counters.extend(named("tcp_", engine::counters::ExtraCounters::default().iter()));
+    counters.extend(named("tcp_", engine::counters::Stats::default().iter()));
     let gauges = named("", [("neighbours", 0)]);
     status.workers.push(WorkerStatus { counters, gauges, ..WorkerStatus::default() });
     let latency = LatencySummary { worker: 0, since_us: 0, latency: Latency::default() };

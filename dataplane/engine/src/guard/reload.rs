@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use super::Guard;
-use crate::config::Config;
 use crate::renumbering::match_services;
+use crate::settings::Settings;
 use crate::time::Instant;
 
 impl Guard {
     /// Switches to new services and limits. Counters are carried over by service name, and outstanding cookies remain
     /// valid.
-    pub fn reload(&mut self, config: &Arc<Config>, now: Instant) {
-        let mut new = Guard::new(config, self.admitted.capacity());
+    pub fn apply_settings(&mut self, config: &Arc<Settings>, now: Instant) {
+        let mut new = Guard::with_settings(config, self.admitted.capacity());
         for (guard, index) in new.services.iter_mut().zip(match_services(config, &self.config)) {
             let Some(index) = index else { continue };
             let previous = &self.services[usize::from(index)];

@@ -6,10 +6,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::addr::{Addr, Endpoint};
-use crate::config::{AtLimit, Rate, ServiceConfig, ServiceKind};
 use crate::content::Content;
 use crate::egress::{Egress, Outgoing};
 use crate::seq::SeqNumber;
+use crate::settings::{AtLimit, Rate, ServiceKind, ServiceSettings, SettingsBuilder};
 use crate::tcp::State;
 use crate::wire::segment::SegmentHeader;
 use crate::wire::tcp::{Flags, Options, Timestamps};
@@ -49,21 +49,21 @@ enum Response {
     Packets(Vec<Vec<u8>>),
 }
 
-fn config() -> Config {
-    let mut service = ServiceConfig::new("echo", PORT, ServiceKind::Echo);
+fn config() -> SettingsBuilder {
+    let mut service = ServiceSettings::new("echo", PORT, ServiceKind::Echo);
     service.backlog = 100;
     service.cookies_above = 10;
-    Config {
+    SettingsBuilder {
         max_connections: 200,
         pool_blocks: 256,
         tx_segments: 512,
         isn_key: *b"a key for tests.",
         services: vec![service],
-        ..Config::default()
+        ..SettingsBuilder::default()
     }
 }
 
-fn always_cookies() -> Config {
+fn always_cookies() -> SettingsBuilder {
     let mut config = config();
     config.services[0].cookies_above = 0;
     config
@@ -113,10 +113,10 @@ fn ack_for(syn_ack: &[u8], data: &[u8]) -> Vec<u8> {
 }
 
 impl Harness {
-    fn new(config: Config) -> Harness {
-        let config = Arc::new(config);
-        let shard = Shard::new(0, Arc::clone(&config), Arc::new(Content::default()));
-        Harness { shard, guard: Guard::new(&config, 64), now_us: 5_000_000, logged: 0 }
+    fn new(config: SettingsBuilder) -> Harness {
+        let config = config.build().unwrap();
+        let shard = Shard::with_settings(0, Arc::clone(&config), Arc::new(Content::default()));
+        Harness { shard, guard: Guard::with_settings(&config, 64), now_us: 5_000_000, logged: 0 }
     }
 
     fn now(&self) -> Instant {
@@ -456,7 +456,8 @@ fn retransmitted_first_segment_does_not_reopen_a_reset_connection() {
     // The segment arrives again at a node that joined after the connection had ended.
     let mut snapshot = Vec::new();
     harness.shard.save(&mut snapshot);
-    harness.shard = Shard::restore(config.into(), Arc::default(), &snapshot).unwrap();
+    harness.shard =
+        Shard::restore_with(config.build().unwrap(), Arc::default(), &snapshot).unwrap();
     assert_eq!(harness.receive(&first), Response::Reset);
     harness.step(&[Segment::parse(&first, Checksums::Trusted).unwrap()]);
     assert_eq!(harness.established(), 0, "the step must not rely on the guard");
@@ -563,7 +564,7 @@ fn time_wait_does_not_count_toward_limits() {
     config.services[0].limits.max_connections = Some(1);
     config.sources.max_connections = Some(1);
     config.services[0].kind = ServiceKind::Stream {
-        length: crate::config::StreamLength::Requested,
+        length: crate::settings::StreamLength::Requested,
         rate_bps: None,
         seed: 0,
     };
@@ -675,7 +676,7 @@ fn snapshot_preserves_limit_accounting() {
     let mut config = config();
     config.sources.max_connections = Some(3);
     config.services[0].limits.max_connections = Some(6);
-    let shared = Arc::new(config.clone());
+    let shared = config.clone().build().unwrap();
     let mut harness = Harness::new(config);
     let packets: Vec<_> = (0..16_u32)
         .map(|number| {
@@ -692,7 +693,7 @@ fn snapshot_preserves_limit_accounting() {
     assert_ne!(harness.shard.services()[0].refused, Refusals::default());
     let mut bytes = Vec::new();
     harness.shard.save(&mut bytes);
-    let restored = Shard::restore(shared, Arc::new(Content::default()), &bytes).unwrap();
+    let restored = Shard::restore_with(shared, Arc::new(Content::default()), &bytes).unwrap();
     assert_eq!(restored.services(), harness.shard.services());
     assert_eq!(restored.full_digest(), harness.shard.full_digest());
     for client in 0..8 {

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use siphasher::sip::SipHasher13;
 
-use crate::config::Config;
+use crate::settings::Settings;
 pub(crate) use counts::{Counts, Share};
 pub(crate) use rates::{Buckets, Rates};
 
@@ -33,7 +33,7 @@ pub struct Ledger {
 impl Ledger {
     /// Creates the ledger for a group whose shards have this configuration, or a reloaded version of it.
     #[must_use]
-    pub fn new(config: &Config) -> Ledger {
+    pub fn new(config: &Settings) -> Ledger {
         let connections = config.max_connections as usize * usize::from(config.shards);
         Ledger {
             counts: Counts::with_capacity(connections.clamp(1 << 12, 1 << 17)),
@@ -55,7 +55,7 @@ impl Ledger {
 }
 
 /// Returns the ledger's key for `name`.
-pub(crate) fn key(config: &Config, name: impl Hash) -> u64 {
+pub(crate) fn key(config: &Settings, name: impl Hash) -> u64 {
     let mut hasher = SipHasher13::new_with_key(&config.isn_key);
     name.hash(&mut hasher);
     hasher.finish()

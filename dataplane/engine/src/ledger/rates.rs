@@ -4,7 +4,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::config::Rate;
+use crate::settings::Rate;
 use crate::time::Instant;
 
 const NS_PER_S: u64 = 1_000_000_000;

@@ -2,11 +2,11 @@
 
 use super::{Backend, Pool};
 use crate::addr::Endpoint;
-use crate::config::PoolConfig;
+use crate::settings::PoolSettings;
 
 impl Pool {
     /// Lets this shard use the whole of each backend's limit, because the ledger enforces the sum.
-    pub fn undivide_limits(&mut self, config: &PoolConfig) {
+    pub fn undivide_limits(&mut self, config: &PoolSettings) {
         for (backend, config) in self.backends.iter_mut().zip(&config.backends) {
             backend.max_connections = config.max_connections.unwrap_or(u32::MAX);
         }
@@ -37,7 +37,7 @@ impl Pool {
     }
 
     /// Returns the index of the writer, if it may receive clients.
-    pub fn usable_writer(&self, config: &PoolConfig) -> Option<u16> {
+    pub fn usable_writer(&self, config: &PoolSettings) -> Option<u16> {
         let is_writer = |&index: &usize| {
             self.backends[index].is_eligible() && self.endpoint(config, index) == self.writer
         };
@@ -45,7 +45,7 @@ impl Pool {
     }
 
     /// Returns the first backend that may receive clients. Backup backends come last.
-    pub fn first_eligible(&self, config: &PoolConfig) -> Option<Endpoint> {
+    pub fn first_eligible(&self, config: &PoolSettings) -> Option<Endpoint> {
         self.endpoint(config, self.backends.iter().position(self.in_rotation())?)
     }
 }

@@ -1,23 +1,24 @@
 use super::*;
 use crate::addr::Endpoint;
+use crate::settings::SettingsBuilder;
 
 const KEY: [u8; 16] = [7; 16];
 
-fn pool(weights: &[u16]) -> PoolConfig {
+fn pool(weights: &[u16]) -> PoolSettings {
     let backend = |index| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, index]), 80);
     let backends: Vec<_> = (0..weights.len() as u8).map(backend).collect();
-    let mut pool = PoolConfig::new("web", &backends);
+    let mut pool = PoolSettings::new("web", &backends);
     pool.backends.iter_mut().zip(weights).for_each(|(backend, &weight)| backend.weight = weight);
     pool
 }
 
-fn new(config: &PoolConfig) -> Pool {
-    let all = Config { pools: vec![config.clone()], ..Config::default() };
-    Pool::all_of(&all, 0).remove(0)
+fn new(config: &PoolSettings) -> Pool {
+    let all = SettingsBuilder { pools: vec![config.clone()], ..SettingsBuilder::default() };
+    Pool::all_of(&Settings(all.clone()), 0).remove(0)
 }
 
 /// Returns the backends selected for `clients` clients with distinct addresses.
-fn choices(pool: &mut Pool, config: &PoolConfig, clients: u32, now_us: u64) -> Vec<u16> {
+fn choices(pool: &mut Pool, config: &PoolSettings, clients: u32, now_us: u64) -> Vec<u16> {
     let client = |number: u32| Addr::from_ipv4_octets(number.to_be_bytes());
     let now = Instant::from_micros(now_us);
     let chosen = |number| match pool.choose(config, &KEY, client(number), now) {
@@ -48,7 +49,7 @@ fn backend_gets_no_clients_until_it_has_an_address() {
 
 #[test]
 fn least_connections_accounts_for_weights() {
-    let config = PoolConfig { balance: Balance::Least, ..pool(&[1, 2, 1]) };
+    let config = PoolSettings { balance: Balance::Least, ..pool(&[1, 2, 1]) };
     let mut pool = new(&config);
     pool.backend(0).unwrap().connections = 2;
     for _ in 0..8 {
@@ -61,7 +62,7 @@ fn least_connections_accounts_for_weights() {
 
 #[test]
 fn source_hash_is_sticky_and_consistent() {
-    let mut config = PoolConfig { balance: Balance::Source, ..pool(&[1, 3, 1]) };
+    let mut config = PoolSettings { balance: Balance::Source, ..pool(&[1, 3, 1]) };
     let before = choices(&mut new(&config), &config, 10_000, 0);
     assert_eq!(choices(&mut new(&config), &config, 10_000, 0), before);
     let share = |backend| before.iter().filter(|&&chosen| chosen == backend).count();
@@ -108,9 +109,10 @@ fn repeated_failures_start_a_cooldown() {
 fn backend_limit_is_split_across_shards_and_enforced() {
     let mut config = pool(&[1, 1]);
     config.backends[0].max_connections = Some(7);
-    let all = Config { pools: vec![config.clone()], shards: 3, ..Config::default() };
+    let all =
+        SettingsBuilder { pools: vec![config.clone()], shards: 3, ..SettingsBuilder::default() };
     let connections_in_shard = |shard| {
-        let mut pool = Pool::all_of(&all, shard).remove(0);
+        let mut pool = Pool::all_of(&Settings(all.clone()), shard).remove(0);
         for _ in 0..10 {
             let backend = choices(&mut pool, &config, 1, 0)[0];
             pool.backend(backend).unwrap().connections += 1;
@@ -131,7 +133,7 @@ fn backend_limit_is_split_across_shards_and_enforced() {
 
 #[test]
 fn recovered_backend_ramps_up_its_share() {
-    let config = PoolConfig { slow_start_us: 1_000_000, ..pool(&[1, 1]) };
+    let config = PoolSettings { slow_start_us: 1_000_000, ..pool(&[1, 1]) };
     let mut pool = new(&config);
     let at = Instant::from_micros;
     let share = |pool: &mut Pool, now_us| {

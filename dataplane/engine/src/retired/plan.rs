@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Files, KeptPool, KeptPools, Retired};
-use crate::config::{
-    Balance, Clients, Config, PoolConfig, PoolOptions, ServiceConfig, ServiceKind, ServiceLimits,
-};
+use super::{Files, KeptPools, Retired};
 use crate::content::Content;
 use crate::renumbering::match_services;
+use crate::settings::{
+    Balance, Clients, PoolSettings, ServiceKind, ServiceLimits, ServiceSettings, Settings,
+};
 
 /// What the open connections of a service may still use.
 #[derive(Clone, Debug, Default)]
@@ -25,19 +25,15 @@ pub(crate) struct Needs {
 
 /// A shard's services after a reload.
 pub(crate) struct Plan {
-    pub config: Config,
+    pub config: Settings,
     pub files: Files,
     /// The new number of each old service that has connections.
     pub numbers: Vec<Option<u16>>,
 }
 
-/// A configuration and the options of its pools.
-type Revision<'a> = (&'a Config, &'a [PoolOptions]);
-
 struct Planner<'a> {
     old_files: &'a Files,
-    old: Revision<'a>,
-    new_options: &'a [PoolOptions],
+    old: &'a Settings,
     plan: Plan,
     /// The index of each pool of the plan, by name.
     pool_indices: BTreeMap<&'a str, usize>,
@@ -47,9 +43,9 @@ impl Files {
     /// Plans a reload. `needs` has an entry for each old service.
     pub fn plan(
         &self,
-        old: Revision<'_>,
+        old: &Settings,
         needs: &[Needs],
-        (config, new_options): Revision<'_>,
+        config: &Settings,
         content: &Arc<Content>,
     ) -> Plan {
         let files = Files::new(Arc::clone(content), config);
@@ -57,8 +53,8 @@ impl Files {
         // The first of several pools with the same name wins.
         let pools = config.pools.iter().enumerate().rev();
         let pool_indices = pools.map(|(index, pool)| (pool.name.as_str(), index)).collect();
-        let mut planner = Planner { old_files: self, old, new_options, plan, pool_indices };
-        for ((service, needs), successor) in (0..).zip(needs).zip(match_services(old.0, config)) {
+        let mut planner = Planner { old_files: self, old, plan, pool_indices };
+        for ((service, needs), successor) in (0..).zip(needs).zip(match_services(old, config)) {
             let is_used = needs.connections > 0 || needs.has_forwarded;
             let number = is_used.then(|| planner.place(service, needs, successor));
             planner.plan.numbers.push(number.flatten());
@@ -71,7 +67,7 @@ impl Planner<'_> {
     /// Returns the service for the connections of the old service `number`, which is retired if necessary.
     fn place(&mut self, number: u16, needs: &Needs, successor: Option<u16>) -> Option<u16> {
         let old_files = self.old_files;
-        let mut service = connection_settings(&self.old.0.services[usize::from(number)], needs);
+        let mut service = connection_settings(&self.old.services[usize::from(number)], needs);
         let mut pools = KeptPools::new();
         let mut uses_removed_pool = false;
         for &pool in &needs.pools {
@@ -95,12 +91,12 @@ impl Planner<'_> {
         if same_settings && same_files && pools.is_empty() && !uses_removed_pool {
             return successor;
         }
-        let old = &self.old.0.services[usize::from(number)];
+        let old = &self.old.services[usize::from(number)];
         if let (false, &ServiceKind::Relay { pool }) = (needs.rules, &old.kind) {
             service.kind = ServiceKind::Relay { pool: self.keep_pool(pool) };
         }
         (service.limits, service.backlog) = (old.limits.clone(), old.backlog);
-        self.plan.config.services.push(service);
+        self.plan.config.0.services.push(service);
         let pools = (old_files.rules_of(number) == Some(number)).then_some(pools);
         let connections = needs.connections;
         self.plan.files.retired.push(Retired { connections, digest, content, successor, pools });
@@ -111,30 +107,20 @@ impl Planner<'_> {
     /// they have changed.
     fn keep_settings(&mut self, service: u16, pool: u16, kept: &mut KeptPools) -> u16 {
         let index = self.keep_pool(pool);
-        let (config, options) = match self.old_files.kept_pool(service, pool.into()) {
-            Some(earlier) => (&earlier.config, earlier.options),
-            None => (
-                &self.old.0.pools[usize::from(pool)],
-                self.old_files.pool_options(self.old.1, pool.into()),
-            ),
-        };
-        if options != self.plan.files.pool_options(self.new_options, index.into())
-            || without_selection(config)
-                != without_selection(&self.plan.config.pools[usize::from(index)])
+        let earlier = self.old_files.kept_pool(service, pool.into());
+        let old = earlier.map_or(&self.old.pools[usize::from(pool)], |earlier| earlier);
+        if without_selection(old) != without_selection(&self.plan.config.pools[usize::from(index)])
         {
-            kept.insert(index, Arc::new(KeptPool { config: config.clone(), options }));
+            kept.insert(index, Arc::new(old.clone()));
         }
         index
     }
 
     /// Returns the new index of an old pool, which is appended if the reload has removed it.
     fn keep_pool(&mut self, old_index: u16) -> u16 {
-        let (pool, plan) = (&self.old.0.pools[usize::from(old_index)], &mut self.plan);
+        let (pool, plan) = (&self.old.pools[usize::from(old_index)], &mut self.plan);
         let index = *self.pool_indices.entry(&pool.name).or_insert_with(|| {
-            plan.files
-                .removed_options
-                .push(self.old_files.pool_options(self.old.1, old_index.into()));
-            plan.config.pools.push(pool.clone());
+            plan.config.0.pools.push(pool.clone());
             plan.config.pools.len() - 1
         });
         u16::try_from(index).unwrap_or(u16::MAX)
@@ -142,14 +128,15 @@ impl Planner<'_> {
 }
 
 /// Returns a service without the settings that no longer affect its open connections.
-fn connection_settings(service: &ServiceConfig, needs: &Needs) -> ServiceConfig {
-    let mut service = ServiceConfig {
+fn connection_settings(service: &ServiceSettings, needs: &Needs) -> ServiceSettings {
+    let mut service = ServiceSettings {
         port: 0,
         ports: Vec::new(),
         vips: Vec::new(),
         limits: ServiceLimits::default(),
         backlog: 0,
         cookies_above: 0,
+        tls: None,
         ..service.clone()
     };
     if let ServiceKind::Relay { pool } = &mut service.kind
@@ -163,10 +150,10 @@ fn connection_settings(service: &ServiceConfig, needs: &Needs) -> ServiceConfig 
 }
 
 /// Returns a pool without the settings that select a backend, which all its clients share.
-fn without_selection(pool: &PoolConfig) -> PoolConfig {
-    PoolConfig {
+fn without_selection(pool: &PoolSettings) -> PoolSettings {
+    PoolSettings {
         backends: Vec::new(),
-        balance: Balance::default(),
+        balance: if pool.has_single_writer() { pool.balance } else { Balance::default() },
         slow_start_us: 0,
         ..pool.clone()
     }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Files, KeptPool, Retired};
-use crate::config::{Clients, Config, Route, ServiceConfig};
+use super::{Files, Retired};
+use crate::settings::stored::{Extension, StoredPool};
+use crate::settings::{Clients, PoolSettings, Route, ServiceSettings, Settings, SettingsBuilder};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
 impl Files {
     /// Writes the retired services and pools, which are no longer in the configuration file.
-    pub fn save(&self, config: &Config, out: &mut Writer<'_>) {
+    pub fn save(&self, config: &Settings, out: &mut Writer<'_>) {
         let (services, pools) = (usize::from(self.first), usize::from(self.first_pool));
         out.u16(self.retired.len() as u16);
         for (service, retired) in config.services[services..].iter().zip(&self.retired) {
@@ -21,18 +22,18 @@ impl Files {
         }
         out.u16((config.pools.len() - pools) as u16);
         for pool in &config.pools[pools..] {
-            save_settings(pool, out);
+            save_settings(&StoredPool::from(pool).config, out);
         }
     }
 
     /// Reads the retired services and pools and appends them to `config`.
     pub fn restore(
         &mut self,
-        config: &mut Config,
+        Settings(config): &mut Settings,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         for _ in 0..input.u16("number of retired services")? {
-            let service: ServiceConfig = restore_settings(input, "retired service")?;
+            let service: ServiceSettings = restore_settings(input, "retired service")?;
             let digest = input.array("retired service's content digest")?;
             let successor = input.option_u64("service successor")?;
             let first = u64::from(self.first);
@@ -51,13 +52,16 @@ impl Files {
         }
         self.first_pool = config.pools.len() as u16;
         for _ in 0..input.u16("number of retired pools")? {
-            config.pools.push(restore_settings(input, "retired pool")?);
+            let first_part = restore_settings(input, "retired pool")?;
+            config
+                .pools
+                .push(StoredPool { config: first_part, options: Extension::default() }.into());
         }
         // Apart from having no port, each retired service must be valid. Its pools may no longer allow routes.
-        let mut single = Config { services: Vec::new(), ..config.clone() };
-        let is_valid = |service: &ServiceConfig| {
+        let mut single = SettingsBuilder { services: Vec::new(), ..config.clone() };
+        let is_valid = |service: &ServiceSettings| {
             single.services =
-                vec![ServiceConfig { port: 1, clients: Clients::default(), ..service.clone() }];
+                vec![ServiceSettings { port: 1, clients: Clients::default(), ..service.clone() }];
             let has_pool = |route: &Route| usize::from(route.pool) < single.pools.len();
             service.clients.routes.iter().all(has_pool) && single.validate().is_ok()
         };
@@ -69,29 +73,40 @@ impl Files {
     }
 
     /// Writes the pool settings that retired services have kept.
-    pub fn save_kept(&self, out: &mut Writer<'_>) {
-        if self.removed_options.is_empty() && self.retired.iter().all(|it| it.pools.is_none()) {
+    pub fn save_kept(&self, config: &Settings, out: &mut Writer<'_>) {
+        let removed: Vec<_> =
+            config.pools[self.first_pool.into()..].iter().map(Extension::of).collect();
+        if self.retired.iter().all(|it| it.pools.is_none())
+            && removed.iter().all(|it| *it == Extension::default())
+        {
             return;
         }
-        save_settings(&self.removed_options, out);
+        save_settings(&removed, out);
         for Retired { pools, .. } in &self.retired {
-            let pools: Option<Vec<(u16, &KeptPool)>> = pools
+            let pools: Option<Vec<(u16, StoredPool)>> = pools
                 .as_ref()
-                .map(|all| all.iter().map(|(index, pool)| (*index, &**pool)).collect());
+                .map(|all| all.iter().map(|(index, pool)| (*index, (&**pool).into())).collect());
             save_settings(&pools, out);
         }
     }
 
-    pub fn restore_kept(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
-        self.removed_options = restore_settings(input, "options of retired pools")?;
+    pub fn restore_kept(
+        &mut self,
+        Settings(config): &mut Settings,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let removed: Vec<Extension> = restore_settings(input, "options of retired pools")?;
+        for (pool, extension) in config.pools[self.first_pool.into()..].iter_mut().zip(removed) {
+            extension.apply(pool);
+        }
         for retired in &mut self.retired {
             let what = "pools of a retired service";
-            let pools: Option<Vec<(u16, KeptPool)>> = restore_settings(input, what)?;
-            if pools.iter().flatten().any(|(_, pool)| pool.config.validate().is_err()) {
+            let pools: Option<Vec<(u16, StoredPool)>> = restore_settings(input, what)?;
+            let convert = |(index, pool)| (index, Arc::new(PoolSettings::from(pool)));
+            retired.pools = pools.map(|all| all.into_iter().map(convert).collect());
+            if retired.pools.iter().flatten().any(|(_, pool)| pool.validate().is_err()) {
                 return Err(input.invalid(what, 0));
             }
-            retired.pools = pools
-                .map(|all| all.into_iter().map(|(index, pool)| (index, Arc::new(pool))).collect());
         }
         Ok(())
     }

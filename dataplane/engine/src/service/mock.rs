@@ -3,16 +3,16 @@
 
 use std::collections::VecDeque;
 
-use super::{ByteStream, ServiceState};
-use crate::config::ServiceConfig;
+use super::{ByteStream, Context, Event, ServiceState};
 use crate::content::{Content, FileId};
+use crate::settings::ServiceSettings;
 use crate::snapshot::{Reader, Writer};
 use crate::time::Instant;
 
 /// A service attached to a mock connection. The test acts as the peer.
 pub struct Mock<'a> {
     pub state: ServiceState,
-    pub config: &'a ServiceConfig,
+    pub config: &'a ServiceSettings,
     pub content: &'a Content,
     pub wire: Wire,
 }
@@ -142,20 +142,20 @@ impl Wire {
 
 impl<'a> Mock<'a> {
     /// Creates an accepted connection with a large send buffer.
-    pub fn new(config: &'a ServiceConfig, content: &'a Content) -> Mock<'a> {
+    pub fn new(config: &'a ServiceSettings, content: &'a Content) -> Mock<'a> {
         Mock::with_room(config, content, 1 << 20, 1 << 10)
     }
 
     /// Creates an accepted connection that can queue `room` copied bytes and `extents` references.
     pub fn with_room(
-        config: &'a ServiceConfig,
+        config: &'a ServiceSettings,
         content: &'a Content,
         room: usize,
         extents: usize,
     ) -> Mock<'a> {
         let wire = Wire { room, extents, ..Wire::default() };
         let mut mock = Mock { state: ServiceState::new(&config.kind), config, content, wire };
-        mock.state.accept(config, content, &mut mock.wire);
+        mock.state.handle(Event::Accept, Context::new(config, content), &mut mock.wire);
         mock
     }
 
@@ -163,14 +163,14 @@ impl<'a> Mock<'a> {
         assert!(!self.wire.aborted, "the service must not be called after an abort");
         if !bytes.is_empty() {
             self.wire.input.push_back(bytes.to_vec());
-            self.state.data(self.config, self.content, &mut self.wire);
+            self.state.handle(Event::Data, Context::new(self.config, self.content), &mut self.wire);
         }
     }
 
     /// Delivers the peer's FIN to the service.
     pub fn finish(&mut self) {
         self.wire.peer_closed = true;
-        self.state.closed(self.config, self.content, &mut self.wire);
+        self.state.handle(Event::Closed, Context::new(self.config, self.content), &mut self.wire);
     }
 
     /// Acknowledges all queued data and returns it, with file and pattern extents expanded to bytes.
@@ -193,7 +193,7 @@ impl<'a> Mock<'a> {
                 }
             }
         }
-        self.state.writable(self.config, self.content, &mut self.wire);
+        self.state.handle(Event::Writable, Context::new(self.config, self.content), &mut self.wire);
         bytes
     }
 
@@ -212,7 +212,7 @@ impl<'a> Mock<'a> {
     /// Advances the time to the timer's deadline and fires the timer.
     pub fn fire(&mut self) {
         self.wire.now = self.wire.timer.take().expect("the timer must be set");
-        self.state.timer(self.config, self.content, &mut self.wire);
+        self.state.handle(Event::Timer, Context::new(self.config, self.content), &mut self.wire);
     }
 
     /// Saves the service state to a snapshot and replaces it with the restored state.

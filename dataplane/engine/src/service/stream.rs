@@ -8,7 +8,7 @@
 //! may shut down its sending side immediately and continue to read.
 
 use super::{ByteStream, Context, Service};
-use crate::config::{ServiceKind, StreamLength};
+use crate::settings::{ServiceKind, StreamLength};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 
@@ -47,7 +47,7 @@ struct Settings {
 
 impl Settings {
     fn from_context(context: Context<'_>) -> Settings {
-        match context.config.kind {
+        match *context.kind {
             ServiceKind::Stream { length, rate_bps, seed } => Settings { length, rate_bps, seed },
             // A stream state always belongs to a stream service, so this fallback is not expected to be used.
             _ => Settings { length: StreamLength::Endless, rate_bps: None, seed: 0 },

@@ -4,13 +4,13 @@ use proptest::prelude::*;
 
 use super::mock::{Mock, pattern};
 use super::*;
-use crate::config::StreamLength;
+use crate::settings::StreamLength;
 
-fn config(kind: ServiceKind) -> ServiceConfig {
-    ServiceConfig::new("test", 1, kind)
+fn config(kind: ServiceKind) -> ServiceSettings {
+    ServiceSettings::new("test", 1, kind)
 }
 
-fn stream(length: StreamLength, rate_bps: Option<u64>, seed: u64) -> ServiceConfig {
+fn stream(length: StreamLength, rate_bps: Option<u64>, seed: u64) -> ServiceSettings {
     config(ServiceKind::Stream { length, rate_bps, seed })
 }
 
@@ -97,7 +97,11 @@ fn endless_stream_continues_after_peer_shutdown() {
             matches!(mock.wire.queue[0], mock::Extent::Pattern { offset, .. } if offset == expected_offset)
         );
         mock.wire.queue.clear();
-        mock.state.writable(&config, &content, &mut mock.wire);
+        mock.state.handle(
+            super::Event::Writable,
+            super::Context::new(&config, &content),
+            &mut mock.wire,
+        );
         expected_offset = expected_offset.wrapping_add(ahead);
     }
 }

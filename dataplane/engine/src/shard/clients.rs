@@ -6,9 +6,9 @@ use super::lists::List;
 use super::scheduler::Scheduler;
 use super::slots::{NONE, Slots};
 use crate::addr::Flow;
-use crate::config::{Clients, Config};
 use crate::service::ByteStream;
 use crate::service::relay::{Relay, Side};
+use crate::settings::{Clients, Settings};
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -58,7 +58,7 @@ pub(super) struct RelayClients {
 }
 
 impl RelayClients {
-    pub fn new(config: &Config) -> RelayClients {
+    pub fn new(config: &Settings) -> RelayClients {
         let reads = config.services.iter().any(|service| service.clients.reads_first_bytes());
         RelayClients {
             queues: vec![List::default(); config.pools.len()],
@@ -156,7 +156,7 @@ impl RelayClients {
     }
 
     /// Rebuilds the queues after the clients' pools have been renumbered. Clients keep their order and deadlines.
-    pub fn reload(&mut self, config: &Config, slots: &mut Slots, scheduler: &mut Scheduler) {
+    pub fn reload(&mut self, config: &Settings, slots: &mut Slots, scheduler: &mut Scheduler) {
         let waiting: Vec<u32> = self.queues.iter().flat_map(|queue| queue.ids(slots)).collect();
         *self = Self { proxied: std::mem::take(&mut self.proxied), ..Self::new(config) };
         for client in waiting {

@@ -32,7 +32,7 @@ impl Shard {
             return;
         }
         context.charge_to(tcb);
-        context.shared.extra_counters.deferred_turns += 1;
+        context.shared.counters.deferred_turns += 1;
         let turn = context.shared.work.begin_turn();
         dispatch(Event::Data, tcb, service, &mut context, &[]);
         if tcb.has(TcbFlags::TLS) {

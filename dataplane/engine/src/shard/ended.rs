@@ -2,8 +2,8 @@
 
 use super::{Coverage, Protection, ReplayCause};
 use crate::addr::{Endpoint, Flow};
-use crate::config::Config;
 use crate::service::relay::Why;
+use crate::settings::Settings;
 use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::user_timeout_at;
@@ -15,7 +15,8 @@ const CAPACITY: usize = 1024;
 
 /// A connection log entry for a client connection that has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ended {
+#[non_exhaustive]
+pub struct ConnectionEnd {
     /// The local and remote endpoints. The remote endpoint is the client or a downstream proxy.
     pub flow: Flow,
     /// The original client from the PROXY header, if any.
@@ -31,13 +32,6 @@ pub struct Ended {
     pub why: Why,
     /// The connection's replay state, if its pool had replay enabled.
     pub coverage: Option<Coverage>,
-}
-
-/// An [`Ended`] entry with additional details.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct EndRecord {
-    pub ended: Ended,
     /// The reason why the connection lost replay coverage or diverged.
     pub replay_cause: Option<ReplayCause>,
     /// The connection's final standby state, if its pool had `standby` enabled.
@@ -50,14 +44,14 @@ pub struct EndRecord {
 /// A buffer of connection log entries that have not been collected yet.
 #[derive(Debug, Default)]
 pub(super) struct EndLog {
-    entries: Vec<EndRecord>,
+    entries: Vec<ConnectionEnd>,
     dropped: u64,
 }
 
 impl EndLog {
     /// Passes each buffered entry to `report`, and returns the number of entries that were dropped.
     #[inline]
-    pub fn drain(&mut self, report: impl FnMut(EndRecord)) -> u64 {
+    pub fn drain(&mut self, report: impl FnMut(ConnectionEnd)) -> u64 {
         if self.entries.is_empty() {
             return 0;
         }
@@ -66,8 +60,7 @@ impl EndLog {
     }
 
     /// Adds an entry if `service` has connection logging enabled.
-    pub fn record(&mut self, config: &Config, service: u16, record: EndRecord) {
-        let ended = &record.ended;
+    pub fn record(&mut self, config: &Settings, service: u16, ended: ConnectionEnd) {
         let service = config.services.get(usize::from(service));
         let Some(clients) = service.map(|service| &service.clients).filter(|settings| settings.log)
         else {
@@ -82,7 +75,7 @@ impl EndLog {
             self.dropped += 1;
             return;
         }
-        self.entries.push(record);
+        self.entries.push(ended);
     }
 }
 
@@ -100,7 +93,7 @@ pub enum End {
 }
 
 /// Returns how the connection ended, or `None` if it is still open.
-pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
+pub(super) fn end(tcb: &Tcb, now: Instant, config: &Settings) -> Option<End> {
     match tcb.state {
         State::TimeWait => return Some(End::Closed),
         State::Closed => {}
@@ -122,7 +115,7 @@ pub(super) fn end(tcb: &Tcb, now: Instant, config: &Config) -> Option<End> {
 }
 
 /// Returns the reason that the connection log gives for the end of a client's TCP connection.
-pub(super) fn close_reason(tcb: &Tcb, now: Instant, config: &Config) -> Why {
+pub(super) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> Why {
     // Few clients wait for the server's `close_notify` (RFC 8446 6.1), so their kernels respond to it with a RST.
     let has_closed =
         tcb.has(TcbFlags::INPUT_ENDED) || tcb.has(TcbFlags::TLS) && tcb.has(TcbFlags::CLOSING);
@@ -136,7 +129,7 @@ pub(super) fn close_reason(tcb: &Tcb, now: Instant, config: &Config) -> Why {
 }
 
 /// Returns whether the retransmission limit, the keepalive probe limit or the user timeout has been reached.
-fn timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
+fn timed_out(tcb: &Tcb, now: Instant, config: &Settings) -> bool {
     let keepalive = config.services[usize::from(tcb.service)].keepalive;
     let unanswered = tcb.unanswered;
     tcb.rtt.backoff() >= config.tcp.max_data_retries
@@ -145,7 +138,7 @@ fn timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
         || keepalive.is_some_and(|keepalive| unanswered >= keepalive.probes)
 }
 
-fn handshake_timed_out(tcb: &Tcb, now: Instant, config: &Config) -> bool {
+fn handshake_timed_out(tcb: &Tcb, now: Instant, config: &Settings) -> bool {
     tcb.rtt.backoff() >= config.tcp.max_syn_retries
         || user_timeout_at(tcb, config).is_some_and(|end| end <= now)
 }

@@ -33,10 +33,10 @@ use super::group::Priority;
 use super::opening::{MAX_TRIES, port_stride};
 use super::{Refusal, ServerOrder, Shard};
 use crate::addr::{Addr, Endpoint, Flow};
-use crate::config::{Config, Keepalive, ProxyHeader};
 use crate::egress::Egress;
 use crate::pool::{Choice, Pool};
 use crate::service::relay::Why;
+use crate::settings::{Keepalive, ProxyHeader, Settings};
 use crate::tcp::validate::is_initial_syn;
 use crate::time::Instant;
 use crate::wire::segment::Segment;
@@ -222,7 +222,7 @@ impl Shard {
             tries: 1,
             half_open: true,
             closed: false,
-            direct: config.pools[pool_index].direct,
+            direct: config.pools[pool_index].is_direct(),
             header: config.pools[pool_index].proxy_header,
             first_byte: syn.seq + 1,
         };
@@ -241,12 +241,12 @@ impl Shard {
     /// Returns an unused flow to a backend for the given client.
     fn flow_to_backend(
         &mut self,
-        config: &Config,
+        config: &Settings,
         client: &Flow,
         pool: usize,
         index: u16,
     ) -> Option<Flow> {
-        let flow = if config.pools[pool].direct {
+        let flow = if config.pools[pool].is_direct() {
             let backend = self.pools[pool].endpoint(&config.pools[pool], index.into())?;
             Flow { local: client.remote, remote: Endpoint::new(backend.addr, client.local.port) }
         } else {

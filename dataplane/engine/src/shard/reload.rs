@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use super::usage::ServiceUse;
 use super::{Shard, Slot, context};
-use crate::config::{CommitRule, Config, ConfigError, PoolConfig, PoolOptions, ServiceKind};
 use crate::content::Content;
 use crate::egress::Egress;
 use crate::retired::{Needs, Plan};
 use crate::service::ServiceState;
 use crate::service::relay::Side;
+use crate::settings::{
+    CommitRule, ConfigError, PoolSettings, ServiceKind, Settings, SettingsBuilder,
+};
 use crate::tcp::State;
 use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
@@ -33,43 +35,25 @@ pub enum ReloadError {
     Majority,
 }
 
-impl Config {
+impl Settings {
     /// Checks whether running shards can switch to `new`.
     ///
     /// # Errors
-    /// Fails if `new` is invalid or changes a setting that cannot be reloaded.
-    pub fn may_become(&self, new: &Config) -> Result<(), ReloadError> {
-        new.validate()?;
-        let fixed_settings = |config: &Config| Config {
+    /// Fails if `new` changes a setting that cannot be reloaded.
+    pub fn may_become(&self, new: &Settings) -> Result<(), ReloadError> {
+        let fixed_settings = |config: &Settings| SettingsBuilder {
             services: Vec::new(),
             pools: Vec::new(),
-            sources: crate::config::SourceLimits::default(),
-            ..config.clone()
+            sources: crate::settings::SourceLimits::default(),
+            ..config.to_builder()
         };
         if fixed_settings(self) != fixed_settings(new) {
             return Err(ReloadError::Fixed);
         }
-        let uses_majority = |config: &Config| {
+        let uses_majority = |config: &Settings| {
             config.services.iter().any(|service| service.commit == CommitRule::Majority)
         };
         if uses_majority(self) != uses_majority(new) { Err(ReloadError::Majority) } else { Ok(()) }
-    }
-}
-
-/// Tracks the pool options that were in effect before a reload, since the new ones are set ahead of it.
-#[derive(Debug, Default)]
-pub(super) struct OptionHistory {
-    latest: Option<Arc<[PoolOptions]>>,
-    replaced: Option<Arc<[PoolOptions]>>,
-}
-
-impl OptionHistory {
-    pub fn set(&mut self, options: &Arc<[PoolOptions]>) {
-        self.replaced = self.latest.replace(Arc::clone(options));
-    }
-
-    fn reloaded(&mut self) -> Option<Arc<[PoolOptions]>> {
-        self.replaced.take()
     }
 }
 
@@ -77,30 +61,26 @@ impl Shard {
     /// Switches to a new configuration and new files. Replicated like a [`step`](Self::step).
     ///
     /// # Errors
-    /// Fails without changing anything if [`Config::may_become`] rejects the configuration.
-    pub fn reload<E: Egress>(
+    /// Fails without changing anything if [`Settings::may_become`] rejects the configuration.
+    pub fn apply_settings<E: Egress>(
         &mut self,
         now: Instant,
-        config: &Config,
+        config: &Settings,
         content: &Arc<Content>,
         egress: &mut E,
     ) -> Result<(), ReloadError> {
         self.config.may_become(config)?;
         self.now = self.now.max(now);
-        let options = Arc::clone(self.pool_options());
-        let old_options = self.option_history.reloaded().unwrap_or_else(|| Arc::clone(&options));
-        let Plan { config: new, files, numbers } = self.files.plan(
-            (&self.config, &old_options),
-            &self.needs(),
-            (config, &options),
-            content,
-        );
+        self.options = Default::default();
+        let Plan { config: new, files, numbers } =
+            self.files.plan(&self.config, &self.needs(), config, content);
         let changes_sources = config.sources != self.config.sources;
         if changes_sources {
             self.publish_sources(false);
         }
         let old = std::mem::replace(&mut self.config, Arc::new(new));
         self.files = files;
+        self.reserve();
         self.renumber(&old, &numbers);
         if changes_sources {
             self.publish_sources(true);
@@ -150,28 +130,27 @@ impl Shard {
 
     /// Returns the settings that a leg's pool had when its client connected. Its list of backends may be outdated.
     #[inline]
-    pub(super) fn pool_settings(&self, id: u32) -> Option<(&PoolConfig, PoolOptions)> {
+    pub(super) fn pool_settings(&self, id: u32) -> Option<&PoolSettings> {
         let (service, pool) = (self.slots.tcb(id)?.service, self.slots.relay(id)?.pool()?);
-        match self.files.kept_pool(service, pool) {
-            Some(kept) => Some((&kept.config, kept.options)),
-            None => Some((self.config.pools.get(pool)?, self.options_of_pool(pool))),
-        }
+        self.files.kept_pool(service, pool).map(Arc::as_ref).or_else(|| self.config.pools.get(pool))
     }
 
-    /// Returns the current options of a pool, or the last ones if a reload has removed it.
-    #[inline]
-    pub(super) fn options_of_pool(&self, pool: usize) -> PoolOptions {
-        self.files.pool_options(self.pool_options(), pool)
+    /// Replaces the configured services and pools in place, without retiring any.
+    pub(crate) fn overwrite_settings(&mut self, Settings(new): Settings) {
+        let Settings(own) = Arc::make_mut(&mut self.config);
+        own.services.splice(..new.services.len(), new.services);
+        own.pools.splice(..new.pools.len(), new.pools);
+        self.reserve();
     }
 
     /// Returns the current configuration and files, which are needed to restore a snapshot of this shard.
     #[must_use]
-    pub fn settings(&self) -> (Arc<Config>, Arc<Content>) {
+    pub fn current_settings(&self) -> (Arc<Settings>, Arc<Content>) {
         (Arc::new(self.files.without_retired(&self.config)), Arc::clone(self.files.current()))
     }
 
     /// Updates the service index of every connection, and recomputes the usage counters.
-    fn renumber(&mut self, old: &Config, numbers: &[Option<u16>]) {
+    fn renumber(&mut self, old: &Settings, numbers: &[Option<u16>]) {
         let config = &*self.config;
         for Slot { tcb, .. } in self.slots.iter_mut() {
             tcb.service = numbers[usize::from(tcb.service)].unwrap_or(0);
@@ -203,7 +182,7 @@ impl Shard {
             matches!(service.kind, ServiceKind::Http { .. })
                 && service.commit == commit
                 && service.clients.may_come(tcb.flow.remote.addr)
-                && (tcb.has(TcbFlags::TLS) || self.shared.tls.options_of(*index).is_none())
+                && (tcb.has(TcbFlags::TLS) || service.tls.is_none())
         };
         match retired.successor.filter(serves_files) {
             _ if !ready => return,

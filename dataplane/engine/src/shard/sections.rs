@@ -4,10 +4,12 @@
 //! for missing ones. A section that affects which packets a shard sends therefore needs a new log version. Empty
 //! sections are omitted, because releases up to 0.3.0 reject all sections.
 
+use std::sync::Arc;
+
 use super::Shard;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
-/// The section that holds the nonzero [`ExtraCounters`](crate::counters::ExtraCounters), by name.
+/// The section that holds the nonzero counters that the base format lacks, by name.
 const COUNTERS: u16 = 1;
 /// The section that holds the work budget and the connections with deferred work.
 const DEFERRED: u16 = 6;
@@ -24,9 +26,9 @@ const SPENT_COOKIES: u16 = 5;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
-        save_counters(self.shared.extra_counters.iter(), out);
+        save_counters(self.shared.counters.named(), out);
         save_section(DEFERRED, out, |out| self.save_deferred(out));
-        save_section(KEPT_POOLS, out, |out| self.files.save_kept(out));
+        save_section(KEPT_POOLS, out, |out| self.files.save_kept(&self.config, out));
         save_section(STANDBY_INPUT, out, |out| self.replays.standbys.save_section(out));
         save_section(WRITERS, out, |out| self.save_writers(out));
         save_section(DRAINING, out, |out| self.slots.save_draining(out));
@@ -38,8 +40,10 @@ impl Shard {
         while input.remaining() > 0 {
             let (tag, body) = (input.u16("section tag")?, input.bytes("section")?);
             match tag {
-                COUNTERS => restore_counters(&mut self.shared.extra_counters.named_mut(), body)?,
-                KEPT_POOLS => self.files.restore_kept(&mut Reader::new(body))?,
+                COUNTERS => restore_counters(&mut self.shared.counters.named_mut(), body)?,
+                KEPT_POOLS => self
+                    .files
+                    .restore_kept(Arc::make_mut(&mut self.config), &mut Reader::new(body))?,
                 DEFERRED => self.restore_deferred(&mut Reader::new(body))?,
                 STANDBY_INPUT => self.replays.standbys.restore_section(&self.slots, body)?,
                 WRITERS => self.restore_writers(&mut Reader::new(body))?,

@@ -1,10 +1,10 @@
 //! The connections that terminate in a shard, indexed by slot ID and by flow.
 
 use crate::addr::Flow;
-use crate::config::Config;
 use crate::hash::flow_hash;
 use crate::service::ServiceState;
 use crate::service::relay::{Relay, Side, Why};
+use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::table::FlowTable;
 use crate::tcp::isn;
@@ -30,7 +30,7 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    pub fn new(config: &Config) -> Slots {
+    pub fn new(config: &Settings) -> Slots {
         let count = config.max_connections as usize;
         let table = FlowTable::with_capacity(count, isn::table_secret(&config.isn_key));
         Slots { all: Vec::with_capacity(count), vacant: Vec::with_capacity(count), table }
@@ -180,7 +180,7 @@ impl Slots {
         Ok(())
     }
 
-    pub fn check(&self, config: &Config) -> Result<(), &'static str> {
+    pub fn check(&self, config: &Settings) -> Result<(), &'static str> {
         ensure(self.all.len() <= config.max_connections as usize, "number of slots")?;
         let live = self.live().count();
         let empty = self.vacant.iter().all(|&id| self.get(id).is_none());

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::clients::ProxyStatus;
 use super::{ConnectionId, Shard, Slot, Why, context};
-use crate::config::{CommitRule, ServiceOptions};
 use crate::egress::Egress;
+use crate::settings::CommitRule;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::TcbFlags;
@@ -31,21 +31,6 @@ const SWEEP_INTERVAL_US: u64 = 100_000;
 const SWEEP_COST: u64 = 16 * crate::work::ENTRY;
 
 impl Shard {
-    /// Sets the options of each configured service, in configuration order. Services without an entry use the defaults.
-    ///
-    /// All replicas must agree. Call this on a new or restored shard, and before each [`reload`](Self::reload).
-    pub fn set_service_options(&mut self, options: Arc<[ServiceOptions]>) {
-        if options.iter().any(|options| options.tls.is_some()) {
-            self.shared.tls.reserve(&self.config);
-        }
-        self.shared.tls.options = options;
-    }
-
-    #[must_use]
-    pub fn service_options(&self) -> &Arc<[ServiceOptions]> {
-        &self.shared.tls.options
-    }
-
     /// Returns the properties of a connection's TLS session, if its handshake has completed.
     #[must_use]
     pub fn tls_details(&self, id: ConnectionId) -> Option<&Details> {
@@ -202,7 +187,7 @@ impl Shard {
     /// Prepares a new client connection for a handshake if its service uses TLS.
     #[inline]
     pub(super) fn offer_tls(&mut self, id: u32, service: u16) {
-        if let Some(options) = self.shared.tls.options_of(service)
+        if let Some(options) = self.config.services[usize::from(service)].tls
             && let Some(tcb) = self.slots.tcb_mut(id)
         {
             tcb.slot = id;
@@ -229,7 +214,7 @@ impl Shard {
         if is_closed {
             return self.end_handshake(id, TlsFailure::Closed);
         }
-        // The node's configuration rejects this combination, because it could reuse a nonce after a takeover.
+        // Only the released setters allow this combination. It could reuse a nonce after a takeover.
         if self.config.services[usize::from(service)].commit == CommitRule::Early {
             return self.abort_handshake(id, TlsFailure::Interrupted);
         }

@@ -3,7 +3,7 @@
 //! The limit is randomized every second, so that an attacker who counts the challenge ACKs on their own connection
 //! learns nothing about other connections.
 
-use crate::config::Config;
+use crate::settings::Settings;
 use crate::tcp::tcb::Tcb;
 use crate::tcp::{Context, isn};
 use crate::time::Instant;
@@ -23,7 +23,7 @@ pub(crate) struct ChallengeLimit {
 }
 
 impl ChallengeLimit {
-    pub(crate) fn count_suspicious(&mut self, now: Instant, config: &Config) {
+    pub(crate) fn count_suspicious(&mut self, now: Instant, config: &Settings) {
         let second = second_of(now);
         if second != self.second || self.suspicious == 0 {
             *self = ChallengeLimit {
@@ -36,7 +36,7 @@ impl ChallengeLimit {
         self.suspicious = self.suspicious.saturating_add(1);
     }
 
-    fn try_acquire(&mut self, now: Instant, config: &Config) -> bool {
+    fn try_acquire(&mut self, now: Instant, config: &Settings) -> bool {
         self.count_suspicious(now, config);
         let allowed = self.sent < self.allowed;
         self.sent += u32::from(allowed);
@@ -45,7 +45,7 @@ impl ChallengeLimit {
 
     /// Returns whether the current second has seen enough suspicious segments for the guard to screen the rest.
     #[inline]
-    pub(crate) fn is_flooded(&self, now: Instant, config: &Config) -> bool {
+    pub(crate) fn is_flooded(&self, now: Instant, config: &Settings) -> bool {
         self.suspicious >= config.tcp.challenge_acks_per_second && self.second == second_of(now)
     }
 
@@ -59,7 +59,7 @@ fn second_of(now: Instant) -> u64 {
     now.as_micros() / 1_000_000
 }
 
-fn limit_for_second(config: &Config, second: u64) -> u32 {
+fn limit_for_second(config: &Settings, second: u64) -> u32 {
     let per_second = config.tcp.challenge_acks_per_second;
     if per_second < EXACT_BELOW {
         return per_second;
@@ -82,7 +82,7 @@ pub(crate) fn challenge(tcb: &mut Tcb, cx: &mut Context<'_>) {
 mod tests {
     use super::*;
 
-    fn acks_sent_in_second(second: u64, config: &Config) -> u32 {
+    fn acks_sent_in_second(second: u64, config: &Settings) -> u32 {
         let now = Instant::from_micros(second * 1_000_000);
         let mut limit = ChallengeLimit::default();
         let sent = (0..10_000).filter(|_| limit.try_acquire(now, config)).count();
@@ -92,18 +92,18 @@ mod tests {
 
     #[test]
     fn limit_varies_by_second_and_by_key() {
-        let mut config = Config { isn_key: [1; 16], ..Config::default() };
-        config.tcp.challenge_acks_per_second = 1000;
+        let mut config = Settings(Settings::builder().with(|it| it.isn_key = [1; 16]));
+        config.0.tcp.challenge_acks_per_second = 1000;
         let sent: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert!(sent.iter().all(|sent| (500..1500).contains(sent)), "{sent:?}");
         let mut distinct = sent.clone();
         distinct.sort_unstable();
         distinct.dedup();
         assert!(distinct.len() > 40, "{sent:?}");
-        config.isn_key = [2; 16];
+        config.0.isn_key = [2; 16];
         let other: Vec<u32> = (0..50).map(|second| acks_sent_in_second(second, &config)).collect();
         assert_ne!(sent, other);
-        config.tcp.challenge_acks_per_second = 5;
+        config.0.tcp.challenge_acks_per_second = 5;
         assert!((0..50).all(|second| acks_sent_in_second(second, &config) == 5));
     }
 }

@@ -2,8 +2,8 @@
 //! arithmetic can rely on them. Tests also check them after every step.
 
 use crate::buffer::{Buffers, MAX_RANGES};
-use crate::config::Config;
 use crate::seq::SeqNumber;
+use crate::settings::Settings;
 use crate::snapshot::ensure;
 use crate::tcp::scoreboard::Sent;
 use crate::tcp::tcb::{MAX_PENDING_DUP_ACKS, TIMESTAMPS_LEN, Tcb, TcbFlags, largest_mss};
@@ -15,7 +15,11 @@ const MIN_MSS: u16 = 64;
 const MAX_SEQ_DISTANCE: i32 = 1 << 30;
 
 /// Checks a connection's invariants. The error names the first one that is violated.
-pub(crate) fn connection(tcb: &Tcb, shared: &Shared, config: &Config) -> Result<(), &'static str> {
+pub(crate) fn connection(
+    tcb: &Tcb,
+    shared: &Shared,
+    config: &Settings,
+) -> Result<(), &'static str> {
     let max_payload = largest_payload(tcb, config);
     ensure((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
     ensure(tcb.path.limit <= max_payload, "maximum segment size")?;
@@ -46,7 +50,7 @@ fn is_valid_ahead_state(tcb: &Tcb) -> bool {
 }
 
 /// Returns the largest payload that fits in a packet after the headers.
-fn largest_payload(tcb: &Tcb, config: &Config) -> u16 {
+fn largest_payload(tcb: &Tcb, config: &Settings) -> u16 {
     let timestamps = if tcb.has(TcbFlags::TIMESTAMPS) { TIMESTAMPS_LEN } else { 0 };
     largest_mss(&tcb.flow, config) - timestamps
 }

@@ -13,8 +13,8 @@
 //! That clock must not be ahead of the node that completes the handshake. The node could otherwise reject the cookie,
 //! or send timestamps that the client discards as old (RFC 7323 5.3). The [guard](crate::guard) chooses the clock.
 
-use crate::config::{Config, Ecn};
 use crate::seq::SeqNumber;
+use crate::settings::{Ecn, Settings};
 use crate::tcp::rack::timestamp;
 use crate::tcp::tcb::{advertised_mss, default_mss, initial_recv_limit, window_scale};
 use crate::tcp::{ecn, isn};
@@ -54,7 +54,7 @@ impl Cookie {
         self.options != NO_TIMESTAMPS && self.options & ECN != 0
     }
 
-    fn sequence(self, config: &Config, syn: &Segment<'_>) -> SeqNumber {
+    fn sequence(self, config: &Settings, syn: &Segment<'_>) -> SeqNumber {
         let hash = isn::cookie(
             &config.isn_key,
             &syn.flow,
@@ -70,7 +70,7 @@ impl Cookie {
 
 /// Builds the stateless SYN-ACK for `syn`.
 pub(crate) fn syn_ack(
-    config: &Config,
+    config: &Settings,
     service: u16,
     syn: &Segment<'_>,
     clock: Instant,
@@ -109,7 +109,7 @@ pub(crate) fn syn_ack(
 
 /// Reconstructs the SYN of the handshake that `ack` completes, if the cookie is valid at `now`.
 pub(crate) fn reconstruct_syn<'a>(
-    config: &Config,
+    config: &Settings,
     ack: &Segment<'a>,
     now: Instant,
 ) -> Option<Segment<'a>> {
@@ -142,7 +142,7 @@ fn tick(now: Instant) -> u64 {
     now.as_micros() >> TICK_BITS
 }
 
-fn option_bits(config: &Config, syn: &Segment<'_>) -> u8 {
+fn option_bits(config: &Settings, syn: &Segment<'_>) -> u8 {
     let offered = &syn.options;
     let scale = offered.window_scale.filter(|_| config.tcp.window_scaling);
     let sack = offered.sack_permitted && config.tcp.sack;

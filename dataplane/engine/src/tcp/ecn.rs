@@ -4,7 +4,7 @@
 //!
 //! The extensions that RFC 8311 permits (marks on control packets, other congestion responses) are not used.
 
-use crate::config::Ecn;
+use crate::settings::Ecn;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Context, recovery};
 use crate::wire::segment::Segment;

@@ -7,9 +7,9 @@
 //! produced. Only services whose output depends solely on their input may use this rule. If the previous primary
 //! resumes, it sends the same bytes as the new one, which is harmless.
 
-use crate::config::{CommitRule, Config};
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
+use crate::settings::{CommitRule, Settings};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
@@ -23,7 +23,7 @@ const MAX_AHEAD_BYTES: i32 = 1 << 30;
 
 /// Returns whether a previous primary may have sent data that this node has not yet produced. If so, any segment we
 /// send may be a retransmission.
-pub(crate) fn is_inherited(tcb: &Tcb, shared: &Shared, config: &Config, now: Instant) -> bool {
+pub(crate) fn is_inherited(tcb: &Tcb, shared: &Shared, config: &Settings, now: Instant) -> bool {
     let since_takeover = |at| tcb.opened_at <= at && now.since_us(at) < MAX_AHEAD_US;
     shared.took_over_at.is_some_and(since_takeover)
         && config.services[usize::from(tcb.service)].commit == CommitRule::Early
@@ -33,7 +33,7 @@ pub(crate) fn is_inherited(tcb: &Tcb, shared: &Shared, config: &Config, now: Ins
 pub(crate) fn is_plausible_ack(
     tcb: &Tcb,
     shared: &Shared,
-    config: &Config,
+    config: &Settings,
     now: Instant,
     ack: SeqNumber,
 ) -> bool {

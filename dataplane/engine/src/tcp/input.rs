@@ -1,7 +1,7 @@
 //! Incoming segment processing, in the order of the steps in RFC 9293 3.10.7.
 
-use crate::config::ServiceKind;
 use crate::service::ServiceState;
+use crate::settings::ServiceKind;
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::validate::{RejectReason, Validation, validate};

@@ -6,10 +6,10 @@
 //! compares the two.
 
 use crate::buffer::Span;
-use crate::config::CommitRule;
 use crate::egress::{Egress, PlainOutgoing};
 use crate::seq::SeqNumber;
 use crate::service::ServiceState;
+use crate::settings::CommitRule;
 use crate::tcp::congestion::Acked;
 use crate::tcp::rack::{AckTiming, Rack, timestamp};
 use crate::tcp::recovery::{Frto, Phase};

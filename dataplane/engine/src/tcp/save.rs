@@ -1,9 +1,9 @@
 //! Serialization of a connection's TCP state in a snapshot.
 
 use crate::buffer::{Assembler, Chain, SendQueue};
-use crate::config::Config;
 use crate::retired::Files;
 use crate::seq::SeqNumber;
+use crate::settings::Settings;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::congestion::Congestion;
 use crate::tcp::rack::Rack;
@@ -70,7 +70,7 @@ fn sequence_numbers(tcb: &Tcb) -> [SeqNumber; 10] {
 }
 
 pub(crate) fn restore(
-    config: &Config,
+    config: &Settings,
     files: &Files,
     shared: &mut Shared,
     input: &mut Reader<'_>,

@@ -4,7 +4,7 @@
 //! The table is set-associative, and a full set forgets its oldest cookie. A peer cannot predict a cookie's set.
 
 use super::{cookie, isn};
-use crate::config::Config;
+use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
@@ -22,7 +22,7 @@ pub(crate) struct SpentCookies {
 }
 
 impl SpentCookies {
-    pub fn new(config: &Config) -> SpentCookies {
+    pub fn new(config: &Settings) -> SpentCookies {
         // Up to four cookies per connection slot, so that small shards stay small.
         let sets = (config.max_connections as usize / 2).clamp(128, MAX_SETS);
         SpentCookies { key: config.isn_key, sets: vec![[(0, 0); WAYS]; sets], last_expiry: 0 }

@@ -2,8 +2,8 @@
 
 use crate::addr::Flow;
 use crate::buffer::{Assembler, Buffers, Chain, SendQueue};
-use crate::config::{CommitRule, Config, Ecn, ServiceConfig};
 use crate::seq::SeqNumber;
+use crate::settings::{CommitRule, Ecn, ServiceSettings, Settings};
 use crate::tcp::congestion::Congestion;
 use crate::tcp::path::Path;
 use crate::tcp::rack::Rack;
@@ -201,7 +201,7 @@ pub(crate) struct Tcb {
 
 impl Tcb {
     /// Creates the TCB for an active open, with its SYN not yet sent (RFC 9293 3.10.1).
-    pub(crate) fn active(flow: Flow, now: Instant, config: &Config, index: u16) -> Tcb {
+    pub(crate) fn active(flow: Flow, now: Instant, config: &Settings, index: u16) -> Tcb {
         let mut tcb = Tcb::new(flow, now, config, index);
         tcb.state = State::SynSent;
         tcb.set(TcbFlags::ACTIVE);
@@ -225,7 +225,7 @@ impl Tcb {
     }
 
     /// Creates the TCB for a passive open in response to `syn` (RFC 9293 3.10.7.2).
-    pub(crate) fn passive(syn: &Segment<'_>, now: Instant, config: &Config, index: u16) -> Tcb {
+    pub(crate) fn passive(syn: &Segment<'_>, now: Instant, config: &Settings, index: u16) -> Tcb {
         let mut tcb = Tcb::new(syn.flow, now, config, index);
         tcb.state = State::SynReceived;
         tcb.rcv_scale = window_scale(config, &config.services[usize::from(index)]);
@@ -233,7 +233,7 @@ impl Tcb {
         tcb
     }
 
-    fn new(flow: Flow, now: Instant, config: &Config, index: u16) -> Tcb {
+    fn new(flow: Flow, now: Instant, config: &Settings, index: u16) -> Tcb {
         let service = &config.services[usize::from(index)];
         let iss = isn::initial_sequence(&config.isn_key, &flow, now);
         let mss = default_mss(&flow).min(advertised_mss(&flow, config, service));
@@ -310,7 +310,7 @@ impl Tcb {
     }
 
     /// Initializes the connection from the sequence number, window and options of the peer's SYN.
-    pub(crate) fn apply_syn(&mut self, syn: &Segment<'_>, config: &Config) {
+    pub(crate) fn apply_syn(&mut self, syn: &Segment<'_>, config: &Settings) {
         let options = &syn.options;
         self.rcv_nxt = syn.seq + 1;
         self.last_ack = self.rcv_nxt;
@@ -463,18 +463,18 @@ impl Tcb {
 }
 
 /// Returns the initial receive buffer size for a connection of `service`, in bytes.
-pub(crate) fn initial_recv_limit(service: &ServiceConfig) -> u32 {
+pub(crate) fn initial_recv_limit(service: &ServiceSettings) -> u32 {
     service.initial_recv_buffer_bytes.min(service.recv_buffer_bytes)
 }
 
 /// Returns the value of our MSS option, limited by the MTU and by the service's configuration.
-pub(crate) fn advertised_mss(flow: &Flow, config: &Config, service: &ServiceConfig) -> u16 {
+pub(crate) fn advertised_mss(flow: &Flow, config: &Settings, service: &ServiceSettings) -> u16 {
     let link_mss = largest_mss(flow, config);
     service.max_segment_bytes.map_or(link_mss, |bytes| link_mss.min(bytes))
 }
 
 /// Returns the MTU minus the IP and TCP headers, excluding options (RFC 6691 2).
-pub(crate) fn largest_mss(flow: &Flow, config: &Config) -> u16 {
+pub(crate) fn largest_mss(flow: &Flow, config: &Settings) -> u16 {
     config.mtu - (ip_header_len(flow.local.addr) + tcp::HEADER_LEN) as u16
 }
 
@@ -484,7 +484,7 @@ pub(crate) fn default_mss(flow: &Flow) -> u16 {
 }
 
 /// Returns the smallest shift that makes the service's maximum window fit in 16 bits (RFC 7323 2.2).
-pub(crate) fn window_scale(config: &Config, service: &ServiceConfig) -> u8 {
+pub(crate) fn window_scale(config: &Settings, service: &ServiceSettings) -> u8 {
     if !config.tcp.window_scaling {
         return 0;
     }

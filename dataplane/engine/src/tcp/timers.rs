@@ -2,8 +2,8 @@
 //! entry is moved only when an earlier deadline is set. If it fires when nothing is due, it is rearmed.
 
 use crate::buffer::Chain;
-use crate::config::{Config, ServiceKind, TcpConfig};
 use crate::service::ServiceState;
+use crate::settings::{ServiceKind, Settings, TcpConfig};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::{Tcb, TcbFlags};
@@ -154,7 +154,7 @@ fn retransmission_timeout(tcb: &mut Tcb, cx: &mut Context<'_>) {
 
 /// Returns the time at which the user timeout aborts a connection with unacknowledged retransmissions (RFC 9293 3.9.1).
 /// Returns `None` before the first retransmission.
-pub(crate) fn user_timeout_at(tcb: &Tcb, config: &Config) -> Option<Instant> {
+pub(crate) fn user_timeout_at(tcb: &Tcb, config: &Settings) -> Option<Instant> {
     let timeout_us = config.services[usize::from(tcb.service)].user_timeout_us?;
     if tcb.rtt.backoff() == 0 || tcb.sent.count == 0 || tcb.deadlines.retransmit == NEVER {
         return None;

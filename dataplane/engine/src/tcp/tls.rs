@@ -148,7 +148,7 @@ pub(crate) fn accept_fin(tcb: &mut Tcb, cx: &mut Context<'_>) -> bool {
         fail(tcb, cx, TlsFailure::Truncated);
     } else if !tcb.has(TcbFlags::CLOSE_NOTIFIED | TcbFlags::CLOSING) {
         // The data may be incomplete (RFC 8446 6.1), but many clients omit the alert and still expect a response.
-        cx.shared.extra_counters.missing_close_notifies += 1;
+        cx.shared.counters.missing_close_notifies += 1;
     }
     tcb.state != State::Closed
 }

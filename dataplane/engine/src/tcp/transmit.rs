@@ -3,9 +3,9 @@
 use arrayvec::ArrayVec;
 
 use crate::buffer::{MAX_PARTS, Part, resolve_up_to};
-use crate::config::CommitRule;
 use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
 use crate::seq::SeqNumber;
+use crate::settings::CommitRule;
 use crate::tcp::rack::timestamp;
 use crate::tcp::tcb::{Tcb, TcbFlags, advertised_mss};
 use crate::tcp::timers::NEVER;

@@ -2,7 +2,7 @@
 //! RFC 5961; RFC 7323 5.3). Validation has no side effects, so during a flood the guard can run the same checks before
 //! a segment is logged.
 
-use crate::config::Config;
+use crate::settings::Settings;
 use crate::tcp::scoreboard::SentSlab;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Shared, State, inherited};
@@ -48,7 +48,7 @@ pub(crate) enum RejectReason {
 pub(crate) fn validate(
     tcb: &Tcb,
     shared: &Shared,
-    config: &Config,
+    config: &Settings,
     now: Instant,
     segment: &Segment<'_>,
 ) -> Validation {

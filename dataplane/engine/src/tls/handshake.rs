@@ -3,7 +3,7 @@
 use super::record::{self, HEADER_LEN, MAX_RECORD_LEN};
 use super::{Details, Secret, TlsFailure, TrafficKeys};
 use crate::buffer::{Chain, Pool};
-use crate::config::TlsOptions;
+use crate::settings::TlsSettings;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
 
@@ -172,7 +172,7 @@ impl HandshakeResult {
 /// A handshake in progress. The client's records stay in the receive queue until it ends.
 #[derive(Debug)]
 pub(crate) struct Handshake {
-    pub options: TlsOptions,
+    pub options: TlsSettings,
     /// The time when the TCP connection was established.
     pub began_at: Option<Instant>,
     /// Whether the client has sent a complete record that no step has processed.
@@ -184,7 +184,7 @@ pub(crate) struct Handshake {
 }
 
 impl Handshake {
-    pub fn new(options: TlsOptions) -> Handshake {
+    pub fn new(options: TlsSettings) -> Handshake {
         let recorded = Secret::default();
         Handshake { options, began_at: None, is_ready: false, steps: 0, processed: 0, recorded }
     }
@@ -243,7 +243,7 @@ impl Snapshot for Handshake {
 
     fn restore(input: &mut Reader<'_>) -> Result<Handshake, SnapshotError> {
         Ok(Handshake {
-            options: TlsOptions {
+            options: TlsSettings {
                 handshake_us: input.u64("handshake timeout")?,
                 max_handshakes: input.u32("handshake limit")?,
             },

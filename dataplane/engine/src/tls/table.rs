@@ -1,7 +1,6 @@
 //! The TLS state of a shard's connections, by slot.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 
@@ -9,7 +8,7 @@ use super::inbound::Inbound;
 use super::outbound::{Outbound, Record, SCRATCH_BYTES};
 use super::{Details, Handshake, Secret, TicketKey, TlsFailure};
 use crate::buffer::{Pool, Slab};
-use crate::config::{Config, ServiceOptions, TlsOptions};
+use crate::settings::Settings;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
 
@@ -80,8 +79,6 @@ pub(crate) struct Sessions {
     pub counts: TlsCounts,
     /// The earliest time for the next search for stalled records.
     pub next_sweep: Instant,
-    /// The options of each configured service. Like the configuration, they are not part of the snapshot.
-    pub options: Arc<[ServiceOptions]>,
 }
 
 /// Mutable access to an established session.
@@ -103,12 +100,11 @@ impl Sessions {
             ticket_keys: ArrayVec::new(),
             counts: TlsCounts::default(),
             next_sweep: Instant::ZERO,
-            options: Arc::default(),
         }
     }
 
     /// Reserves the memory for sessions, unless it is already reserved.
-    pub fn reserve(&mut self, config: &Config) {
+    pub fn reserve(&mut self, config: &Settings) {
         if !self.is_used() {
             self.entries.reserve_exact(config.max_connections as usize);
             let extra = EXTRA_RECORDS * config.max_connections;
@@ -123,13 +119,13 @@ impl Sessions {
         !self.scratch.is_empty()
     }
 
-    fn max_new_records(config: &Config) -> u32 {
+    fn max_new_records(config: &Settings) -> u32 {
         u32::from(config.tcp.quantum_packets) + EXTRA_RECORDS
     }
 
     /// Returns whether a connection can frame all that it may send in one turn. This is false only after a corrupt
     /// snapshot has been restored.
-    pub fn has_free_records(&self, config: &Config) -> bool {
+    pub fn has_free_records(&self, config: &Settings) -> bool {
         self.records.capacity() - self.records.used() >= Self::max_new_records(config)
     }
 
@@ -137,12 +133,6 @@ impl Sessions {
         self.entries.capacity() * size_of::<Option<Session>>()
             + self.records.memory_bytes()
             + self.scratch.len()
-    }
-
-    /// Returns the TLS options of a configured service, or `None` if it does not use TLS.
-    #[inline]
-    pub fn options_of(&self, service: u16) -> Option<TlsOptions> {
-        self.options.get(usize::from(service))?.tls
     }
 
     pub fn live(&self) -> impl Iterator<Item = (u32, &Session)> {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use arrayvec::{ArrayString, ArrayVec};
 
 use crate::addr::{Addr, Endpoint, Flow};
-use crate::config::ProxyHeader;
+use crate::settings::ProxyHeader;
 use crate::tls::Details;
 
 /// The maximum header length without TLS details, which is that of version 1 with IPv6 addresses.

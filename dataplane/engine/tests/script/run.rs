@@ -120,8 +120,10 @@ struct World {
 impl World {
     fn new(setup: Setup, mode: Mode) -> World {
         World {
-            shard: Shard::new(0, Arc::clone(&setup.config), Arc::clone(&setup.content)),
-            guard: setup.guarded.then(|| Guard::new(&setup.config, MAX_SEGMENTS_PER_STEP)),
+            shard: Shard::with_settings(0, Arc::clone(&setup.config), Arc::clone(&setup.content)),
+            guard: setup
+                .guarded
+                .then(|| Guard::with_settings(&setup.config, MAX_SEGMENTS_PER_STEP)),
             setup,
             mode,
             now_us: START_US,
@@ -347,7 +349,8 @@ impl World {
         let mut bytes = Vec::new();
         self.shard.save(&mut bytes);
         let (config, content) = (Arc::clone(&self.setup.config), Arc::clone(&self.setup.content));
-        let shard = Shard::restore(config, content, &bytes).map_err(|error| error.to_string())?;
+        let shard =
+            Shard::restore_with(config, content, &bytes).map_err(|error| error.to_string())?;
         if shard.full_digest() != self.shard.full_digest() {
             return Err("the restored shard's digest differs from the original's".to_owned());
         }
@@ -609,7 +612,7 @@ impl World {
                 check_equal(expected.to_string(), urgent.to_string())
             }
             Assertion::Counter(counter, comparison) => {
-                let found = self.shard.counters().iter().find(|(name, _)| name == counter);
+                let found = self.shard.stats().iter().find(|(name, _)| name == counter);
                 let guard = self.guard.as_ref().map(|guard| guard.of_service(0).0);
                 let found = found.map(|(_, value)| value).or_else(|| {
                     guard

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::content::Content;
+use engine::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder};
 use toml::{Table, Value};
 
 use super::ip::Family;
@@ -24,7 +24,7 @@ const PEER_ISN: u32 = 0xffff_fff0;
 const SCRIPTED_KIND: &str = "external";
 
 pub struct Setup {
-    pub config: Arc<Config>,
+    pub config: Arc<Settings>,
     pub content: Arc<Content>,
     pub peer_isn: u32,
     /// Whether a guard screens segments before they reach the shard.
@@ -59,10 +59,13 @@ impl Setup {
         let mut header = header.clone();
         let peer = table(header.remove("peer"))?;
         let service = service(table(header.remove("service"))?)?;
-        let mut config = overlay(&base(), header)?;
+        // Only the released type can be deserialized.
+        #[allow(clippy::disallowed_types)]
+        let mut config: SettingsBuilder =
+            overlay(&engine::config::Config::from(base()), header)?.into();
         config.services = vec![service];
         config.mtu += extra_mtu;
-        config.validate().map_err(|error| error.to_string())?;
+        let config = config.build().map_err(|error| error.to_string())?;
         let isn = match peer.get("isn") {
             None => PEER_ISN,
             Some(value) => {
@@ -75,7 +78,7 @@ impl Setup {
             Family::V6 => IPV6.map(IpAddr::from),
         };
         Ok(Setup {
-            config: Arc::new(config),
+            config,
             content: Arc::new(Content::default()),
             peer_isn: isn,
             guarded: peer.get("guarded").and_then(Value::as_bool).unwrap_or(false),
@@ -93,17 +96,16 @@ impl Setup {
 }
 
 /// Returns the engine's default configuration, with smaller memory limits.
-fn base() -> Config {
-    Config {
-        max_connections: 16,
-        pool_blocks: 4096,
-        tx_segments: 4096,
-        isn_key: *b"a key for script",
-        ..Config::default()
-    }
+fn base() -> SettingsBuilder {
+    SettingsBuilder::default().with(|it| {
+        it.max_connections = 16;
+        it.pool_blocks = 4096;
+        it.tx_segments = 4096;
+        it.isn_key = *b"a key for script";
+    })
 }
 
-fn service(mut changes: Table) -> Result<ServiceConfig, String> {
+fn service(mut changes: Table) -> Result<ServiceSettings, String> {
     let scripted = match changes.get("kind") {
         Some(kind) => kind.as_str() == Some(SCRIPTED_KIND),
         None => true,
@@ -112,7 +114,7 @@ fn service(mut changes: Table) -> Result<ServiceConfig, String> {
         changes.remove("kind");
     }
     let mut service =
-        overlay(&ServiceConfig::new("script", SERVICE_PORT, ServiceKind::Echo), changes)?;
+        overlay(&ServiceSettings::new("script", SERVICE_PORT, ServiceKind::Echo), changes)?;
     if scripted {
         service.kind = ServiceKind::External;
     }

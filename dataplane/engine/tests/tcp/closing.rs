@@ -1,6 +1,5 @@
 //! Connection teardown: active, passive, simultaneous and half close, TIME-WAIT, and aborts.
 
-use engine::config::Config;
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
@@ -20,7 +19,7 @@ fn peer_closes_first() {
     assert_eq!(state(&peer), Some(State::LastAck));
     assert!(peer.send(ACK, 2, 2, &[]).is_empty());
     assert_eq!(state(&peer), None);
-    assert_eq!(peer.shard.counters().closed, 1);
+    assert_eq!(peer.shard.stats().closed, 1);
 }
 
 #[test]
@@ -173,7 +172,7 @@ fn time_wait_slots_are_recycled_for_new_connections() {
         assert_eq!(state(&peer), Some(State::TimeWait));
     }
     assert_eq!(peer.shard.memory().connections, 2);
-    assert_eq!(peer.shard.counters().time_wait_recycled, 8);
+    assert_eq!(peer.shard.stats().time_wait_recycled, 8);
 }
 
 #[test]
@@ -199,7 +198,7 @@ fn active_opener_closes_after_peer_fin() {
 /// Each response is a header in a buffer block plus one byte of a file, so the total exceeds the parts per packet.
 #[test]
 fn fin_follows_all_data_of_a_fragmented_queue() {
-    let mut peer = Peer::new(Config { mtu: 9000, ..config() }, HTTP);
+    let mut peer = Peer::new(config().with(|it| it.mtu = 9000), HTTP);
     peer.handshake(&Options { mss: Some(8000), ..sack_options() });
     let line = "GET /file.bin HTTP/1.1\r\nHost: h\r\nRange: bytes=0-0\r\n";
     let requests = [format!("{line}\r\n").repeat(7), format!("{line}Connection: close\r\n\r\n")];

@@ -4,10 +4,12 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind};
 use engine::egress::{Egress, Outgoing};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::seq::SeqNumber;
+use engine::settings::{
+    PoolMode, PoolSettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder,
+};
 use engine::shard::{Arrival, ForwardChange, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
@@ -23,18 +25,19 @@ fn v6(last: u16) -> Addr {
 }
 
 /// Returns a configuration with a service on .100, which backends .1 and .2 also hold. Only the appliance has .101.
-fn config(addr: impl Fn(u8) -> Addr) -> Config {
+fn config(addr: impl Fn(u8) -> Addr) -> SettingsBuilder {
     let backends = [1, 2].map(|last| Endpoint::new(addr(last), 80));
-    let pool = PoolConfig { forward: true, direct: true, ..PoolConfig::new("web", &backends) };
-    let mut service = ServiceConfig::new("web", 80, ServiceKind::Relay { pool: 0 });
+    let pool = PoolSettings::new("web", &backends).with(|it| {
+        it.mode = PoolMode::Direct;
+    });
+    let mut service = ServiceSettings::new("web", 80, ServiceKind::Relay { pool: 0 });
     service.vips = vec![addr(100)];
-    Config {
-        vips: vec![addr(100), addr(101)],
-        max_connections: 64,
-        services: vec![service],
-        pools: vec![pool],
-        ..Config::default()
-    }
+    SettingsBuilder::default().with(|it| {
+        it.vips = vec![addr(100), addr(101)];
+        it.max_connections = 64;
+        it.services = vec![service];
+        it.pools = vec![pool];
+    })
 }
 
 /// Records each sent packet, with its checksum filled in, and its next hop.
@@ -53,14 +56,14 @@ impl Egress for Sent {
 
 struct Harness {
     shard: Shard,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     now_us: u64,
 }
 
 impl Harness {
-    fn new(config: Config) -> Harness {
-        let config = Arc::new(config);
-        let shard = Shard::new(0, Arc::clone(&config), Arc::default());
+    fn new(config: SettingsBuilder) -> Harness {
+        let config = config.build().unwrap();
+        let shard = Shard::with_settings(0, Arc::clone(&config), Arc::default());
         Harness { shard, config, now_us: 1_000_000 }
     }
 
@@ -150,7 +153,7 @@ fn snapshot_preserves_direct_return_connections() {
     harness.apply_change(7, ForwardChange::Ended);
     let mut bytes = Vec::new();
     harness.shard.save(&mut bytes);
-    let restored = Shard::restore(Arc::clone(&harness.config), Arc::default(), &bytes);
+    let restored = Shard::restore_with(Arc::clone(&harness.config), Arc::default(), &bytes);
     let (config, now_us) = (Arc::clone(&harness.config), harness.now_us);
     let mut other = Harness { shard: restored.expect("the snapshot is valid"), config, now_us };
     for port in 4000..4030 {
@@ -166,7 +169,7 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
     config.services[0].cookies_above = 0;
     config.pools[0].sources = vec![v4(101)];
     let mut harness = Harness::new(config);
-    let mut guard = Guard::new(&harness.config, 64);
+    let mut guard = Guard::with_settings(&harness.config, 64);
     let (mut response, now) = ([0; MAX_ANSWER_LEN], Instant::from_micros(harness.now_us));
     let first = syn(v4, 4000);
     let segment = Segment::parse(&first, Checksums::Verify).unwrap();

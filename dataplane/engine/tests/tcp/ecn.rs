@@ -1,6 +1,6 @@
 //! Explicit congestion notification (RFC 3168).
 
-use engine::config::{Config, Ecn};
+use engine::settings::{Ecn, SettingsBuilder};
 use engine::wire::tcp::Flags;
 
 use crate::support::link::{Quality, Shape};
@@ -11,7 +11,7 @@ use crate::support::{DISCARD_INDEX, STREAM, config, parse};
 const ECN_SYN: Flags = Flags(Flags::SYN.0 | Flags::ECE.0 | Flags::CWR.0);
 const ECE: Flags = Flags(Flags::ACK.0 | Flags::ECE.0);
 
-fn config_with_ecn(ecn: Ecn) -> Config {
+fn config_with_ecn(ecn: Ecn) -> SettingsBuilder {
     let mut config = config();
     config.tcp.ecn = ecn;
     config
@@ -52,13 +52,13 @@ fn ece_reduces_cwnd_once_per_round_trip() {
         flags.extend(replies.iter().map(|reply| reply.flags.contains(Flags::CWR)));
     }
     let after = peer.info().expect("the connection must exist");
-    assert_eq!(peer.shard.counters().ecn_reductions, 1);
+    assert_eq!(peer.shard.stats().ecn_reductions, 1);
     assert!(after.ssthresh < before.cwnd && after.ssthresh >= before.cwnd / 2, "{after:?}");
     assert!(
         flags[0] && !flags[1..].contains(&true),
         "only the first new segment must have CWR set: {flags:?}"
     );
-    assert_eq!(peer.shard.counters().retransmissions, 0);
+    assert_eq!(peer.shard.stats().retransmissions, 0);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn assert_fills_link_without_loss(mut pair: Pair) {
     pair.link.shape = Some(shape);
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(6_000_000);
-    let counters = pair.server.counters();
+    let counters = pair.server.stats();
     assert!(pair.link.marked > 20 && counters.ecn_reductions > 2, "{}", pair.link.marked);
     assert!(counters.ecn_reductions < 100, "{}", counters.ecn_reductions);
     assert_eq!((pair.link.lost, counters.retransmissions), (0, 0));

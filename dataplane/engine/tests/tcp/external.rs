@@ -1,8 +1,8 @@
 //! Tests of the external service API, with an application that uses a shard as a TCP client.
 
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::service::ByteStream;
 use engine::service::external::Events;
+use engine::settings::{ServiceKind, ServiceSettings};
 use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
@@ -25,8 +25,11 @@ struct Program {
 
 impl Program {
     fn new() -> Program {
-        let external = ServiceConfig::new("load", 1, ServiceKind::External);
-        let client = Config { services: vec![external], isn_key: [7; 16], ..config() };
+        let external = ServiceSettings::new("load", 1, ServiceKind::External);
+        let client = config().with(|it| {
+            it.services = vec![external];
+            it.isn_key = [7; 16];
+        });
         Program {
             now_us: 1_000_000,
             client: shard(client),
@@ -255,7 +258,7 @@ fn upload_resumes_when_writable() {
         stream.close();
     });
     assert_eq!((end, left), (End::Closed, 0));
-    assert_eq!(program.server.counters().bytes_in, TOTAL as u64);
+    assert_eq!(program.server.stats().bytes_in, TOTAL as u64);
 }
 
 #[test]
@@ -283,7 +286,7 @@ fn take_in_plus_flush_equals_step() {
         packets = step_output.packets;
     }
     assert_eq!(whole.server.full_digest(), halves.full_digest());
-    assert!(whole.server.counters().bytes_in > 0);
+    assert!(whole.server.stats().bytes_in > 0);
 }
 
 #[test]
@@ -297,11 +300,14 @@ fn snapshot_preserves_unreported_events() {
     program.client.take_in(program.now(), &segments, &mut out);
     let mut bytes = Vec::new();
     program.client.save(&mut bytes);
-    let external = ServiceConfig::new("load", 1, ServiceKind::External);
-    let config = Config { services: vec![external], isn_key: [7; 16], ..config() };
+    let external = ServiceSettings::new("load", 1, ServiceKind::External);
+    let config = config().with(|it| {
+        it.services = vec![external];
+        it.isn_key = [7; 16];
+    });
     let content = super::support::content();
-    let mut copy =
-        Shard::restore(config.into(), content, &bytes).expect("the snapshot must be valid");
+    let mut copy = Shard::restore_with(config.build().unwrap(), content, &bytes)
+        .expect("the snapshot must be valid");
     let ready = copy.next_ready().expect("the open event must still be pending");
     assert_eq!((ready.id, ready.end), (id, None));
     assert!(ready.events.has(Events::OPENED));

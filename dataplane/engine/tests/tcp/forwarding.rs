@@ -4,12 +4,15 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::config::{AtLimit, Config, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::hash::{Division, flow_hash};
 use engine::seq::SeqNumber;
+use engine::settings::{
+    AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings,
+    SettingsBuilder,
+};
 use engine::shard::{Arrival, ForwardChange, NO_SLOT, Origin, ServerChange, ServerOrder, Shard};
 use engine::time::Instant;
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
@@ -23,17 +26,17 @@ fn addr(last: u8) -> Addr {
     Addr::from_ipv4_octets([10, 0, 0, last])
 }
 
-fn config(endpoints: u8) -> Config {
+fn config(endpoints: u8) -> SettingsBuilder {
     let endpoints: Vec<Endpoint> =
         (1..=endpoints).map(|last| Endpoint::new(addr(last), 80)).collect();
-    Config {
-        vips: vec![addr(100)],
-        shards: SHARDS,
-        max_connections: 64,
-        services: vec![ServiceConfig::new("web", 80, ServiceKind::Relay { pool: 0 })],
-        pools: vec![PoolConfig { forward: true, ..PoolConfig::new("web", &endpoints) }],
-        ..Config::default()
-    }
+    SettingsBuilder::default().with(|it| {
+        it.vips = vec![addr(100)];
+        it.shards = SHARDS;
+        it.max_connections = 64;
+        it.services = vec![ServiceSettings::new("web", 80, ServiceKind::Relay { pool: 0 })];
+        it.pools =
+            vec![PoolSettings::new("web", &endpoints).with(|it| it.mode = PoolMode::Forward)];
+    })
 }
 
 /// An egress that records the emitted packets with their checksums filled in.
@@ -52,14 +55,14 @@ impl Egress for Sent {
 
 struct Harness {
     shard: Shard,
-    config: Arc<Config>,
+    config: Arc<Settings>,
     now_us: u64,
 }
 
 impl Harness {
-    fn new(config: Config) -> Harness {
-        let config = Arc::new(config);
-        let shard = Shard::new(SHARD, Arc::clone(&config), Arc::default());
+    fn new(config: SettingsBuilder) -> Harness {
+        let config = config.build().unwrap();
+        let shard = Shard::with_settings(SHARD, Arc::clone(&config), Arc::default());
         Harness { shard, config, now_us: 1_000_000 }
     }
 
@@ -252,7 +255,8 @@ fn snapshot_preserves_connections_and_ids() {
     }
     let mut bytes = Vec::new();
     harness.shard.save(&mut bytes);
-    let restored = Shard::restore(Arc::clone(&harness.config), Arc::<Content>::default(), &bytes);
+    let restored =
+        Shard::restore_with(Arc::clone(&harness.config), Arc::<Content>::default(), &bytes);
     let mut other = Harness {
         shard: restored.expect("the snapshot must be valid"),
         config: Arc::clone(&harness.config),
@@ -262,7 +266,7 @@ fn snapshot_preserves_connections_and_ids() {
     other.shard.save(&mut again);
     assert_eq!(bytes, again);
     let mut first = Harness {
-        shard: Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes)
+        shard: Shard::restore_with(Arc::clone(&other.config), Arc::default(), &bytes)
             .expect("the snapshot must be valid"),
         config: Arc::clone(&other.config),
         now_us: other.now_us,
@@ -272,7 +276,9 @@ fn snapshot_preserves_connections_and_ids() {
         assert_eq!(first.shard.digest(), other.shard.digest());
     }
     for len in (0..bytes.len()).step_by(97) {
-        assert!(Shard::restore(Arc::clone(&other.config), Arc::default(), &bytes[..len]).is_err());
+        assert!(
+            Shard::restore_with(Arc::clone(&other.config), Arc::default(), &bytes[..len]).is_err()
+        );
     }
 }
 
@@ -285,12 +291,12 @@ fn reload_remaps_backend_indices() {
     let mut new = config(3);
     new.pools[0].backends.remove(0);
     new.pools[0].backends.reverse();
-    new.pools.insert(0, PoolConfig::new("other", &[Endpoint::new(addr(9), 9)]));
+    new.pools.insert(0, PoolSettings::new("other", &[Endpoint::new(addr(9), 9)]));
     new.services[0].kind = ServiceKind::Relay { pool: 1 };
     let now = harness.now();
     harness
         .shard
-        .reload(now, &new, &Arc::default(), &mut Sent::default())
+        .apply_settings(now, &new.clone().build().unwrap(), &Arc::default(), &mut Sent::default())
         .expect("the reload must succeed");
     harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(harness.connections(), [0, 3, 3]);
@@ -388,7 +394,7 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
     let mut config = config(2);
     config.services[0].cookies_above = 3;
     let mut harness = Harness::new(config);
-    let mut guard = Guard::new(&harness.config, 64);
+    let mut guard = Guard::with_settings(&harness.config, 64);
     for number in 0..3 {
         assert_eq!(harness.screen(&mut guard, &syn(number)).0, Verdict::Log);
         assert_eq!(harness.syn(number).expect("the SYN must be forwarded").1, Flags::SYN);
@@ -403,10 +409,7 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
     let arrival = [Arrival { packet: &cookie_ack, slot: NO_SLOT }].into_iter();
     harness.shard.step_packets(now, arrival, &mut sent).expect("the packet must be valid");
     harness.shard.check().expect("the shard invariants must hold");
-    assert_eq!(
-        (harness.shard.forwarded_count(), harness.shard.counters().cookies_accepted),
-        (3, 1)
-    );
+    assert_eq!((harness.shard.forwarded_count(), harness.shard.stats().cookies_accepted), (3, 1));
     assert_eq!(harness.connections().iter().sum::<u32>(), 4);
 }
 
@@ -448,7 +451,7 @@ fn snapshot_without_forwarded_connections_uses_old_format() {
     let mut harness = Harness::new(config(1));
     let before = snapshot(&harness);
     let mut relayed = config(1);
-    relayed.pools[0].forward = false;
+    relayed.pools[0].mode = PoolMode::Relay;
     assert_eq!(before, snapshot(&Harness::new(relayed)));
     drop(harness.syn(0));
     assert_ne!(before[..2], snapshot(&harness)[..2]);
@@ -456,7 +459,7 @@ fn snapshot_without_forwarded_connections_uses_old_format() {
 
 #[test]
 fn port_search_skips_long_range_of_used_ports() {
-    let mut harness = Harness::new(Config { max_connections: 300, ..config(1) });
+    let mut harness = Harness::new(config(1).with(|it| it.max_connections = 300));
     for number in 1..=200 {
         harness.syn(number).expect("the SYN must be forwarded");
         harness.apply_change(u32::from(number) - 1, ForwardChange::Established);

@@ -3,7 +3,7 @@
 //!
 //! Run `cargo test -p engine --test tcp -- --nocapture goodput` to print the table.
 
-use engine::config::{Config, CongestionControl};
+use engine::settings::{CongestionControl, SettingsBuilder};
 
 use crate::support::link::{Quality, Shape};
 use crate::support::pair::Pair;
@@ -21,8 +21,8 @@ fn shape(rtt_ms: u64) -> Shape {
     Shape { rate_bps: RATE_BPS, queue_bytes, mark_bytes: None }
 }
 
-fn large_windows(control: CongestionControl) -> Config {
-    let mut config = Config { pool_blocks: 16_384, ..config() };
+fn large_windows(control: CongestionControl) -> SettingsBuilder {
+    let mut config = config().with(|it| it.pool_blocks = 16_384);
     for service in &mut config.services {
         service.congestion = control;
         service.recv_buffer_bytes = 8 << 20;

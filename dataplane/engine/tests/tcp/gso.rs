@@ -1,6 +1,5 @@
 //! Tests of sending and receiving GSO segments. TCP still does its accounting in wire segments.
 
-use engine::config::Config;
 use engine::egress::{Egress, Outgoing};
 use engine::time::Instant;
 
@@ -74,12 +73,12 @@ fn out_of_order_gso_segment_is_buffered() {
     let replies = peer.send(ACK, 1001, 1, &[0; 60_000]);
     assert_eq!(replies[0].sack(peer.isn), [(1001, 61_001)]);
     peer.send(ACK, 1, 1, &[0; 1000]);
-    assert_eq!(peer.shard.counters().bytes_in, 61_000);
+    assert_eq!(peer.shard.stats().bytes_in, 61_000);
 }
 
 #[test]
 fn gso_segment_is_truncated_to_available_memory() {
-    let mut peer = Peer::established(Config { pool_blocks: 16, ..config() }, ECHO);
+    let mut peer = Peer::established(config().with(|it| it.pool_blocks = 16), ECHO);
     peer.send(ACK, 1, 1, &[0; 60_000]);
-    assert_eq!(peer.shard.counters().bytes_in, 14 * 2048);
+    assert_eq!(peer.shard.stats().bytes_in, 14 * 2048);
 }

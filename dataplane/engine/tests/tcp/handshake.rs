@@ -12,7 +12,7 @@ fn three_way_handshake_establishes_connection() {
     let response = peer.handshake(&sack_options());
     assert_eq!((response.seq, response.ack, response.options.mss), (0, 1, Some(1460)));
     assert_eq!(peer.info().map(|info| info.state), Some(State::Established));
-    assert_eq!(peer.shard.counters().established, 1);
+    assert_eq!(peer.shard.stats().established, 1);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn syn_ack_is_retransmitted_with_backoff_until_timeout() {
     assert_eq!(peer.wait(40_000).len(), 1);
     assert!(peer.wait(200_000_000).iter().all(|reply| reply.flags == SYN_ACK));
     assert_eq!(peer.shard.memory().connections, 0);
-    assert_eq!(peer.shard.counters().gave_up, 1);
+    assert_eq!(peer.shard.stats().gave_up, 1);
 }
 
 #[test]

@@ -202,7 +202,7 @@ fn echoes_half_a_megabyte_and_closes() {
         });
         assert!(done, "sent {sent} bytes, received {received}");
         harness.run(1_000_000, |_| false);
-        assert_eq!(harness.server.counters().resets_sent, 0);
+        assert_eq!(harness.server.stats().resets_sent, 0);
         assert_eq!(harness.server.memory().connections, 0, "the client's ACK must end LAST-ACK");
     }
 }

@@ -1,8 +1,8 @@
 //! Tests of takeover under the early commit rule (SWFR). The old primary released payload before it was replicated, so
 //! peers may have received and acknowledged data that the new primary has not produced yet.
 
-use engine::config::{CommitRule, Config, Ecn};
 use engine::egress::CountingEgress;
+use engine::settings::{CommitRule, Ecn, SettingsBuilder};
 use engine::shard::Shard;
 use engine::tcp::State;
 use engine::time::Instant;
@@ -14,14 +14,14 @@ use crate::support::{
     DISCARD_INDEX, ECHO, HTTP, STREAM, STREAM_N, config, content, parse, pattern, shard,
 };
 
-fn early_commit() -> Config {
+fn early_commit() -> SettingsBuilder {
     let mut config = config();
     config.services.iter_mut().for_each(|service| service.commit = CommitRule::Early);
     config
 }
 
 /// Returns a peer whose shard has just taken over, and has none of the old primary's state after the handshake.
-fn after_takeover(config: Config, port: u16) -> Peer {
+fn after_takeover(config: SettingsBuilder, port: u16) -> Peer {
     let mut peer = Peer::established(config, port);
     peer.now_us += 60_000;
     peer.shard.take_over(Instant::from_micros(peer.now_us));
@@ -39,7 +39,7 @@ fn data_peer_already_has_is_produced_but_not_sent() {
     assert_eq!(peer.shard.check(), Ok(()));
     let replies = peer.send(ACK, 7, 7, b"xyz");
     assert_eq!((replies[0].seq, replies[0].payload.as_slice()), (7, &b"xyz"[..]));
-    assert_eq!(peer.shard.counters().bytes_out, 3);
+    assert_eq!(peer.shard.stats().bytes_out, 3);
 }
 
 /// The log ends between the client's SYN and its first acknowledgment.
@@ -119,7 +119,7 @@ fn snapshot_preserves_how_far_peer_is_ahead() {
     peer.send(ACK, 1, 7, b"abc");
     let mut bytes = Vec::new();
     peer.shard.save(&mut bytes);
-    let restored = Shard::restore(std::sync::Arc::new(early_commit()), content(), &bytes).unwrap();
+    let restored = Shard::restore_with(early_commit().build().unwrap(), content(), &bytes).unwrap();
     assert_eq!(restored.full_digest(), peer.shard.full_digest());
     peer.shard = restored;
     let replies = peer.send(ACK, 4, 7, b"defgh");
@@ -183,7 +183,7 @@ fn download_continues_from_lagging_replica() {
             pair.client_info(local).is_some_and(|info| info.bytes_in > received + (1 << 20))
         });
         assert!(done, "seed {seed}");
-        let counters = pair.server.counters();
+        let counters = pair.server.stats();
         assert_eq!((counters.timeouts, counters.resets_sent), (0, 0), "seed {seed}");
         assert_eq!(pair.server.check(), Ok(()));
     }
@@ -193,7 +193,7 @@ fn download_continues_from_lagging_replica() {
 /// retransmission, even though the new primary sends it for the first time.
 #[test]
 fn packets_after_early_takeover_are_not_ecn_capable() {
-    let with_ecn = |mut config: Config| {
+    let with_ecn = |mut config: SettingsBuilder| {
         config.tcp.ecn = Ecn::Ask;
         config
     };

@@ -1,10 +1,8 @@
 //! Tests of IPv6-specific behavior, and that all other behavior matches IPv4.
 
-use std::sync::Arc;
-
 use engine::addr::Endpoint;
-use engine::config::{Config, ConfigError};
 use engine::egress::CountingEgress;
+use engine::settings::{ConfigError, SettingsError};
 use engine::shard::{ConnectError, Shard};
 use engine::time::Instant;
 use engine::wire::ipv6;
@@ -97,14 +95,19 @@ fn mixed_ip_versions_are_rejected() {
 #[test]
 fn ipv6_requires_mtu_of_1280() {
     let validate = |vip: &str, mtu| {
-        let config =
-            Config { vips: vec![vip.parse().expect("the address must be valid")], mtu, ..config() };
-        config.validate()
+        let config = config().with(|it| {
+            it.vips = vec![vip.parse().expect("the address must be valid")];
+            it.mtu = mtu;
+        });
+        config.build().map(drop)
     };
     assert_eq!(validate("10.0.0.1", 576), Ok(()));
     assert_eq!(validate("fd77::1", 1280), Ok(()));
     let refused = validate("fd77::1", 1279);
-    assert!(matches!(refused, Err(ConfigError::OutOfRange { value: 1279, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(SettingsError::Invalid(ConfigError::OutOfRange { value: 1279, .. }))),
+        "{refused:?}"
+    );
 }
 
 /// Returns a pair with a download, an upload and an echo connection on a link that drops and reorders packets.
@@ -137,7 +140,7 @@ fn replica_and_snapshot_match_and_resume_after_kick() {
         assert_eq!(replica.full_digest(), pair.server.full_digest());
         let mut bytes = Vec::new();
         pair.server.save(&mut bytes);
-        let mut restored = Shard::restore(Arc::new(config()), content(), &bytes)
+        let mut restored = Shard::restore_with(config().build().unwrap(), content(), &bytes)
             .expect("a saved shard must be restorable");
         let now = Instant::from_micros(pair.now_us + 50_000);
         let [mut first, mut second] = [Recorder::default(), Recorder::default()];
@@ -145,10 +148,10 @@ fn replica_and_snapshot_match_and_resume_after_kick() {
         crate::support::kick(&mut restored, now, &mut second);
         assert!(first.packets.len() >= 3 && first.packets == second.packets, "seed {seed}");
         pair.server = restored;
-        let before = pair.server.counters().bytes_in;
+        let before = pair.server.stats().bytes_in;
         pair.run(2_000_000);
-        assert!(pair.server.counters().bytes_in > before + 100_000, "seed {seed}");
-        assert_eq!(pair.server.counters().resets_sent, 0);
+        assert!(pair.server.stats().bytes_in > before + 100_000, "seed {seed}");
+        assert_eq!(pair.server.stats().resets_sent, 0);
     }
 }
 

@@ -1,12 +1,11 @@
 //! Tests of services that share a port or listen on port ranges, and of the logging of empty connections.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 
 use engine::addr::Endpoint;
-use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind};
 use engine::egress::CountingEgress;
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::time::Instant;
 use engine::wire::tcp::Options;
 
@@ -18,9 +17,9 @@ const SECOND_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x65);
 const PORT: u16 = 5432;
 
 /// Returns two services that share a port on different VIPs, and a third with a port range on the second one's VIPs.
-fn shared() -> Config {
+fn shared() -> SettingsBuilder {
     let mut services = ["orders", "billing", "ftp"]
-        .map(|name| ServiceConfig::new(name, PORT, ServiceKind::Echo))
+        .map(|name| ServiceSettings::new(name, PORT, ServiceKind::Echo))
         .to_vec();
     services[0].vips = vec![SERVER.into(), SERVER_V6.into()];
     services[1].vips = vec![SECOND.into(), SECOND_V6.into()];
@@ -29,7 +28,7 @@ fn shared() -> Config {
     services[2].ports = ["21", "50000-50100"]
         .map(|range| range.parse().expect("the port range must be valid"))
         .to_vec();
-    Config { services, ..config() }
+    config().with(|it| it.services = services)
 }
 
 /// Returns the service that accepts a connection to `remote`, and checks that the guard and the shard agree.
@@ -42,7 +41,7 @@ fn service_at(remote: Endpoint) -> Option<String> {
     peer.remote = remote;
     let syn = peer.packet(SYN, 0, 0, &[], Options::default());
     let (now, mut out) = (Instant::from_micros(peer.now_us), [0; MAX_ANSWER_LEN]);
-    let mut guard = Guard::new(&Arc::new(config), 1);
+    let mut guard = Guard::with_settings(&config.build().unwrap(), 1);
     let verdict = guard.screen(&peer.shard, now, &parse(&syn), &mut out);
     let response = peer.deliver(&[syn]).remove(0);
     let service = peer.info().map(|info| info.service_name);
@@ -76,7 +75,12 @@ fn connections_survive_service_address_change() {
     (moved.services[0].vips, moved.services[1].vips) =
         (moved.services[1].vips.clone(), moved.services[0].vips.clone());
     let now = Instant::from_micros(peer.now_us);
-    let done = peer.shard.reload(now, &moved, &content(), &mut CountingEgress::default());
+    let done = peer.shard.apply_settings(
+        now,
+        &moved.clone().build().unwrap(),
+        &content(),
+        &mut CountingEgress::default(),
+    );
     assert_eq!(done, Ok(()));
     let echoed = peer.send(ACK, 1, 1, b"still orders");
     assert!(echoed.iter().any(|reply| reply.payload == b"still orders"), "{echoed:?}");
@@ -88,7 +92,7 @@ fn connections_survive_service_address_change() {
 
 /// Returns the logged end reasons for a client that connects, sends `payload`, and then runs `close`.
 fn logged_reasons(
-    config: &Config,
+    config: &SettingsBuilder,
     payload: &[u8],
     close: impl Fn(&mut Peer, i64),
 ) -> Vec<&'static str> {
@@ -101,7 +105,7 @@ fn logged_reasons(
     close(&mut peer, 1 + payload.len() as i64);
     peer.wait(20_000_000);
     let mut reasons = Vec::new();
-    assert_eq!(peer.shard.take_ended(|ended| reasons.push(ended.why.name())), 0);
+    assert_eq!(peer.shard.take_connection_ends(|ended| reasons.push(ended.why.name())), 0);
     reasons
 }
 
@@ -123,7 +127,7 @@ fn empty_connections_can_be_omitted_from_log() {
     assert_eq!(logged_reasons(&config, b"x", resets), ["client_reset"]);
     // An unresponsive backend is logged, unless the client left before the connect timeout.
     let unreachable = Endpoint::new(Ipv4Addr::new(10, 77, 1, 1), PORT);
-    config.pools = vec![PoolConfig::new("down", &[unreachable])];
+    config.pools = vec![PoolSettings::new("down", &[unreachable])];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
     assert_eq!(logged_reasons(&config, b"", |_, _| ()), ["no_backend"]);
     assert_eq!(logged_reasons(&config, b"", resets), [""; 0]);

@@ -38,14 +38,14 @@ fn three_sacked_segments_trigger_fast_retransmit_of_the_hole() {
     assert_eq!(data(&replies)[0], 1, "the hole must be retransmitted first: {:?}", data(&replies));
     let info = peer.info().expect("the connection must exist");
     assert!(info.ssthresh < cwnd && info.ssthresh >= cwnd / 2, "{info:?}");
-    assert_eq!(peer.shard.counters().recoveries, 1);
+    assert_eq!(peer.shard.stats().recoveries, 1);
     // Once the hole is filled, recovery ends with the reduced window.
     peer.now_us += 20_000;
     peer.send(ACK, 1, 1 + 10 * MSS, &[]);
     peer.send(ACK, 1, 1 + 20 * MSS, &[]);
     let info = peer.info().expect("the connection must exist");
     assert!(info.cwnd <= cwnd, "{info:?}");
-    assert_eq!(peer.shard.counters().timeouts, 0);
+    assert_eq!(peer.shard.stats().timeouts, 0);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn several_holes_are_repaired_without_a_timeout() {
     for hole in [at(0), at(2), at(4)] {
         assert!(resent.contains(&hole), "{hole} is missing from {resent:?}");
     }
-    assert_eq!(peer.shard.counters().timeouts, 0);
+    assert_eq!(peer.shard.stats().timeouts, 0);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn late_segment_within_the_reordering_window_is_not_resent() {
     assert!(!data(&peer.wait(2_000)).contains(&1));
     peer.send(ACK, 1, 1 + 2 * MSS, &[]);
     peer.wait(10_000);
-    assert_eq!(peer.shard.counters().retransmissions, 0);
+    assert_eq!(peer.shard.stats().retransmissions, 0);
 }
 
 #[test]
@@ -103,8 +103,8 @@ fn lost_tail_is_probed_after_two_round_trips() {
         probe, last,
         "the probe must retransmit the last segment, because the window allows no new data"
     );
-    assert_eq!(peer.shard.counters().tail_loss_probes, 1);
-    assert_eq!(peer.shard.counters().timeouts, 0);
+    assert_eq!(peer.shard.stats().tail_loss_probes, 1);
+    assert_eq!(peer.shard.stats().timeouts, 0);
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn lost_retransmission_is_probed_before_timeout() {
     // Only one probe is sent before the timeout.
     assert_eq!(data(&peer.wait(100_000)), []);
     peer.send(ACK, 1, 1 + 10 * MSS, &[]);
-    assert_eq!(peer.shard.counters().timeouts, 0);
+    assert_eq!(peer.shard.stats().timeouts, 0);
     assert_eq!(
         peer.info().map(|info| info.ssthresh),
         window,
@@ -226,8 +226,8 @@ fn recovery_after_a_timeout_resends_everything_in_slow_start() {
             "segment {segment} is missing from {resent:?}"
         );
     }
-    assert_eq!(peer.shard.counters().timeouts, 1);
-    assert!(peer.shard.counters().retransmissions >= 10);
+    assert_eq!(peer.shard.stats().timeouts, 1);
+    assert!(peer.shard.stats().retransmissions >= 10);
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn spurious_timeout_is_undone_when_originals_are_acked() {
     );
     let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
-    assert_eq!(peer.shard.counters().undone, 1);
+    assert_eq!(peer.shard.stats().undone, 1);
 }
 
 /// RFC 3522 3.2: an echo of the original segment's timestamp immediately reveals a spurious retransmission.
@@ -273,13 +273,13 @@ fn spurious_retransmission_is_undone_by_timestamp_echo() {
     let mss = i64::from(before.mss);
     peer.now_us += 20_000;
     peer.sack(1, 1, &[(1 + mss, 1 + 4 * mss)]);
-    assert_eq!(peer.shard.counters().recoveries, 1);
+    assert_eq!(peer.shard.stats().recoveries, 1);
     peer.now_us += 2_000;
     peer.their_ts = original;
     peer.send(ACK, 1, 1 + 4 * mss, &[]);
     let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
-    assert_eq!(peer.shard.counters().undone, 1);
+    assert_eq!(peer.shard.stats().undone, 1);
 }
 
 /// RFC 2883 5: a D-SACK shows that the peer had already received the segment.
@@ -288,7 +288,7 @@ fn spurious_retransmission_is_undone_by_dsack() {
     let mut peer = streaming(&sack_options());
     let before = peer.info().expect("the connection must exist");
     peer.sack(1, 1, &[(1 + MSS, 1 + 4 * MSS)]);
-    assert_eq!(peer.shard.counters().retransmissions, 1);
+    assert_eq!(peer.shard.stats().retransmissions, 1);
     peer.now_us += 1_000;
     peer.send(ACK, 1, 1 + 10 * MSS, &[]);
     assert!(peer.info().is_some_and(|info| info.ssthresh < before.cwnd));
@@ -296,7 +296,7 @@ fn spurious_retransmission_is_undone_by_dsack() {
     peer.sack(1, 1 + 10 * MSS, &[(1, 1 + MSS)]);
     let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
-    assert_eq!(peer.shard.counters().undone, 1);
+    assert_eq!(peer.shard.stats().undone, 1);
 }
 
 /// If the reassembly queue overflowed, the peer would have to retransmit much of the data that did arrive.
@@ -316,7 +316,7 @@ fn reassembly_keeps_large_flight_with_5_percent_loss() {
     for segment in (0..SEGMENTS).filter(|segment| !is_lost(segment)) {
         peer.send(ACK, seq(segment), 1, &[0; 1000]);
     }
-    assert_eq!(peer.shard.counters().reassembly_full, 0);
+    assert_eq!(peer.shard.stats().reassembly_full, 0);
     for segment in (0..SEGMENTS).filter(is_lost) {
         peer.send(ACK, seq(segment), 1, &[0; 1000]);
     }

@@ -1,8 +1,8 @@
 //! Tests of path MTU discovery by ICMP and by black hole detection, and of other ICMP errors.
 
 use engine::addr::Flow;
-use engine::config::Config;
 use engine::seq::SeqNumber;
+use engine::settings::SettingsBuilder;
 use engine::time::Instant;
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 
@@ -54,7 +54,7 @@ fn icmp_too_big_lowers_mss_and_retransmits_immediately() {
     let local = pair.connect(STREAM, DISCARD_INDEX);
     run_with_icmp(&mut pair, 60_000);
     let info = pair.server_info(local).expect("the connection must exist");
-    let counters = pair.server.counters();
+    let counters = pair.server.stats();
     assert_eq!(info.mss, MSS_1400);
     assert_eq!((counters.timeouts, counters.recoveries), (0, 0), "{counters:?}");
     assert_eq!(counters.path_mtu_told, 1, "errors for the rest of the flight must be ignored");
@@ -69,7 +69,7 @@ fn black_hole_is_avoided_with_smaller_segments() {
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(5_000_000);
     let info = pair.server_info(local).expect("the connection must exist");
-    assert_eq!((info.mss, pair.server.counters().black_holes), (MSS_1280, 1));
+    assert_eq!((info.mss, pair.server.stats().black_holes), (MSS_1280, 1));
     assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
 }
 
@@ -80,7 +80,7 @@ fn path_mtu_increase_is_detected() {
     pair.run(5_000_000);
     pair.link.mtu = usize::MAX;
     pair.run(70_000_000);
-    let counters = pair.server.counters();
+    let counters = pair.server.stats();
     assert_eq!(pair.server_info(local).map(|info| info.mss), Some(MSS_1500), "{counters:?}");
     assert_eq!(counters.mtu_probes, 5, "expected probes of 1400, 1420, 1480, 1492 and 1500 bytes");
 }
@@ -90,9 +90,9 @@ fn lost_mtu_probe_does_not_reduce_cwnd() {
     let mut pair = narrow();
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(5_000_000);
-    let before = pair.server.counters().clone();
+    let before = pair.server.stats().clone();
     pair.run(60_000_000);
-    let counters = pair.server.counters();
+    let counters = pair.server.stats();
     // The 1400-byte probe succeeds, the 1420-byte probe fails, and the next probe is not due for a long time.
     assert_eq!(pair.server_info(local).map(|info| info.mss), Some(MSS_1400));
     assert_eq!(counters.mtu_probes - before.mtu_probes, 2);
@@ -130,7 +130,7 @@ fn too_big_error_must_refer_to_segment_in_flight() {
 /// RFC 1122 4.2.3.9, RFC 5927 5.2.
 #[test]
 fn hard_errors_abort_only_unestablished_connections() {
-    let mut peer = Peer::new(Config::clone(&config()), STREAM);
+    let mut peer = Peer::new(SettingsBuilder::clone(&config()), STREAM);
     peer.connect_from_shard(DISCARD_INDEX);
     let mut out = Recorder::default();
     let now = Instant::from_micros(peer.now_us);
@@ -177,6 +177,6 @@ fn ipv6_black_hole_is_avoided_with_minimum_mtu() {
     let local = pair.connect(STREAM, DISCARD_INDEX);
     pair.run(5_000_000);
     let info = pair.server_info(local).expect("the connection must exist");
-    assert_eq!((info.mss, pair.server.counters().black_holes), (MSS_1280 - 20, 1));
+    assert_eq!((info.mss, pair.server.stats().black_holes), (MSS_1280 - 20, 1));
     assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
 }

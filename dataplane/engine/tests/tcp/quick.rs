@@ -1,7 +1,7 @@
 //! Tests that the fast path produces the same packets, digests and state as the slow path after every step, so that
 //! replicas may use either path.
 
-use engine::config::{CommitRule, Config, Ecn, TcpConfig};
+use engine::settings::{CommitRule, Ecn, SettingsBuilder, TcpConfig};
 use engine::shard::{Arrival, NO_SLOT, Shard};
 use engine::time::Instant;
 use engine::wire::plain::Plain;
@@ -28,7 +28,7 @@ struct ShardTrio {
 }
 
 impl ShardTrio {
-    fn new(config: &Config) -> ShardTrio {
+    fn new(config: &SettingsBuilder) -> ShardTrio {
         let [fast, packets, mut slow] = [(); 3].map(|()| shard(config.clone()));
         slow.take_general_way();
         ShardTrio { fast, packets, slow, steps: 0, found: 0 }
@@ -81,7 +81,7 @@ impl ShardTrio {
             assert_eq!(shard.digest(), self.slow.digest(), "step {step}");
             assert_eq!(shard.next_deadline(), self.slow.next_deadline(), "step {step}");
             if step.is_multiple_of(16) {
-                assert_eq!(shard.counters(), self.slow.counters(), "step {step}");
+                assert_eq!(shard.stats(), self.slow.stats(), "step {step}");
                 assert_eq!(shard.full_digest(), self.slow.full_digest(), "step {step}");
             }
         }
@@ -90,11 +90,11 @@ impl ShardTrio {
 }
 
 /// Returns a configuration whose timestamp, SACK, ECN and commit rule settings are selected by the bits of `number`.
-fn variant(number: u64) -> Config {
+fn variant(number: u64) -> SettingsBuilder {
     let enabled = |bit: u32| number >> bit & 1 == 0;
     let ecn = if enabled(2) { Ecn::Ask } else { Ecn::Off };
     let tcp = TcpConfig { timestamps: enabled(0), sack: enabled(1), ecn, ..config().tcp };
-    let mut config = Config { tcp, ..config() };
+    let mut config = config().with(|it| it.tcp = tcp);
     let commit =
         [CommitRule::All, CommitRule::Early, CommitRule::Majority][(number / 8) as usize % 3];
     config.services.iter_mut().for_each(|service| service.commit = commit);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::content::{Content, SourceFile};
 use engine::egress::CountingEgress;
 use engine::service::ByteStream;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, ReloadError, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
@@ -39,10 +39,13 @@ struct World {
 }
 
 impl World {
-    fn new(config: Config) -> World {
-        let app = ServiceConfig::new("program", 1, ServiceKind::External);
-        let clients = Config { services: vec![app], isn_key: [7; 16], ..config.clone() };
-        let server = || Shard::new(0, Arc::new(config.clone()), files(OLD));
+    fn new(config: SettingsBuilder) -> World {
+        let app = ServiceSettings::new("program", 1, ServiceKind::External);
+        let clients = config.clone().with(|it| {
+            it.services = vec![app];
+            it.isn_key = [7; 16];
+        });
+        let server = || Shard::with_settings(0, config.clone().build().unwrap(), files(OLD));
         World {
             now_us: 1_000_000,
             clients: shard(clients),
@@ -132,22 +135,29 @@ impl World {
         std::mem::take(bytes)
     }
 
-    fn reload(&mut self, config: &Config, files: &Arc<Content>) {
+    fn reload(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
         let (now, mut out) = (self.now(), Recorder::default());
-        self.server.reload(now, config, files, &mut out).expect("the reload must succeed");
-        let done = self.backup.reload(now, config, files, &mut CountingEgress::default());
+        self.server
+            .apply_settings(now, &config.clone().build().unwrap(), files, &mut out)
+            .expect("the reload must succeed");
+        let done = self.backup.apply_settings(
+            now,
+            &config.clone().build().unwrap(),
+            files,
+            &mut CountingEgress::default(),
+        );
         assert_eq!(done, Ok(()));
         self.to_clients.extend(out.packets);
         self.compare();
     }
 
     /// Replaces the backup with a newly joined node that has only the current files.
-    fn replace_backup(&mut self, config: &Config, files: &Arc<Content>) {
+    fn replace_backup(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
         let mut bytes = Vec::new();
         self.server.save(&mut bytes);
-        let config = Arc::new(config.clone());
-        self.backup =
-            Shard::restore(config, Arc::clone(files), &bytes).expect("the snapshot must be valid");
+        let config = config.clone().build().unwrap();
+        self.backup = Shard::restore_with(config, Arc::clone(files), &bytes)
+            .expect("the snapshot must be valid");
         let mut again = Vec::new();
         self.backup.save(&mut again);
         assert!(bytes == again, "the restored shard must produce an identical snapshot");
@@ -226,7 +236,7 @@ fn connections_survive_adding_and_removing_services() {
     new.services.retain(|service| !["echo", "web"].contains(&service.name.as_str()));
     new.services[0].port = NEW_PORT;
     new.services[0].kind = ServiceKind::Echo;
-    new.services.insert(0, ServiceConfig::new("new", 78, ServiceKind::Echo));
+    new.services.insert(0, ServiceSettings::new("new", 78, ServiceKind::Echo));
     world.reload(&new, &files(OLD));
     world.replace_backup(&new, &files(OLD));
     let newer = [world.open(78), world.open(NEW_PORT)];
@@ -257,7 +267,7 @@ fn new_limits_count_existing_connections() {
     let old = [world.open(ECHO), world.open(ECHO)];
     let mut new = config();
     new.services[0].limits.max_connections = Some(3);
-    new.services[0].limits.at_limit = engine::config::AtLimit::Reset;
+    new.services[0].limits.at_limit = engine::settings::AtLimit::Reset;
     // Change a setting, so that the old connections stay in a retired service.
     new.services[0].nagle = true;
     new.sources.max_connections = Some(4);
@@ -274,24 +284,26 @@ fn new_limits_count_existing_connections() {
     world.run(5);
     assert_eq!([third, old[0], old[1]].map(|id| world.take_received(id)), [b"x"; 3]);
     assert_eq!(world.take_received(over_limit), b"");
-    assert_eq!(world.server.counters().passive_opens, 4);
+    assert_eq!(world.server.stats().passive_opens, 4);
 }
 
 #[test]
 fn invalid_reload_is_rejected_without_effect() {
     let mut world = World::new(config());
     let before = world.server.digest();
-    let mut reload_error = |new: &Config| {
+    let mut reload_error = |new: &SettingsBuilder| {
         let now = world.now();
-        let error = world.server.reload(now, new, &files(NEW), &mut Recorder::default());
+        let error = world.server.apply_settings(
+            now,
+            &new.clone().build().unwrap(),
+            &files(NEW),
+            &mut Recorder::default(),
+        );
         assert_eq!(world.server.digest(), before);
         error.unwrap_err()
     };
-    assert_eq!(reload_error(&Config { mtu: 1400, ..config() }), ReloadError::Fixed);
+    assert_eq!(reload_error(&config().with(|it| it.mtu = 1400)), ReloadError::Fixed);
     let mut majority = config();
-    majority.services[0].commit = engine::config::CommitRule::Majority;
+    majority.services[0].commit = engine::settings::CommitRule::Majority;
     assert_eq!(reload_error(&majority), ReloadError::Majority);
-    let mut duplicate_port = config();
-    duplicate_port.services[0].port = DISCARD;
-    assert!(matches!(reload_error(&duplicate_port), ReloadError::Invalid(_)));
 }

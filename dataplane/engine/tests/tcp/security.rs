@@ -1,7 +1,7 @@
 //! Tests of blind attacks (RFC 5961), old duplicate segments (RFC 7323), keepalive, and resource limits.
 
-use engine::config::Keepalive;
 use engine::seq::SeqNumber;
+use engine::settings::Keepalive;
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
@@ -17,7 +17,7 @@ fn rst_with_exact_sequence_number_ends_connection() {
     let mut peer = Peer::established(config(), ECHO);
     assert!(peer.send(RST, 1, 0, &[]).is_empty());
     assert_eq!(state(&peer), None);
-    assert_eq!(peer.shard.counters().resets_received, 1);
+    assert_eq!(peer.shard.stats().resets_received, 1);
 }
 
 /// RFC 5961 3.2.
@@ -63,7 +63,7 @@ fn challenge_acks_are_limited_per_second() {
     assert_eq!(responses(&mut peer), 5);
     peer.now_us += 1_000_000;
     assert_eq!(responses(&mut peer), 5);
-    assert_eq!(peer.shard.counters().challenge_acks_limited, 30);
+    assert_eq!(peer.shard.stats().challenge_acks_limited, 30);
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn segment_with_an_old_timestamp_is_dropped_and_acknowledged() {
     peer.ts = Some(1999);
     let replies = peer.send(ACK, 2, 1, b"b");
     assert_eq!((replies.len(), replies[0].ack, replies[0].len()), (1, 2, 0));
-    assert_eq!(peer.shard.counters().paws_rejected, 1);
+    assert_eq!(peer.shard.stats().paws_rejected, 1);
     peer.ts = Some(2000);
     assert_eq!(peer.send(ACK, 2, 1, b"b")[0].payload, b"b");
 }
@@ -123,7 +123,7 @@ fn silent_peer_is_probed_and_then_reset() {
     let resets = replies.iter().filter(|reply| reply.flags.rst()).count();
     assert_eq!((replies.len(), resets), (4, 1));
     assert_eq!(state(&peer), None);
-    assert_eq!(peer.shard.counters().keepalive_timeouts, 1);
+    assert_eq!(peer.shard.stats().keepalive_timeouts, 1);
 }
 
 #[test]
@@ -156,13 +156,13 @@ fn full_backlog_evicts_oldest_half_open_connection() {
         syn_acks += peer.send_with(SYN, 0, 0, &[], basic_options()).len();
     }
     assert_eq!((syn_acks, peer.shard.memory().half_open), (10, 3));
-    assert_eq!(peer.shard.counters().half_open_recycled, 7);
+    assert_eq!(peer.shard.stats().half_open_recycled, 7);
     // The newest connection completes its handshake, which frees one backlog entry.
     peer.send(ACK, 1, 1, &[]);
     assert_eq!((state(&peer), peer.shard.memory().half_open), (Some(State::Established), 2));
     peer.local.port = 50_005;
     peer.send_with(SYN, 0, 0, &[], basic_options());
-    assert_eq!(peer.shard.counters().half_open_recycled, 7);
+    assert_eq!(peer.shard.stats().half_open_recycled, 7);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn exhausted_pool_drops_data_and_accepts_retransmission() {
         let replies = peer.send(ACK, seq, 1, &[1; 1000]);
         seq = replies.iter().map(|reply| reply.ack).max().unwrap_or(seq).max(seq);
     }
-    assert!(peer.shard.counters().pool_exhausted > 0);
+    assert!(peer.shard.stats().pool_exhausted > 0);
     assert!(peer.shard.memory().pool_used <= 16);
     // The peer gradually reads the echoed data, so the transfer makes progress again.
     peer.window = 65_535;
@@ -295,7 +295,7 @@ fn exhausted_scoreboard_does_not_stall_any_connection() {
     }
     let first = first.expect("at least one connection must have been opened");
     assert!(peer.shard.memory().sent_used <= 64);
-    assert!(peer.shard.counters().scoreboard_exhausted > 0);
+    assert!(peer.shard.stats().scoreboard_exhausted > 0);
     // All connections have data in flight. Entries freed by an ACK go to the connection that has waited longest.
     let in_flight = |peer: &Peer| -> Vec<u32> {
         peer.shard.connections(0).map(|info| info.in_flight).collect()

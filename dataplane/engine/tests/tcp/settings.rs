@@ -1,24 +1,22 @@
 //! Tests of changing the settings of an application's connections while they are open.
 
-use std::sync::Arc;
-
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::service::ByteStream;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, ReconfigureError, Shard};
 use engine::time::Instant;
 
 use super::support::{Recorder, client, config, parse, server, shard};
 
-fn external(port: u16) -> ServiceConfig {
-    ServiceConfig::new("program", port, ServiceKind::External)
+fn external(port: u16) -> ServiceSettings {
+    ServiceSettings::new("program", port, ServiceKind::External)
 }
 
-fn app_config(services: Vec<ServiceConfig>) -> Config {
-    Config { services, ..config() }
+fn app_config(services: Vec<ServiceSettings>) -> SettingsBuilder {
+    config().with(|it| it.services = services)
 }
 
 /// Returns an application's shard that has one established connection to another shard.
-fn connected(ours: Config) -> (Shard, ConnectionId) {
+fn connected(ours: SettingsBuilder) -> (Shard, ConnectionId) {
     let (mut local_shard, mut peer) = (shard(ours), shard(app_config(vec![external(80)])));
     let mut out = Recorder::default();
     let now = Instant::from_micros(1000);
@@ -41,8 +39,8 @@ fn assign_moves_connection_memory_to_new_service() {
     let (mut local_shard, id) = connected(app_config(vec![external(0)]));
     let mut nagle = external(0);
     nagle.nagle = true;
-    let more = Arc::new(app_config(vec![external(0), nagle]));
-    assert_eq!(local_shard.reconfigure(more), Ok(()));
+    let more = app_config(vec![external(0), nagle]).build().unwrap();
+    assert_eq!(local_shard.extend_settings(more), Ok(()));
     local_shard.stream(id).expect("the connection must exist").write(&[1; 10_000]);
     let held = local_shard.blocks_of(0);
     assert!(held > 0);
@@ -57,12 +55,10 @@ fn assign_moves_connection_memory_to_new_service() {
 #[test]
 fn incompatible_configuration_is_rejected() {
     let mut local_shard = shard(app_config(vec![external(0), external(9)]));
-    let fewer = Arc::new(app_config(vec![external(0)]));
-    assert_eq!(local_shard.reconfigure(fewer), Err(ReconfigureError::ServiceGone(1)));
-    let larger = Config { max_connections: 7, ..app_config(vec![external(0), external(9)]) };
-    assert_eq!(local_shard.reconfigure(Arc::new(larger)), Err(ReconfigureError::Memory));
-    let duplicate_port = Arc::new(app_config(vec![external(9), external(9)]));
-    assert!(matches!(local_shard.reconfigure(duplicate_port), Err(ReconfigureError::Invalid(_))));
+    let fewer = app_config(vec![external(0)]).build().unwrap();
+    assert_eq!(local_shard.extend_settings(fewer), Err(ReconfigureError::ServiceGone(1)));
+    let larger = app_config(vec![external(0), external(9)]).with(|it| it.max_connections = 7);
+    assert_eq!(local_shard.extend_settings(larger.build().unwrap()), Err(ReconfigureError::Memory));
 }
 
 #[test]

@@ -1,9 +1,7 @@
 //! Tests that a restored shard produces an identical snapshot and behaves identically afterwards.
 
-use std::sync::Arc;
-
-use engine::config::Config;
 use engine::hash::Division;
+use engine::settings::SettingsBuilder;
 use engine::shard::{Restoring, Shard};
 use engine::snapshot::{SnapshotError, Writer};
 use proptest::prelude::*;
@@ -13,8 +11,12 @@ use crate::support::pair::Pair;
 use crate::support::peer::Peer;
 use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, content};
 
-fn small() -> Config {
-    Config { pool_blocks: 256, tx_segments: 256, max_connections: 12, ..config() }
+fn small() -> SettingsBuilder {
+    config().with(|it| {
+        it.pool_blocks = 256;
+        it.tx_segments = 256;
+        it.max_connections = 12;
+    })
 }
 
 fn saved(shard: &Shard) -> Vec<u8> {
@@ -24,8 +26,8 @@ fn saved(shard: &Shard) -> Vec<u8> {
 }
 
 /// Restores a shard in batches of `batch_size` connections.
-fn restored(config: Config, bytes: &[u8], batch_size: u32) -> Shard {
-    let begun = Restoring::begin(Arc::new(config), content(), bytes);
+fn restored(config: SettingsBuilder, bytes: &[u8], batch_size: u32) -> Shard {
+    let begun = Restoring::begin_with(config.build().unwrap(), content(), bytes);
     let mut shard = begun.expect("a saved shard must be restorable");
     while shard.advance(bytes, batch_size).expect("a saved shard must be restorable") {}
     shard.finish(bytes).expect("a saved shard must be restorable")
@@ -81,11 +83,11 @@ proptest! {
         pair.run(60_000);
         let mut bytes = saved(&pair.server);
         let short = &bytes[..len.min(bytes.len() - 1)];
-        prop_assert!(Shard::restore(Arc::new(small()), content(), short).is_err());
+        prop_assert!(Shard::restore_with(small().build().unwrap(), content(), short).is_err());
         let at = at % bytes.len();
         bytes[at] = value;
         // The corruption may go undetected. In that case the shard must keep running with its invariants intact.
-        if let Ok(shard) = Shard::restore(Arc::new(small()), content(), &bytes) {
+        if let Ok(shard) = Shard::restore_with(small().build().unwrap(), content(), &bytes) {
             pair.server = shard;
             for _ in 0..10 {
                 pair.run(100_000);
@@ -104,7 +106,7 @@ fn timer_of_missing_connection_is_rejected() {
     let id = &mut bytes[last..last + 4];
     assert_eq!(id, 0_u32.to_le_bytes(), "the only timer must belong to the only connection");
     id.copy_from_slice(&7_u32.to_le_bytes());
-    assert!(Shard::restore(Arc::new(small()), content(), &bytes).is_err());
+    assert!(Shard::restore_with(small().build().unwrap(), content(), &bytes).is_err());
 }
 
 #[test]
@@ -113,13 +115,13 @@ fn clock_near_the_end_of_its_range_is_rejected() {
     let (mut bytes, now) = (saved(&shard), shard.now().as_micros().to_le_bytes());
     let at = bytes.windows(8).position(|field| field == now).expect("the snapshot has the time");
     bytes[at..at + 8].copy_from_slice(&(u64::MAX - 1).to_le_bytes());
-    let result = Shard::restore(Arc::new(small()), content(), &bytes);
+    let result = Shard::restore_with(small().build().unwrap(), content(), &bytes);
     assert!(matches!(result, Err(SnapshotError::Invalid { what: "time", .. })));
 }
 
 #[test]
 fn sections_of_a_later_release_are_skipped() {
-    let original = saved(&Shard::new(0, Arc::new(small()), content()));
+    let original = saved(&Shard::with_settings(0, small().build().unwrap(), content()));
     let (mut counters, mut extended) = (Vec::new(), original.clone());
     let mut body = Writer::new(&mut counters);
     body.bytes(b"counter_of_a_later_release");
@@ -131,7 +133,7 @@ fn sections_of_a_later_release_are_skipped() {
     }
     assert_eq!(saved(&restored(small(), &extended, 1)), original);
     extended.pop();
-    let truncated = Shard::restore(Arc::new(small()), content(), &extended);
+    let truncated = Shard::restore_with(small().build().unwrap(), content(), &extended);
     assert!(matches!(truncated, Err(SnapshotError::Truncated { what: "section", .. })));
 }
 
@@ -139,7 +141,7 @@ fn sections_of_a_later_release_are_skipped() {
 fn version_mismatch_is_reported_in_error_message() {
     let mut bytes = saved(&busy(1).server);
     bytes[0] ^= 0xff;
-    let error = Shard::restore(Arc::new(small()), content(), &bytes)
+    let error = Shard::restore_with(small().build().unwrap(), content(), &bytes)
         .expect_err("an unknown version must be rejected");
     assert!(error.to_string().contains("version"), "{error}");
 }
@@ -147,8 +149,8 @@ fn version_mismatch_is_reported_in_error_message() {
 /// An upgraded cluster must keep distributing flows to shards in the same way.
 #[test]
 fn flow_division_is_restored_from_snapshot() {
-    let config = Config { shards: 2, ..small() };
-    let mut bytes = saved(&Shard::new(1, Arc::new(config.clone()), content()));
+    let config = small().with(|it| it.shards = 2);
+    let mut bytes = saved(&Shard::with_settings(1, config.clone().build().unwrap(), content()));
     assert_eq!(restored(config.clone(), &bytes, 1).division(), Division::Remainder);
     // The previous release writes only the shard index, without the flag.
     bytes[2..4].copy_from_slice(&1_u16.to_le_bytes());

@@ -1,10 +1,8 @@
 //! Tests of a takeover as seen by clients: a replica applies the log, is kicked, and resumes the connections.
 
-use std::sync::Arc;
-
-use engine::config::Config;
 use engine::egress::CountingEgress;
 use engine::seq::SeqNumber;
+use engine::settings::SettingsBuilder;
 use engine::shard::Shard;
 use engine::tcp::State;
 use engine::time::Instant;
@@ -66,7 +64,7 @@ fn download_resumes_quickly_and_keeps_its_cwnd() {
     assert!(us <= 40_000, "recovering {flight} bytes in flight took {us} us at an RTT of 10 ms");
     let after = pair.server_info(local).expect("the connection should have survived the takeover");
     assert!(after.cwnd >= before.cwnd, "{} -> {}", before.cwnd, after.cwnd);
-    assert_eq!(pair.server.counters().timeouts, 0);
+    assert_eq!(pair.server.stats().timeouts, 0);
 }
 
 #[test]
@@ -98,7 +96,7 @@ fn connections_survive_random_takeovers_under_loss() {
                 && pair.server_info(up).is_some_and(|info| info.bytes_in > u + (1 << 18))
         });
         assert!(done, "seed {seed}");
-        assert_eq!(pair.server.counters().resets_sent, 0);
+        assert_eq!(pair.server.stats().resets_sent, 0);
     }
 }
 
@@ -157,8 +155,8 @@ fn kick_is_paced_and_starts_with_the_most_recently_active() {
 /// More connections than a single kick batch scans.
 const MANY: u16 = 9000;
 
-fn large_config() -> Config {
-    let mut config = Config { max_connections: 2 * u32::from(MANY), ..config() };
+fn large_config() -> SettingsBuilder {
+    let mut config = config().with(|it| it.max_connections = 2 * u32::from(MANY));
     config.services.iter_mut().for_each(|service| service.backlog = MANY.into());
     config
 }
@@ -213,7 +211,7 @@ fn large_kick_runs_in_batches_and_reaches_every_connection() {
     assert!(active.iter().all(|port| port % 10 == 0) && idle.iter().all(|port| port % 10 != 0));
     order.sort_unstable();
     assert_eq!(order, (1..=MANY).collect::<Vec<u16>>());
-    assert_eq!(many.peer.shard.counters().kicks, u64::from(MANY));
+    assert_eq!(many.peer.shard.stats().kicks, u64::from(MANY));
 }
 
 #[test]
@@ -221,7 +219,7 @@ fn connection_with_new_input_is_kicked_early_and_only_once() {
     let mut many = ManyConnections::new();
     assert_eq!(many.kick(), [], "the first batch only scans the connections");
     assert_eq!(many.send_byte(7).len(), 1);
-    assert_eq!(many.peer.shard.counters().kicks, 1);
+    assert_eq!(many.peer.shard.stats().kicks, 1);
     // A connection that opens after the takeover needs no kick.
     many.peer.local.port = MANY + 1;
     many.peer.handshake(&sack_options());
@@ -241,7 +239,7 @@ fn kick_in_progress_continues_in_a_restored_shard() {
     for batch in 0..20 {
         let mut bytes = Vec::new();
         many.peer.shard.save(&mut bytes);
-        let mut copy = Shard::restore(Arc::new(large_config()), content(), &bytes)
+        let mut copy = Shard::restore_with(large_config().build().unwrap(), content(), &bytes)
             .expect("the shard's own snapshot should restore");
         many.kick();
         copy.kick(Instant::from_micros(many.peer.now_us), &mut CountingEgress::default());
@@ -295,7 +293,7 @@ fn lost_flight_is_retransmitted_when_the_kick_is_acked() {
     assert_eq!(seqs[..9], expected, "the entire flight should be retransmitted at once");
     assert!(peer.info().is_some_and(|info| info.cwnd >= cwnd));
     assert_eq!(
-        peer.shard.counters().recoveries,
+        peer.shard.stats().recoveries,
         0,
         "a node failure must not be treated as congestion"
     );
@@ -311,7 +309,7 @@ fn only_the_kick_is_retransmitted_if_nothing_was_lost() {
     peer.kick();
     peer.now_us += 20_000;
     peer.send(ACK, 1, 1 + 10_000, &[]);
-    assert_eq!(peer.shard.counters().retransmissions, 1);
+    assert_eq!(peer.shard.stats().retransmissions, 1);
 }
 
 #[test]

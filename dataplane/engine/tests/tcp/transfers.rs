@@ -1,7 +1,7 @@
 //! End-to-end transfers between two shards, over perfect and lossy links.
 
 use engine::addr::Endpoint;
-use engine::config::{Config, CongestionControl};
+use engine::settings::CongestionControl;
 
 use crate::support::link::Quality;
 use crate::support::pair::Pair;
@@ -37,7 +37,7 @@ fn upload(pair: &mut Pair, bytes: u64, limit_us: u64) -> u64 {
 fn download_over_a_good_link_never_retransmits() {
     let mut pair = Pair::new(config(), Quality::perfect(1000), 1);
     let us = download(&mut pair, MB, 2_000_000);
-    assert_eq!(pair.server.counters().retransmissions, 0);
+    assert_eq!(pair.server.stats().retransmissions, 0);
     assert!(us < 100_000, "1 MB took {us} us at an RTT of 2 ms");
     assert!(pair.largest_step <= 256);
 }
@@ -107,7 +107,10 @@ fn endpoints_with_different_options_interoperate() {
 
 #[test]
 fn many_connections_share_a_shard() {
-    let config = Config { tx_segments: 512, pool_blocks: 512, ..config() };
+    let config = config().with(|it| {
+        it.tx_segments = 512;
+        it.pool_blocks = 512;
+    });
     let mut pair = Pair::new(config, Quality::lossy(1_000, 10), 7);
     let locals: Vec<Endpoint> = (0..20).map(|_| pair.connect(STREAM, DISCARD_INDEX)).collect();
     let done = pair.run_until(60_000_000, |pair| {
@@ -115,5 +118,5 @@ fn many_connections_share_a_shard() {
     });
     let progress: Vec<u64> =
         locals.iter().filter_map(|l| pair.client_info(*l)).map(|i| i.bytes_in).collect();
-    assert!(done, "{progress:?} {:?}", pair.server.counters());
+    assert!(done, "{progress:?} {:?}", pair.server.stats());
 }

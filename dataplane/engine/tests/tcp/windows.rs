@@ -1,6 +1,5 @@
 //! Flow control tests: zero and small windows, silly window syndrome avoidance, Nagle, and window growth.
 
-use engine::config::Config;
 use engine::time::Instant;
 use engine::wire::tcp::Options;
 
@@ -191,7 +190,7 @@ fn window_without_scaling_stays_within_16_bits() {
 /// The connection must stay idle until enough blocks have been freed for its pending write.
 #[test]
 fn starved_connection_is_idle_until_enough_memory_is_free() {
-    let mut peer = Peer::established(Config { pool_blocks: 16, ..config() }, HTTP);
+    let mut peer = Peer::established(config().with(|it| it.pool_blocks = 16), HTTP);
     let request = b"GET /file.bin HTTP/1.1\r\nHost: h\r\nRange: bytes=0-0\r\n\r\n".repeat(15);
     let mut seq = 1;
     for chunk in [&request, &request, &request] {

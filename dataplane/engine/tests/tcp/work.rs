@@ -3,8 +3,8 @@
 
 use std::sync::{Arc, LazyLock};
 
-use engine::config::{Config, TcpConfig};
 use engine::content::Content;
+use engine::settings::{SettingsBuilder, TcpConfig};
 use engine::shard::Shard;
 use engine::wire::tcp::Options;
 
@@ -17,10 +17,11 @@ static CONTENT: LazyLock<Arc<Content>> = LazyLock::new(content);
 pub const MAX_STEP_WORK: u64 = 2_100_000;
 
 /// Runs one step and checks its work. A copy that is restored from a snapshot must reach the same state.
-pub fn step(peer: &mut Peer, config: &Config, packets: &[Vec<u8>]) -> Vec<Reply> {
+pub fn step(peer: &mut Peer, config: &SettingsBuilder, packets: &[Vec<u8>]) -> Vec<Reply> {
     let (mut snapshot, before) = (Vec::new(), peer.shard.work_done());
     peer.shard.save(&mut snapshot);
-    let copy = Shard::restore(config.clone().into(), Arc::clone(&CONTENT), &snapshot);
+    let copy =
+        Shard::restore_with(config.clone().build().unwrap(), Arc::clone(&CONTENT), &snapshot);
     let mut copy = Peer { shard: copy.expect("the snapshot must be valid"), ..*peer };
     let replies = peer.deliver(packets);
     assert!(copy.deliver(packets) == replies && copy.shard.digest() == peer.shard.digest());
@@ -40,9 +41,12 @@ pub fn send_behind_gap(peer: &mut Peer, seq: i64, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a configuration in which only the peer's window limits the output.
-pub fn unlimited() -> Config {
+pub fn unlimited() -> SettingsBuilder {
     let tcp = TcpConfig { initial_cwnd: 1000, ..config().tcp };
-    Config { tcp, max_packets_per_step: 8192, ..config() }
+    config().with(|it| {
+        it.tcp = tcp;
+        it.max_packets_per_step = 8192;
+    })
 }
 
 #[test]
@@ -81,7 +85,7 @@ fn long_head_is_not_parsed_again_for_each_segment_of_its_body() {
     let packets: Vec<_> = (1..=64).map(byte).collect();
     let replies = step(&mut peer, &config(), &packets);
     assert!(replies.iter().any(|reply| reply.payload.starts_with(b"HTTP/1.1 404")));
-    assert_eq!(peer.shard.extra_counters().deferred_turns, 0);
+    assert_eq!(peer.shard.stats().deferred_turns, 0);
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn searches_of_a_long_scoreboard_are_limited_and_losses_are_still_repaired() {
 
 #[test]
 fn simultaneous_timers_fire_over_several_steps() {
-    let mut config = Config { max_connections: 3000, ..config() };
+    let mut config = config().with(|it| it.max_connections = 3000);
     config.services[0].idle_timeout_us = Some(5_000_000);
     let mut peer = Peer::new(config, ECHO);
     for port in 0..3000 {
@@ -123,7 +127,7 @@ fn simultaneous_timers_fire_over_several_steps() {
     }
     peer.now_us += 6_000_000;
     peer.deliver(&[]);
-    assert!((1..=1000).contains(&peer.shard.counters().idle_timeouts));
+    assert!((1..=1000).contains(&peer.shard.stats().idle_timeouts));
     peer.wait(0);
-    assert_eq!(peer.shard.counters().idle_timeouts, 3000);
+    assert_eq!(peer.shard.stats().idle_timeouts, 3000);
 }

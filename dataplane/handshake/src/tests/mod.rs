@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use engine::config::Config;
+use engine::settings::SettingsBuilder;
 use engine::shard::Shard;
 use engine::time::Instant;
 use engine::tls::{
@@ -131,9 +131,12 @@ impl Node {
     /// Installs ticket keys that consist of one repeated byte each.
     fn set_keys(&self, group: u8, keys: &[u8]) {
         // Only a shard can create a `TicketKey`.
-        let config =
-            Config { max_connections: 64, pool_blocks: 64, tx_segments: 64, ..Config::default() };
-        let mut shard = Shard::new(0, Arc::new(config), Arc::default());
+        let config = SettingsBuilder::default().with(|it| {
+            it.max_connections = 64;
+            it.pool_blocks = 64;
+            it.tx_segments = 64;
+        });
+        let mut shard = Shard::with_settings(0, config.build().unwrap(), Arc::default());
         for &byte in keys.iter().rev() {
             shard.add_ticket_key(Instant::ZERO, &Secret::new([byte; 32]));
         }

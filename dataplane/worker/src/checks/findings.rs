@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::config::{BackendConfig, PoolConfig, ProxyHeader};
+use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
 
 use super::config::{CheckKind, PoolCheck};
@@ -54,7 +54,7 @@ pub(super) struct Remote {
 }
 
 impl Remote {
-    fn new(backend: &BackendConfig, check: &PoolCheck, pool: &PoolConfig) -> Remote {
+    fn new(backend: &BackendConfig, check: &PoolCheck, pool: &PoolSettings) -> Remote {
         let port = check.port.unwrap_or(backend.endpoint.port);
         let host = match backend.host.as_str() {
             "" => Endpoint { port, ..backend.endpoint }.to_string(),
@@ -100,7 +100,7 @@ impl Remote {
 impl Findings {
     /// Creates the state for these pools, with the health of every backend unknown.
     #[must_use]
-    pub fn new(checks: &[PoolCheck], pools: &[PoolConfig]) -> Findings {
+    pub fn new(checks: &[PoolCheck], pools: &[PoolSettings]) -> Findings {
         let checked =
             || checks.iter().filter_map(|check| Some((check, pools.get(usize::from(check.pool))?)));
         let remotes = checked().flat_map(|(check, pool)| {
@@ -108,7 +108,8 @@ impl Findings {
         });
         let remotes: Box<[_]> = remotes.collect();
         let checks: Box<[_]> = checked().map(|(check, _)| check.clone()).collect();
-        let backends = |pool: &PoolConfig| pool.backends.iter().map(|_| AtomicU8::new(0)).collect();
+        let backends =
+            |pool: &PoolSettings| pool.backends.iter().map(|_| AtomicU8::new(0)).collect();
         let ranges = checked().scan(0, |end, (_, pool)| {
             let start = *end;
             *end += pool.backends.len();

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, ServiceConfig, ServiceKind, TcpConfig};
 use engine::content::Content;
 use engine::egress::Egress;
 use engine::service::ByteStream;
 use engine::service::external::Events;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TcpConfig};
 use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
@@ -131,7 +131,11 @@ impl Prober {
         let config = config(targets.len() as u32, seed);
         Prober {
             owners: vec![NO_OWNER; config.max_connections as usize].into(),
-            shard: Shard::new(0, Arc::new(config), Arc::new(Content::default())),
+            shard: Shard::with_settings(
+                0,
+                config.build().expect("the settings should be valid"),
+                Arc::new(Content::default()),
+            ),
             findings,
             tls_jobs: TlsJobs::new(targets.len()),
             tls_poll_us: u64::MAX,
@@ -551,20 +555,19 @@ fn shard_time(now_us: u64) -> Instant {
 }
 
 /// Returns the shard configuration, sized for one active and one closing connection per backend.
-fn config(backends: u32, seed: u64) -> Config {
-    let mut service = ServiceConfig::new("check", 0, ServiceKind::External);
+fn config(backends: u32, seed: u64) -> SettingsBuilder {
+    let mut service = ServiceSettings::new("check", 0, ServiceKind::External);
     service.send_buffer_bytes = 16 << 10;
     service.recv_buffer_bytes = 2 * MAX_RESPONSE_LEN as u32;
     service.initial_recv_buffer_bytes = 2 * MAX_RESPONSE_LEN as u32;
     let half = seed.to_le_bytes();
-    Config {
-        max_connections: 2 * backends + 16,
-        pool_blocks: 4 * backends + 64,
-        tx_segments: 4 * backends + 64,
-        isn_key: std::array::from_fn(|i| half[i % 8]),
+    SettingsBuilder::default().with(|it| {
+        it.max_connections = 2 * backends + 16;
+        it.pool_blocks = 4 * backends + 64;
+        it.tx_segments = 4 * backends + 64;
+        it.isn_key = std::array::from_fn(|i| half[i % 8]);
         // Use a short initial RTO so that a lost SYN is retransmitted before the check times out.
-        tcp: TcpConfig { initial_rto_us: 100_000, msl_us: 1000, ..TcpConfig::default() },
-        services: vec![service],
-        ..Config::default()
-    }
+        it.tcp = TcpConfig { initial_rto_us: 100_000, msl_us: 1000, ..TcpConfig::default() };
+        it.services = vec![service];
+    })
 }

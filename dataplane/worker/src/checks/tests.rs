@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::config::{Config, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};
 use engine::service::ByteStream;
 use engine::service::external::Events;
+use engine::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{End, Shard};
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -96,18 +96,21 @@ struct World {
 impl World {
     fn new(check: PoolCheck, port: u16, script: Script) -> World {
         let backend = Endpoint { addr: BACKEND.parse().unwrap(), port };
-        World::with_pool(check, PoolConfig::new("pool", &[backend]), script)
+        World::with_pool(check, PoolSettings::new("pool", &[backend]), script)
     }
 
-    fn with_pool(check: PoolCheck, pool: PoolConfig, script: Script) -> World {
+    fn with_pool(check: PoolCheck, pool: PoolSettings, script: Script) -> World {
         let findings = Arc::new(Findings::new(&[check], &[pool]));
-        let service = ServiceConfig::new("server", PORT, ServiceKind::External);
-        let config = Config { services: vec![service], max_connections: 64, ..Config::default() };
+        let service = ServiceSettings::new("server", PORT, ServiceKind::External);
+        let config = SettingsBuilder::default().with(|it| {
+            it.services = vec![service];
+            it.max_connections = 64;
+        });
         World {
             now_us: 0,
             prober: Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7),
             findings,
-            backend: Shard::new(0, Arc::new(config), Arc::new(Content::default())),
+            backend: Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default())),
             script,
             to_prober: Wire::default(),
             accepted: 0,
@@ -351,7 +354,7 @@ fn checks_are_spread_over_the_interval() {
     let backend = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 1, last]), port: 80 };
     let backends: Vec<_> = (1..=200).map(backend).collect();
     let slow = PoolCheck { every_us: 4_000_000, ..check(CheckKind::Connect) };
-    let findings = Arc::new(Findings::new(&[slow], &[PoolConfig::new("pool", &backends)]));
+    let findings = Arc::new(Findings::new(&[slow], &[PoolSettings::new("pool", &backends)]));
     let mut prober = Prober::new(findings, [NODE.parse().unwrap()], 1);
     let mut syns = vec![0; 12];
     for now_us in (0..12_000_000).step_by(10_000) {
@@ -411,7 +414,7 @@ fn connect_check_never_completes_the_handshake() {
 fn check_starts_with_the_configured_proxy_header() {
     let backend = Endpoint { addr: BACKEND.parse().unwrap(), port: PORT };
     let received = |proxy_header, change: fn(&mut PoolCheck)| {
-        let pool = PoolConfig { proxy_header, ..PoolConfig::new("pool", &[backend]) };
+        let pool = PoolSettings::new("pool", &[backend]).with(|it| it.proxy_header = proxy_header);
         let mut check = check(redis());
         change(&mut check);
         let script = Script { response: b"+PONG\r\n", ..Script::default() };
@@ -516,7 +519,7 @@ fn results_survive_a_pool_change() {
     let mut world = World::new(check(CheckKind::Connect), PORT, Script::default());
     world.run_for(900_000);
     let backend = |last| Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port: PORT };
-    let pool = PoolConfig::new("pool", &[backend(19), backend(20)]);
+    let pool = PoolSettings::new("pool", &[backend(19), backend(20)]);
     let findings = Arc::new(Findings::new(&[check(CheckKind::Connect)], &[pool]));
     let mut prober = Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7);
     prober.inherit_results(&world.prober);
@@ -531,7 +534,7 @@ fn backends_are_matched_by_pool_then_address_then_name() {
         for (pool, &(name, backends)) in (0..).zip(pools) {
             let endpoint = |last| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), PORT);
             let endpoints: Vec<_> = backends.iter().map(|&(last, _)| endpoint(last)).collect();
-            let mut config = PoolConfig::new(name, &endpoints);
+            let mut config = PoolSettings::new(name, &endpoints);
             for (backend, &(_, name)) in config.backends.iter_mut().zip(backends) {
                 backend.name = name.into();
             }
@@ -552,7 +555,7 @@ fn backends_are_matched_by_pool_then_address_then_name() {
 #[test]
 fn results_are_looked_up_in_the_right_pool() {
     let at = |port| Endpoint { addr: BACKEND.parse().unwrap(), port };
-    let pools = [PoolConfig::new("a", &[at(PORT); 2]), PoolConfig::new("b", &[at(PORT + 1)])];
+    let pools = [PoolSettings::new("a", &[at(PORT); 2]), PoolSettings::new("b", &[at(PORT + 1)])];
     let first = check(CheckKind::Connect);
     let checks = [first.clone(), PoolCheck { name: "b".into(), pool: 1, ..first.clone() }];
     let mut world = World::new(first, PORT, Script::default());
@@ -567,7 +570,7 @@ fn results_are_looked_up_in_the_right_pool() {
 #[test]
 fn health_state_is_reset_when_the_address_changes() {
     let unresolved = Endpoint { addr: Addr::UNSPECIFIED_IPV4, port: PORT };
-    let mut pool = PoolConfig::new("pool", &[unresolved, unresolved]);
+    let mut pool = PoolSettings::new("pool", &[unresolved, unresolved]);
     for (index, backend) in (0..).zip(&mut pool.backends) {
         (backend.host, backend.place) = ("web.example.org".into(), index);
     }
@@ -602,7 +605,7 @@ fn changed_check_discards_only_down_results() {
         world.run_for(900_000);
         let backend = Endpoint { addr: BACKEND.parse().unwrap(), port };
         let checks = [change(check(http()))];
-        let findings = Arc::new(Findings::new(&checks, &[PoolConfig::new("pool", &[backend])]));
+        let findings = Arc::new(Findings::new(&checks, &[PoolSettings::new("pool", &[backend])]));
         Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7)
             .inherit_results(&world.prober);
         findings.pools().next().unwrap().1.next().unwrap()

@@ -82,8 +82,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             digest: slot.shard.digest(),
             settings: slot.settings,
             now_us: slot.shard.now().as_micros(),
-            counters: slot.shard.counters().clone(),
-            extra_counters: slot.shard.extra_counters().clone(),
+            counters: slot.shard.stats().clone(),
             memory: slot.shard.memory(),
             services: services(slot),
             pools: slot.shard.pools().zip(slot.shard.backends().map(Iterator::collect)).collect(),
@@ -223,12 +222,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let mut copies: Shards<N::Frame> = Shards::empty(self.replica.config.shard.shards);
         copies.known = self.replica.shards.known.clone();
         for slot in &self.replica.shards.slots {
-            let (config, content) = slot.shard.settings();
+            let (config, content) = slot.shard.current_settings();
             let mut bytes = Vec::new();
             slot.shard.save(&mut bytes);
-            let mut copy = Shard::restore(config.clone(), content, &bytes).ok()?;
-            copy.set_pool_options(slot.shard.pool_options().clone());
-            copy.set_service_options(slot.shard.service_options().clone());
+            let copy = Shard::restore_with(config.clone(), content, &bytes).ok()?;
             copies.insert(copy, &config);
         }
         self.apply_to(&mut copies).ok()?;

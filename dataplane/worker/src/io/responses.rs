@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use engine::config::PoolConfig;
+use engine::settings::PoolSettings;
 use engine::wire::arp::{Operation, Packet};
 use engine::wire::ethernet::{self, Mac};
 use engine::wire::segment::{self, Segment};
@@ -75,7 +75,7 @@ impl<N: Nic> Io<N> {
         &mut self,
         ownership: &mut Ownership,
         now_us: u64,
-        pools: &[PoolConfig],
+        pools: &[PoolSettings],
     ) {
         if !ownership.claim.as_mut().is_some_and(|claim| claim.announcer.due(now_us)) {
             return;

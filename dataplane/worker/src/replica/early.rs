@@ -8,9 +8,9 @@
 //! `engine/src/tcp/inherited.rs` implements the takeover side. The new primary continues shard time from the value that
 //! the old primary's clock would have reached, so timestamps never go backward.
 
-use engine::config::{CommitRule, Config};
 use engine::egress::Outgoing;
 use engine::seq::SeqNumber;
+use engine::settings::{CommitRule, Settings};
 use engine::wire::edit::{self, Acknowledgment};
 use engine::wire::tcp::Flags;
 
@@ -108,7 +108,7 @@ pub(crate) enum SendDecision {
 
 impl LastSent {
     /// Creates the table for a shard. Allocates nothing if no service uses the early rule.
-    pub fn new(config: &Config) -> LastSent {
+    pub fn new(config: &Settings) -> LastSent {
         let is_used = config.services.iter().any(|service| service.commit == CommitRule::Early);
         let slots = if is_used { config.max_connections as usize } else { 0 };
         LastSent { entries: vec![Entry::default(); slots].into_boxed_slice(), period: 1 }
@@ -190,8 +190,8 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use engine::addr::{Addr, Endpoint, Flow};
-    use engine::config::{ServiceConfig, ServiceKind};
     use engine::egress::Place;
+    use engine::settings::{ServiceKind, ServiceSettings};
     use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader};
     use engine::wire::tcp::{Options, Timestamps};
 
@@ -200,8 +200,11 @@ mod tests {
     const CONNECTION: Place = Place { slot: 3, opened_us: 77, window_shift: 3 };
 
     fn last_sent(commit: CommitRule) -> LastSent {
-        let service = ServiceConfig { commit, ..ServiceConfig::new("echo", 7, ServiceKind::Echo) };
-        LastSent::new(&Config { max_connections: 8, services: vec![service], ..Config::default() })
+        let service =
+            ServiceSettings::new("echo", 7, ServiceKind::Echo).with(|it| it.commit = commit);
+        let builder =
+            Settings::builder().with(|it| (it.max_connections, it.services) = (8, vec![service]));
+        LastSent::new(&builder.build().unwrap())
     }
 
     /// A packet as emitted by a shard.

@@ -3,7 +3,7 @@
 //! A step stays pending in its shard until its result is logged. A result can therefore always be dropped: if the step
 //! is still needed, whichever node is the primary queues it again.
 
-use engine::config::ServiceOptions;
+use engine::settings::ServiceSettings;
 use engine::tls::{HandshakeId, HandshakeResult, TicketKey};
 use handshake::{Completed, Handshaker, StepQueue, StepRunner};
 
@@ -77,8 +77,8 @@ pub(crate) struct GroupTls {
 }
 
 impl GroupTls {
-    pub fn configure(&mut self, services: &[ServiceOptions]) {
-        self.is_used |= services.iter().any(|options| options.tls.is_some());
+    pub fn configure(&mut self, services: &[ServiceSettings]) {
+        self.is_used |= services.iter().any(|service| service.tls.is_some());
     }
 }
 

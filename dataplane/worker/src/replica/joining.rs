@@ -142,7 +142,7 @@ impl IncomingShards {
                     context.mailbox.keep_ports();
                 }
                 let saved_at = restored.now();
-                shards.insert(context.config.with_options(restored), &context.config.shard);
+                shards.insert(restored, &context.config.shard);
                 if let Some(slot) = shards.slot_mut(shard) {
                     slot.clock_offset.update(incoming.started_us, saved_at);
                 }
@@ -174,8 +174,11 @@ impl IncomingShard {
             return collected.add_chunk(record.body, MAX_BYTES).map_err(RefusedRecord::Transfer);
         }
         let bytes = collected.end(record.body).map_err(RefusedRecord::Transfer)?;
-        let restoring =
-            Restoring::begin(context.config.shard.clone(), context.config.content.clone(), &bytes);
+        let restoring = Restoring::begin_with(
+            context.config.shard.clone(),
+            context.config.content.clone(),
+            &bytes,
+        );
         let restoring = restoring.map_err(RefusedRecord::State)?;
         if restoring.index() != self.shard {
             return Err(RefusedRecord::Snapshot);

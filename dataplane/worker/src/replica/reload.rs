@@ -12,7 +12,7 @@ use engine::time::Instant;
 use crate::config::GroupConfig;
 use crate::io::Io;
 use crate::nic::Nic;
-use crate::settings::Settings;
+use crate::revision::Revision;
 
 use super::Replica;
 use super::early::LastSent;
@@ -31,8 +31,8 @@ impl<F> Shards<F> {
 
 impl<F> Slot<F> {
     /// Updates the slot's unreplicated state after its shard has switched to `settings`.
-    pub(super) fn apply_settings(&mut self, now: Instant, settings: &Settings) {
-        self.guard.reload(&settings.config, now);
+    pub(super) fn apply_settings(&mut self, now: Instant, settings: &Revision) {
+        self.guard.apply_settings(&settings.config, now);
         self.tracker.reserve(&self.shard);
         if !self.last_sent.is_enabled() {
             self.last_sent = LastSent::new(&settings.config);
@@ -45,7 +45,7 @@ impl<F> Slot<F> {
 
 impl<N: Nic> Replica<N> {
     /// Registers settings that later log records may refer to.
-    pub fn register_settings(&mut self, settings: Arc<Settings>) {
+    pub fn register_settings(&mut self, settings: Arc<Revision>) {
         self.shards.known.add(settings);
     }
 
@@ -54,10 +54,8 @@ impl<N: Nic> Replica<N> {
         let Some(settings) = self.shards.known.find(number) else { return };
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
-        let pool_options = Arc::clone(&settings.pool_options);
-        let service_options = Arc::clone(&settings.service_options);
-        self.tls.configure(&service_options);
-        self.config = GroupConfig { shard, pool_options, service_options, content, checks };
+        self.tls.configure(&shard.services);
+        self.config = GroupConfig { shard, content, checks };
         // Existing connections, on any worker, may use ports on which the new settings have no service.
         self.mailbox.keep_ports();
         self.shards.known.current = number;

@@ -83,7 +83,7 @@ impl<N: Nic> Replica<N> {
             slot.last_sent.begin();
         }
         // The previous primary has already logged these ended connections.
-        self.shards.slots.iter_mut().for_each(|slot| _ = slot.shard.take_ended(|_| ()));
+        self.shards.slots.iter_mut().for_each(|slot| _ = slot.shard.take_connection_ends(|_| ()));
         self.begin_reinjection(now_us);
         // Announce first, so that the switch has learned this port by the time clients reply.
         self.announce(now_us, io);
@@ -105,7 +105,7 @@ impl<N: Nic> Replica<N> {
     }
 
     fn kicks_sent(&self) -> u64 {
-        self.shards.slots.iter().map(|slot| slot.shard.counters().kicks).sum()
+        self.shards.slots.iter().map(|slot| slot.shard.stats().kicks).sum()
     }
 
     /// Records when the first service packet was sent, and when the NIC accepted the last kick. `holds_packet` is true

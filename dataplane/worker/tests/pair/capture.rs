@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{PoolConfig, ServiceConfig, ServiceKind};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings};
 use engine::wire::ethernet::ETHERTYPE_IPV4;
 use engine::wire::{checksum, ipv4};
 use worker::capture::condition::{Condition, Side};
@@ -88,8 +88,8 @@ fn capture_shows_direction_and_drop_reason() {
 fn packet_to_unresponsive_neighbor_is_shown_as_dropped() {
     let unresponsive = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 99]), 9);
     let mut config = shard_config();
-    config.pools = vec![PoolConfig::new("back", &[unresponsive])];
-    config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
+    config.pools = vec![PoolSettings::new("back", &[unresponsive])];
+    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
     let mut world = World::with(51, 1, [1, 1], [config.clone(), config]);
     let backend = Condition::Ports(Side::Remote, 9..=9);
     let mut readers = start_capture(&mut world, Some(backend), RING_BYTES);

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crossbeam::channel::Sender;
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind};
 use engine::content::Content;
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use worker::checks::{CheckKind, Fault, Findings, PoolCheck};
-use worker::{Event, Query, Settings};
+use worker::{Event, Query, Revision};
 
 use crate::cluster::assert_no_fault;
 use crate::control::RELOAD;
@@ -22,8 +22,8 @@ const REFUSED: Event = Event::BackendDown { pool: 0, backend: 0, fault: Fault::R
 const RECOVERED: Event = Event::BackendUp { pool: 0, backend: 0 };
 
 /// Returns the health checks for the `CHECKED` pool, if `shard` has one.
-pub fn for_config(shard: &Config) -> Vec<PoolCheck> {
-    let check = |(pool, config): (usize, &PoolConfig)| PoolCheck {
+pub fn for_config(shard: &SettingsBuilder) -> Vec<PoolCheck> {
+    let check = |(pool, config): (usize, &PoolSettings)| PoolCheck {
         name: config.name.clone(),
         pool: pool as u16,
         kind: CheckKind::Connect,
@@ -39,11 +39,11 @@ pub fn for_config(shard: &Config) -> Vec<PoolCheck> {
 }
 
 /// Returns a configuration that relays to backends on the hosts of both clients.
-fn relay() -> Config {
+fn relay() -> SettingsBuilder {
     let backend = |last| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), 9001);
     let mut config = shard_config();
-    config.pools = vec![PoolConfig::new(CHECKED, &[backend(10), backend(11)])];
-    config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
+    config.pools = vec![PoolSettings::new(CHECKED, &[backend(10), backend(11)])];
+    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
     config
 }
 
@@ -138,17 +138,10 @@ fn pool_down_and_backends_unreachable_are_reported_once() {
 /// Reloads both nodes with the same pools and the given health checks.
 fn reload(world: &mut World, number: u8, checks: &[PoolCheck]) {
     for node in 0..2 {
-        let config = Arc::new(relay());
+        let config = relay().build().unwrap();
         let checks = Arc::new(Findings::new(checks, &config.pools));
         let content = Arc::new(Content::new([]).unwrap());
-        let settings = Arc::new(Settings {
-            number: number.into(),
-            config,
-            pool_options: Arc::default(),
-            service_options: Arc::default(),
-            content,
-            checks,
-        });
+        let settings = Arc::new(Revision { number: number.into(), config, content, checks });
         world.query(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
     }
     world.send_command(0, number);

@@ -1,6 +1,6 @@
 //! Helpers for clusters in which the test acts as the control plane. Node 0 is the initial primary.
 
-use engine::config::Config;
+use engine::settings::SettingsBuilder;
 use replication::{Directive, Epoch, GateMode, Incarnation, Link, PeerIndex, PeerLog, Role, Votes};
 use worker::Event;
 
@@ -47,7 +47,7 @@ pub fn cluster(seed: u64, clients: usize, workers: &[u16], in_sync: &[usize]) ->
 
 /// Like `cluster`, but with the given shard configuration.
 pub fn cluster_with(
-    shard: &Config,
+    shard: &SettingsBuilder,
     seed: u64,
     clients: usize,
     workers: &[u16],

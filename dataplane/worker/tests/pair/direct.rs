@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 
 use engine::addr::Endpoint;
-use engine::config::{Config, Keepalive, PoolConfig, ServiceKind};
 use engine::seq::SeqNumber;
+use engine::settings::{Keepalive, PoolMode, PoolSettings, ServiceKind, SettingsBuilder};
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
@@ -20,12 +20,14 @@ const BACKEND_MACS: [Mac; 2] = [Mac([2, 0, 0, 0, 9, 10]), Mac([2, 0, 0, 0, 9, 11
 /// Offset of the TCP flags in a packet without IP options.
 const FLAGS_OFFSET: usize = ipv4::HEADER_LEN + 13;
 
-fn config(backends: u8) -> Config {
+fn config(backends: u8) -> SettingsBuilder {
     let mut config = shard_config();
     let backends = (10..10 + backends).map(|last| Endpoint::new(Ipv4Addr::new(10, 77, 0, last), 7));
-    let pool = PoolConfig::new("servers", &backends.collect::<Vec<_>>());
-    config.pools =
-        vec![PoolConfig { forward: true, direct: true, connect_timeout_us: 500_000, ..pool }];
+    let pool = PoolSettings::new("servers", &backends.collect::<Vec<_>>());
+    config.pools = vec![pool.with(|it| {
+        it.mode = PoolMode::Direct;
+        it.connect_timeout_us = 500_000;
+    })];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
     config.services[0].cookies_above = config.services[0].backlog;
     let keepalive = Keepalive { idle_us: 1_000_000, interval_us: 500_000, probes: 3 };

@@ -1,8 +1,8 @@
 //! Tests floods: unmatched segments must consume neither log space nor memory, and must not affect clients.
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::Config;
 use engine::seq::SeqNumber;
+use engine::settings::SettingsBuilder;
 use engine::wire::ethernet::ETHERTYPE_IPV4;
 use engine::wire::segment::SegmentHeader;
 use engine::wire::{checksum, ipv4, tcp};
@@ -21,7 +21,7 @@ const PER_BURST_US: u64 = 40;
 /// The number of half-open connections above which SYN cookies are used, per service and shard.
 const COOKIES_ABOVE: u32 = 4;
 
-fn config() -> Config {
+fn config() -> SettingsBuilder {
     let mut config = shard_config();
     config.services.iter_mut().for_each(|service| {
         service.cookies_above = COOKIES_ABOVE;

@@ -3,8 +3,8 @@
 use std::net::Ipv4Addr;
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, Keepalive, PoolConfig, ServiceKind};
 use engine::seq::SeqNumber;
+use engine::settings::{Keepalive, PoolMode, PoolSettings, ServiceKind, SettingsBuilder};
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
 use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
@@ -18,10 +18,10 @@ use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
 /// The address of the first simulated client, which acts as the backend.
 const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
 
-pub fn config() -> Config {
+pub fn config() -> SettingsBuilder {
     let mut config = shard_config();
-    let pool = PoolConfig::new("servers", &[Endpoint::new(BACKEND, 7)]);
-    config.pools = vec![PoolConfig { forward: true, ..pool }];
+    let pool = PoolSettings::new("servers", &[Endpoint::new(BACKEND, 7)]);
+    config.pools = vec![pool.with(|it| it.mode = PoolMode::Forward)];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
     let keepalive = Keepalive { idle_us: 1_000_000, interval_us: 500_000, probes: 3 };
     config.services[0].keepalive = Some(keepalive);
@@ -34,7 +34,7 @@ fn world(seed: u64, workers: [u16; 2]) -> World {
 }
 
 /// Like `world`, but with the given configuration.
-pub fn serving_world(seed: u64, workers: [u16; 2], config: &Config) -> World {
+pub fn serving_world(seed: u64, workers: [u16; 2], config: &SettingsBuilder) -> World {
     let mut world = World::with(seed, 1, workers, [config.clone(), config.clone()]);
     world.clients[0].serve(Some(7));
     world.run_for(5_000_000);

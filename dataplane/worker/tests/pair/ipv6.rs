@@ -3,7 +3,6 @@
 use std::net::Ipv6Addr;
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::Config;
 use engine::seq::SeqNumber;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV6, Header, Mac};
 use engine::wire::ndp::{Advertisement, Message, Solicitation};
@@ -78,7 +77,7 @@ fn nodes_may_have_different_worker_counts() {
 
 /// Creates a pair whose LAN and link use only IPv6.
 fn without_ipv4(seed: u64, workers: [u16; 2]) -> World {
-    let shard = || Config { vips: vec![VIP_V6.into()], ..world::shard_config() };
+    let shard = || world::shard_config().with(|it| it.vips = vec![VIP_V6.into()]);
     World::with(seed, 1, workers, [shard(), shard()])
 }
 

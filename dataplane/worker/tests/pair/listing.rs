@@ -1,7 +1,7 @@
 //! Tests connection listings.
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{PoolConfig, ServiceConfig, ServiceKind};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings};
 use engine::tcp::State;
 use worker::query::{ListCursor, ListedConnection, Query};
 
@@ -36,8 +36,8 @@ fn idle_time_follows_the_nodes_clock() {
 fn relayed_connection_is_one_row_with_both_legs() {
     let unresponsive = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 99]), 9);
     let mut config = shard_config();
-    config.pools = vec![PoolConfig::new("back", &[unresponsive])];
-    config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
+    config.pools = vec![PoolSettings::new("back", &[unresponsive])];
+    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
     let mut world = World::with(35, 1, [1, 1], [config.clone(), config]);
     world.start(0, Workload::Refused);
     world.start(0, Workload::Idle(1000));

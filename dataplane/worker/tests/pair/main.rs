@@ -2,6 +2,7 @@
 //! TCP stack.
 
 #![allow(clippy::unwrap_used, reason = "panicking is how a test reports a failure")]
+#![allow(clippy::unwrap_used)]
 
 mod capture;
 mod checks;
@@ -42,7 +43,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::Config;
 use engine::seq::SeqNumber;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
 use engine::wire::segment::{Segment, SegmentHeader};
@@ -264,7 +264,7 @@ fn failover_pause_is_close_to_the_detection_timeout() {
 
 #[test]
 fn diverged_backup_reports_mismatch_and_never_serves() {
-    let other = Config { isn_key: [7; 16], ..shard_config() };
+    let other = shard_config().with(|it| it.isn_key = [7; 16]);
     let mut world = World::with(6, 1, [1, 1], [shard_config(), other]);
     start_all(&mut world);
     world.run_clients();

@@ -1,7 +1,7 @@
 //! Tests the majority commit rule (`quorum`). Packets are released as soon as a majority has their input, and a new
 //! primary receives the records that it is missing before it starts serving.
 
-use engine::config::{CommitRule, Config};
+use engine::settings::{CommitRule, SettingsBuilder};
 use replication::{
     Directive, Epoch, GateMode, MAX_PEERS, Majority, PeerIndex, PeerLog, Report, Role, Votes,
 };
@@ -15,7 +15,7 @@ use crate::world::{World, shard_config};
 
 /// Creates a cluster with node 0 as the primary and nodes 1 and 2 as backups, and starts a mixed client load.
 fn trio(seed: u64, workers: [u16; 3]) -> World {
-    let mut shard: Config = shard_config();
+    let mut shard: SettingsBuilder = shard_config();
     shard.services.iter_mut().for_each(|service| service.commit = CommitRule::Majority);
     let mut world = cluster_with(&shard, seed, 2, &workers, &[1, 2]);
     start_mixed_load(&mut world);

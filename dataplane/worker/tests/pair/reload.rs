@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crossbeam::channel::Sender;
-use engine::config::{Config, ServiceConfig, ServiceKind};
 use engine::content::Content;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
 use replication::Role;
-use worker::{Query, Settings};
+use worker::{Query, Revision};
 
 use crate::client::Workload;
 use crate::control::{RELOAD, SWITCH_OVER};
@@ -16,26 +16,20 @@ use crate::world::{World, shard_config};
 const NUMBER: u8 = RELOAD + 7;
 
 /// Returns a configuration without the discard service, and with a modified echo service that follows a new service.
-fn changed() -> Config {
+fn changed() -> SettingsBuilder {
     let mut config = shard_config();
     config.services.retain(|service| service.name != "discard");
     config.services[0].nagle = true;
     config.services[0].limits.max_connections = Some(20);
-    config.services.insert(0, ServiceConfig::new("new", 9, ServiceKind::Echo));
+    config.services.insert(0, ServiceSettings::new("new", 9, ServiceKind::Echo));
     config
 }
 
-fn register_settings(world: &mut World, node: usize, number: u8, config: Config) {
+fn register_settings(world: &mut World, node: usize, number: u8, config: SettingsBuilder) {
     let content = Arc::new(Content::new([]).unwrap());
     let checks = Arc::default();
-    let settings = Settings {
-        number: number.into(),
-        config: Arc::new(config),
-        pool_options: Arc::default(),
-        service_options: Arc::default(),
-        content,
-        checks,
-    };
+    let settings =
+        Revision { number: number.into(), config: config.build().unwrap(), content, checks };
     let settings = Arc::new(settings);
     world.query(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
 }

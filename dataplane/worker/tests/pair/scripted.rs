@@ -42,9 +42,9 @@ const FOLLOWED: PeerLog = PeerLog {
 
 /// Returns the datagrams of a log with `steps` steps without segments, followed by the shard's digest.
 fn log_of(steps: u64) -> Vec<Vec<u8>> {
-    let config = Arc::new(shard_config());
+    let config = shard_config().build().unwrap();
     let content = Arc::new(Content::new([]).unwrap());
-    let mut shard = Shard::new(0, config, content);
+    let mut shard = Shard::with_settings(0, config, content);
     let mut session = Session::new(SessionConfig::for_datagrams(0, MAX_DATAGRAM));
     session.open(Epoch(1), Incarnation(100), Incarnation(101), &protection());
     for step in 1..=steps {

@@ -1,9 +1,9 @@
 //! Tests the listings, connection log and captures of forwarded connections. The tests inject the client's segments.
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, Keepalive};
 use engine::seq::SeqNumber;
-use engine::shard::{Ended, ServerChange, ServerOrder};
+use engine::settings::{Keepalive, SettingsBuilder};
+use engine::shard::{ConnectionEnd, ServerChange, ServerOrder};
 use engine::tcp::State;
 use engine::wire::ethernet::ETHERTYPE_IPV4;
 use engine::wire::segment::SegmentHeader;
@@ -25,7 +25,7 @@ fn world(seed: u64) -> World {
     world_with(seed, None)
 }
 
-fn logging(keepalive: Option<Keepalive>) -> Config {
+fn logging(keepalive: Option<Keepalive>) -> SettingsBuilder {
     let mut config = config();
     config.services[0].clients.log = true;
     config.services[0].keepalive = keepalive;
@@ -63,8 +63,8 @@ fn to_backend(world: &mut World, node: usize) -> u64 {
 }
 
 /// Returns the ended connection that `node` has logged, and asserts that there is exactly one.
-fn only_ended(world: &World, node: usize) -> Ended {
-    let ends: Vec<Ended> = world.nodes[node].ended.try_iter().map(|record| record.ended).collect();
+fn only_ended(world: &World, node: usize) -> ConnectionEnd {
+    let ends: Vec<ConnectionEnd> = world.nodes[node].ended.try_iter().collect();
     assert_eq!(ends.len(), 1, "{ends:?}");
     ends[0]
 }

@@ -1,20 +1,20 @@
 //! Tests the events for clients that no backend accepted.
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, PoolConfig, ServiceConfig, ServiceKind};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use worker::Event;
 
 use crate::client::Workload;
 use crate::world::{World, shard_config};
 
 /// Returns a configuration that relays to a closed port on the second client's host.
-fn relay() -> Config {
+fn relay() -> SettingsBuilder {
     let closed_port = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 11]), 9);
     let mut config = shard_config();
-    config.pools = vec![PoolConfig::new("back", &[closed_port])];
+    config.pools = vec![PoolSettings::new("back", &[closed_port])];
     // Use a short timeout, so that clients are refused quickly instead of waiting for the backend to restart.
     config.pools[0].connect_timeout_us = 100_000;
-    config.services.push(ServiceConfig::new("front", 443, ServiceKind::Relay { pool: 0 }));
+    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
     config
 }
 

@@ -1,7 +1,7 @@
 //! Tests that an iteration does a bounded amount of work, however many shards are busy.
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, ServiceConfig, ServiceKind};
+use engine::settings::{ServiceKind, ServiceSettings};
 use engine::shard::Shard;
 use engine::wire::ethernet::ETHERTYPE_IPV4;
 use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
@@ -41,11 +41,10 @@ fn send(world: &mut World, port: u16, offset: u32, data: &[u8]) {
 #[test]
 fn primary_and_backup_spread_expensive_steps_over_iterations() {
     let http = ServiceKind::Http { root: "www".into(), directory_index: false };
-    let config = Config {
-        shards: 16,
-        services: vec![ServiceConfig::new("web", 80, http)],
-        ..shard_config()
-    };
+    let config = shard_config().with(|it| {
+        it.shards = 16;
+        it.services = vec![ServiceSettings::new("web", 80, http)];
+    });
     let mut world = World::with(1, 0, [1, 1], [config.clone(), config]);
     let ports = 4000..4024;
     for port in ports.clone() {

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use crossbeam::channel::{Receiver, Sender};
 use engine::addr::Addr;
-use engine::config::{Config, ServiceConfig, ServiceKind, StreamLength};
 use engine::content::Content;
-use engine::shard::EndRecord;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
+use engine::shard::ConnectionEnd;
 use engine::wire::ethernet::Mac;
 use hw_profiles::{Idle, IdleStrategy};
 use replication::{Directive, Incarnation, KeyRing, Protection, Role};
@@ -41,7 +41,7 @@ pub struct Node {
     pub queries: Vec<Sender<Query>>,
     pub events: Receiver<worker::events::Stamped>,
     /// Records of ended connections, for the connection log.
-    pub ended: Receiver<EndRecord>,
+    pub ended: Receiver<ConnectionEnd>,
     lan: Wire,
     /// One wire per replication link.
     links: Vec<Wire>,
@@ -63,23 +63,22 @@ pub struct World {
     ingress: Ingress,
 }
 
-pub fn shard_config() -> Config {
+pub fn shard_config() -> SettingsBuilder {
     let requested =
         ServiceKind::Stream { length: StreamLength::Requested, rate_bps: None, seed: 0 };
-    Config {
-        vips: vec![VIP.into(), VIP_V6.into()],
-        shards: 4,
-        max_connections: 64,
-        pool_blocks: 2048,
-        tx_segments: 4096,
-        max_packets_per_step: 64,
-        services: vec![
-            ServiceConfig::new("echo", 7, ServiceKind::Echo),
-            ServiceConfig::new("discard", 9, ServiceKind::Discard),
-            ServiceConfig::new("stream-n", 20, requested),
-        ],
-        ..Config::default()
-    }
+    SettingsBuilder::default().with(|it| {
+        it.vips = vec![VIP.into(), VIP_V6.into()];
+        it.shards = 4;
+        it.max_connections = 64;
+        it.pool_blocks = 2048;
+        it.tx_segments = 4096;
+        it.max_packets_per_step = 64;
+        it.services = vec![
+            ServiceSettings::new("echo", 7, ServiceKind::Echo),
+            ServiceSettings::new("discard", 9, ServiceKind::Discard),
+            ServiceSettings::new("stream-n", 20, requested),
+        ];
+    })
 }
 
 /// Returns a node's own IPv6 address on the LAN.
@@ -102,7 +101,7 @@ pub fn protection() -> Protection {
 }
 
 /// Returns the configuration for one node of a pair.
-pub fn config_of(index: usize, incarnation: Incarnation, shard: Config) -> WorkerConfig {
+pub fn config_of(index: usize, incarnation: Incarnation, shard: SettingsBuilder) -> WorkerConfig {
     cluster_config(2, 1, index, incarnation, shard)
 }
 
@@ -112,7 +111,7 @@ fn cluster_config(
     links: usize,
     index: usize,
     incarnation: Incarnation,
-    shard: Config,
+    shard: SettingsBuilder,
 ) -> WorkerConfig {
     let others = || (0..nodes).filter(move |node| *node != index);
     let own = |net: u8, node: usize| Ipv4Addr::new(10, net, 0, 1 + node as u8);
@@ -158,10 +157,8 @@ fn cluster_config(
         vmac: VMAC,
         split: worker::Split::Hash,
         groups: vec![worker::GroupConfig {
-            pool_options: Arc::default(),
-            service_options: Arc::default(),
             checks: Arc::new(Findings::new(&crate::checks::for_config(&shard), &shard.pools)),
-            shard: Arc::new(shard),
+            shard: shard.build().unwrap(),
             content: Arc::new(Content::new([]).unwrap()),
         }],
     }
@@ -172,7 +169,7 @@ pub fn build_of<S: ControlPlane>(
     index: usize,
     incarnation: Incarnation,
     workers: u16,
-    shard: Config,
+    shard: SettingsBuilder,
     control: S,
 ) -> (Workers<MemoryNic, S>, Wire, Wire) {
     let config = config_of(index, incarnation, shard);
@@ -204,7 +201,7 @@ fn start_node(
     index: usize,
     incarnation: Incarnation,
     workers: u16,
-    shard: Config,
+    shard: SettingsBuilder,
     ingress: Ingress,
 ) -> Node {
     let command = Arc::new(AtomicU8::new(0));
@@ -257,7 +254,12 @@ impl World {
         World::with(seed, clients, [1, 1], [shard_config(), shard_config()])
     }
 
-    pub fn with(seed: u64, clients: usize, workers: [u16; 2], shards: [Config; 2]) -> World {
+    pub fn with(
+        seed: u64,
+        clients: usize,
+        workers: [u16; 2],
+        shards: [SettingsBuilder; 2],
+    ) -> World {
         World::with_ingress(seed, clients, workers, shards, Ingress::Switch)
     }
 
@@ -265,7 +267,7 @@ impl World {
         seed: u64,
         clients: usize,
         workers: [u16; 2],
-        shards: [Config; 2],
+        shards: [SettingsBuilder; 2],
         ingress: Ingress,
     ) -> World {
         let [first, second] = shards;
@@ -286,7 +288,7 @@ impl World {
         seed: u64,
         clients: usize,
         links: usize,
-        shard: &Config,
+        shard: &SettingsBuilder,
         nodes: &[(u16, Directive)],
     ) -> World {
         let manual = |(index, (workers, directive)): (usize, &(u16, Directive))| {
@@ -414,7 +416,7 @@ impl World {
     }
 
     /// Like `restart`, but with the given configuration.
-    pub fn restart_with(&mut self, index: usize, workers: u16, shard: Config) {
+    pub fn restart_with(&mut self, index: usize, workers: u16, shard: SettingsBuilder) {
         let incarnation = Incarnation(200 + self.random.below(1_000_000));
         self.nodes[index] = start_node(index, incarnation, workers, shard, self.ingress);
     }

@@ -342,7 +342,7 @@ impl<N: Nic> Transport for Generator<N> {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let counters = self.shard.counters();
+        let counters = self.shard.stats();
         let counts = [
             (self.wire.lost, "packets not sent: no free mbuf (increase `mempool.mbufs`)"),
             (self.dropped.malformed, "received frames were malformed or had a bad checksum"),

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use engine::addr::Endpoint;
-use engine::config::{Config, ServiceConfig, ServiceKind, TcpConfig};
 use engine::content::Content;
+use engine::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, TcpConfig};
 use engine::shard::Shard;
 use worker::{DpdkNic, Nic};
 
@@ -90,7 +90,7 @@ pub fn start(args: &BackendArgs, target: SocketAddr, connections: u32) -> anyhow
 
 /// The settings that are computed before the device is opened.
 struct Plan {
-    config: Config,
+    config: Arc<Settings>,
     endpoints: LocalEndpoints,
     neighbor: Neighbor,
     target: Endpoint,
@@ -112,37 +112,36 @@ impl Plan {
         );
         let neighbor = Neighbor::new(network, sources, args.gateway, target.ip())?;
         let config = config(connections, args);
-        config.validate()?;
+        let config = config.build()?;
         let target_address = target.ip();
         let target = Endpoint::new(target_address, target.port());
         Ok(Plan { config, endpoints, neighbor, target, target_address })
     }
 
     fn generator<N: Nic>(self, nic: N, backoff: IdleBackoff, name: String) -> Generator<N> {
-        let shard = Shard::new(0, Arc::new(self.config), Arc::new(Content::default()));
+        let shard = Shard::with_settings(0, self.config, Arc::new(Content::default()));
         Generator::new(nic, shard, self.endpoints, self.neighbor, self.target, backoff, name)
     }
 }
 
 /// Returns a configuration with one service for all connections, buffers large enough for a fast stream, and memory for
 /// the expected amount of data in flight.
-fn config(connections: u32, args: &BackendArgs) -> Config {
+fn config(connections: u32, args: &BackendArgs) -> SettingsBuilder {
     // With an echo port, the relay connects back to this shard, which doubles the number of connections.
     let connections = connections.saturating_mul(if args.echo_port.is_some() { 2 } else { 1 });
-    let mut service = ServiceConfig::new("load", 1, ServiceKind::External);
+    let mut service = ServiceSettings::new("load", 1, ServiceKind::External);
     service.send_buffer_bytes = BUFFER_BYTES;
     service.recv_buffer_bytes = BUFFER_BYTES;
-    let echo = args.echo_port.map(|port| ServiceConfig::new("echo", port, ServiceKind::Echo));
-    Config {
-        max_connections: connections.saturating_add(SPARE_CONNECTIONS),
-        pool_blocks: connections.saturating_mul(2).clamp(32_768, 524_288),
-        tx_segments: connections.saturating_mul(2).clamp(65_536, 4_194_304),
-        mtu: args.mtu,
-        isn_key: random_key(),
-        tcp: TcpConfig { msl_us: MSL_US, ..TcpConfig::default() },
-        services: std::iter::once(service).chain(echo).collect(),
-        ..Config::default()
-    }
+    let echo = args.echo_port.map(|port| ServiceSettings::new("echo", port, ServiceKind::Echo));
+    SettingsBuilder::default().with(|it| {
+        it.max_connections = connections.saturating_add(SPARE_CONNECTIONS);
+        it.pool_blocks = connections.saturating_mul(2).clamp(32_768, 524_288);
+        it.tx_segments = connections.saturating_mul(2).clamp(65_536, 4_194_304);
+        it.mtu = args.mtu;
+        it.isn_key = random_key();
+        it.tcp = TcpConfig { msl_us: MSL_US, ..TcpConfig::default() };
+        it.services = std::iter::once(service).chain(echo).collect();
+    })
 }
 
 /// Returns a random key. The standard library's hash map seed is not meant for this, but is good enough to distinguish

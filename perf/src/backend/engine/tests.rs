@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::config::{Config, ServiceConfig, ServiceKind, StreamLength};
 use engine::content::Content;
 use engine::egress::{Egress, Outgoing};
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
 use engine::shard::Shard;
 use engine::time::Instant;
 use engine::wire::ethernet::{self, Mac};
@@ -59,11 +59,14 @@ impl Server {
         let endless = StreamLength::Endless;
         let stream = ServiceKind::Stream { length: endless, rate_bps: None, seed: 0 };
         let services = vec![
-            ServiceConfig::new("echo", ECHO, ServiceKind::Echo),
-            ServiceConfig::new("stream", STREAM, stream),
+            ServiceSettings::new("echo", ECHO, ServiceKind::Echo),
+            ServiceSettings::new("stream", STREAM, stream),
         ];
-        let config = Config { services, isn_key: [3; 16], ..Config::default() };
-        let shard = Shard::new(0, Arc::new(config), Arc::new(Content::default()));
+        let config = SettingsBuilder::default().with(|it| {
+            it.services = services;
+            it.isn_key = [3; 16];
+        });
+        let shard = Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default()));
         Server { wire, shard, out: Vec::new() }
     }
 
@@ -86,7 +89,11 @@ impl Server {
             }
         }
         let now = Instant::from_micros(5_000_000 + now_ns / 1000);
-        let empty = Shard::new(0, Arc::new(Config::default()), Arc::new(Content::default()));
+        let empty = Shard::with_settings(
+            0,
+            SettingsBuilder::default().build().unwrap(),
+            Arc::new(Content::default()),
+        );
         let mut shard = std::mem::replace(&mut self.shard, empty);
         shard.step(now, &segments, self);
         self.shard = shard;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use engine::config::{PoolConfig, PoolOptions, ServiceKind};
+use engine::settings::{Balance, PoolSettings, ServiceKind, ServiceSettings};
 use worker::checks::PoolCheck;
 
 use super::*;
@@ -73,22 +73,22 @@ impl Values {
         let (machine, acceptor) =
             (&plan.machines[0], Arc::new(Acceptor::new(crypto::environment())));
         let group = &config(machine, Incarnation(1), None, &acceptor).groups[0];
-        for (service, options) in group.shard.services.iter().zip(group.service_options.iter()) {
+        for service in &group.shard.services {
             if !plan.hosts.iter().flat_map(|it| &it.jobs).any(|it| it.work.port() == service.port) {
                 continue;
             }
             self.add_service(service);
-            options.tls.iter().for_each(|tls| self.add_tls(machine, tls));
+            service.tls.iter().for_each(|tls| self.add_tls(machine, tls));
             let ServiceKind::Relay { pool } = service.kind else { continue };
             let pool = usize::from(pool);
             self.add("service", &[("pool", &pool)]);
-            self.add_pool(&group.shard.pools[pool], &group.pool_options[pool]);
+            self.add_pool(&group.shard.pools[pool]);
             self.add_check(machine.checks.get(pool));
         }
     }
 
-    fn add_service(&mut self, service: &ServiceConfig) {
-        let ServiceConfig { limits, clients, .. } = service;
+    fn add_service(&mut self, service: &ServiceSettings) {
+        let ServiceSettings { limits, clients, .. } = service;
         self.add(
             "service",
             &[
@@ -129,7 +129,7 @@ impl Values {
         }
     }
 
-    fn add_tls(&mut self, machine: &Machine, options: &TlsOptions) {
+    fn add_tls(&mut self, machine: &Machine, options: &TlsSettings) {
         let settings = tls_settings(machine);
         self.add(
             "service",
@@ -144,19 +144,19 @@ impl Values {
         );
     }
 
-    fn add_pool(&mut self, pool: &PoolConfig, options: &PoolOptions) {
+    fn add_pool(&mut self, pool: &PoolSettings) {
         self.add(
             "pool",
             &[
                 ("name", &pool.name),
                 ("source", &pool.sources),
-                ("balance", &(pool.balance, options.single_writer)),
-                ("failback", &options.failback),
+                ("balance", &pool.balance),
+                ("failback", &(pool.balance == Balance::SingleWriter { failback: true })),
                 ("proxy_header", &pool.proxy_header),
-                ("forward", &pool.forward),
-                ("replay", &pool.replay),
-                ("replay_kib", &pool.replay_kib),
-                ("replay_validators", &options.replay_validators),
+                ("forward", &pool.forwards()),
+                ("replay", &pool.replay().map(|it| it.is_http)),
+                ("replay_kib", &pool.replay().unwrap_or_default().max_kib),
+                ("replay_validators", &pool.replay().unwrap_or_default().compares_validators),
                 ("connect_timeout_ms", &pool.connect_timeout_us),
                 ("max_connections", &pool.backends[0].max_connections),
                 ("queue_ms", &pool.queue_us),
@@ -164,7 +164,7 @@ impl Values {
                 ("backends", &pool.backends.len()),
             ],
         );
-        if let Some(standby) = options.standby {
+        if let Some(standby) = pool.standby() {
             self.add(
                 "pool",
                 &[

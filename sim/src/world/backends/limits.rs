@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use engine::config::{AtLimit, Balance, ServiceConfig};
+use engine::settings::{AtLimit, Balance, ServiceSettings};
 
 use super::{CheckResult, World};
 use crate::host::exchange::RELAY_PORT;
@@ -25,7 +25,7 @@ struct Occupant<'a> {
 }
 
 impl World {
-    fn relay_service(&self) -> Option<&ServiceConfig> {
+    fn relay_service(&self) -> Option<&ServiceSettings> {
         self.plan.machines[0].shard.services.iter().find(|service| service.port == RELAY_PORT)
     }
 
@@ -150,7 +150,6 @@ impl World {
         self.initial_balance == Some(Balance::Least)
             && self.record.revision_at(at_ns) == 0
             && self.capacity().is_none()
-            && !self.plan.machines[0].pool_options[0].single_writer
             && !self.may_change_health(0)
             && !self.backends.is_reweighted
     }

@@ -94,7 +94,7 @@ impl World {
         }
         let post = session.requests.iter().position(|request| request.kind == RequestKind::Post);
         if post.is_some_and(|post| sent > session.len_of(post))
-            || sent > u64::from(config.pools[index].replay_kib) * 1024
+            || sent > u64::from(config.pools[index].replay().unwrap_or_default().max_kib) * 1024
             || config.pool_blocks < AMPLE_BLOCKS
             || half_closed && has_failed
         {

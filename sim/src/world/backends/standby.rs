@@ -14,7 +14,7 @@ use crate::plan::AMPLE_BLOCKS;
 impl World {
     /// Returns the reason why a session with a standby is allowed to be lost, if there is one.
     pub(super) fn excuse_mirrored(&self, job: &Job, session: &Session) -> Option<&'static str> {
-        let (index, options) = self.plan.machines[0].standby?;
+        let (index, options) = self.plan.machines[0].standby()?;
         let pool = self.plan.backends_of(index);
         // A stateful pool remembers every earlier failure.
         let (start_ns, checked_ns) = if options.is_stateless { self.times_of(job) } else { (0, 0) };
@@ -45,7 +45,7 @@ impl World {
 
     /// Checks at the end that the right backends are stale, and that all shards agree.
     pub(in crate::world) fn validate_standby(&mut self) -> CheckResult {
-        let Some((index, options)) = self.plan.machines[0].standby else { return Ok(()) };
+        let Some((index, options)) = self.plan.machines[0].standby() else { return Ok(()) };
         self.count_standby_coverage(index as u16);
         if self.plan.groups().any(|group| self.is_lost(group)) {
             return Ok(());

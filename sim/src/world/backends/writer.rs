@@ -8,6 +8,7 @@ use crate::check::segment::{AddrPort, flags};
 use crate::host::Address;
 use crate::plan::is_node;
 use crate::wire::Header;
+use engine::settings::Balance;
 
 /// The backend that received the latest SYN.
 #[derive(Debug)]
@@ -20,7 +21,9 @@ pub(super) struct Writer {
 impl World {
     /// Checks a frame that a node sends on the LAN.
     pub(in crate::world) fn check_writer(&mut self, frame: &[u8]) -> CheckResult {
-        if !self.plan.machines[0].pool_options[0].single_writer || self.is_lost(0) {
+        if !self.plan.machines[0].shard.pools.first().is_some_and(|it| it.has_single_writer())
+            || self.is_lost(0)
+        {
             return Ok(());
         }
         // In a direct pool, only the MAC address identifies the backend.
@@ -69,7 +72,7 @@ impl World {
         let machine = &self.plan.machines[0];
         let (rank, failback) = (
             |it: usize| (machine.shard.pools[0].backends[it].backup, it),
-            machine.pool_options[0].failback,
+            machine.shard.pools[0].balance == Balance::SingleWriter { failback: true },
         );
         let recent_ns = self.now_ns.saturating_sub(RECHECKED_NS);
         let since_ns =

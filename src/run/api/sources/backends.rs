@@ -9,7 +9,7 @@ use std::{
 
 use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
 use crossbeam::channel::Receiver;
-use engine::config::PoolConfig;
+use engine::settings::PoolSettings;
 use engine::shard::{ServerChange, ServerOrder, Staleness};
 use tracing::{info, warn};
 use worker::{Query, query::Summary};
@@ -186,7 +186,7 @@ struct Resolved {
 }
 
 fn resolve(cluster: &Cluster, command: &BackendCommand) -> Result<Resolved, String> {
-    let named = |pool: &PoolConfig| pool.name == command.pool;
+    let named = |pool: &PoolSettings| pool.name == command.pool;
     let pool = cluster.pools.iter().position(named);
     let pool = pool.ok_or_else(|| format!("unknown pool \"{}\"", command.pool))?;
     let backends = &cluster.pools[pool].backends;

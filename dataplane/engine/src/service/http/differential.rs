@@ -3,9 +3,9 @@
 
 use proptest::prelude::*;
 
-use crate::config::{ServiceConfig, ServiceKind};
 use crate::content::{Content, SourceFile, listings};
 use crate::service::mock::Mock;
+use crate::settings::{ServiceKind, ServiceSettings};
 
 /// File paths. Some are valid request targets as is, while others mean something else when used as a target.
 const PATHS: [&str; 10] = [
@@ -46,7 +46,7 @@ struct Trace {
 /// Runs the trace on both services and compares their state and output after each segment.
 fn compare(trace: &Trace, contents: &[Content; 2]) -> Result<(), TestCaseError> {
     let kind = ServiceKind::Http { root: "www".to_owned(), directory_index: trace.directory_index };
-    let config = ServiceConfig::new("web", 80, kind);
+    let config = ServiceSettings::new("web", 80, kind);
     let mut mocks =
         contents.each_ref().map(|content| Mock::with_room(&config, content, trace.space, 2));
     let mut rest = trace.requests.as_slice();

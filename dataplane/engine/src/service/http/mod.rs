@@ -39,8 +39,8 @@ use self::condition::{MAX_RANGES, Parts, Selection};
 use self::request::{Body, Line, Method, Request};
 use self::response::{Connection, Location, MAX_RESPONSE_HEAD, Response, Status};
 use super::{ByteStream, Context, Service};
-use crate::config::{CommitRule, ServiceConfig, ServiceKind};
 use crate::content::{Content, FileId};
+use crate::settings::{CommitRule, ServiceKind};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::wire::http::head_end;
 use crate::work;
@@ -161,7 +161,7 @@ impl Http {
         if !skip_empty_lines(stream) {
             return false;
         }
-        let limit = head_limit(context.config);
+        let limit = head_limit(context.window);
         if let Some(response) = early_response(context, stream, limit) {
             return self.send(&response, 0, context.content, stream);
         }
@@ -223,7 +223,7 @@ impl Http {
     /// Handles an incomplete head by rejecting it if it is too long, closing after a FIN, or starting the timeout.
     /// Returns whether there is more work to do.
     fn wait_for_more<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
-        let limit = head_limit(context.config);
+        let limit = head_limit(context.window);
         if stream.readable() >= limit {
             let mut head = [0; MAX_HEAD_BYTES];
             stream.peek(0, &mut head[..limit]);
@@ -419,7 +419,7 @@ impl Service for Http {
         if !std::mem::take(&mut self.head_timer_armed) {
             return;
         }
-        if context.config.commit == CommitRule::Early {
+        if context.commit == CommitRule::Early {
             // Another node would not send a timeout response at the same stream position.
             return self.finish(true, stream);
         }
@@ -451,8 +451,7 @@ fn skip_empty_lines<S: ByteStream>(stream: &mut S) -> bool {
 }
 
 /// Returns the maximum request length. It is limited to half of the initial window so that the whole request fits.
-fn head_limit(config: &ServiceConfig) -> usize {
-    let window = config.initial_recv_buffer_bytes.min(config.recv_buffer_bytes);
+fn head_limit(window: u32) -> usize {
     MAX_HEAD_BYTES.min(window.div_ceil(2) as usize)
 }
 
@@ -542,7 +541,7 @@ fn file_response(
 }
 
 fn find(context: Context<'_>, target: &[u8]) -> Result<FileId, Status> {
-    let ServiceKind::Http { root, directory_index } = &context.config.kind else {
+    let ServiceKind::Http { root, directory_index } = context.kind else {
         return Err(Status::NotFound);
     };
     let mut path = path::decode(target)?;

@@ -6,9 +6,9 @@ use arrayvec::ArrayVec;
 use super::fast_path::{self, Plain};
 use super::response::{Connection, Status};
 use super::{INDEX, head_limit, respond};
-use crate::config::{ServiceConfig, ServiceKind};
 use crate::content::{Content, ContentError, FileId, Prepared, SourceFile};
 use crate::service::Context;
+use crate::settings::{ServiceKind, ServiceSettings};
 
 /// The maximum length of a directory path plus the index page's name on the fast path.
 const MAX_DIRECTORY_BYTES: usize = 256;
@@ -34,8 +34,8 @@ impl Default for Content {
 #[inline]
 pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, usize)> {
     let Plain { target, len } =
-        fast_path::read(&bytes[..bytes.len().min(head_limit(context.config))])?;
-    let ServiceKind::Http { root, directory_index } = &context.config.kind else { return None };
+        fast_path::read(&bytes[..bytes.len().min(head_limit(context.window))])?;
+    let ServiceKind::Http { root, directory_index } = context.kind else { return None };
     let file = if target.last() == Some(&b'/') {
         let index = find_index(context.content, root, target);
         index.or_else(|| context.content.lookup(root, target).filter(|_| *directory_index))
@@ -57,7 +57,8 @@ fn find_index(content: &Content, root: &str, directory: &[u8]) -> Option<FileId>
 fn prepare(content: &Content, root: &str, path: &str) -> Option<Prepared> {
     let directory_index = path.ends_with('/');
     let kind = ServiceKind::Http { root: root.to_owned(), directory_index };
-    let context = Context { config: &ServiceConfig::new("", 0, kind), content };
+    let service = ServiceSettings::new("", 0, kind);
+    let context = Context::new(&service, content);
     let request = format!("GET {path} HTTP/1.1\r\nHost:\r\n\r\n");
     let (response, _) = respond(context, request.as_bytes());
     let is_whole = response.status == Status::Ok && response.connection == Connection::Persistent;

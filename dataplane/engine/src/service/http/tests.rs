@@ -3,18 +3,18 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::ServiceConfig;
 use crate::content::{SourceFile, listings};
 use crate::service::mock::{Extent, Mock};
+use crate::settings::ServiceSettings;
 use crate::time::Instant;
 
 const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
 const LATER: &str = "Sun, 06 Nov 1994 08:49:38 GMT";
 const EARLIER: &str = "Sun, 06 Nov 1994 08:49:36 GMT";
 
-fn config(directory_index: bool) -> ServiceConfig {
+fn config(directory_index: bool) -> ServiceSettings {
     let root = "www".to_owned();
-    ServiceConfig::new("web", 80, ServiceKind::Http { root, directory_index })
+    ServiceSettings::new("web", 80, ServiceKind::Http { root, directory_index })
 }
 
 fn content() -> Content {
@@ -36,7 +36,7 @@ fn exchange(input: &str) -> String {
     exchange_with(&config(false), input)
 }
 
-fn exchange_with(config: &ServiceConfig, input: &str) -> String {
+fn exchange_with(config: &ServiceSettings, input: &str) -> String {
     let content = content();
     let mut mock = Mock::new(config, &content);
     mock.feed(input.as_bytes());

@@ -3,7 +3,7 @@
 //! The primary periodically logs these statistics as [`ForwardReport`]s, so that they survive a takeover.
 
 use super::super::Shard;
-use super::super::ended::{EndRecord, Ended};
+use super::super::ended::ConnectionEnd;
 use super::ForwardChange;
 use super::connection::{Account, ForwardReport, Forwarded, REMOVED};
 use crate::addr::Flow;
@@ -112,7 +112,7 @@ impl Shard {
         };
         let ended_at = if old.closed { active_at } else { self.now };
         let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
-        let ended = Ended {
+        let ended = ConnectionEnd {
             coverage: None,
             flow: old.client,
             behind: None,
@@ -123,17 +123,11 @@ impl Shard {
             lasted_us,
             waited_ms,
             why: reason,
+            replay_cause: None,
+            protection: None,
+            tls_version: None,
+            tls_failure: None,
         };
-        self.end_log.record(
-            &self.config,
-            old.service,
-            EndRecord {
-                ended,
-                replay_cause: None,
-                protection: None,
-                tls_version: None,
-                tls_failure: None,
-            },
-        );
+        self.end_log.record(&self.config, old.service, ended);
     }
 }

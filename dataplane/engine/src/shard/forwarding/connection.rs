@@ -3,9 +3,9 @@
 use arrayvec::ArrayVec;
 
 use crate::addr::Flow;
-use crate::config::{Config, ProxyHeader};
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
+use crate::settings::{ProxyHeader, Settings};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::time::Instant;
 use crate::wire::proxy;
@@ -125,7 +125,7 @@ impl Forwarded {
         })
     }
 
-    pub(super) fn is_valid(&self, config: &Config) -> bool {
+    pub(super) fn is_valid(&self, config: &Settings) -> bool {
         let Forwarded { client, server: backend, service, .. } = *self;
         let endpoints = [client.remote, backend.local, backend.remote];
         endpoints.iter().all(|endpoint| endpoint.addr.is_same_version(&client.local.addr))

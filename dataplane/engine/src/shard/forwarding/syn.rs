@@ -3,8 +3,8 @@
 use super::super::Shard;
 use super::Forwarded;
 use crate::addr::Addr;
-use crate::config::CommitRule;
 use crate::egress::{Egress, Outgoing};
+use crate::settings::CommitRule;
 use crate::wire::readdress::limit_segments;
 use crate::wire::segment::{
     MAX_HEADER_LEN, Segment, SegmentHeader, set_ttl_and_dscp, ttl_and_dscp,

@@ -3,10 +3,10 @@
 use super::super::usage::Usage;
 use super::connection::{Account, Forwarded, Origin, REMOVED};
 use crate::addr::Flow;
-use crate::config::Config;
 use crate::hash::flow_hash;
 use crate::pool::Pool;
 use crate::renumbering::PoolMap;
+use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
 use crate::tcp::isn;
@@ -26,12 +26,12 @@ pub(in crate::shard) struct ForwardTable {
 
 impl ForwardTable {
     /// Creates the table. Allocates memory only if at least one pool uses forwarding.
-    pub fn new(config: &Config) -> ForwardTable {
+    pub fn new(config: &Settings) -> ForwardTable {
         let capacity = if config.forwards() { config.max_connections as usize } else { 0 };
         ForwardTable::with_capacity(config, capacity)
     }
 
-    pub fn with_capacity(config: &Config, capacity: usize) -> ForwardTable {
+    pub fn with_capacity(config: &Settings, capacity: usize) -> ForwardTable {
         ForwardTable {
             connections: Vec::with_capacity(capacity),
             accounts: Vec::with_capacity(capacity),
@@ -150,7 +150,7 @@ impl ForwardTable {
     }
 
     /// Updates each connection's service index after a reload. Allocates the table if forwarding was just enabled.
-    pub fn reload(&mut self, services: &[Option<u16>], new: &Config) {
+    pub fn reload(&mut self, services: &[Option<u16>], new: &Settings) {
         if self.capacity == 0 {
             *self = ForwardTable::new(new);
         }
@@ -161,7 +161,7 @@ impl ForwardTable {
     }
 
     /// Counts all open connections against their limits.
-    pub fn add_to_usage(&self, usage: &mut Usage, config: &Config) {
+    pub fn add_to_usage(&self, usage: &mut Usage, config: &Settings) {
         for connection in self.open() {
             usage.add_connection(
                 config,
@@ -220,7 +220,7 @@ impl ForwardTable {
 
     pub fn restore(
         &mut self,
-        config: &Config,
+        config: &Settings,
         now: Instant,
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {

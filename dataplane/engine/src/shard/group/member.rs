@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::writer::Election;
-use crate::config::ServiceConfig;
 use crate::ledger::{Ledger, Share, key};
 use crate::pool::Pool;
+use crate::settings::ServiceSettings;
 use crate::shard::Shard;
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Member {
     /// Creates a member that has not contributed anything yet.
     pub fn new(shard: &Shard, ledger: Arc<Ledger>) -> Member {
         let config = &*shard.config;
-        let service = |service: &ServiceConfig| {
+        let service = |service: &ServiceSettings| {
             service
                 .limits
                 .max_connections

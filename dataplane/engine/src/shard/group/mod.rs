@@ -17,8 +17,8 @@ mod writer;
 use std::sync::Arc;
 
 use super::Shard;
-use crate::config::Balance;
 use crate::ledger::Ledger;
+use crate::settings::Balance;
 use crate::time::Instant;
 use decisions::Decisions;
 pub use decisions::MAX_DECISION_BYTES;
@@ -57,7 +57,7 @@ impl Group {
 impl Shard {
     /// Makes connection limits, rates and least connections apply to the whole group instead of this shard.
     ///
-    /// All replicas must agree. Call this on a new or restored shard, after setting its options. From then on, the
+    /// All replicas must agree. Call this on a new or restored shard. From then on, the
     /// shard must either have [joined a ledger](Self::join_ledger) or [be given](Self::follow_decisions) the decisions
     /// of one that has.
     pub fn share_limits(&mut self) {
@@ -68,7 +68,7 @@ impl Shard {
     fn share_pools(&mut self) {
         self.group.shared_pools.clear();
         for (index, config) in self.config.pools.iter().enumerate() {
-            let single_writer = self.options_of_pool(index).single_writer;
+            let single_writer = config.has_single_writer();
             let has_limit = config.backends.iter().any(|backend| backend.max_connections.is_some());
             self.group
                 .shared_pools

@@ -6,10 +6,10 @@
 
 use super::member::{Member, SharedPool};
 use crate::addr::Endpoint;
-use crate::config::Balance;
 use crate::egress::Egress;
 use crate::ledger::{Counts, key};
 use crate::pool::{Choice, Pool};
+use crate::settings::Balance;
 use crate::shard::Shard;
 use crate::time::Instant;
 

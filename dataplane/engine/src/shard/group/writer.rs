@@ -13,6 +13,7 @@ use super::selection::PoolUpdate;
 use crate::addr::{Addr, Endpoint};
 use crate::ledger::{Ledger, Share, key};
 use crate::pool::Choice;
+use crate::settings::Balance;
 use crate::shard::Shard;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
@@ -39,7 +40,11 @@ impl Election {
     /// Returns the election of the shard's current writer. A pool that a reload has removed keeps its last writer,
     /// because the other shards may no longer have the pool.
     pub fn new(shard: &Shard, pool: usize) -> Option<Election> {
-        shard.pool_options().get(pool).filter(|options| options.single_writer)?;
+        shard
+            .files
+            .configured_pools(&shard.config)
+            .get(pool)
+            .filter(|it| it.has_single_writer())?;
         let proposal = proposal_key(shard, pool, shard.pools[pool].writer);
         Some(Election {
             pool,
@@ -68,7 +73,7 @@ impl Election {
         }
         // An unused writer gives way, or else the timing of health checks and DNS responses would decide.
         let stays = pool.usable_writer(config).is_some()
-            && !shard.options_of_pool(self.pool).failback
+            && config.balance != (Balance::SingleWriter { failback: true })
             && ledger.counts.get(self.used.key) > 0;
         pool.first_eligible(config).filter(|_| !stays)
     }
@@ -108,7 +113,7 @@ impl Member {
 
     /// Returns the only possible choice in a pool with a single writer, and `None` in any other pool.
     pub fn writer_choice(&mut self, shard: &Shard, index: usize) -> Option<Choice> {
-        if !shard.options_of_pool(index).single_writer {
+        if !shard.config.pools[index].has_single_writer() {
             return None;
         }
         let (pool, config) = (&shard.pools[index], &shard.config.pools[index]);

@@ -12,9 +12,9 @@
 use super::table::Covered;
 use super::transfer::is_closed;
 use super::{Coverage, ReplayCause};
-use crate::config::Replay;
 use crate::pool::Choice;
 use crate::service::relay::{Relay, Side};
+use crate::settings::Replay;
 use crate::shard::opening::{MAX_TRIES, age_ms};
 use crate::shard::{NONE, Shard, Why};
 use crate::tcp::tcb::TcbFlags;
@@ -30,7 +30,7 @@ const PARKED_US: u64 = 10_000_000;
 const PROBE_US: u64 = 1_000_000;
 /// Number of unacknowledged probes after which a backend is lost. One suffices if it is failing its health checks.
 const MAX_PROBES: u8 = 4;
-/// A backend's catch-up rate is evaluated only after `replay_pause_us / RATE_CHECK_DIVISOR` has elapsed.
+/// A backend's catch-up rate is evaluated only after `max_pause_us / RATE_CHECK_DIVISOR` has elapsed.
 const RATE_CHECK_DIVISOR: u64 = 5;
 
 impl Shard {
@@ -224,7 +224,7 @@ impl Shard {
         {
             return;
         }
-        let max_pause_us = self.options_of(client).replay_pause_us;
+        let max_pause_us = self.replay_limits(client).max_pause_us;
         let down = self.counts_of(client, backend).is_some_and(|counts| counts.down);
         let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
         let Some(tcb) = self.slots.tcb_mut(backend).filter(|tcb| !is_closed(tcb)) else { return };

@@ -9,8 +9,8 @@ use super::head::{self, Request, Response};
 use super::version::Version;
 use super::work::Work;
 use crate::buffer::{Buffers, Chain, Pool, SendQueue};
-use crate::config::Replay;
 use crate::digest::Digest;
+use crate::settings::Replay;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::tcp::stream::blocks_for;
 

@@ -26,15 +26,13 @@ mod transfer;
 mod version;
 mod work;
 
-use std::sync::Arc;
-
 pub use cause::ReplayCause;
 pub use standby::{BackendMark, Protection, Staleness, StandbyCounts};
 pub(super) use table::Replays;
 
 use super::{ConnectionId, Shard};
-use crate::config::{PoolConfig, PoolOptions};
 use crate::service::relay::{Relay, Side};
+use crate::settings::{PoolSettings, ReplaySettings};
 
 /// The replay state of a client connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,25 +86,8 @@ impl Shard {
         ReplayCause::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
     }
 
-    /// Sets the options of each pool, in configuration order. Pools without an entry use the defaults.
-    ///
-    /// All replicas must agree. Call this on a new or restored shard, and before each [`reload`](Self::reload).
-    pub fn set_pool_options(&mut self, options: Arc<[PoolOptions]>) {
-        if options.iter().any(|options| options.standby.is_some()) {
-            self.replays.standbys.reserve(self.config.max_connections as usize);
-            self.replays.set_used();
-        }
-        self.option_history.set(&options);
-        self.replays.options = options;
-    }
-
-    #[must_use]
-    pub fn pool_options(&self) -> &Arc<[PoolOptions]> {
-        &self.replays.options
-    }
-
-    fn options_of(&self, client: u32) -> PoolOptions {
-        self.pool_settings(client).map(|(_, options)| options).unwrap_or_default()
+    fn replay_limits(&self, client: u32) -> ReplaySettings {
+        self.pool_settings(client).map(PoolSettings::replay_limits).unwrap_or_default()
     }
 
     /// Starts a client's journal, or queues it on a new backend leg. Returns the bytes queued, or `None` on failure.
@@ -114,7 +95,7 @@ impl Shard {
         &mut self,
         client: u32,
         backend: u32,
-        pool: &PoolConfig,
+        pool: &PoolSettings,
     ) -> Option<u64> {
         if let (Some(covered), Some(tcb)) =
             (self.replays.covered(client), self.slots.tcb_mut(backend))
@@ -126,8 +107,10 @@ impl Shard {
             self.shared.work.charge(crate::work::bytes((tcb.send.len() - before) as usize));
             return fits.then(|| tcb.send.len() - before);
         }
-        if !pool.replay.is_off() && self.replays.coverage(client).is_none() {
-            self.replays.begin(client, pool.replay);
+        if let Some(replay) = pool.replay()
+            && self.replays.coverage(client).is_none()
+        {
+            self.replays.begin(client, replay.protocol());
             self.set_coverage(client, Coverage::Covered);
         }
         Some(0)

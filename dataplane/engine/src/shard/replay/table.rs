@@ -1,14 +1,12 @@
 //! The replay state of a shard's clients, by slot.
 
-use std::sync::Arc;
-
 use super::journal::Journal;
 use super::standby::Standbys;
 use super::work::Work;
 use super::{Coverage, ReplayCause, head};
 use crate::buffer::{BufferUsage, Pool};
-use crate::config::{Config, PoolOptions, Replay};
 use crate::digest::Digest;
+use crate::settings::{Replay, Settings};
 use crate::shard::slots::Slots;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::tcp::tcb::TcbFlags;
@@ -21,8 +19,6 @@ pub(in crate::shard) struct Replays {
     pub standbys: Standbys,
     pub work: Work,
     was_used: bool,
-    /// The options of each pool. Like the configuration, they are not part of the snapshot.
-    pub options: Arc<[PoolOptions]>,
 }
 
 #[derive(Debug)]
@@ -63,19 +59,13 @@ pub(super) struct Covered<'a> {
 }
 
 impl Replays {
-    pub fn new(config: &Config) -> Replays {
-        let mut replays = Replays::default();
-        replays.reserve(config);
-        replays
-    }
-
-    /// Reserves memory if replay is in use.
-    pub fn reserve(&mut self, config: &Config) {
-        if !self.entries.is_empty() || config.pools.iter().any(|pool| !pool.replay.is_off()) {
+    /// Reserves memory if replay or a standby is in use.
+    pub fn reserve(&mut self, config: &Settings) {
+        if !self.entries.is_empty() || config.pools.iter().any(|pool| pool.replay().is_some()) {
             self.entries.reserve_exact(config.max_connections as usize - self.entries.len());
             self.scratch.resize(head::MAX_BYTES, 0);
         }
-        if !self.standbys.is_empty() {
+        if !self.standbys.is_empty() || config.pools.iter().any(|pool| pool.standby().is_some()) {
             self.set_used();
             self.standbys.reserve(config.max_connections as usize);
         }

@@ -4,7 +4,7 @@ use super::delivery::Action;
 use super::table::Covered;
 use super::{Coverage, ReplayCause};
 use crate::buffer::{BLOCK_BYTES, Buffers, Chain, SendQueue};
-use crate::config::Replay;
+use crate::settings::Replay;
 use crate::shard::{Shard, Why, context};
 use crate::tcp::State;
 use crate::tcp::stream::{Stream, blocks_for};
@@ -65,7 +65,7 @@ impl Shard {
 
     /// Moves backend data to the client, ignoring the send limit if `all` is set. Returns whether more data is needed.
     pub(super) fn forward_responses(&mut self, client: u32, backend: u32, all: bool) -> bool {
-        let compares_validators = self.options_of(client).replay_validators;
+        let compares_validators = self.replay_limits(client).compares_validators;
         let Some((source, target)) = self.slots.pair_mut(backend, client) else { return false };
         if !accepts_data(target) {
             self.drop_journal(client);
@@ -143,8 +143,9 @@ impl Shard {
 
     /// Copies the client's data into the journal and moves it to the backend leg.
     fn forward_requests(&mut self, client: u32, backend: u32) {
-        let limit =
-            self.pool_settings(client).map_or(0, |(pool, _)| pool.replay_kib as usize * 1024);
+        let limit = self
+            .pool_settings(client)
+            .map_or(0, |pool| pool.replay_limits().max_kib as usize * 1024);
         let Some(Covered { journal, scratch, work, .. }) = self.replays.covered(client) else {
             return;
         };

@@ -7,12 +7,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::addr::{Endpoint, Flow};
-use crate::config::{Config, ServiceConfig, ServiceKind, StreamLength};
 use crate::content::Content;
 use crate::digest::Digest;
 use crate::egress::{Egress, Outgoing};
 use crate::guard::{Guard, Verdict};
 use crate::seq::SeqNumber;
+use crate::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, StreamLength};
 use crate::tcp::{ChallengeLimit, State};
 use crate::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
 use crate::wire::tcp::{Flags, Options, Timestamps};
@@ -34,15 +34,23 @@ impl Egress for Packets {
     }
 }
 
-fn config() -> Arc<Config> {
+fn config() -> Arc<Settings> {
     let requested =
         ServiceKind::Stream { length: StreamLength::Requested, rate_bps: None, seed: 0 };
     let services = vec![
-        ServiceConfig::new("echo", ECHO, ServiceKind::Echo),
-        ServiceConfig::new("stream-n", STREAM, requested),
+        ServiceSettings::new("echo", ECHO, ServiceKind::Echo),
+        ServiceSettings::new("stream-n", STREAM, requested),
     ];
     let (max_connections, pool_blocks, tx_segments) = (8, 256, 256);
-    Arc::new(Config { max_connections, pool_blocks, tx_segments, services, ..Config::default() })
+    SettingsBuilder {
+        max_connections,
+        pool_blocks,
+        tx_segments,
+        services,
+        ..SettingsBuilder::default()
+    }
+    .build()
+    .unwrap()
 }
 
 fn flow(port: u16) -> Flow {
@@ -94,7 +102,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(port: u16, timestamp: Option<u32>) -> Fixture {
-        let shard = Shard::new(0, config(), Arc::new(Content::default()));
+        let shard = Shard::with_settings(0, config(), Arc::new(Content::default()));
         let mut fixture = Fixture { shard, port, timestamp, now_us: 9_000_000 };
         fixture.send(Flags::SYN, ISN, b"");
         fixture
@@ -157,7 +165,7 @@ impl Fixture {
     fn copy(&self) -> Shard {
         let mut bytes = Vec::new();
         self.shard.save(&mut bytes);
-        Shard::restore(config(), Arc::new(Content::default()), &bytes)
+        Shard::restore_with(config(), Arc::new(Content::default()), &bytes)
             .expect("a saved shard must be restorable")
     }
 
@@ -173,7 +181,7 @@ impl Fixture {
 
 /// Returns a snapshot of the shard without its counters, challenge ACK limit and digest.
 fn state_of(mut shard: Shard) -> Vec<u8> {
-    shard.shared.counters = crate::counters::Counters::default();
+    shard.shared.counters = crate::counters::Stats::default();
     shard.shared.challenges = ChallengeLimit::default();
     shard.shared.digest = Digest::default();
     let mut bytes = Vec::new();
@@ -220,7 +228,7 @@ proptest! {
         let bytes = peer_segment.to_bytes();
         let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed")];
         prop_assert!(!fixture.shard.look_up(&mut segments));
-        let guard = Guard::new(&config(), 1);
+        let guard = Guard::with_settings(&config(), 1);
         let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
         prop_assert!(!matches!(verdict, Verdict::Answer(_)));
         if verdict == Verdict::Log {
@@ -242,7 +250,7 @@ proptest! {
 fn forged_segments_are_dropped_and_genuine_ones_logged() {
     let mut fixture = Fixture::in_state(1, None);
     fixture.exhaust_challenges();
-    let (now, guard) = (fixture.now(), Guard::new(&config(), 1));
+    let (now, guard) = (fixture.now(), Guard::with_settings(&config(), 1));
     let (seq, ack) = (fixture.tcb().rcv_nxt, fixture.tcb().snd_nxt);
     let verdict = |flags: Flags, seq: SeqNumber, ack: SeqNumber, payload: &[u8], first: bool| {
         let (port, payload) = (fixture.port, payload.to_vec());

@@ -8,8 +8,8 @@ mod cubic;
 mod hystart;
 mod newreno;
 
-use crate::config::CongestionControl;
 use crate::seq::SeqNumber;
+use crate::settings::CongestionControl;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
 use crate::time::Instant;
 

@@ -2,29 +2,29 @@
 
 mod rig;
 
-use engine::config::{AtLimit, Balance, Config, PoolOptions, Rate, StandbyOptions};
+use engine::settings::{AtLimit, Balance, PoolMode, Rate, SettingsBuilder, StandbySettings};
 use engine::shard::ServerChange;
 
 use crate::relay::net::{backend_addr, relay_config};
 use rig::Rig;
 
-fn rig(backends: u8, change: impl FnOnce(&mut Config, &mut PoolOptions)) -> Rig {
-    let (mut config, mut options) = (relay_config(backends), PoolOptions::default());
+fn rig(backends: u8, change: impl FnOnce(&mut SettingsBuilder)) -> Rig {
+    let mut config = relay_config(backends);
     config.services[0].limits.at_limit = AtLimit::Reset;
-    change(&mut config, &mut options);
-    Rig::new(config, options)
+    change(&mut config);
+    Rig::new(config)
 }
 
-fn limit_backends(config: &mut Config, max: u32) {
+fn limit_backends(config: &mut SettingsBuilder, max: u32) {
     config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(max));
 }
 
 #[test]
 fn limit_of_ten_admits_ten_across_reloads_and_failovers() {
-    let limits: [fn(&mut Config) -> &mut Option<u32>; 2] =
+    let limits: [fn(&mut SettingsBuilder) -> &mut Option<u32>; 2] =
         [|it| &mut it.services[0].limits.max_connections, |it| &mut it.sources.max_connections];
     for (limit, is_guarded) in limits.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut rig = rig(1, |config, _| *limit(config) = Some(10));
+        let mut rig = rig(1, |config| *limit(config) = Some(10));
         rig.is_guarded = is_guarded;
         rig.connect(14);
         assert_eq!(rig.clients_of(0), Vec::from_iter(0..10));
@@ -39,8 +39,9 @@ fn limit_of_ten_admits_ten_across_reloads_and_failovers() {
 
 #[test]
 fn forwarded_and_relayed_clients_share_a_limit() {
-    let mut rig = rig(1, |config, _| {
-        (config.pools[0].forward, config.services[0].limits.max_connections) = (true, Some(10));
+    let mut rig = rig(1, |config| {
+        (config.pools[0].mode, config.services[0].limits.max_connections) =
+            (PoolMode::Forward, Some(10));
         limit_backends(config, 3);
     });
     rig.connect(14);
@@ -53,7 +54,7 @@ fn burst_of_ten_admits_ten() {
     let rate = Some(Rate { per_second: 1, burst: 10 });
     for (of_service, of_source) in [(rate, None), (None, rate)] {
         let mut rig =
-            rig(1, |it, _| (it.services[0].limits.rate, it.sources.rate) = (of_service, of_source));
+            rig(1, |it| (it.services[0].limits.rate, it.sources.rate) = (of_service, of_source));
         rig.is_guarded = true;
         rig.connect(20);
         assert_eq!(rig.open_clients(), 10);
@@ -63,8 +64,10 @@ fn burst_of_ten_admits_ten() {
 #[test]
 fn least_connections_counts_all_shards() {
     for forward in [false, true] {
-        let mut rig =
-            rig(3, |it, _| (it.pools[0].balance, it.pools[0].forward) = (Balance::Least, forward));
+        let mut rig = rig(3, |it| {
+            (it.pools[0].balance, it.pools[0].mode) =
+                (Balance::Least, if forward { PoolMode::Forward } else { PoolMode::Relay })
+        });
         for round in 1..=4 {
             rig.connect(3);
             assert_eq!(rig.spread(), [round; 3]);
@@ -75,7 +78,7 @@ fn least_connections_counts_all_shards() {
 
 #[test]
 fn queued_clients_are_served_in_order_of_arrival() {
-    let mut rig = rig(1, |config, _| limit_backends(config, 2));
+    let mut rig = rig(1, |config| limit_backends(config, 2));
     rig.connect(12);
     for first in 0..16 {
         assert_eq!(rig.clients_of(0), [first, first + 1]);
@@ -91,7 +94,7 @@ fn queued_clients_are_served_in_order_of_arrival() {
 
 #[test]
 fn queued_clients_are_reset_when_the_last_backend_goes_down() {
-    let mut rig = rig(1, |config, _| limit_backends(config, 1));
+    let mut rig = rig(1, |config| limit_backends(config, 1));
     rig.connect(12);
     rig.change(0, ServerChange::Down);
     assert_eq!(rig.open_clients(), 1);
@@ -100,8 +103,10 @@ fn queued_clients_are_reset_when_the_last_backend_goes_down() {
 #[test]
 fn standby_connections_count_toward_the_limit() {
     for is_stateless in [false, true] {
-        let mut rig = rig(2, |config, options| {
-            options.standby.insert(StandbyOptions::default()).is_stateless = is_stateless;
+        let mut rig = rig(2, |config| {
+            let mut standby = StandbySettings::default();
+            standby.is_stateless = is_stateless;
+            config.pools[0].mode = PoolMode::Standby(standby);
             limit_backends(config, 3);
         });
         rig.connect(10);
@@ -112,8 +117,8 @@ fn standby_connections_count_toward_the_limit() {
 #[test]
 fn single_writer_changes_in_order_and_fails_back_only_on_request() {
     for (failback, expected) in [(false, [0, 0, 12]), (true, [4, 0, 0])] {
-        let mut rig = rig(3, |config, options| {
-            (options.single_writer, options.failback) = (true, failback);
+        let mut rig = rig(3, |config| {
+            config.pools[0].balance = Balance::SingleWriter { failback };
             config.pools[0].backends[1].backup = true;
         });
         rig.connect(8);
@@ -132,7 +137,7 @@ fn single_writer_changes_in_order_and_fails_back_only_on_request() {
 
 #[test]
 fn new_writer_gets_no_client_until_every_shard_has_confirmed() {
-    let mut rig = rig(2, |_, options| options.single_writer = true);
+    let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(8);
     rig.unconfirmed = Some(2);
     rig.change(0, ServerChange::Weight(0));
@@ -145,7 +150,7 @@ fn new_writer_gets_no_client_until_every_shard_has_confirmed() {
 
 #[test]
 fn writer_that_moves_or_is_removed_loses_its_connections() {
-    let mut rig = rig(2, |_, options| options.single_writer = true);
+    let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(8);
     rig.change(0, ServerChange::Address(backend_addr(2).into()));
     rig.connect(8);
@@ -158,7 +163,7 @@ fn writer_that_moves_or_is_removed_loses_its_connections() {
 
 #[test]
 fn order_of_recovery_does_not_decide_the_writer() {
-    let mut rig = rig(3, |_, options| options.single_writer = true);
+    let mut rig = rig(3, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
     rig.connect(4);
     (0..3).for_each(|backend| rig.change(backend, ServerChange::Down));
     [2, 1].into_iter().for_each(|backend| rig.change(backend, ServerChange::Up));

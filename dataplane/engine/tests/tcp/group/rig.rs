@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use engine::addr::Endpoint;
-use engine::config::{Config, PoolOptions, ServiceConfig, ServiceKind};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::hash::{Division, flow_hash};
 use engine::ledger::Ledger;
 use engine::service::ByteStream;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, ServerChange, ServerOrder, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
@@ -19,12 +19,11 @@ use crate::support::{CLIENT, Recorder, SERVER, config, content, parse, shard};
 pub const SHARDS: u16 = 4;
 
 pub struct Rig {
-    pub config: Config,
+    pub config: SettingsBuilder,
     /// The shard whose log is not being confirmed.
     pub unconfirmed: Option<usize>,
     /// Whether new connections pass a guard. Without one, only the steps enforce the limits.
     pub is_guarded: bool,
-    options: PoolOptions,
     /// The primary and the backup of each shard.
     shards: Vec<[Shard; 2]>,
     guards: Vec<Guard>,
@@ -35,18 +34,21 @@ pub struct Rig {
 }
 
 impl Rig {
-    pub fn new(group: Config, options: PoolOptions) -> Rig {
-        let group = Arc::new(Config { shards: SHARDS, ..group });
-        let new = |index| [(); 2].map(|()| Shard::new(index, Arc::clone(&group), content()));
-        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
+    pub fn new(group: SettingsBuilder) -> Rig {
+        let group = group.with(|it| it.shards = SHARDS).build().unwrap();
+        let new =
+            |index| [(); 2].map(|()| Shard::with_settings(index, Arc::clone(&group), content()));
+        let services = vec![ServiceSettings::new("program", BACK, ServiceKind::External)];
         let mut rig = Rig {
-            config: Config::clone(&group),
+            config: SettingsBuilder::clone(&group),
             unconfirmed: None,
             is_guarded: false,
-            options,
             shards: (0..SHARDS).map(new).collect(),
-            guards: (0..SHARDS).map(|_| Guard::new(&group, 1)).collect(),
-            endpoints: shard(Config { services, max_connections: 1024, ..config() }),
+            guards: (0..SHARDS).map(|_| Guard::with_settings(&group, 1)).collect(),
+            endpoints: shard(config().with(|it| {
+                it.services = services;
+                it.max_connections = 1024;
+            })),
             to_endpoints: Vec::new(),
             clients: 0,
             now: Instant::from_micros(1_000_000),
@@ -57,15 +59,15 @@ impl Rig {
 
     /// Replaces all shards by snapshots of the backups, with a new ledger.
     pub fn fail_over(&mut self) {
-        let ledger = Arc::new(Ledger::new(&self.config));
+        let ledger = Arc::new(Ledger::new(&self.config.clone().build().unwrap()));
         for pair in &mut self.shards {
             assert_eq!(pair[0].full_digest(), pair[1].full_digest());
             let mut bytes = Vec::new();
             pair[1].save(&mut bytes);
             for shard in &mut *pair {
-                let restored = Shard::restore(Arc::new(self.config.clone()), content(), &bytes);
+                let restored =
+                    Shard::restore_with(self.config.clone().build().unwrap(), content(), &bytes);
                 *shard = restored.expect("the snapshot must be valid");
-                shard.set_pool_options([self.options].into());
                 shard.share_limits();
             }
             // Joining again must not count the connections twice.
@@ -88,7 +90,10 @@ impl Rig {
         let config = self.config.clone();
         for index in 0..SHARDS.into() {
             self.input(index, |shard, now, out| {
-                assert_eq!(shard.reload(now, &config, &content(), out), Ok(()))
+                assert_eq!(
+                    shard.apply_settings(now, &config.clone().build().unwrap(), &content(), out),
+                    Ok(())
+                )
             });
             self.settle();
         }
@@ -166,7 +171,10 @@ impl Rig {
         for packet in std::mem::take(&mut self.to_endpoints) {
             self.endpoints.step(self.now, &[parse(&packet)], &mut out);
             let in_use = self.spread().into_iter().filter(|count| *count > 0).count();
-            assert!(in_use <= 1 || !self.options.single_writer, "two backends have connections");
+            assert!(
+                in_use <= 1 || !self.config.pools[0].has_single_writer(),
+                "two backends have connections"
+            );
         }
         self.endpoints.flush(&mut out);
         for packet in &out.packets {

@@ -1,12 +1,12 @@
 //! Tests of clients that send data and a RST before a backend has accepted their connection.
 
-use engine::config::{Config, Replay};
+use engine::settings::{Replay, SettingsBuilder};
 use engine::shard::End;
 
 use super::net::{BACK, Exchange, Net, relay_config};
 use crate::support::link::Quality;
 
-fn net(config: Config) -> Net {
+fn net(config: SettingsBuilder) -> Net {
     Net::new(config, Quality::perfect(1_000), 1)
 }
 
@@ -43,7 +43,7 @@ fn full_backend(busy_us: u64) -> Net {
 fn data_that_arrives_with_the_handshake_and_a_reset_is_delivered() {
     for replay in [Replay::Off, Replay::Plain, Replay::Http] {
         let mut config = relay_config(1);
-        config.pools[0].replay = replay;
+        config.pools[0].mode = crate::support::replay_mode(replay);
         let mut net = net(config);
         let exchange = send_and_reset(&mut net);
         assert_delivered(net, exchange);

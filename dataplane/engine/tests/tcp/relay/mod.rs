@@ -10,10 +10,8 @@ mod selection;
 mod snapshots;
 mod teardown;
 
-use std::sync::Arc;
-
-use engine::config::{Config, ProxyHeader, ServiceConfig, ServiceKind};
 use engine::hash::{Division, flow_hash};
+use engine::settings::{ProxyHeader, ServiceKind, ServiceSettings};
 use engine::shard::End;
 
 use crate::support::link::Quality;
@@ -49,7 +47,7 @@ fn ten_megabytes_in_each_direction_survive_bad_link() {
     net.check_every = 16;
     net.begin(Exchange { up: 10 * MB, down: 10 * MB, ..Exchange::default() });
     finish(&mut net, 300_000_000);
-    let counters = net.relay.counters();
+    let counters = net.relay.stats();
     assert_eq!((counters.bytes_in, counters.established), (20 * MB + 8, 2));
     assert!(counters.retransmissions > 50 && net.front.lost > 50 && net.back.lost > 50);
     net.assert_empty();
@@ -69,11 +67,11 @@ fn transfers_survive_repeated_takeovers() {
             net.run(400_000 + (7_919 * seed + 30_011 * kill) % 150_000);
             net.kill(55_000);
         }
-        let before = net.relay.counters().bytes_in;
+        let before = net.relay.stats().bytes_in;
         assert!((MB..21 * MB).contains(&before), "seed {seed}: {before} bytes of 22 MB");
         finish(&mut net, 300_000_000);
         // Only late duplicates for closed connections may get a RST. No open connection may be reset.
-        assert_eq!(net.relay.counters().resets_sent, 0);
+        assert_eq!(net.relay.stats().resets_sent, 0);
         net.assert_empty();
     }
 }
@@ -117,10 +115,10 @@ fn pools_may_change_while_connections_use_them() {
     let mut config = relay_config(1);
     config.pools.push(relay_config(2).pools.remove(0));
     config.pools[1].name = "more".to_owned();
-    config.services.push(ServiceConfig::new("new", FRONT + 1, ServiceKind::Relay { pool: 1 }));
+    config.services.push(ServiceSettings::new("new", FRONT + 1, ServiceKind::Relay { pool: 1 }));
     for shard in [&mut net.relay, &mut net.backup] {
         shard
-            .reconfigure(Arc::new(config.clone()))
+            .extend_settings(config.clone().build().unwrap())
             .expect("the new configuration must keep all services");
     }
     (0..5).for_each(|_| assert!(net.begin(Exchange { up: 10, ..Exchange::default() }) > 0));
@@ -141,12 +139,9 @@ fn clients_with_a_cookie_are_relayed() {
             net.begin(Exchange { up: 100_000, down: 100_000, ..Exchange::default() });
         }
         net.run(3_500);
-        assert_eq!(
-            net.relay.counters().active_opens > 0,
-            net.relay.counters().cookies_accepted > 0
-        );
+        assert_eq!(net.relay.stats().active_opens > 0, net.relay.stats().cookies_accepted > 0);
         finish(&mut net, 100_000_000);
-        assert_eq!(net.relay.counters().cookies_accepted, 5);
+        assert_eq!(net.relay.stats().cookies_accepted, 5);
         net.assert_empty();
     }
 }
@@ -154,7 +149,10 @@ fn clients_with_a_cookie_are_relayed() {
 /// With 1024 shards, each shard has 64 source ports, some of which may be below 1024.
 #[test]
 fn a_thousand_connections_share_64_ports() {
-    let config = Config { shards: 1024, max_connections: 512, ..relay_config(1) };
+    let config = relay_config(1).with(|it| {
+        it.shards = 1024;
+        it.max_connections = 512;
+    });
     let mut net = Net::new(config, Quality::perfect(200), 3);
     net.check_every = 8;
     let mut ports = std::collections::HashMap::new();
@@ -185,7 +183,10 @@ fn a_thousand_connections_share_64_ports() {
 fn ports_in_time_wait_are_reused() {
     // On the bad link, some backends miss our final ACK and still have the old connection.
     for (quality, pause_us) in [(Quality::perfect(200), 1_000), (bad_link(), 12_000)] {
-        let config = Config { shards: 1024, max_connections: 512, ..relay_config(1) };
+        let config = relay_config(1).with(|it| {
+            it.shards = 1024;
+            it.max_connections = 512;
+        });
         let mut net = Net::new(config, quality, 3);
         net.check_every = 8;
         for _ in 0..1000 {
@@ -203,21 +204,27 @@ fn ports_in_time_wait_are_reused() {
 #[test]
 fn many_relays_work_with_little_memory() {
     for quality in [Quality::perfect(1_000), bad_link()] {
-        let config = Config { pool_blocks: 256, tx_segments: 256, ..relay_config(3) };
+        let config = relay_config(3).with(|it| {
+            it.pool_blocks = 256;
+            it.tx_segments = 256;
+        });
         let mut net = Net::new(config, quality, 2);
         net.check_every = 8;
         for _ in 0..25 {
             net.begin(Exchange { up: MB / 4, down: MB / 4, ..Exchange::default() });
         }
         finish(&mut net, 600_000_000);
-        assert!(net.relay.counters().pool_exhausted > 0);
+        assert!(net.relay.stats().pool_exhausted > 0);
         net.assert_empty();
     }
 }
 
 #[test]
 fn client_is_reset_when_no_port_is_free() {
-    let config = Config { shards: 4096, max_connections: 512, ..relay_config(1) };
+    let config = relay_config(1).with(|it| {
+        it.shards = 4096;
+        it.max_connections = 512;
+    });
     let mut net = Net::new(config, Quality::perfect(200), 3);
     let never_closes = Exchange { client_waits: true, backend_waits: true, ..Exchange::default() };
     for _ in 0..20 {
@@ -259,7 +266,7 @@ fn slow_reader_applies_backpressure_to_writer() {
 /// Each client needs two connection slots, and must not be accepted if only one is available.
 #[test]
 fn client_is_admitted_only_if_both_legs_fit() {
-    let config = Config { max_connections: 9, ..relay_config(1) };
+    let config = relay_config(1).with(|it| it.max_connections = 9);
     let mut net = Net::new(config, Quality::perfect(1_000), 1);
     for _ in 0..20 {
         net.begin(Exchange { up: 10, down: 10, client_waits: true, ..Exchange::default() });

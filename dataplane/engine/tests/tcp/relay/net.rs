@@ -2,13 +2,12 @@
 //! a backup that runs the same steps and can take over at any time.
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, Keepalive, PoolConfig, ServiceConfig, ServiceKind};
 use engine::egress::CountingEgress;
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::service::ByteStream;
+use engine::settings::{Keepalive, PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, End, Ready, ServerChange, ServerOrder, Shard};
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -80,7 +79,7 @@ pub struct Net {
     pub backends: Vec<Backend>,
     pub front: Link,
     pub back: Link,
-    pub relay_config: Config,
+    pub relay_config: SettingsBuilder,
     /// Number of steps between checks of the relay's invariants.
     pub check_every: u64,
     pub steps: u64,
@@ -105,20 +104,22 @@ pub fn backend_addr(index: u8) -> Ipv4Addr {
 }
 
 /// Returns the configuration of a relay with the given number of backends.
-pub fn relay_config(count: u8) -> Config {
+pub fn relay_config(count: u8) -> SettingsBuilder {
     let backends: Vec<Endpoint> =
         (0..count).map(|index| Endpoint::new(backend_addr(index), BACK)).collect();
-    Config {
-        services: vec![ServiceConfig::new("front", FRONT, ServiceKind::Relay { pool: 0 })],
-        pools: vec![PoolConfig::new("back", &backends)],
-        ..config()
-    }
+    config().with(|it| {
+        it.services = vec![ServiceSettings::new("front", FRONT, ServiceKind::Relay { pool: 0 })];
+        it.pools = vec![PoolSettings::new("back", &backends)];
+    })
 }
 
-fn app_config(port: u16, key: u8) -> Config {
-    let mut service = ServiceConfig::new("program", port, ServiceKind::External);
+fn app_config(port: u16, key: u8) -> SettingsBuilder {
+    let mut service = ServiceSettings::new("program", port, ServiceKind::External);
     service.keepalive = Some(KEEPALIVE);
-    let mut config = Config { services: vec![service], max_connections: 4096, ..config() };
+    let mut config = config().with(|it| {
+        it.services = vec![service];
+        it.max_connections = 4096;
+    });
     config.isn_key = [key; 16];
     // The applications may have to wait a long time for a response after closing their side.
     config.tcp.fin_wait_2_us = 500_000_000;
@@ -134,7 +135,7 @@ fn payload_byte(exchange: usize, up: bool, offset: u64) -> u8 {
 }
 
 impl Net {
-    pub fn new(relay_config: Config, quality: Quality, seed: u64) -> Net {
+    pub fn new(relay_config: SettingsBuilder, quality: Quality, seed: u64) -> Net {
         let backends = relay_config.pools[0].backends.len() as u8;
         let backend = |index: u8| Backend {
             addr: backend_addr(index),
@@ -266,7 +267,7 @@ impl Net {
 
     /// Enables a guard that screens unmatched segments, as in a worker.
     pub fn enable_guard(&mut self) {
-        self.guard = Some(Guard::new(&Arc::new(self.relay_config.clone()), 64));
+        self.guard = Some(Guard::with_settings(&self.relay_config.clone().build().unwrap(), 64));
     }
 
     /// Returns the packets that the guard admits, and transmits the guard's responses.
@@ -327,10 +328,17 @@ impl Net {
     }
 
     /// Reloads the relay and its backup with a new configuration.
-    pub fn reload(&mut self, config: Config) {
+    pub fn reload(&mut self, config: SettingsBuilder) {
         let (now, mut out) = (self.now(), Recorder::default());
-        self.relay.reload(now, &config, &content(), &mut out).expect("the reload must succeed");
-        let done = self.backup.reload(now, &config, &content(), &mut CountingEgress::default());
+        self.relay
+            .apply_settings(now, &config.clone().build().unwrap(), &content(), &mut out)
+            .expect("the reload must succeed");
+        let done = self.backup.apply_settings(
+            now,
+            &config.clone().build().unwrap(),
+            &content(),
+            &mut CountingEgress::default(),
+        );
         assert_eq!(done, Ok(()));
         assert_eq!(self.relay.check(), Ok(()));
         self.relay_config = config;
@@ -376,9 +384,9 @@ impl Net {
         crate::support::kick(&mut self.backup, Instant::from_micros(self.now_us), &mut out);
         let mut bytes = Vec::new();
         self.backup.save(&mut bytes);
-        let config = Arc::new(self.relay_config.clone());
+        let config = self.relay_config.clone().build().unwrap();
         let restored = || {
-            let next = Shard::restore(config.clone(), content(), &bytes);
+            let next = Shard::restore_with(config.clone(), content(), &bytes);
             next.expect("the snapshot must be valid")
         };
         assert_eq!(restored().full_digest(), self.backup.full_digest());

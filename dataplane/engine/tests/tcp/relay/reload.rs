@@ -1,6 +1,6 @@
 //! Tests of reloads that change pools while connections are open.
 
-use engine::config::{Clients, Config, ProxyHeader};
+use engine::settings::{Clients, ProxyHeader, SettingsBuilder};
 use engine::shard::End;
 
 use super::net::{Exchange, Net, relay_config};
@@ -40,7 +40,7 @@ fn connections_survive_backend_removal() {
 fn connections_survive_pool_replacement() {
     let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 4);
     begin(&mut net, 4);
-    let mut new: Config = relay_config(2);
+    let mut new: SettingsBuilder = relay_config(2);
     new.pools[0].name = "other".into();
     new.pools[0].backends.remove(1);
     net.reload(new);
@@ -52,7 +52,11 @@ fn connections_survive_pool_replacement() {
 }
 
 /// Runs one exchange whose first bytes arrive after two reloads with `change` and a takeover.
-fn outlive(config: &Config, preamble: &'static [u8], change: fn(&mut Config)) -> Net {
+fn outlive(
+    config: &SettingsBuilder,
+    preamble: &'static [u8],
+    change: fn(&mut SettingsBuilder),
+) -> Net {
     let mut net = Net::new(config.clone(), Quality::perfect(1_000), 1);
     net.begin(Exchange { up: 10, down: 10, preamble, ..Exchange::default() });
     net.run(1_500);
@@ -65,7 +69,7 @@ fn outlive(config: &Config, preamble: &'static [u8], change: fn(&mut Config)) ->
     net
 }
 
-const CHANGES: [fn(&mut Config); 5] = [
+const CHANGES: [fn(&mut SettingsBuilder); 5] = [
     |config| config.services[0].nagle = true,
     |config| config.services[0].clients = Clients::default(),
     |config| config.pools.iter_mut().for_each(|pool| pool.proxy_header = ProxyHeader::None),

@@ -1,8 +1,8 @@
 //! Tests of backend selection, including waiting for capacity, a PROXY header or a TLS server name.
 
 use engine::addr::Endpoint;
-use engine::config::{Config, PoolConfig, ProxyHeader, Route};
 use engine::pool::PoolCounts;
+use engine::settings::{PoolSettings, ProxyHeader, Route, SettingsBuilder};
 use engine::shard::{ConnectionId, End};
 
 use super::net::{BACK, Exchange, Net, backend_addr, relay_config};
@@ -31,7 +31,7 @@ fn connections(net: &Net) -> Vec<u32> {
 }
 
 /// Returns a configuration with one shard and one backend that accepts at most `max` connections.
-fn limited(max: u32, queue_us: u64) -> Config {
+fn limited(max: u32, queue_us: u64) -> SettingsBuilder {
     let mut config = relay_config(1);
     config.shards = 1;
     config.pools[0].backends[0].max_connections = Some(max);
@@ -149,11 +149,11 @@ pub fn hello(name: &str) -> &'static [u8] {
 }
 
 /// Returns three backends, each in its own pool. The first pool is the default for unmatched server names.
-pub fn routed() -> Config {
+pub fn routed() -> SettingsBuilder {
     let mut config = relay_config(3);
     let pool = |index: u8| {
         let backend = Endpoint::new(backend_addr(index), BACK);
-        PoolConfig::new(&format!("pool{index}"), &[backend])
+        PoolSettings::new(&format!("pool{index}"), &[backend])
     };
     // `Net` takes the number of backends from the first pool, so keep the others there with weight 0.
     config.pools[0].backends[1].weight = 0;
@@ -230,12 +230,15 @@ fn each_connection_end_is_logged_with_reason() {
     net.begin(exchange);
     net.run(1_000_000);
     let mut ends = Vec::new();
-    assert_eq!(net.relay.take_ended(|ended| ends.push(ended)), 0);
+    assert_eq!(net.relay.take_connection_ends(|ended| ends.push(ended)), 0);
     let reasons: Vec<_> = ends.iter().map(|ended| ended.why.name()).collect();
     let expected = ["client_closed", "server_closed", "server_reset", "client_reset", "no_backend"];
     assert_eq!(reasons, expected);
     assert_eq!((ends[0].bytes_in, ends[0].bytes_out), (100_008, 50_000));
     assert!((2..10).contains(&ends[0].waited_ms) && ends[0].lasted_us > 4_000, "{:?}", ends[0]);
     assert!(ends.iter().all(|ended| ended.server.is_some_and(|(pool, _)| pool == 0)));
-    assert_eq!(net.relay.take_ended(|_| panic!("a connection end was reported twice")), 0);
+    assert_eq!(
+        net.relay.take_connection_ends(|_| panic!("a connection end was reported twice")),
+        0
+    );
 }

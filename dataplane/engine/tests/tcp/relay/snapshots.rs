@@ -1,8 +1,6 @@
 //! Tests of relays in snapshots, including corrupted snapshots and those from a release without relays.
 
-use std::sync::Arc;
-
-use engine::config::Config;
+use engine::settings::SettingsBuilder;
 use engine::shard::Shard;
 use proptest::prelude::*;
 
@@ -10,8 +8,12 @@ use super::net::{Exchange, Net, relay_config};
 use super::{MB, bad_link};
 use crate::support::{config, content, shard};
 
-fn small() -> Config {
-    Config { pool_blocks: 256, tx_segments: 256, max_connections: 24, ..relay_config(3) }
+fn small() -> SettingsBuilder {
+    relay_config(3).with(|it| {
+        it.pool_blocks = 256;
+        it.tx_segments = 256;
+        it.max_connections = 24;
+    })
 }
 
 fn saved(shard: &Shard) -> Vec<u8> {
@@ -46,7 +48,7 @@ proptest! {
         let mut net = busy(seed);
         net.run(at_us);
         let bytes = saved(&net.relay);
-        let copy = Shard::restore(Arc::new(net.relay_config.clone()), content(), &bytes);
+        let copy = Shard::restore_with(net.relay_config.clone().build().unwrap(), content(), &bytes);
         net.backup = copy.expect("a saved shard must be restorable");
         prop_assert!(saved(&net.backup) == bytes, "the restored shard must produce an identical snapshot");
         // Each step compares the digests of the relay and the backup.
@@ -63,8 +65,8 @@ proptest! {
         let mut bytes = saved(&net.relay);
         let at = at.index(bytes.len());
         bytes[at] = value;
-        if let Ok(shard) = Shard::restore(Arc::new(net.relay_config.clone()), content(), &bytes) {
-            let again = Shard::restore(Arc::new(net.relay_config.clone()), content(), &bytes);
+        if let Ok(shard) = Shard::restore_with(net.relay_config.clone().build().unwrap(), content(), &bytes) {
+            let again = Shard::restore_with(net.relay_config.clone().build().unwrap(), content(), &bytes);
             (net.relay, net.backup) = (shard, again.expect("the same snapshot must restore twice"));
             net.lenient = true;
             net.run(1_000_000);
@@ -79,10 +81,10 @@ fn snapshot_from_release_without_relays_is_restored() {
     pair.run(100_000);
     let bytes = saved(&pair.server);
     assert_eq!(bytes[..2], [7, 0], "a shard without pools must use snapshot version 7");
-    let copy = Shard::restore(Arc::new(config()), content(), &bytes)
+    let copy = Shard::restore_with(config().build().unwrap(), content(), &bytes)
         .expect("snapshot version 7 must be readable");
     assert_eq!(copy.full_digest(), pair.server.full_digest());
     // After an upgrade, the configuration may contain pools, which the old release did not support.
-    let with_pool = Config { pools: relay_config(2).pools, ..config() };
-    assert!(Shard::restore(Arc::new(with_pool), content(), &bytes).is_ok());
+    let with_pool = config().with(|it| it.pools = relay_config(2).pools);
+    assert!(Shard::restore_with(with_pool.build().unwrap(), content(), &bytes).is_ok());
 }

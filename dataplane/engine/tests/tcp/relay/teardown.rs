@@ -1,7 +1,7 @@
 //! Tests of how relayed connections end, and of connections that cannot be established.
 
-use engine::config::Keepalive;
 use engine::pool::BackendCounts;
+use engine::settings::Keepalive;
 use engine::shard::End;
 use engine::tcp::State;
 

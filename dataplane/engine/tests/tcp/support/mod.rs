@@ -9,9 +9,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use engine::addr::Endpoint;
-use engine::config::{Config, ServiceConfig, ServiceKind, StreamLength, TcpConfig};
 use engine::content::{Content, SourceFile};
 use engine::egress::{Egress, Outgoing};
+use engine::settings::{
+    PoolMode, Replay, ReplaySettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength,
+    TcpConfig,
+};
 use engine::shard::Shard;
 use engine::time::Instant;
 use engine::wire::Checksums;
@@ -87,30 +90,29 @@ pub fn stream(length: StreamLength) -> ServiceKind {
 }
 
 /// Returns a configuration with the built-in services on their usual ports.
-pub fn config() -> Config {
-    Config {
-        max_connections: 64,
-        pool_blocks: 4096,
-        tx_segments: 8192,
-        services: vec![
-            ServiceConfig::new("echo", ECHO, ServiceKind::Echo),
-            ServiceConfig::new("discard", DISCARD, ServiceKind::Discard),
-            ServiceConfig::new("stream", STREAM, stream(StreamLength::Endless)),
-            ServiceConfig::new("stream-n", STREAM_N, stream(StreamLength::Requested)),
-            ServiceConfig::new(
+pub fn config() -> SettingsBuilder {
+    SettingsBuilder::default().with(|it| {
+        it.max_connections = 64;
+        it.pool_blocks = 4096;
+        it.tx_segments = 8192;
+        it.services = vec![
+            ServiceSettings::new("echo", ECHO, ServiceKind::Echo),
+            ServiceSettings::new("discard", DISCARD, ServiceKind::Discard),
+            ServiceSettings::new("stream", STREAM, stream(StreamLength::Endless)),
+            ServiceSettings::new("stream-n", STREAM_N, stream(StreamLength::Requested)),
+            ServiceSettings::new(
                 "web",
                 HTTP,
                 ServiceKind::Http { root: "www".to_owned(), directory_index: false },
             ),
-        ],
-        isn_key: *b"a key for tests.",
-        tcp: TcpConfig { msl_us: 1_000_000, ..TcpConfig::default() },
-        ..Config::default()
-    }
+        ];
+        it.isn_key = *b"a key for tests.";
+        it.tcp = TcpConfig { msl_us: 1_000_000, ..TcpConfig::default() };
+    })
 }
 
-pub fn shard(config: Config) -> Shard {
-    Shard::new(0, Arc::new(config), content())
+pub fn shard(config: SettingsBuilder) -> Shard {
+    Shard::with_settings(0, config.build().unwrap(), content())
 }
 
 /// Returns content with a single file, `/file.bin`.
@@ -138,5 +140,16 @@ pub fn kick(shard: &mut Shard, now: Instant, out: &mut Recorder) {
     shard.kick(now, out);
     while shard.kicks_next().is_some() {
         shard.kick(now, out);
+    }
+}
+
+pub fn replay_mode(replay: Replay) -> PoolMode {
+    let settings = ReplaySettings::default().with(|it| it.is_http = replay == Replay::Http);
+    if replay.is_off() { PoolMode::Relay } else { PoolMode::Replay(settings) }
+}
+
+pub fn limit_replay(config: &mut SettingsBuilder, kib: u32) {
+    if let PoolMode::Replay(replay) = &mut config.pools[0].mode {
+        replay.max_kib = kib;
     }
 }

@@ -1,7 +1,7 @@
 //! Two shards connected by a simulated link. The clock jumps from one event to the next.
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::Config;
+use engine::settings::SettingsBuilder;
 use engine::shard::{ConnectionInfo, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
@@ -27,12 +27,17 @@ pub struct Pair {
 }
 
 impl Pair {
-    pub fn new(config: Config, quality: Quality, seed: u64) -> Pair {
+    pub fn new(config: SettingsBuilder, quality: Quality, seed: u64) -> Pair {
         Pair::with_configs(config.clone(), config, quality, seed)
     }
 
-    pub fn with_configs(client: Config, server: Config, quality: Quality, seed: u64) -> Pair {
-        let client = Config { isn_key: *b"the client's key", ..client };
+    pub fn with_configs(
+        client: SettingsBuilder,
+        server: SettingsBuilder,
+        quality: Quality,
+        seed: u64,
+    ) -> Pair {
+        let client = client.with(|it| it.isn_key = *b"the client's key");
         Pair {
             now_us: 1_000_000,
             client: shard(client),

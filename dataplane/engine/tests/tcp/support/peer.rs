@@ -2,8 +2,8 @@
 //! sequence number: 0 is the SYN and 1 is the first data byte.
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::Config;
 use engine::seq::SeqNumber;
+use engine::settings::SettingsBuilder;
 use engine::shard::{ConnectionInfo, Shard};
 use engine::time::Instant;
 use engine::wire::checksum::finish_tcp;
@@ -59,7 +59,7 @@ pub const SYN_ACK: Flags = Flags(Flags::SYN.0 | Flags::ACK.0);
 pub const RST_ACK: Flags = Flags(Flags::RST.0 | Flags::ACK.0);
 
 impl Peer {
-    pub fn new(config: Config, port: u16) -> Peer {
+    pub fn new(config: SettingsBuilder, port: u16) -> Peer {
         Peer {
             shard: shard(config),
             now_us: 1_000_000,
@@ -74,13 +74,13 @@ impl Peer {
     }
 
     /// Like [`new`](Self::new), but uses IPv6.
-    pub fn over_ipv6(config: Config, port: u16) -> Peer {
+    pub fn over_ipv6(config: SettingsBuilder, port: u16) -> Peer {
         let local = Endpoint::new(CLIENT_V6, 50_000);
         Peer { local, remote: Endpoint::new(SERVER_V6, port), ..Peer::new(config, port) }
     }
 
     /// Creates a peer that has completed the handshake, with an MSS of 1000 and SACK enabled.
-    pub fn established(config: Config, port: u16) -> Peer {
+    pub fn established(config: SettingsBuilder, port: u16) -> Peer {
         let mut peer = Peer::new(config, port);
         peer.handshake(&sack_options());
         peer

@@ -1,6 +1,6 @@
 //! Tests of records and handshake steps that have to wait, with a scripted client.
 
-use engine::config::{Config, ServiceOptions, TlsOptions};
+use engine::settings::{SettingsBuilder, TlsSettings};
 use engine::tls::{Details, HandshakeRequest};
 use engine::wire::tcp::Options;
 
@@ -14,17 +14,16 @@ const START: i64 = 1 + HELLO.len() as i64;
 /// The length of a record without its plaintext.
 const OVERHEAD: usize = 21;
 
-fn begin(config: &Config, hello: &[u8]) -> (Peer, HandshakeRequest) {
-    let (mut peer, mut options) = (Peer::new(config.clone(), ECHO), ServiceOptions::default());
-    options.tls = Some(TlsOptions::default());
-    peer.shard.set_service_options([options].into());
+fn begin(config: &SettingsBuilder, hello: &[u8]) -> (Peer, HandshakeRequest) {
+    let mut peer =
+        Peer::new(super::rig::with_tls(config.clone(), Some(TlsSettings::default())), ECHO);
     peer.handshake(&Options { mss: Some(100), ..sack_options() });
     peer.send(ACK, 1, 1, hello);
     let request = peer.shard.next_handshake().expect("a step must be pending");
     (peer, request)
 }
 
-fn establish(config: &Config) -> Peer {
+fn establish(config: &SettingsBuilder) -> Peer {
     let (mut peer, request) = begin(config, HELLO);
     let result = request.result(HELLO.len(), Vec::new(), rig::established(Details::default()));
     peer.shard.apply_handshake(peer.shard.now(), &result, &mut Recorder::default());

@@ -1,6 +1,6 @@
 //! Tests of the ways in which a client can end its session. Its data must reach the backend in each case.
 
-use engine::config::TlsOptions;
+use engine::settings::TlsSettings;
 use engine::shard::{End, Why};
 
 use super::relay;
@@ -46,7 +46,7 @@ fn data_is_delivered_before_a_fin_or_rst_that_follows_deferred_records() {
         rig.run_ms(100);
         let backend = &rig.backends[0];
         assert_eq!((backend.received.len(), backend.fin_received), (200_000 + MANY, !resets));
-        let counters = rig.shard().extra_counters();
+        let counters = rig.shard().stats();
         assert!(counters.deferred_turns > 0);
         assert_eq!(counters.missing_close_notifies, u64::from(!resets));
         assert_eq!(rig.finish(), [].into());
@@ -102,7 +102,7 @@ fn tls_1_2_close_notify_gets_a_reply_once_the_backend_is_idle_unless_a_fin_follo
         rig.run_ms(1_200);
         assert_eq!(rig.backends[0].received, b"ping");
         assert_eq!(rig.clients[0].read(), (b"pong".to_vec(), !sends_fin));
-        assert_eq!(rig.shard().extra_counters().missing_close_notifies, 0);
+        assert_eq!(rig.shard().stats().missing_close_notifies, 0);
         assert_eq!(rig.finish(), [].into());
     }
 }
@@ -112,7 +112,7 @@ fn rst_is_logged_as_a_close_only_after_a_close_notify() {
     for notifies in [false, true] {
         let mut config = relay_config(1);
         config.services[0].clients.log = true;
-        let mut rig = Rig::new(config, TlsOptions::default());
+        let mut rig = Rig::new(config, TlsSettings::default());
         rig.establish(FRONT);
         if notifies {
             rig.clients[0].close_notify();
@@ -121,7 +121,7 @@ fn rst_is_logged_as_a_close_only_after_a_close_notify() {
         rig.run_ms(10);
         let is_reset = std::cell::Cell::new(None);
         rig.input(|shard, _, _| {
-            _ = shard.take_ended(|it| is_reset.set(Some(it.why == Why::ClientReset)))
+            _ = shard.take_connection_ends(|it| is_reset.set(Some(it.why == Why::ClientReset)))
         });
         assert_eq!(is_reset.get(), Some(!notifies));
     }

@@ -6,9 +6,7 @@ mod rig;
 
 use std::collections::BTreeMap;
 
-use engine::config::{
-    CommitRule, Config, ProxyHeader, Route, ServiceConfig, ServiceKind, TlsOptions,
-};
+use engine::settings::{ProxyHeader, Route, ServiceKind, ServiceSettings, TlsSettings};
 use engine::shard::{ConnectionId, End};
 use engine::tls::{Secret, TlsFailure};
 
@@ -18,11 +16,11 @@ use crate::support::{CLIENT, ECHO, FILE_LEN, HTTP, config, kick, pattern};
 use rig::{ALERT, FINISHED, FLIGHTS, HELLO, Rig};
 
 fn rig() -> Rig {
-    Rig::new(config(), TlsOptions::default())
+    Rig::new(config(), TlsSettings::default())
 }
 
 fn relay() -> Rig {
-    Rig::new(relay_config(1), TlsOptions::default())
+    Rig::new(relay_config(1), TlsSettings::default())
 }
 
 #[test]
@@ -51,7 +49,7 @@ fn upload_works_with_a_receive_buffer_smaller_than_a_record() {
     let mut config = config();
     (config.services[0].recv_buffer_bytes, config.services[0].send_buffer_bytes) = (4096, 4096);
     let (mut rig, data) =
-        (Rig::new(config, TlsOptions::default()), (0..200_000).map(pattern).collect::<Vec<_>>());
+        (Rig::new(config, TlsSettings::default()), (0..200_000).map(pattern).collect::<Vec<_>>());
     rig.establish(ECHO);
     rig.link = Link::new(Quality { reorder_permille: 50, ..Quality::lossy(1_000, 10) }, 4);
     rig.clients[0].write(&data);
@@ -94,7 +92,7 @@ fn failed_handshakes_are_counted_and_logged_by_reason() {
         (HELLO.to_vec(), true, Some(TlsFailure::Closed)),
         (Vec::new(), true, None),
     ] {
-        let mut rig = Rig::new(config.clone(), TlsOptions::default());
+        let mut rig = Rig::new(config.clone(), TlsSettings::default());
         rig.connect(ECHO, &bytes);
         rig.clients[0].closes = closes;
         rig.run_ms(if failure == Some(TlsFailure::Timeout) { 10_100 } else { 100 });
@@ -105,7 +103,7 @@ fn failed_handshakes_are_counted_and_logged_by_reason() {
         );
         let logged = std::cell::Cell::new(None);
         rig.input(|shard, _, _| {
-            shard.take_end_records(|record| logged.set(Some(record.tls_failure)));
+            shard.take_connection_ends(|record| logged.set(Some(record.tls_failure)));
         });
         assert_eq!(logged.get(), Some(failure));
         assert_eq!(rig.finish(), failure.map(|failure| (failure.name(), 1)).into_iter().collect());
@@ -126,7 +124,7 @@ fn alert_is_followed_by_a_fin_and_no_backend_is_contacted() {
 
 #[test]
 fn oldest_handshake_of_a_service_is_reset_at_its_limit() {
-    let mut options = TlsOptions::default();
+    let mut options = TlsSettings::default();
     options.max_handshakes = 2;
     let mut rig = Rig::new(config(), options);
     rig.establish(ECHO);
@@ -142,7 +140,7 @@ fn oldest_handshake_of_a_service_is_reset_at_its_limit() {
 
 #[test]
 fn flood_displaces_only_handshakes_without_a_step() {
-    let mut options = TlsOptions::default();
+    let mut options = TlsSettings::default();
     options.max_handshakes = 2;
     let mut rig = Rig::new(config(), options);
     for _ in 0..5 {
@@ -155,17 +153,9 @@ fn flood_displaces_only_handshakes_without_a_step() {
 }
 
 #[test]
-fn early_commit_rule_never_gets_a_handshake() {
-    let mut config = config();
-    config.services[0].commit = CommitRule::Early;
-    let mut rig = Rig::new(config, TlsOptions::default());
-    rig.establish(ECHO);
-    assert_eq!((rig.clients[0].received.len(), rig.clients[0].end), (0, Some(End::Reset)));
-}
-
-#[test]
 fn relay_reserves_a_backend_slot_for_each_handshake() {
-    let mut rig = Rig::new(Config { max_connections: 4, ..relay_config(1) }, TlsOptions::default());
+    let mut rig =
+        Rig::new(relay_config(1).with(|it| it.max_connections = 4), TlsSettings::default());
     for _ in 0..3 {
         rig.connect(FRONT, HELLO);
         rig.run_ms(10);
@@ -176,12 +166,13 @@ fn relay_reserves_a_backend_slot_for_each_handshake() {
 #[test]
 fn clear_text_connection_does_not_move_to_a_service_with_tls() {
     let mut rig = rig();
-    rig.set_tls(None);
+    rig.tls = None;
+    rig.reload(config());
     rig.connect(HTTP, &[]);
     rig.run_ms(10);
     let mut config = config();
     config.services.iter_mut().for_each(|service| service.nagle = !service.nagle);
-    rig.set_tls(Some(TlsOptions::default()));
+    rig.tls = Some(TlsSettings::default());
     rig.reload(config);
     rig.clients[0].unsent.extend(b"HEAD /file.bin HTTP/1.1\r\nHost: a\r\n\r\n");
     rig.run_ms(100);
@@ -194,7 +185,7 @@ fn handshake_that_outlasts_a_reload_follows_the_routes() {
     let clients = &mut config.services[0].clients;
     (clients.routes, clients.routes_only) =
         (vec![Route { server_names: vec!["a".into()], pool: 0 }], true);
-    let mut rig = Rig::new(config.clone(), TlsOptions::default());
+    let mut rig = Rig::new(config.clone(), TlsSettings::default());
     (0..2).for_each(|_| _ = rig.connect(FRONT, HELLO));
     rig.run_ms(10);
     config.services[0].nagle = !config.services[0].nagle;
@@ -209,7 +200,7 @@ fn handshake_that_outlasts_a_reload_follows_the_routes() {
 
 #[test]
 fn unfinished_handshakes_are_dropped_when_they_block_a_session() {
-    let mut rig = Rig::new(Config { pool_blocks: 64, ..config() }, TlsOptions::default());
+    let mut rig = Rig::new(config().with(|it| it.pool_blocks = 64), TlsSettings::default());
     rig.establish(ECHO);
     let incomplete = [&[22, 3, 3, 0x40, 0][..], &[0; 16_000]].concat();
     (0..9).for_each(|_| _ = rig.connect(ECHO, &incomplete));
@@ -248,7 +239,7 @@ fn handshakes_and_sessions_survive_a_reload_that_renumbers_and_changes_services(
     rig.run_ms(10);
     let mut config = config();
     config.services.iter_mut().for_each(|service| service.nagle = !service.nagle);
-    config.services.insert(0, ServiceConfig::new("new", 99, ServiceKind::Echo));
+    config.services.insert(0, ServiceSettings::new("new", 99, ServiceKind::Echo));
     rig.reload(config);
     rig.clients[2].unsent.extend(&record[9..]);
     for index in [0, 1, 3] {
@@ -286,7 +277,7 @@ fn close_notify_and_fin_are_relayed_as_each_other() {
 fn client_that_sends_a_close_notify_but_no_fin_does_not_keep_its_slot() {
     let mut config = relay_config(1);
     config.tcp.fin_wait_2_us = 10_000_000;
-    let mut rig = Rig::new(config, TlsOptions::default());
+    let mut rig = Rig::new(config, TlsSettings::default());
     rig.establish(FRONT);
     rig.backends[0].closes = true;
     rig.run_ms(15_000);
@@ -328,7 +319,7 @@ fn server_name_selects_the_pool_and_the_proxy_header_describes_the_session() {
     let clients = &mut config.services[0].clients;
     clients.routes.push(Route { server_names: vec!["a.example".into()], pool: 1 });
     clients.proxy_from.push(format!("{CLIENT}/32").parse().expect("the network must be valid"));
-    let mut rig = Rig::new(config, TlsOptions::default());
+    let mut rig = Rig::new(config, TlsSettings::default());
     (rig.details.server_name, rig.details.alpn) = ("a.example".into(), "h2".into());
     (rig.details.client_name, rig.details.cipher_suite) = (Some("bob".into()), "C".into());
     rig.connect(FRONT, &[b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n", HELLO, FINISHED].concat());
@@ -352,7 +343,7 @@ fn server_name_selects_the_pool_and_the_proxy_header_describes_the_session() {
 
 #[test]
 fn stalled_records_are_dropped_when_they_block_other_connections() {
-    let mut rig = Rig::new(Config { pool_blocks: 64, ..config() }, TlsOptions::default());
+    let mut rig = Rig::new(config().with(|it| it.pool_blocks = 64), TlsSettings::default());
     let clients: Vec<_> = (0..9).map(|_| rig.establish(ECHO)).collect();
     for &index in &clients[1..] {
         let record = rig.clients[index].seal(23, &[1; 16_000]);

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::addr::Endpoint;
-use engine::config::{Config, PoolOptions, ServiceConfig, ServiceKind, ServiceOptions, TlsOptions};
 use engine::content::Content;
 use engine::service::ByteStream;
+use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TlsSettings};
 use engine::shard::{ConnectionId, End, Shard};
 use engine::time::Instant;
 use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys};
@@ -112,9 +112,10 @@ pub struct Rig {
     /// Whether handshake steps are left pending.
     pub is_paused: bool,
     pub details: Details,
-    config: Config,
+    config: SettingsBuilder,
     content: Arc<Content>,
-    tls: Option<TlsOptions>,
+    /// The TLS settings that the next reload gives to all services.
+    pub tls: Option<TlsSettings>,
     /// The primary, and a backup that is restored from a snapshot every few steps.
     shards: [Shard; 2],
     endpoints: Shard,
@@ -122,39 +123,33 @@ pub struct Rig {
     steps: u64,
 }
 
+pub fn with_tls(mut config: SettingsBuilder, tls: Option<TlsSettings>) -> SettingsBuilder {
+    config.services.iter_mut().for_each(|service| service.tls = tls);
+    config.pools.iter_mut().for_each(|pool| pool.proxy_tls = true);
+    config
+}
+
 impl Rig {
-    pub fn new(config: Config, tls: TlsOptions) -> Rig {
-        let content = content();
-        let shard = |config: &Config| Shard::new(0, Arc::new(config.clone()), Arc::clone(&content));
-        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
-        let mut rig = Rig {
+    pub fn new(config: SettingsBuilder, tls: TlsSettings) -> Rig {
+        let (config, content) = (with_tls(config, Some(tls)), content());
+        let shard = |config: &SettingsBuilder| {
+            Shard::with_settings(0, config.clone().build().unwrap(), Arc::clone(&content))
+        };
+        let services = vec![ServiceSettings::new("program", BACK, ServiceKind::External)];
+        Rig {
             clients: Vec::new(),
             backends: Vec::new(),
             link: Link::new(Quality::perfect(1_000), 1),
             is_paused: false,
             details: Details::default(),
             shards: [shard(&config), shard(&config)],
-            endpoints: shard(&Config { services, ..self::config() }),
+            endpoints: shard(&self::config().with(|it| it.services = services)),
             config,
             content,
             tls: Some(tls),
             now_us: 0,
             steps: 0,
-        };
-        (0..2).for_each(|index| rig.set_options(index));
-        rig
-    }
-
-    fn set_options(&mut self, index: usize) {
-        let (mut service, mut pool) = (ServiceOptions::default(), PoolOptions::default());
-        (service.tls, pool.proxy_tls) = (self.tls, true);
-        self.shards[index].set_service_options(vec![service; self.config.services.len()].into());
-        self.shards[index].set_pool_options(vec![pool; self.config.pools.len()].into());
-    }
-
-    pub fn set_tls(&mut self, tls: Option<TlsOptions>) {
-        self.tls = tls;
-        (0..2).for_each(|index| self.set_options(index));
+        }
     }
 
     pub fn shard(&self) -> &Shard {
@@ -197,21 +192,26 @@ impl Rig {
         if self.steps.is_multiple_of(3) {
             let mut bytes = Vec::new();
             self.shards[1].save(&mut bytes);
-            let restored =
-                Shard::restore(Arc::new(self.config.clone()), Arc::clone(&self.content), &bytes);
+            let restored = Shard::restore_with(
+                self.config.clone().build().unwrap(),
+                Arc::clone(&self.content),
+                &bytes,
+            );
             self.shards[1] = restored.expect("the snapshot must be valid");
-            self.set_options(1);
             assert_eq!(self.shards[0].full_digest(), self.shards[1].full_digest());
         }
         sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
     }
 
-    pub fn reload(&mut self, config: Config) {
+    pub fn reload(&mut self, config: SettingsBuilder) {
+        let config = with_tls(config, self.tls);
         self.config = config.clone();
-        (0..2).for_each(|index| self.set_options(index));
+
         let content = Arc::clone(&self.content);
         self.input(|shard, now, out| {
-            shard.reload(now, &config, &content, out).expect("the reload must succeed")
+            shard
+                .apply_settings(now, &config.clone().build().unwrap(), &content, out)
+                .expect("the reload must succeed")
         });
     }
 

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use engine::addr::Addr;
-use engine::config::{Config, Keepalive};
 use engine::seq::SeqNumber;
+use engine::settings::{Keepalive, SettingsBuilder};
 use engine::shard::{End, ServerChange, ServerOrder};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
@@ -18,7 +18,7 @@ use crate::forwarding::usage;
 use crate::world::VIP;
 
 /// Returns a rig whose client and backend have exchanged a few bytes.
-fn connected(config: &Config) -> Rig {
+fn connected(config: &SettingsBuilder) -> Rig {
     let mut rig = Rig::new(1, config);
     rig.connect();
     assert!(ping_pong(&mut rig, 100));

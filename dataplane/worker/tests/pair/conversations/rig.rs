@@ -4,11 +4,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use engine::addr::{Endpoint, Flow};
-use engine::config::{Config, PoolConfig, ProxyHeader, ServiceConfig, ServiceKind};
 use engine::egress::{Egress, Outgoing};
 use engine::seq::SeqNumber;
 use engine::service::ByteStream;
-use engine::shard::{ConnectionId, End, Ended, Shard};
+use engine::settings::{
+    PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
+};
+use engine::shard::{ConnectionEnd, ConnectionId, End, Shard};
 use engine::time::Instant;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
 use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
@@ -33,17 +35,19 @@ pub enum Mode {
     Direct,
 }
 
-pub fn config(mode: Mode, backends: &[Ipv4Addr]) -> Config {
+pub fn config(mode: Mode, backends: &[Ipv4Addr]) -> SettingsBuilder {
     let backends: Vec<_> = backends.iter().map(|address| Endpoint::new(*address, 7)).collect();
     let mut config = shard_config();
     let (forward, direct) = (mode != Mode::Relayed, mode == Mode::Direct);
     let proxy_header = if direct { ProxyHeader::None } else { ProxyHeader::V1 };
-    config.pools = vec![PoolConfig {
-        forward,
-        direct,
-        proxy_header,
-        ..PoolConfig::new("backends", &backends)
-    }];
+    config.pools = vec![PoolSettings::new("backends", &backends).with(|it| {
+        it.mode = match (forward, direct) {
+            (false, _) => PoolMode::Relay,
+            (true, false) => PoolMode::Forward,
+            (true, true) => PoolMode::Direct,
+        };
+        it.proxy_header = proxy_header;
+    })];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
     config.services[0].clients.log = true;
     config
@@ -77,15 +81,14 @@ pub struct Host {
 impl Host {
     /// Boots a host. The seed determines its initial sequence numbers.
     fn boot(addresses: &[Ipv4Addr], seed: u64) -> Host {
-        let config = Config {
-            vips: addresses.iter().map(|address| (*address).into()).collect(),
-            services: vec![ServiceConfig::new("program", 7, ServiceKind::External)],
-            isn_key: u128::from(seed).to_le_bytes(),
-            shards: 1,
-            pool_blocks: 256,
-            ..shard_config()
-        };
-        let shard = Shard::new(0, Arc::new(config), Arc::default());
+        let config = shard_config().with(|it| {
+            it.vips = addresses.iter().map(|address| (*address).into()).collect();
+            it.services = vec![ServiceSettings::new("program", 7, ServiceKind::External)];
+            it.isn_key = u128::from(seed).to_le_bytes();
+            it.shards = 1;
+            it.pool_blocks = 256;
+        });
+        let shard = Shard::with_settings(0, config.build().unwrap(), Arc::default());
         Host {
             shard,
             id: None,
@@ -171,7 +174,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    pub fn new(seed: u64, config: &Config) -> Rig {
+    pub fn new(seed: u64, config: &SettingsBuilder) -> Rig {
         let mut rig = Rig {
             world: World::with(seed, 0, [1, 1], [config.clone(), config.clone()]),
             client: Host::boot(&[TEST_HOST], 0),
@@ -224,13 +227,8 @@ impl Rig {
     }
 
     /// Returns the ended connections that either node has logged since the last call.
-    pub fn ended_connections(&self) -> Vec<Ended> {
-        self.world
-            .nodes
-            .iter()
-            .flat_map(|node| node.ended.try_iter())
-            .map(|record| record.ended)
-            .collect()
+    pub fn ended_connections(&self) -> Vec<ConnectionEnd> {
+        self.world.nodes.iter().flat_map(|node| node.ended.try_iter()).collect()
     }
 
     pub fn run_ms(&mut self, ms: u64) {

@@ -18,8 +18,8 @@ use super::comparison::Progress;
 use super::missed::Twin;
 use super::table::Mirror;
 use super::{Protection, ReplayCause, Role};
-use crate::config::StandbyOptions;
 use crate::service::relay::Why;
+use crate::settings::StandbySettings;
 use crate::shard::replay::transfer::is_closed;
 use crate::shard::{NONE, Shard};
 use crate::tcp::tcb::TcbFlags;
@@ -131,7 +131,7 @@ impl Shard {
         &mut self,
         client: u32,
         mirror: &mut Mirror,
-        options: &StandbyOptions,
+        options: &StandbySettings,
         mut produced: [bool; 2],
     ) -> Result<(Progress, [bool; 2]), Verdict> {
         let blocks = &self.shared.buffers.blocks;
@@ -218,7 +218,7 @@ impl Shard {
         &mut self,
         mirror: &Mirror,
         progress: Progress,
-        options: &StandbyOptions,
+        options: &StandbySettings,
     ) -> Option<Role> {
         let [active, standby] = mirror.legs;
         let is_down =
@@ -256,7 +256,7 @@ impl Shard {
         mirror: &mut Mirror,
         role: Option<Role>,
         restarts: bool,
-        options: &StandbyOptions,
+        options: &StandbySettings,
     ) -> Result<(), Verdict> {
         let ongoing = mirror.awaited.filter(|(awaited, _)| Some(*awaited) == role && !restarts);
         mirror.awaited = ongoing.or(role.map(|role| (role, self.now)));

@@ -16,9 +16,9 @@ pub use stale::{BackendMark, Staleness};
 pub(in crate::shard) use table::Standbys;
 
 use super::ReplayCause;
-use crate::config::StandbyOptions;
 use crate::renumbering::PoolMap;
 use crate::service::relay::{Relay, Side};
+use crate::settings::StandbySettings;
 use crate::shard::{ConnectionId, Shard};
 use crate::tcp::tcb::TcbFlags;
 use comparison::Comparison;
@@ -100,14 +100,14 @@ impl Shard {
         self.pools.get(usize::from(pool)).map(|pool| pool.standby).unwrap_or_default()
     }
 
-    pub(in crate::shard) fn standby_options(&self, pool: usize) -> Option<StandbyOptions> {
-        self.options_of_pool(pool).standby
+    pub(in crate::shard) fn standby_options(&self, pool: usize) -> Option<StandbySettings> {
+        self.config.pools.get(pool)?.standby()
     }
 
     /// Returns the standby settings of a connection. If its pool had none when it connected, the current ones apply,
     /// because its data would otherwise make a backend stale.
-    fn mirror_options(&self, id: u32) -> Option<StandbyOptions> {
-        self.options_of(id).standby.or_else(|| self.standby_options(self.pool_of(id)?))
+    fn mirror_options(&self, id: u32) -> Option<StandbySettings> {
+        self.pool_settings(id)?.standby().or_else(|| self.standby_options(self.pool_of(id)?))
     }
 
     /// Returns the connection that holds the standby state for a leg: its client, or else the leg itself.

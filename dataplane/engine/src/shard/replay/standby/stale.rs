@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use super::ReplayCause;
 use crate::addr::Endpoint;
-use crate::config::{Config, PoolConfig};
 use crate::egress::Egress;
 use crate::pool::Pool;
+use crate::settings::{PoolSettings, Settings};
 use crate::shard::Shard;
 use crate::time::Instant;
 
@@ -91,7 +91,7 @@ impl Staleness {
     }
 }
 
-fn marks_of(index: usize, config: &PoolConfig, pool: &Pool) -> impl Iterator<Item = BackendMark> {
+fn marks_of(index: usize, config: &PoolSettings, pool: &Pool) -> impl Iterator<Item = BackendMark> {
     let backends = (0..).zip(&config.backends).zip(pool.staleness().zip(pool.backends()));
     backends.map(move |((backend, config), (staleness, counts))| {
         let observed = staleness.max(match (counts.bytes_to, counts.bytes_from) {
@@ -205,7 +205,7 @@ impl Shard {
     }
 
     /// Collects the marks while the shard still has the pools of `old`.
-    pub(in crate::shard) fn marks_before_reload<'a>(&self, old: &'a Config) -> OldMarks<'a> {
+    pub(in crate::shard) fn marks_before_reload<'a>(&self, old: &'a Settings) -> OldMarks<'a> {
         let pools = old.pools.iter().zip(&self.pools).enumerate();
         pools
             .map(|(index, (config, pool))| (&*config.name, marks_of(index, config, pool).collect()))

@@ -6,7 +6,7 @@ mod transparency;
 mod versions;
 mod work;
 
-use engine::config::{ConfigError, ProxyHeader, Replay};
+use engine::settings::{ProxyHeader, Replay};
 use engine::shard::{Coverage, End, ReplayCause, ServerChange, ServerOrder};
 
 use super::net::{Exchange, Net};
@@ -201,7 +201,7 @@ fn raw_exchange_is_replayed_after_proxy_header() {
 fn raw_data_is_forwarded_during_catch_up_if_it_fits() {
     for (len, passes) in [(5, true), (2000, false)] {
         let mut config = replay_config(Replay::Plain);
-        config.pools[0].replay_kib = 1;
+        crate::support::limit_replay(&mut config, 1);
         let mut scenario =
             Scenario::new(config, "ask", [serves("hello", Reset), serves("hello you", Stay)]);
         scenario.backends[1].awaits = "ask".len() + len;
@@ -270,7 +270,7 @@ fn command_after_takeover_fails_over_if_backend_recovers() {
 #[test]
 fn only_outstanding_requests_count_against_limit() {
     let mut config = replay_config(Replay::Http);
-    config.pools[0].replay_kib = 1;
+    crate::support::limit_replay(&mut config, 1);
     let mut scenario = Scenario::new(config, "", [serves("", Stay)]);
     for (count, uncovered) in [(30, 0), (30, 0), (40, 1)] {
         scenario.client.unsent = GET.repeat(count).into();
@@ -304,14 +304,6 @@ fn enabling_replay_covers_only_new_clients() {
         scenario.reload(replay_config(Replay::Http));
         assert_eq!(scenario.finish(), coverage);
     }
-}
-
-#[test]
-fn replay_is_omitted_when_off_and_rejected_with_forward() {
-    assert!(!toml::to_string(&replay_config(Replay::Off).pools[0]).unwrap().contains("replay"));
-    let mut config = replay_config(Replay::Http);
-    config.pools[0].forward = true;
-    assert!(matches!(config.validate(), Err(ConfigError::ForwardedReplay { .. })));
 }
 
 /// Returns a random request, and the head and body of its response.
@@ -367,7 +359,7 @@ fn pipelined_responses_survive_failure_at_any_byte() {
         scenario.max_write =
             if short { 1 + rng.below(20) } else { 500 + rng.below(20_000) } as usize;
         scenario.link = Link::new(super::bad_link(), seed);
-        scenario.set_options(|options| options.replay_pause_us = u64::MAX);
+        scenario.set_replay(|it| it.max_pause_us = u64::MAX);
         scenario.run_ms(200_000);
         let received = versions::unchunked(&scenario.received().replace('~', ""));
         assert!(received == versions::unchunked(&responses(&all, 0)), "seed {seed}");

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::config::{Config, PoolOptions, Replay, ServiceConfig, ServiceKind};
 use engine::service::ByteStream;
+use engine::settings::{
+    PoolMode, Replay, ReplaySettings, ServiceKind, ServiceSettings, SettingsBuilder,
+    StandbySettings,
+};
 use engine::shard::{ConnectionId, Coverage, End, ReplayCause, Shard};
 use engine::time::Instant;
 
@@ -69,9 +72,9 @@ impl Script {
     }
 }
 
-pub fn replay_config(replay: Replay) -> Config {
-    let mut config = Config { pool_blocks: 256, ..relay_config(2) };
-    config.pools[0].replay = replay;
+pub fn replay_config(replay: Replay) -> SettingsBuilder {
+    let mut config = relay_config(2).with(|it| it.pool_blocks = 256);
+    config.pools[0].mode = crate::support::replay_mode(replay);
     config.services[0].clients.log = true;
     config
 }
@@ -80,14 +83,13 @@ pub struct Scenario {
     pub client: Script,
     /// The backend scripts, in the order in which the relay connects to them.
     pub backends: Vec<Script>,
-    pub config: Config,
+    pub config: SettingsBuilder,
     pub link: Link,
     /// Maximum number of bytes per write.
     pub max_write: usize,
     pub drops_backend_packets: bool,
     /// The most work that the relay has done in one step.
     pub max_work: u64,
-    options: PoolOptions,
     /// The relay, and a backup that is restored from a snapshot every few steps.
     relays: [Shard; 2],
     endpoints: Shard,
@@ -96,10 +98,19 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    pub fn new(config: Config, request: &str, backends: impl Into<Vec<Script>>) -> Scenario {
-        let shard = |config: &Config| Shard::new(0, Arc::new(config.clone()), Arc::default());
-        let services = vec![ServiceConfig::new("program", BACK, ServiceKind::External)];
-        let mut endpoints = shard(&Config { services, pool_blocks: 1024, ..self::config() });
+    pub fn new(
+        config: SettingsBuilder,
+        request: &str,
+        backends: impl Into<Vec<Script>>,
+    ) -> Scenario {
+        let shard = |config: &SettingsBuilder| {
+            Shard::with_settings(0, config.clone().build().unwrap(), Arc::default())
+        };
+        let services = vec![ServiceSettings::new("program", BACK, ServiceKind::External)];
+        let mut endpoints = shard(&self::config().with(|it| {
+            it.services = services;
+            it.pool_blocks = 1024;
+        }));
         let id = endpoints.open(Instant::ZERO, client(20_000), server(FRONT), 0).ok();
         Scenario {
             client: Script { id, unsent: request.into(), ..Script::default() },
@@ -110,7 +121,6 @@ impl Scenario {
             max_write: usize::MAX,
             drops_backend_packets: false,
             max_work: 0,
-            options: PoolOptions::default(),
             endpoints,
             now_us: 0,
             steps: 0,
@@ -133,9 +143,9 @@ impl Scenario {
         if self.steps.is_multiple_of(3) {
             let mut bytes = Vec::new();
             backup.save(&mut bytes);
-            let restored = Shard::restore(Arc::new(self.config.clone()), Arc::default(), &bytes);
+            let restored =
+                Shard::restore_with(self.config.clone().build().unwrap(), Arc::default(), &bytes);
             *backup = restored.expect("the snapshot must be valid");
-            backup.set_pool_options([self.options].into());
             assert_eq!(relay.full_digest(), backup.full_digest());
         }
         sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
@@ -147,21 +157,36 @@ impl Scenario {
         self.endpoints.open(now, client(20_001), server(FRONT), 0).expect("the port must be free");
     }
 
-    pub fn set_options(&mut self, change: impl FnOnce(&mut PoolOptions)) {
-        change(&mut self.options);
-        self.relays.iter_mut().for_each(|shard| shard.set_pool_options([self.options].into()));
+    /// Changes the pool's mode for open connections too, unlike a reload.
+    pub fn set_mode(&mut self, mode: PoolMode) {
+        self.config.pools[0].mode = mode;
+        let mut bytes = Vec::new();
+        self.relays[0].save(&mut bytes);
+        let restore = |()| {
+            Shard::restore_with(self.config.clone().build().unwrap(), Arc::default(), &bytes)
+                .unwrap()
+        };
+        self.relays = [(); 2].map(restore);
     }
 
-    pub fn reload(&mut self, config: Config) {
-        self.reload_with(config, |_| {});
+    pub fn set_replay(&mut self, change: impl FnOnce(&mut ReplaySettings)) {
+        self.set_mode(PoolMode::Replay(self.config.pools[0].replay().unwrap().with(change)));
     }
 
-    pub fn reload_with(&mut self, config: Config, change: impl FnOnce(&mut PoolOptions)) {
-        self.set_options(|_| {});
-        self.set_options(change);
+    /// Reloads, and keeps the pool's standby if it has one.
+    pub fn reload(&mut self, config: SettingsBuilder) {
+        self.reload_with(config, self.config.pools.first().and_then(|pool| pool.standby()));
+    }
+
+    pub fn reload_with(&mut self, mut config: SettingsBuilder, standby: Option<StandbySettings>) {
+        if let Some((pool, standby)) = config.pools.first_mut().zip(standby) {
+            pool.mode = PoolMode::Standby(standby);
+        }
         self.config = config.clone();
         self.input(|shard, now, out| {
-            shard.reload(now, &config, &Arc::default(), out).expect("the reload must succeed")
+            shard
+                .apply_settings(now, &config.clone().build().unwrap(), &Arc::default(), out)
+                .expect("the reload must succeed")
         });
     }
 
@@ -267,7 +292,7 @@ impl Scenario {
         let memory = self.relays[0].memory();
         assert_eq!((memory.connections, memory.pool_used), (0, 0));
         let mut coverage = None;
-        self.relays[0].take_ended(|ended| coverage = ended.coverage);
+        self.relays[0].take_connection_ends(|ended| coverage = ended.coverage);
         coverage
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of pools with a hot standby. The first script is the active backend, and the second one is the standby.
 
-use engine::config::{Config, Replay, StandbyOptions};
+use engine::settings::{PoolMode, Replay, SettingsBuilder, StandbySettings};
 use engine::shard::ReplayCause::{self, *};
 use engine::shard::{ConnectionId, End, Protection, ServerChange, Staleness};
 
@@ -12,27 +12,31 @@ use crate::support::{Rng, pattern};
 
 const WAIT_MS: u64 = 5_000;
 const LAG: usize = 64 << 10;
-const PLAIN: fn(&mut StandbyOptions) = |_| {};
-const BOTH: fn(&mut StandbyOptions) = |options| options.waits_for_both = true;
-const HTTP: fn(&mut StandbyOptions) = |options| options.is_http = true;
+const PLAIN: fn(&mut StandbySettings) = |_| {};
+const BOTH: fn(&mut StandbySettings) = |options| options.waits_for_both = true;
+const HTTP: fn(&mut StandbySettings) = |options| options.is_http = true;
 
-fn config() -> Config {
-    let mut config = Config { pool_blocks: 1024, ..replay_config(Replay::Off) };
+fn config() -> SettingsBuilder {
+    let mut config = replay_config(Replay::Off).with(|it| it.pool_blocks = 1024);
     let service = &mut config.services[0];
     (service.send_buffer_bytes, service.recv_buffer_bytes) = (32 << 10, 64 << 10);
     config
 }
 
-fn prepare(change: impl Fn(&mut StandbyOptions), request: &str, backends: [Script; 2]) -> Scenario {
+fn prepare(
+    change: impl Fn(&mut StandbySettings),
+    request: &str,
+    backends: [Script; 2],
+) -> Scenario {
     let mut scenario = Scenario::new(config(), request, backends);
-    let mut standby = StandbyOptions::default();
+    let mut standby = StandbySettings::default();
     standby.max_lag_bytes = LAG as u32;
     change(&mut standby);
-    scenario.set_options(|options| options.standby = Some(standby));
+    scenario.set_mode(PoolMode::Standby(standby));
     scenario
 }
 
-fn run(change: impl Fn(&mut StandbyOptions), request: &str, backends: [Script; 2]) -> Scenario {
+fn run(change: impl Fn(&mut StandbySettings), request: &str, backends: [Script; 2]) -> Scenario {
     let mut scenario = prepare(change, request, backends);
     scenario.run_ms(100);
     scenario
@@ -223,7 +227,7 @@ fn with_closed_ports(closed: &[usize], request: &str) -> Scenario {
     let mut config = config();
     closed.iter().for_each(|backend| config.pools[0].backends[*backend].endpoint.port += 1);
     let mut scenario = Scenario::new(config, request, [serves("", Stay), serves("", Stay)]);
-    scenario.set_options(|options| options.standby = Some(StandbyOptions::default()));
+    scenario.set_mode(PoolMode::Standby(StandbySettings::default()));
     scenario
 }
 
@@ -264,7 +268,9 @@ fn data_before_an_early_reset_reaches_both_backends_or_marks_one() {
 #[test]
 fn mirror_that_was_ahead_continues_when_an_upgrade_changes_the_release_rule() {
     let mut scenario = run(PLAIN, "x", [serves("abc", Stay), serves("a", Stay)]);
-    scenario.set_options(|options| options.standby.iter_mut().for_each(BOTH));
+    let mut standby = scenario.config.pools[0].standby().unwrap();
+    BOTH(&mut standby);
+    scenario.set_mode(PoolMode::Standby(standby));
     scenario.send(0, "de", Stay);
     assert_eq!(scenario.received(), "abc");
     scenario.send(1, "bcd", Stay);
@@ -322,7 +328,7 @@ fn idle_timeout_closes_both_backends_and_makes_neither_stale() {
     let mut config = config();
     config.services[0].idle_timeout_us = Some(20_000_000);
     let mut scenario = Scenario::new(config, "x", [serves("", Stay), serves("", Stay)]);
-    scenario.set_options(|options| options.standby = Some(StandbyOptions::default()));
+    scenario.set_mode(PoolMode::Standby(StandbySettings::default()));
     scenario.send(0, "a", Stay);
     scenario.run_ms(2 * WAIT_MS);
     scenario.send(1, "a", Stay);
@@ -522,7 +528,7 @@ fn http_rules_ignore_other_fields_and_interim_responses() {
 
 #[test]
 fn http_difference_names_the_field() {
-    let stateless: fn(&mut StandbyOptions) = |it| (it.is_http, it.is_stateless) = (true, true);
+    let stateless: fn(&mut StandbySettings) = |it| (it.is_http, it.is_stateless) = (true, true);
     let tagged = |tag| format!("HTTP/1.1 200 OK\r\nETag: \"{tag}\"\r\nContent-Length: 0\r\n\r\n");
     for (options, active, standby, cause) in [
         (HTTP, WHOLE.into(), WHOLE.replace("200", "500"), Status),
@@ -566,7 +572,7 @@ fn chunked_response_survives_the_loss_of_the_active_backend_at_any_byte() {
     for (cut, waits) in
         (CHUNKED.len() - 3..active.len()).flat_map(|cut| [(cut, false), (cut, true)])
     {
-        let options = |it: &mut StandbyOptions| (it.is_http, it.waits_for_both) = (true, waits);
+        let options = |it: &mut StandbySettings| (it.is_http, it.waits_for_both) = (true, waits);
         let mut scenario = run(options, GET, [serves(&active[..cut], Fin), serves("", Stay)]);
         scenario.max_write = 1 + cut % 5;
         scenario.send(1, &standby, Stay);
@@ -663,7 +669,7 @@ fn backend_that_a_reload_removes_loses_its_connections() {
 fn relay_from_before_the_standby_makes_the_other_backend_stale() {
     let mut scenario = Scenario::new(config(), "x", [serves("a", Stay)]);
     scenario.run_ms(100);
-    scenario.reload_with(config(), |options| options.standby = Some(StandbyOptions::default()));
+    scenario.reload_with(config(), Some(StandbySettings::default()));
     assert_eq!(scenario.causes(), (Some(Reload), vec![None, None]));
     scenario.client.unsent.push(b'y');
     scenario.run_ms(100);
@@ -699,9 +705,9 @@ fn slow_active_backend_is_not_replaced_by_a_standby_that_has_reset() {
 
 #[test]
 fn mirror_keeps_its_standby_and_release_rule_after_a_reload() {
-    for standby in [None, Some(StandbyOptions::default())] {
+    for standby in [None, Some(StandbySettings::default())] {
         let mut scenario = run(BOTH, "x", [serves("ab", Stay), serves("a", Stay)]);
-        scenario.reload_with(config(), |options| options.standby = standby);
+        scenario.reload_with(config(), standby);
         scenario.send(0, "c", Reset);
         scenario.assert_protected();
         assert_eq!(scenario.received(), "a");
@@ -723,15 +729,15 @@ fn client_receives_a_prefix_of_the_output_whatever_happens() {
         let mut backends = [serves(&data, Stay), serves(&data, Stay)];
         backends[failing] = serves(&data[..below(data.len() + 1)], ends[below(4)]);
         let mut scenario = Scenario::new(
-            Config { pool_blocks: if has_memory { 1024 } else { 48 }, ..config() },
+            config().with(|it| it.pool_blocks = if has_memory { 1024 } else { 48 }),
             "",
             backends,
         );
-        let mut options = StandbyOptions::default();
+        let mut options = StandbySettings::default();
         (options.is_http, options.waits_for_both, options.is_stateless) =
             (below(2) == 0, below(2) == 0, below(2) == 0);
         (options.max_lag_bytes, options.wait_us) = (LAG as u32, 20_000_000);
-        scenario.set_options(|all| all.standby = Some(options));
+        scenario.set_mode(PoolMode::Standby(options));
         let quality = Quality {
             delay_us: 1_000,
             loss_permille: 10,

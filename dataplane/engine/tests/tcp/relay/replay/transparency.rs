@@ -1,6 +1,6 @@
 //! Tests that replay never does worse than an ordinary relay. A scenario panics on an unscripted backend connection.
 
-use engine::config::Replay;
+use engine::settings::Replay;
 use engine::shard::{Coverage, End, ReplayCause};
 
 use super::scenario::Then::{Fin, Reset, Stay, Vanish};

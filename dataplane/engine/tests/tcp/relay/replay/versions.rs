@@ -1,6 +1,6 @@
 //! Checks that replay resumes a response only if the next backend has the same content, and never mixes versions.
 
-use engine::config::Replay;
+use engine::settings::Replay;
 use engine::shard::{Coverage, End, ReplayCause};
 
 use super::scenario::Then::{Fin, Stay};
@@ -91,7 +91,7 @@ fn weak_or_ignored_validators_may_differ() {
     ] {
         let scripts = [serves(full(first, "abc"), Fin), serves(full(second, "abcdef"), Stay)];
         let mut scenario = Scenario::new(replay_config(Replay::Http), GET, scripts);
-        scenario.set_options(|options| options.replay_validators = compares);
+        scenario.set_replay(|it| it.compares_validators = compares);
         scenario.run_ms(500);
         assert_eq!(scenario.received(), full(first, "abcdef"));
     }

@@ -1,6 +1,6 @@
 //! Checks that traffic which is expensive to parse is spread over many steps, and still arrives intact.
 
-use engine::config::{Config, Replay, StandbyOptions};
+use engine::settings::{PoolMode, Replay, SettingsBuilder, StandbySettings};
 use engine::shard::{ConnectionId, Coverage, Protection};
 
 use super::scenario::Then::{Reset, Stay};
@@ -11,9 +11,9 @@ use super::{CHUNKED, GET};
 const MAX_WORK: u64 = 1_800_000;
 const COUNT: usize = 12_000;
 
-fn config(replay: Replay) -> Config {
-    let mut config = Config { pool_blocks: 2048, ..replay_config(replay) };
-    config.pools[0].replay_kib = 1024;
+fn config(replay: Replay) -> SettingsBuilder {
+    let mut config = replay_config(replay).with(|it| it.pool_blocks = 2048);
+    crate::support::limit_replay(&mut config, 1024);
     config
 }
 
@@ -36,9 +36,11 @@ fn tiny_chunks_and_heads_take_many_steps() {
             backends.iter_mut().for_each(|backend| backend.awaits = request.len());
             let replay = if waits_for_both.is_some() { Replay::Off } else { Replay::Http };
             let mut scenario = Scenario::new(config(replay), &request, backends);
-            let mut standby = StandbyOptions::default();
+            let mut standby = StandbySettings::default();
             (standby.is_http, standby.waits_for_both) = (true, waits_for_both == Some(true));
-            scenario.set_options(|options| options.standby = waits_for_both.map(|_| standby));
+            if waits_for_both.is_some() {
+                scenario.set_mode(PoolMode::Standby(standby));
+            }
             scenario.run_ms(500);
             assert!(scenario.received() == response, "{waits_for_both:?}");
             assert_bounded(&scenario);

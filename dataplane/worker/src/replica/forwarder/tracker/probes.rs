@@ -3,8 +3,8 @@
 //! A probe is an ACK whose sequence number is one too low, so the endpoint must reply (RFC 9293 3.10.7.4). Quick probes
 //! verify a connection whose state is uncertain. Only unanswered keepalive probes prove that an endpoint is gone.
 
-use engine::config::Keepalive;
 use engine::seq::SeqNumber;
+use engine::settings::Keepalive;
 use engine::shard::{Forwarded, Shard, Why};
 
 use super::state::State;

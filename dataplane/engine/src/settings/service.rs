@@ -6,9 +6,11 @@ use super::bounds::{self, Bounds, between};
 use super::{Clients, ConfigError, PortRange, ServiceLimits, check_range};
 use crate::addr::Addr;
 
+/// Nodes compare the serialized form, and snapshots contain it. Omit a new field from it while it has its default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ServiceConfig {
+#[non_exhaustive]
+pub struct ServiceSettings {
     pub name: String,
     /// The TCP port, at least 1. A [`ServiceKind::External`] service may use 0, in which case it does not listen.
     pub port: u16,
@@ -16,7 +18,7 @@ pub struct ServiceConfig {
     /// `vips` are serialized only if set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PortRange>,
-    /// The subset of [`Config::vips`](super::Config::vips) that the service listens on. Empty means all VIPs.
+    /// The subset of [`SettingsBuilder::vips`](super::SettingsBuilder::vips) that the service listens on. Empty means all VIPs.
     #[serde(default, rename = "vip", skip_serializing_if = "Vec::is_empty")]
     pub vips: Vec<Addr>,
     /// How the service handles the byte stream.
@@ -66,12 +68,15 @@ pub struct ServiceConfig {
     /// Access rules and routes. Serialized only if set, for compatibility with older nodes.
     #[serde(default, skip_serializing_if = "Clients::is_default")]
     pub clients: Clients,
+    /// If set, the service terminates TLS. A handshake keeps its own copy, so snapshots do not need this.
+    #[serde(skip)]
+    pub tls: Option<TlsSettings>,
 }
 
-impl ServiceConfig {
+impl ServiceSettings {
     #[must_use]
-    pub fn new(name: &str, port: u16, kind: ServiceKind) -> ServiceConfig {
-        ServiceConfig {
+    pub fn new(name: &str, port: u16, kind: ServiceKind) -> ServiceSettings {
+        ServiceSettings {
             name: name.to_owned(),
             port,
             ports: Vec::new(),
@@ -92,7 +97,15 @@ impl ServiceConfig {
             user_timeout_us: None,
             max_segment_bytes: None,
             clients: Clients::default(),
+            tls: None,
         }
+    }
+
+    /// Returns the result of applying `change`.
+    #[must_use]
+    pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
     }
 
     #[inline]
@@ -203,7 +216,7 @@ pub struct Keepalive {
     pub probes: u8,
 }
 
-impl ServiceConfig {
+impl ServiceSettings {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         let field = |name: &str| format!("service \"{}\" {name}", self.name);
         let min = u16::from(self.kind != ServiceKind::External);
@@ -241,28 +254,18 @@ impl ServiceConfig {
     }
 }
 
-/// Service settings that were added after [`ServiceConfig`] was released. See
-/// [`Shard::set_service_options`](crate::shard::Shard::set_service_options).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct ServiceOptions {
-    /// If set, the service terminates TLS. Must not be combined with forwarding or the early commit rule.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tls: Option<TlsOptions>,
-}
-
 /// The limits on a service's TLS handshakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
-pub struct TlsOptions {
+pub struct TlsSettings {
     /// The maximum duration of a handshake.
     pub handshake_us: u64,
     /// The maximum number of concurrent handshakes per shard. At the limit, a new one displaces an older one.
     pub max_handshakes: u32,
 }
 
-impl Default for TlsOptions {
-    fn default() -> TlsOptions {
-        TlsOptions { handshake_us: 10_000_000, max_handshakes: 4096 }
+impl Default for TlsSettings {
+    fn default() -> TlsSettings {
+        TlsSettings { handshake_us: 10_000_000, max_handshakes: 4096 }
     }
 }

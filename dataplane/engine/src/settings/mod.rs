@@ -1,5 +1,14 @@
-//! The replicated configuration of a shard. It is identical on all nodes and contains every limit that a step can
-//! reach, so applying the same log hits the same limits on any node.
+//! The replicated settings of a shard. They are identical on all nodes and contain every limit that a step can reach,
+//! so applying the same log hits the same limits on any node.
+//!
+//! ```
+//! use engine::settings::{ServiceKind, ServiceSettings, Settings};
+//!
+//! let mut builder = Settings::builder();
+//! builder.services.push(ServiceSettings::new("echo", 7, ServiceKind::Echo));
+//! let settings = builder.build().unwrap();
+//! assert_eq!(settings.service_on(7), Some(0));
+//! ```
 
 pub mod bounds;
 mod clients;
@@ -8,30 +17,59 @@ mod listen;
 mod pool;
 mod port_map;
 mod service;
+pub mod stored;
 
 pub use clients::{Clients, Route};
 pub use limits::{AtLimit, Rate, ServiceLimits, SourceLimits};
 pub use listen::PortRange;
 pub use pool::{
-    BackendConfig, Balance, PoolConfig, PoolOptions, ProxyHeader, Replay, StandbyOptions,
+    BackendConfig, Balance, PoolMode, PoolSettings, ProxyHeader, Replay, ReplaySettings,
+    StandbySettings,
 };
 pub use port_map::PortMap;
 pub use service::{
-    CommitRule, CongestionControl, Keepalive, ServiceConfig, ServiceKind, ServiceOptions,
-    StreamLength, TlsOptions,
+    CommitRule, CongestionControl, Keepalive, ServiceKind, ServiceSettings, StreamLength,
+    TlsSettings,
 };
+
+use std::ops::Deref;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::addr::Addr;
-#[allow(deprecated)]
-pub use crate::compat::Commit;
 use bounds::{Bounds, between};
 
-/// Everything needed to build a shard, except for its content.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Config {
+/// Everything needed to build a shard, except for its content. The values have been validated, and can only be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings(pub(crate) SettingsBuilder);
+
+impl Settings {
+    /// Returns the defaults, which have no services.
+    #[must_use]
+    pub fn builder() -> SettingsBuilder {
+        SettingsBuilder::default()
+    }
+
+    #[must_use]
+    pub fn to_builder(&self) -> SettingsBuilder {
+        self.0.clone()
+    }
+}
+
+impl Deref for Settings {
+    type Target = SettingsBuilder;
+
+    #[inline(always)]
+    fn deref(&self) -> &SettingsBuilder {
+        &self.0
+    }
+}
+
+/// The values of [`Settings`], before validation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SettingsBuilder {
     /// The virtual IP addresses. Segments for other addresses never reach a shard.
     pub vips: Vec<Addr>,
     /// The number of shards in the cluster, at least 1. It is fixed for the lifetime of the cluster.
@@ -49,15 +87,15 @@ pub struct Config {
     /// The key for generating initial sequence numbers (RFC 6528), shared by all nodes.
     pub isn_key: [u8; 16],
     pub tcp: TcpConfig,
-    pub services: Vec<ServiceConfig>,
+    pub services: Vec<ServiceSettings>,
     /// Limits per source, across all services.
     pub sources: SourceLimits,
-    pub pools: Vec<PoolConfig>,
+    pub pools: Vec<PoolSettings>,
 }
 
-impl Default for Config {
+impl Default for SettingsBuilder {
     fn default() -> Self {
-        Config {
+        SettingsBuilder {
             vips: Vec::new(),
             shards: 1,
             max_connections: 16_384,
@@ -190,12 +228,52 @@ pub enum ConfigError {
     ForwardReads { service: String },
 }
 
-impl Config {
-    /// Validates the ranges and ports. A shard can be built only from a valid configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SettingsError {
+    #[error(transparent)]
+    Invalid(#[from] ConfigError),
+    #[error("{kind} \"{name}\" cannot use both {features}: remove one of them")]
+    Conflict { kind: &'static str, name: String, features: &'static str },
+}
+
+impl SettingsBuilder {
+    /// Returns the result of applying `change`.
+    #[must_use]
+    pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
+    }
+
+    /// Validates the values.
     ///
     /// # Errors
-    /// Returns an error for the first field that is out of range or the first port that is used twice.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    /// Fails at the first value that is out of range, port that is used twice, or pair of features that conflict.
+    pub fn build(self) -> Result<Arc<Settings>, SettingsError> {
+        self.validate()?;
+        self.conflict().map_or_else(|| Ok(Arc::new(Settings(self))), Err)
+    }
+
+    fn conflict(&self) -> Option<SettingsError> {
+        let conflict = |kind, name: &str, features| SettingsError::Conflict {
+            kind,
+            name: name.into(),
+            features,
+        };
+        for service in self.services.iter().filter(|service| service.tls.is_some()) {
+            if service.commit == CommitRule::Early {
+                return Some(conflict("service", &service.name, "TLS and the early commit rule"));
+            }
+            if matches!(service.kind, ServiceKind::Relay { pool } if self.pools[usize::from(pool)].forwards())
+            {
+                return Some(conflict("service", &service.name, "TLS and forwarding"));
+            }
+        }
+        let pool = self.pools.iter().find(|it| it.has_single_writer() && it.standby().is_some())?;
+        Some(conflict("pool", &pool.name, "a single writer and a standby"))
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         check_range("shards", self.shards, between!(1, 4096))?;
         check_range("max_connections", self.max_connections, bounds::CONNECTIONS)?;
         check_range("pool_blocks", self.pool_blocks, bounds::BLOCKS)?;
@@ -215,7 +293,7 @@ impl Config {
         let mut ports = PortMap::default();
         for (index, service) in self.services.iter().enumerate() {
             service.validate()?;
-            if let Some((other, port)) = ports.insert(index, service) {
+            if let Some((other, port)) = ports.add(index, service) {
                 let (first, second) = (self.services[other].name.clone(), service.name.clone());
                 return Err(ConfigError::PortTaken { port, first, second });
             }
@@ -224,7 +302,7 @@ impl Config {
         self.pools.iter().try_for_each(|pool| pool.validate())
     }
 
-    fn validate_relay(&self, service: &ServiceConfig) -> Result<(), ConfigError> {
+    fn validate_relay(&self, service: &ServiceSettings) -> Result<(), ConfigError> {
         let ServiceKind::Relay { pool } = service.kind else { return Ok(()) };
         let service_name = || service.name.clone();
         let pools = std::iter::once(pool).chain(service.clients.routes.iter().map(|to| to.pool));
@@ -285,20 +363,41 @@ mod tests {
 
     #[test]
     fn default_configuration_is_valid() {
-        assert_eq!(Config::default().validate(), Ok(()));
+        assert_eq!(SettingsBuilder::default().validate(), Ok(()));
     }
 
     #[test]
     fn port_conflict_error_names_both_services() {
-        let config = Config {
+        let config = SettingsBuilder {
             services: vec![
-                ServiceConfig::new("echo", 7, ServiceKind::Echo),
-                ServiceConfig::new("sink", 7, ServiceKind::Discard),
+                ServiceSettings::new("echo", 7, ServiceKind::Echo),
+                ServiceSettings::new("sink", 7, ServiceKind::Discard),
             ],
-            ..Config::default()
+            ..SettingsBuilder::default()
         };
         let message = config.validate().expect_err("port 7 is used twice").to_string();
         assert!(message.contains("\"echo\" and \"sink\" both use port 7"), "{message}");
+    }
+
+    #[test]
+    fn conflicting_features_are_rejected() {
+        let error = |change: fn(&mut SettingsBuilder)| {
+            let mut builder = Settings::builder();
+            let backend = crate::addr::Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, 1]), 80);
+            builder.pools.push(PoolSettings::new("p", &[backend]));
+            builder.pools[0].balance = Balance::SingleWriter { failback: false };
+            builder.services.push(ServiceSettings::new("s", 80, ServiceKind::Relay { pool: 0 }));
+            builder.services[0].tls = Some(TlsSettings::default());
+            builder.with(change).build().err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert_eq!(error(|_| {}), "");
+        assert!(error(|it| it.pools[0].mode = PoolMode::Direct).contains("TLS and forwarding"));
+        let standby = error(|it| it.pools[0].mode = PoolMode::Standby(StandbySettings::default()));
+        assert!(standby.contains("pool \"p\" cannot use both a single writer and a standby"));
+        let early = error(|it| {
+            (it.services[0].kind, it.services[0].commit) = (ServiceKind::Echo, CommitRule::Early);
+        });
+        assert!(early.contains("TLS and the early commit rule"));
     }
 
     #[test]
@@ -310,7 +409,7 @@ mod tests {
 
     #[test]
     fn value_out_of_range_names_field_and_range() {
-        let config = Config { mtu: 100, ..Config::default() };
+        let config = SettingsBuilder { mtu: 100, ..SettingsBuilder::default() };
         let message = config.validate().expect_err("mtu is too small").to_string();
         assert_eq!(message, "invalid value 100 for mtu: expected 576 to 9216");
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Config, ServiceConfig};
+use super::{ServiceSettings, SettingsBuilder};
 use crate::addr::{Addr, Endpoint, serde_as_text};
 
 /// A range of TCP ports or a single port, written as `50000-50100` or `80`.
@@ -61,7 +61,7 @@ impl fmt::Display for PortRange {
 
 serde_as_text!(PortRange, "expected a port or port range such as 80 or 50000-50100");
 
-impl ServiceConfig {
+impl ServiceSettings {
     pub fn port_ranges(&self) -> impl Iterator<Item = PortRange> {
         let single = PortRange::new(self.port, self.port).filter(|_| self.ports.is_empty());
         self.ports.iter().copied().chain(single)
@@ -83,7 +83,7 @@ impl ServiceConfig {
 
     /// Returns the first port on which both services would listen on the same address.
     #[must_use]
-    pub fn clash(&self, other: &ServiceConfig) -> Option<u16> {
+    pub fn clash(&self, other: &ServiceSettings) -> Option<u16> {
         let shares_vip = self.vips.is_empty() || self.vips.iter().any(|&vip| other.has_vip(vip));
         if !shares_vip {
             return None;
@@ -96,7 +96,7 @@ impl ServiceConfig {
     }
 }
 
-impl Config {
+impl SettingsBuilder {
     /// Returns the index of the service that listens on `local`.
     #[must_use]
     pub fn service_at(&self, local: Endpoint) -> Option<u16> {
@@ -117,7 +117,7 @@ impl Config {
     }
 
     #[inline]
-    fn find_service(&self, listens: impl Fn(&ServiceConfig) -> bool) -> Option<u16> {
+    fn find_service(&self, listens: impl Fn(&ServiceSettings) -> bool) -> Option<u16> {
         u16::try_from(self.services.iter().position(listens)?).ok()
     }
 }
@@ -125,18 +125,18 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ServiceKind;
+    use crate::settings::ServiceKind;
 
-    fn service(name: &str, ports: &[&str], vips: &[&str]) -> ServiceConfig {
+    fn service(name: &str, ports: &[&str], vips: &[&str]) -> ServiceSettings {
         let ports: Vec<PortRange> = ports.iter().map(|range| range.parse().unwrap()).collect();
-        ServiceConfig {
+        ServiceSettings {
             vips: vips.iter().map(|vip| vip.parse().unwrap()).collect(),
             ports: ports.clone(),
-            ..ServiceConfig::new(name, ports[0].first(), ServiceKind::Echo)
+            ..ServiceSettings::new(name, ports[0].first(), ServiceKind::Echo)
         }
     }
 
-    fn at(config: &Config, vip: &str, port: u16) -> Option<u16> {
+    fn at(config: &SettingsBuilder, vip: &str, port: u16) -> Option<u16> {
         config.service_at(Endpoint::new(vip.parse::<Addr>().unwrap(), port))
     }
 
@@ -147,7 +147,7 @@ mod tests {
             service("two", &["5432"], &["10.0.0.101"]),
             service("all", &["80", "50000-50100"], &[]),
         ];
-        let config = Config { services, ..Config::default() };
+        let config = SettingsBuilder { services, ..SettingsBuilder::default() };
         assert_eq!(config.validate(), Ok(()));
         for (vip, port, expected) in [
             ("10.0.0.100", 5432, Some(0)),
@@ -182,19 +182,22 @@ mod tests {
             assert_eq!(other.clash(&ranges), expected, "{ports:?} {vips:?}");
         }
         let services = vec![ranges, service("b", &["80"], &[])];
-        let message = Config { services, ..Config::default() }.validate().unwrap_err().to_string();
+        let message = SettingsBuilder { services, ..SettingsBuilder::default() }
+            .validate()
+            .unwrap_err()
+            .to_string();
         assert!(message.contains("\"a\" and \"b\" both use port 80"), "{message}");
     }
 
     #[test]
     fn empty_ports_and_vips_are_not_serialized() {
-        let text = toml::to_string(&ServiceConfig::new("a", 7, ServiceKind::Echo)).unwrap();
+        let text = toml::to_string(&ServiceSettings::new("a", 7, ServiceKind::Echo)).unwrap();
         assert!(!text.contains("vip") && !text.contains("ports"), "{text}");
         let some = service("a", &["80", "50000-50100"], &["10.0.0.100"]);
         let text = toml::to_string(&some).unwrap();
         let lines = "ports = [\"80\", \"50000-50100\"]\nvip = [\"10.0.0.100\"]\n";
         assert!(text.contains(lines), "{text}");
-        assert_eq!(toml::from_str::<ServiceConfig>(&text).unwrap(), some);
+        assert_eq!(toml::from_str::<ServiceSettings>(&text).unwrap(), some);
     }
 
     #[test]

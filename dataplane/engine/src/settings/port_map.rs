@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{PortRange, ServiceConfig};
+use super::{PortRange, ServiceSettings};
 use crate::addr::Addr;
 
 /// The ports that services use, by address.
@@ -21,9 +21,9 @@ enum Scope {
 }
 
 impl PortMap {
-    /// Adds the ports of the service at `index`. If the service [conflicts](ServiceConfig::clash) with an earlier
+    /// Adds the ports of the service at `index`. If the service [conflicts](ServiceSettings::clash) with an earlier
     /// service, returns the index of that service and a port that both use.
-    pub fn insert(&mut self, index: usize, service: &ServiceConfig) -> Option<(usize, u16)> {
+    pub fn add(&mut self, index: usize, service: &ServiceSettings) -> Option<(usize, u16)> {
         let named: BTreeSet<Scope> = service.vips.iter().copied().map(Scope::Address).collect();
         let (read, written): (&[Scope], &[Scope]) = match named.is_empty() {
             true => (&[Scope::Any], &[Scope::Any, Scope::Wildcard]),
@@ -73,7 +73,7 @@ impl Ranges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::ServiceKind;
+    use crate::settings::ServiceKind;
 
     #[test]
     fn matches_pairwise_comparison() {
@@ -82,8 +82,8 @@ mod tests {
         for ports in ["1", "2", "3", "1-3", "2-65535", "65535", "1 3", "1-4 2"] {
             for vips in [vec![], vec![a], vec![b], vec![a, b, a]] {
                 let ports = ports.split(' ').map(|range| range.parse().unwrap()).collect();
-                let service = ServiceConfig::new("s", 1, ServiceKind::Echo);
-                services.push(ServiceConfig { ports, vips, ..service });
+                let service = ServiceSettings::new("s", 1, ServiceKind::Echo);
+                services.push(ServiceSettings { ports, vips, ..service });
             }
         }
         let count = services.len();
@@ -91,8 +91,8 @@ mod tests {
             let three = [1, count, count * count].map(|step| &services[case / step % count]);
             let mut map = PortMap::default();
             for (index, service) in three.iter().enumerate() {
-                let conflicts = |other: &&ServiceConfig| other.clash(service).is_some();
-                let conflict = map.insert(index, service);
+                let conflicts = |other: &&ServiceSettings| other.clash(service).is_some();
+                let conflict = map.add(index, service);
                 assert_eq!(conflict.is_some(), three[..index].iter().any(conflicts), "case {case}");
                 if let Some((other, port)) = conflict {
                     assert!(other < index && conflicts(&three[other]), "case {case}");

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
-use engine::config::{Config, PoolOptions, ServiceOptions};
 use engine::content::Content;
+use engine::settings::Settings;
 
 use crate::checks::Findings;
 
@@ -13,12 +13,10 @@ const MAX_KNOWN: usize = 4;
 
 /// The settings with which shards are created, or to which they switch on a reload.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct Revision {
     /// Identifies the settings. Equal settings have the same number on all nodes, and it is never 0.
     pub number: u64,
-    pub config: Arc<Config>,
-    pub pool_options: Arc<[PoolOptions]>,
-    pub service_options: Arc<[ServiceOptions]>,
+    pub config: Arc<Settings>,
     pub content: Arc<Content>,
     /// The backend health checks and their results.
     pub checks: Arc<Findings>,
@@ -26,14 +24,14 @@ pub struct Settings {
 
 /// The settings that this worker's log may refer to, oldest first.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KnownSettings {
-    settings: ArrayVec<Arc<Settings>, MAX_KNOWN>,
+pub(crate) struct KnownRevisions {
+    settings: ArrayVec<Arc<Revision>, MAX_KNOWN>,
     /// The number of the settings used for new shards; 0 means the node's initial settings.
     pub current: u64,
 }
 
-impl KnownSettings {
-    pub fn add(&mut self, settings: Arc<Settings>) {
+impl KnownRevisions {
+    pub fn add(&mut self, settings: Arc<Revision>) {
         self.settings.retain(|known| known.number != settings.number);
         if self.settings.is_full() {
             self.settings.remove(0);
@@ -41,7 +39,7 @@ impl KnownSettings {
         self.settings.push(settings);
     }
 
-    pub fn find(&self, number: u64) -> Option<&Arc<Settings>> {
+    pub fn find(&self, number: u64) -> Option<&Arc<Revision>> {
         self.settings.iter().find(|known| known.number == number)
     }
 

@@ -3,79 +3,94 @@
 use serde::{Deserialize, Serialize};
 
 use super::bounds::{self, Bounds, between};
-use super::{Config, ConfigError, ServiceKind, check_range};
+use super::{ConfigError, ServiceKind, SettingsBuilder, check_range};
 use crate::addr::{Addr, Endpoint};
+use crate::compat::Surplus;
 
-/// A group of interchangeable backends.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PoolConfig {
+/// A group of interchangeable backends. [`stored`](super::stored) has its serialized form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolSettings {
     pub name: String,
     pub backends: Vec<BackendConfig>,
-    #[serde(default)]
+    pub mode: PoolMode,
     pub balance: Balance,
     /// Additional source addresses for backend connections. They are used if the VIP that the client connected to has
     /// no free port or has the wrong IP version.
-    #[serde(default)]
     pub sources: Vec<Addr>,
     /// The PROXY header sent to backends.
-    #[serde(default)]
     pub proxy_header: ProxyHeader,
-    /// Forward packets with translated addresses and ports, instead of terminating connections.
-    /// Serialized only if set, for compatibility with older nodes.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub forward: bool,
-    /// Use direct server return. Requires `forward`. Packets keep their addresses and ports, and the backends have the
-    /// VIP configured and reply directly to clients.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub direct: bool,
+    /// Whether a version 2 PROXY header includes the properties of the client's TLS session.
+    pub proxy_tls: bool,
     /// How long to wait for a backend's reply to the SYN before trying the next backend.
-    #[serde(default = "default_connect_timeout_us")]
     pub connect_timeout_us: u64,
     /// How long a client waits in the queue while all backends are full. 0 disables the queue.
-    #[serde(default = "default_queue_us")]
     pub queue_us: u64,
     /// How long a recovered backend takes to ramp up to its full weight.
-    #[serde(default)]
     pub slow_start_us: u64,
-    /// Whether another backend resumes a connection if its backend fails. Serialized only if set.
-    #[serde(default, skip_serializing_if = "Replay::is_off")]
-    pub replay: Replay,
-    /// The maximum client data buffered for replay, in KiB. A connection with more pending data cannot be replayed.
-    #[serde(default = "default_replay_kib", skip_serializing_if = "is_default_replay_kib")]
-    pub replay_kib: u32,
+    pub(crate) surplus: Surplus,
 }
 
-/// Pool settings that were added after [`PoolConfig`] was released. See
-/// [`Shard::set_pool_options`](crate::shard::Shard::set_pool_options).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+/// How a pool connects clients to its backends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct PoolOptions {
+pub enum PoolMode {
+    /// Terminate the client's connection, and open another one to a backend.
+    #[default]
+    Relay,
+    /// Relay, and let another backend resume the connection if its backend fails.
+    Replay(ReplaySettings),
+    /// Relay to two backends at once, either of which can continue alone.
+    Standby(StandbySettings),
+    /// Forward packets with translated addresses and ports, instead of terminating connections.
+    Forward,
+    /// Forward packets unchanged. The backends have the VIP configured, and reply directly to clients.
+    Direct,
+}
+
+/// The settings of a pool with replay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplaySettings {
+    /// Whether only pending HTTP/1 GET, HEAD and OPTIONS requests are replayed, instead of all client data.
+    pub is_http: bool,
+    /// The maximum client data buffered, in KiB. A connection with more pending data cannot be replayed.
+    pub max_kib: u32,
     /// Whether a replay fails if the new backend's strong `ETag` or `Last-Modified` differs.
-    pub replay_validators: bool,
+    pub compares_validators: bool,
     /// The maximum time that the new backend may take to resend the data that the client has already received.
-    pub replay_pause_us: u64,
-    /// If set, each relayed client also gets a connection to a second backend. Must not be combined with replay.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub standby: Option<StandbyOptions>,
-    /// Whether a version 2 PROXY header includes the properties of the client's TLS session.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub proxy_tls: bool,
-    /// Whether all clients use one backend at a time. Requires a [`Ledger`](crate::ledger::Ledger) that all shards
-    /// share, and must not be combined with a standby.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub single_writer: bool,
-    /// Whether the single writer is replaced as soon as an earlier backend is available again.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub failback: bool,
+    pub max_pause_us: u64,
+}
+
+impl Default for ReplaySettings {
+    fn default() -> ReplaySettings {
+        ReplaySettings {
+            is_http: true,
+            max_kib: 64,
+            compares_validators: true,
+            max_pause_us: 5_000_000,
+        }
+    }
+}
+
+impl ReplaySettings {
+    /// Returns the result of applying `change`.
+    #[must_use]
+    pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
+    }
+
+    pub(crate) fn protocol(self) -> Replay {
+        if self.is_http { Replay::Http } else { Replay::Plain }
+    }
 }
 
 /// The settings of a pool with a hot standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct StandbyOptions {
+pub struct StandbySettings {
     /// Whether responses are compared by the HTTP rules of replay instead of byte for byte.
     pub is_http: bool,
     /// Whether a byte is delivered only after both backends have produced it.
@@ -88,27 +103,14 @@ pub struct StandbyOptions {
     pub wait_us: u64,
 }
 
-impl Default for StandbyOptions {
-    fn default() -> StandbyOptions {
-        StandbyOptions {
+impl Default for StandbySettings {
+    fn default() -> StandbySettings {
+        StandbySettings {
             is_http: false,
             waits_for_both: false,
             is_stateless: false,
             max_lag_bytes: 1 << 20,
             wait_us: 5_000_000,
-        }
-    }
-}
-
-impl Default for PoolOptions {
-    fn default() -> PoolOptions {
-        PoolOptions {
-            replay_validators: true,
-            replay_pause_us: 5_000_000,
-            standby: None,
-            proxy_tls: false,
-            single_writer: false,
-            failback: false,
         }
     }
 }
@@ -134,8 +136,8 @@ impl Replay {
 }
 
 /// The load balancing algorithm.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Balance {
     /// Weighted round robin.
     #[default]
@@ -144,6 +146,11 @@ pub enum Balance {
     Least,
     /// A hash of the client's address. Adding or removing a backend moves only that backend's clients.
     Source,
+    /// All clients use one backend at a time. Requires a [`Ledger`](crate::ledger::Ledger) that all shards share.
+    SingleWriter {
+        /// Whether the writer is replaced as soon as an earlier backend is available again.
+        failback: bool,
+    },
 }
 
 /// The header sent at the start of each backend connection, before the client's data.
@@ -185,22 +192,6 @@ pub struct BackendConfig {
     pub max_connections: Option<u32>,
 }
 
-fn default_connect_timeout_us() -> u64 {
-    5_000_000
-}
-
-fn default_queue_us() -> u64 {
-    10_000_000
-}
-
-fn default_replay_kib() -> u32 {
-    64
-}
-
-fn is_default_replay_kib(kib: &u32) -> bool {
-    *kib == default_replay_kib()
-}
-
 fn is_first(index: &u16) -> bool {
     *index == 0
 }
@@ -216,14 +207,14 @@ impl BackendConfig {
     }
 }
 
-impl Config {
+impl SettingsBuilder {
     /// Returns the pool that this client's connection is forwarded to, or `None` if it is not forwarded. Connections
     /// whose first bytes must be inspected are relayed instead.
     #[must_use]
     pub fn forwards_to(&self, service: u16, client: Addr) -> Option<u16> {
         let service = self.services.get(usize::from(service))?;
         let ServiceKind::Relay { pool } = service.kind else { return None };
-        let forwards = self.pools[usize::from(pool)].forward
+        let forwards = self.pools[usize::from(pool)].forwards()
             && service.clients.routes.is_empty()
             && !service.clients.is_proxy(client);
         forwards.then_some(pool)
@@ -231,21 +222,69 @@ impl Config {
 
     #[must_use]
     pub fn forwards(&self) -> bool {
-        self.pools.iter().any(|pool| pool.forward)
+        self.pools.iter().any(PoolSettings::forwards)
     }
 }
 
-impl PoolConfig {
+impl PoolSettings {
+    /// Returns the result of applying `change`.
+    #[must_use]
+    pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
+    }
+
+    /// Returns whether packets are forwarded, with or without translation.
+    #[must_use]
+    pub fn forwards(&self) -> bool {
+        matches!(self.mode, PoolMode::Forward | PoolMode::Direct)
+    }
+
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        self.mode == PoolMode::Direct || self.surplus.is_direct
+    }
+
+    #[must_use]
+    pub fn replay(&self) -> Option<ReplaySettings> {
+        if let PoolMode::Replay(replay) = self.mode { Some(replay) } else { None }
+    }
+
+    /// Returns the settings for a connection that is already covered by replay.
+    pub(crate) fn replay_limits(&self) -> ReplaySettings {
+        self.replay().unwrap_or(self.surplus.replay)
+    }
+
+    #[must_use]
+    pub fn standby(&self) -> Option<StandbySettings> {
+        if let PoolMode::Standby(standby) = self.mode {
+            Some(standby)
+        } else {
+            self.surplus.standby
+        }
+    }
+
+    /// Returns whether the pool has a standby and backends that keep state.
+    #[must_use]
+    pub fn is_stateful(&self) -> bool {
+        self.standby().is_some_and(|standby| !standby.is_stateless)
+    }
+
+    #[must_use]
+    pub fn has_single_writer(&self) -> bool {
+        matches!(self.balance, Balance::SingleWriter { .. })
+    }
+
     /// Returns whether connections can be relayed to this pool. The backends of a direct pool also own the VIP, so
     /// relaying to them requires another source address.
     #[must_use]
     pub fn can_relay(&self) -> bool {
-        !(self.direct && self.sources.is_empty())
+        !(self.is_direct() && self.sources.is_empty())
     }
 
     /// Creates a pool of equally weighted backends that are named after their addresses.
     #[must_use]
-    pub fn new(name: &str, backends: &[Endpoint]) -> PoolConfig {
+    pub fn new(name: &str, backends: &[Endpoint]) -> PoolSettings {
         let backend = |&endpoint: &Endpoint| BackendConfig {
             name: endpoint.to_string(),
             endpoint,
@@ -255,19 +294,18 @@ impl PoolConfig {
             backup: false,
             max_connections: None,
         };
-        PoolConfig {
+        PoolSettings {
             name: name.to_owned(),
             backends: backends.iter().map(backend).collect(),
             balance: Balance::default(),
             sources: Vec::new(),
             proxy_header: ProxyHeader::default(),
-            forward: false,
-            direct: false,
-            connect_timeout_us: default_connect_timeout_us(),
-            queue_us: default_queue_us(),
+            proxy_tls: false,
+            mode: PoolMode::default(),
+            connect_timeout_us: 5_000_000,
+            queue_us: 10_000_000,
             slow_start_us: 0,
-            replay: Replay::Off,
-            replay_kib: default_replay_kib(),
+            surplus: Surplus::default(),
         }
     }
 
@@ -282,10 +320,7 @@ impl PoolConfig {
                 bounds::CONNECTIONS,
             )?;
         }
-        if self.forward && !self.replay.is_off() {
-            return Err(ConfigError::ForwardedReplay { pool: self.name.clone() });
-        }
-        check_range(&field("replay_kib"), self.replay_kib, bounds::REPLAY_KIB)?;
+        check_range(&field("replay_kib"), self.replay_limits().max_kib, bounds::REPLAY_KIB)?;
         check_range(&field("queue_us"), self.queue_us, between!(0, 2 ^ 40))?;
         check_range(&field("slow_start_us"), self.slow_start_us, between!(0, 2 ^ 40))?;
         check_range(&field("connect_timeout_us"), self.connect_timeout_us, between!(1000, 2 ^ 40))
