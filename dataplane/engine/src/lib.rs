@@ -7,7 +7,8 @@
 //! This crate must never read a clock, perform I/O, start a thread, generate its own random numbers, or depend on the
 //! iteration order of a hash map. Whatever a step reads from the shared [`ledger`] is logged as a further input.
 //!
-//! Start reading at `shard`, then `tcp` (RFC 9293 and related RFCs), then `service`. They build on [`wire`] (packet
+//! Start reading at `shard`, then `tcp` (RFC 9293 and related RFCs), then `service` and `relay`.
+//! They build on [`wire`] (packet
 //! formats), [`buffer`] (in-flight data), [`timer`] and [`table`].
 
 pub mod addr;
@@ -15,15 +16,19 @@ pub mod buffer;
 mod compat;
 #[path = "compat/config.rs"]
 pub mod config;
+mod connections;
 pub mod content;
 pub mod counters;
 pub mod digest;
 pub mod egress;
+mod forwarded;
+mod group;
 pub mod guard;
 pub mod hash;
 pub mod ledger;
 pub mod network;
 pub mod pool;
+mod relay;
 mod renumbering;
 mod retired;
 pub mod seq;

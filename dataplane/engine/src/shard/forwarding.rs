@@ -22,27 +22,25 @@
 //! sequence numbers of the client are unchanged.
 
 mod account;
-mod connection;
 mod lookup;
 mod syn;
-mod table;
 
 use std::sync::Arc;
 
-use super::group::Priority;
-use super::opening::{MAX_TRIES, port_stride};
+pub use account::ForwardedInfo;
+
 use super::{Refusal, ServerOrder, Shard};
 use crate::addr::{Addr, Endpoint, Flow};
 use crate::egress::Egress;
+use crate::forwarded::Forwarded;
+use crate::group::Priority;
 use crate::pool::{Choice, Pool};
+use crate::relay::{MAX_TRIES, port_stride};
 use crate::service::relay::Why;
 use crate::settings::{Keepalive, ProxyHeader, Settings};
 use crate::tcp::validate::is_initial_syn;
 use crate::time::Instant;
 use crate::wire::segment::Segment;
-pub use account::ForwardedInfo;
-pub use connection::{ForwardReport, Forwarded, Origin};
-pub(super) use table::ForwardTable;
 
 const DEFAULT_KEEPALIVE: Keepalive =
     Keepalive { idle_us: 300_000_000, interval_us: 60_000_000, probes: 5 };
@@ -146,7 +144,8 @@ impl Shard {
             let refusal = self.refusal_to_forward(service, client);
             self.admit_client(service, client, refusal).map_err(|_| NotForwarded::Limit)?;
             let opened = self.open_forwarded(syn, service, pool);
-            let connection = opened.inspect_err(|_| self.release_client(service, client))?;
+            let connection =
+                opened.inspect_err(|_| self.group.release_client(&self.config, service, client))?;
             *budget -= 1;
             self.send_syn(syn, &connection, egress);
         }
@@ -183,13 +182,13 @@ impl Shard {
         let backlog_full = self.usage.services()[usize::from(service)].half_open
             >= config.services[usize::from(service)].backlog;
         let needs_relay = backlog_full
-            || self.clients.first(pool_index).is_some()
+            || self.relays.has_queue(pool_index)
             || !self.has_ip_version_of(pool_index, &client_addr);
         if needs_relay && config.pools[pool_index].can_relay() {
             return Err(NotForwarded::Relayed);
         }
         let now = self.now;
-        let choice = self.select_backend(pool_index, Priority::InTurn, |backends| {
+        let choice = self.relays().select_backend(pool_index, Priority::InTurn, |backends| {
             backends.choose(&config.pools[pool_index], &config.isn_key, client_addr, now)
         });
         let backend_index = match choice {
@@ -250,7 +249,7 @@ impl Shard {
             let backend = self.pools[pool].endpoint(&config.pools[pool], index.into())?;
             Flow { local: client.remote, remote: Endpoint::new(backend.addr, client.local.port) }
         } else {
-            self.free_flow(config, client.local, pool, index)?.0
+            self.relays().free_flow(client.local, pool, index)?.0
         };
         Some(flow).filter(|flow| flow.remote.addr.is_same_version(&client.remote.addr))
     }
@@ -334,7 +333,7 @@ impl Shard {
         if matches!(change, Refused | Unanswered | NextRound) {
             pool.refused(old.index, self.now);
         }
-        self.wake_first(old.pool.into());
+        self.relays().wake_first(old.pool.into());
     }
 
     /// Stops counting a connection against all limits, and records its end in the connection log.
@@ -350,7 +349,8 @@ impl Shard {
         if !(old.direct && change == ForwardChange::Closed) {
             self.log_forwarded_end(id, &old, change);
         }
-        self.release_client(old.service, old.client.remote.addr);
+        let service = self.files.current_version(old.service);
+        self.group.release_client(&self.config, service, old.client.remote.addr);
         self.usage.remove_connection(
             &self.config,
             old.service,
@@ -382,13 +382,14 @@ impl Shard {
             ForwardChange::Refused => {
                 self.next_backend(&old)?;
                 let next = |backends: &mut Pool| backends.next_after(old.first, old.tries);
-                let choice = self.select_backend(pool_index, Priority::Immediate, next);
+                let choice = self.relays().select_backend(pool_index, Priority::Immediate, next);
                 (or_current(choice)?, old.first, old.tries + 1)
             }
             ForwardChange::NextRound => {
-                let choice = self.select_backend(pool_index, Priority::Immediate, |backends| {
-                    backends.choose(&config.pools[pool_index], &config.isn_key, client, now)
-                });
+                let choice =
+                    self.relays().select_backend(pool_index, Priority::Immediate, |backends| {
+                        backends.choose(&config.pools[pool_index], &config.isn_key, client, now)
+                    });
                 let backend_index = or_current(choice)?;
                 (backend_index, backend_index, 1)
             }
@@ -418,7 +419,7 @@ impl Shard {
         let connection = self.forwarded(id);
         connection
             .filter(|entry| entry.may_be_open())
-            .is_some_and(|entry| self.command_terminates(command, entry.pool.into(), entry.index))
+            .is_some_and(|entry| command.terminates(&self.pools, entry.pool.into(), entry.index))
     }
 
     /// Returns whether a connection's service or backend has reached half of its connection limit.
@@ -427,7 +428,10 @@ impl Shard {
         let Some(&Forwarded { service, pool, index, .. }) = self.forwarded(id) else {
             return false;
         };
-        let limits = [self.service_usage(service), self.backend_usage(pool.into(), index)];
+        let limits = [
+            self.group.service_usage(&self.view(), service),
+            self.group.backend_usage(&self.pools, pool.into(), index),
+        ];
         limits.into_iter().flatten().any(|(used, max)| used >= max / 2)
     }
 

@@ -231,7 +231,7 @@ impl Shard {
                 + shared.sent.memory_bytes()
                 + shared.tls.memory_bytes()
                 + self.forwarding.memory_bytes()
-                + self.replays.memory_bytes()
+                + self.relays.tables().memory_bytes()
                 + self.usage.memory_bytes(),
         }
     }

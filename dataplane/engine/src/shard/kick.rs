@@ -1,7 +1,7 @@
 //! Orders connections for the kick after a takeover, most recently active first. The order comes from a counting sort
 //! by idle time, which does not allocate and runs in batches small enough for the poll loop.
 
-use super::slots::{NONE, Slots};
+use crate::connections::{NONE, Slots};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::State;
 use crate::tcp::tcb::{Tcb, TcbFlags};

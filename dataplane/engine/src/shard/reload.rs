@@ -6,16 +6,15 @@
 
 use std::sync::Arc;
 
-use super::usage::ServiceUse;
 use super::{Shard, Slot, context};
+use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
 use crate::egress::Egress;
+use crate::group::view;
+use crate::renumbering::PoolMap;
 use crate::retired::{Needs, Plan};
 use crate::service::ServiceState;
-use crate::service::relay::Side;
-use crate::settings::{
-    CommitRule, ConfigError, PoolSettings, ServiceKind, Settings, SettingsBuilder,
-};
+use crate::settings::{CommitRule, ConfigError, ServiceKind, Settings, SettingsBuilder};
 use crate::tcp::State;
 use crate::tcp::stream::{Event, Stream, dispatch};
 use crate::tcp::tcb::TcbFlags;
@@ -76,17 +75,17 @@ impl Shard {
             self.files.plan(&self.config, &self.needs(), config, content);
         let changes_sources = config.sources != self.config.sources;
         if changes_sources {
-            self.publish_sources(false);
+            self.group.publish_sources(&self.usage, false);
         }
         let old = std::mem::replace(&mut self.config, Arc::new(new));
         self.files = files;
         self.reserve();
         self.renumber(&old, &numbers);
         if changes_sources {
-            self.publish_sources(true);
+            self.group.publish_sources(&self.usage, true);
         }
         self.reload_pools(&old);
-        self.relist_handshakes();
+        self.shared.tls.relist(|id| Some(self.slots.tcb(id)?.service));
         for id in 0..self.slots.all().len() as u32 {
             self.migrate_http(id);
         }
@@ -101,19 +100,7 @@ impl Shard {
         for (id, tcb) in self.slots.live() {
             let needs = &mut all[usize::from(tcb.service)];
             needs.connections += 1;
-            let Some(relay) = self.slots.relay(id) else { continue };
-            let is_opening =
-                !matches!(relay.side, Side::Backend | Side::Detached | Side::Resetting)
-                    && !self.slots.has(relay.other, TcbFlags::ACCEPTED);
-            let standbys = &self.replays.standbys;
-            let may_fail_over = self.replays.covers(id)
-                || standbys.has_mirror(id)
-                || standbys.protection(id).is_some();
-            match relay.pool().filter(|&pool| pool < self.pools.len()) {
-                Some(pool) if is_opening || may_fail_over => _ = needs.pools.insert(pool as u16),
-                Some(_) => {}
-                None => needs.rules |= is_opening,
-            }
+            self.relays.add_needs(&self.slots, self.pools.len(), id, needs);
         }
         for connection in self.forwarding.all().iter().flatten() {
             if let Some(needs) = all.get_mut(usize::from(connection.service)) {
@@ -123,16 +110,13 @@ impl Shard {
         all
     }
 
-    /// Returns the service whose routes and proxies apply to a client, or `None` if they are unknown.
-    pub(super) fn routing_service(&self, id: u32) -> Option<usize> {
-        self.files.rules_of(self.slots.tcb(id)?.service).map(usize::from)
-    }
-
-    /// Returns the settings that a leg's pool had when its client connected. Its list of backends may be outdated.
-    #[inline]
-    pub(super) fn pool_settings(&self, id: u32) -> Option<&PoolSettings> {
-        let (service, pool) = (self.slots.tcb(id)?.service, self.slots.relay(id)?.pool()?);
-        self.files.kept_pool(service, pool).map(Arc::as_ref).or_else(|| self.config.pools.get(pool))
+    /// Switches the pools, and everything that refers to them, from `old` to the current settings.
+    pub(super) fn reload_pools(&mut self, old: &Settings) {
+        let old_to_new = PoolMap::new(&old.pools, &self.config.pools);
+        self.relays().reload(old, &old_to_new);
+        self.forwarding.renumber_backends(&old_to_new, &mut self.pools);
+        self.group.share_pools(&self.config, &mut self.pools);
+        self.group.reload(&view!(self, self.relays.queues()));
     }
 
     /// Replaces the configured services and pools in place, without retiring any.
@@ -167,7 +151,7 @@ impl Shard {
     /// request.
     #[cold]
     pub(super) fn migrate_http(&mut self, id: u32) {
-        let tls_blocks = self.tls_blocks(id);
+        let tls_blocks = self.shared.tls.blocks(id, &self.shared.buffers.blocks);
         let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
         let Some(retired) = self.files.retired(tcb.service) else { return };
         let ready = service.is_between_responses()
@@ -224,7 +208,7 @@ impl Shard {
             self.migrate_http(id);
             let own = self.slots.tcb(id).is_some_and(|tcb| tcb.service == service);
             if own && self.files.is_retired(service) {
-                self.abort(id);
+                connections!(self).abort(id);
             }
         }
         let mut budget = self.config.max_packets_per_step;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::Shard;
+use crate::group::{restore_writers, save_writers};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
 /// The section that holds the nonzero counters that the base format lacks, by name.
@@ -29,8 +30,8 @@ impl Shard {
         save_counters(self.shared.counters.named(), out);
         save_section(DEFERRED, out, |out| self.save_deferred(out));
         save_section(KEPT_POOLS, out, |out| self.files.save_kept(&self.config, out));
-        save_section(STANDBY_INPUT, out, |out| self.replays.standbys.save_section(out));
-        save_section(WRITERS, out, |out| self.save_writers(out));
+        save_section(STANDBY_INPUT, out, |out| self.relays.tables().standbys.save_section(out));
+        save_section(WRITERS, out, |out| save_writers(&self.pools, out));
         save_section(DRAINING, out, |out| self.slots.save_draining(out));
         save_section(SPENT_COOKIES, out, |out| self.spent_cookies.save(self.now, out));
     }
@@ -45,8 +46,8 @@ impl Shard {
                     .files
                     .restore_kept(Arc::make_mut(&mut self.config), &mut Reader::new(body))?,
                 DEFERRED => self.restore_deferred(&mut Reader::new(body))?,
-                STANDBY_INPUT => self.replays.standbys.restore_section(&self.slots, body)?,
-                WRITERS => self.restore_writers(&mut Reader::new(body))?,
+                STANDBY_INPUT => self.relays().restore_standby_input(body)?,
+                WRITERS => restore_writers(&mut self.pools, &mut Reader::new(body))?,
                 DRAINING => self.slots.restore_draining(&mut Reader::new(body))?,
                 SPENT_COOKIES => self.spent_cookies.restore(&mut Reader::new(body))?,
                 _ => {}

@@ -12,12 +12,14 @@
 //! why TLS cannot be combined with the early commit rule, or with a register that allows two primaries.
 
 mod details;
+pub(crate) mod driver;
 mod failure;
 mod handshake;
 pub(crate) mod inbound;
 mod keys;
 pub(crate) mod outbound;
 mod record;
+pub(crate) mod save;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use arrayvec::ArrayVec;
 
 use super::inbound::Inbound;
 use super::outbound::{Outbound, Record, SCRATCH_BYTES};
-use super::{Details, Handshake, Secret, TicketKey, TlsFailure};
+use super::{Details, Handshake, HandshakeId, Secret, TicketKey, TlsFailure};
 use crate::buffer::{Pool, Slab};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
@@ -154,6 +154,23 @@ impl Sessions {
         } else {
             None
         }
+    }
+
+    /// Returns a handshake if it is waiting for this step.
+    pub fn pending(&self, id: HandshakeId) -> Option<&Handshake> {
+        self.handshake(id.slot).filter(|handshake| {
+            handshake.is_ready
+                && (handshake.began_at, handshake.steps) == (Some(id.began_at), id.step)
+        })
+    }
+
+    pub fn details(&self, id: u32) -> Option<&Details> {
+        self.get(id)?.details.as_deref()
+    }
+
+    /// Returns the number of blocks that hold a connection's incomplete record.
+    pub fn blocks(&self, id: u32, pool: &Pool) -> u32 {
+        self.inbound(id).map_or(0, |inbound| inbound.partial.blocks(pool))
     }
 
     pub fn inbound(&self, id: u32) -> Option<&Inbound> {

@@ -3,10 +3,10 @@
 //! The primary periodically logs these statistics as [`ForwardReport`]s, so that they survive a takeover.
 
 use super::super::Shard;
-use super::super::ended::ConnectionEnd;
 use super::ForwardChange;
-use super::connection::{Account, ForwardReport, Forwarded, REMOVED};
 use crate::addr::Flow;
+use crate::connections::ConnectionEnd;
+use crate::forwarded::{Account, ForwardReport, Forwarded, REMOVED};
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::time::Instant;
@@ -113,20 +113,13 @@ impl Shard {
         let ended_at = if old.closed { active_at } else { self.now };
         let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
         let ended = ConnectionEnd {
-            coverage: None,
-            flow: old.client,
-            behind: None,
-            service: self.files.current_version(old.service),
             server: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
             bytes_in,
             bytes_out,
             lasted_us,
             waited_ms,
             why: reason,
-            replay_cause: None,
-            protection: None,
-            tls_version: None,
-            tls_failure: None,
+            ..ConnectionEnd::new(old.client, self.files.current_version(old.service))
         };
         self.end_log.record(&self.config, old.service, ended);
     }

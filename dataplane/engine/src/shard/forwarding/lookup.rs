@@ -1,9 +1,9 @@
 //! Lookups that the worker uses to find a packet's forwarded connection.
 
 use super::super::Shard;
-use super::connection::{Forwarded, Origin};
-use super::table::origin;
 use crate::addr::{Addr, Flow};
+use crate::forwarded::origin;
+use crate::forwarded::{Forwarded, Origin};
 use crate::hash::flow_hash;
 use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;

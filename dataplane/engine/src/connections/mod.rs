@@ -1,0 +1,152 @@
+//! The connections that terminate in a shard, and the tables that must change whenever one is added or removed.
+
+mod ended;
+mod lists;
+mod scheduler;
+mod slots;
+mod usage;
+
+pub use ended::{ConnectionEnd, End};
+pub(crate) use ended::{EndLog, close_reason, end};
+pub(crate) use lists::List;
+pub(crate) use scheduler::Scheduler;
+pub(crate) use slots::{NONE, Slot, Slots};
+pub use usage::{Refusal, Refusals, ServiceUse};
+pub(crate) use usage::{Usage, source_id};
+
+use crate::addr::Flow;
+use crate::group::Group;
+use crate::retired::Files;
+use crate::service::relay::Relay;
+use crate::service::{ByteStream, ServiceState};
+use crate::settings::Settings;
+use crate::tcp::stream::Stream;
+use crate::tcp::tcb::{Tcb, TcbFlags};
+use crate::tcp::{Shared, context, timers};
+use crate::time::Instant;
+
+/// Mutable access to those tables.
+pub(crate) struct Connections<'a> {
+    pub now: Instant,
+    pub config: &'a Settings,
+    pub files: &'a mut Files,
+    pub shared: &'a mut Shared,
+    pub slots: &'a mut Slots,
+    pub scheduler: &'a mut Scheduler,
+    pub usage: &'a mut Usage,
+    pub group: &'a mut Group,
+    pub end_log: &'a mut EndLog,
+}
+
+/// Borrows [`Connections`] from fields with the same names. Unlike a method, this leaves the other fields usable.
+macro_rules! connections {
+    ($owner:ident) => {
+        $crate::connections::Connections {
+            now: $owner.now,
+            config: &$owner.config,
+            files: &mut $owner.files,
+            shared: &mut $owner.shared,
+            slots: &mut $owner.slots,
+            scheduler: &mut $owner.scheduler,
+            usage: &mut $owner.usage,
+            group: &mut $owner.group,
+            end_log: &mut $owner.end_log,
+        }
+    };
+}
+pub(crate) use connections;
+
+impl Connections<'_> {
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.slots.table().len() >= self.config.max_connections as usize
+    }
+
+    /// If no slot is free, returns the oldest connection in TIME-WAIT. The caller must remove it.
+    #[inline]
+    pub fn recycle(&mut self) -> Option<u32> {
+        let oldest =
+            Some(self.usage.time_waits().oldest).filter(|&id| self.is_full() && id != NONE)?;
+        self.shared.counters.time_wait_recycled += 1;
+        Some(oldest)
+    }
+
+    /// Stores and schedules a connection, unless no slot is free.
+    #[inline(always)]
+    pub fn insert(&mut self, tcb: Tcb) -> Option<u32> {
+        if self.is_full() {
+            return None;
+        }
+        let kind = &self.config.services[usize::from(tcb.service)].kind;
+        self.files.enter(tcb.service);
+        let id = self.slots.insert(Slot { service: ServiceState::new(kind), tcb });
+        self.scheduler.push(id, self.slots.tcb_mut(id)?);
+        Some(id)
+    }
+
+    /// Opens a connection on an unused flow (RFC 9293 3.10.1), unless no slot is free.
+    pub fn open(&mut self, flow: Flow, service: u16) -> Option<u32> {
+        let id = self.insert(Tcb::active(flow, self.now, self.config, service))?;
+        self.shared.counters.active_opens += 1;
+        Some(id)
+    }
+
+    /// Resets a connection.
+    pub fn abort(&mut self, id: u32) {
+        if let Some(tcb) = self.slots.tcb_mut(id) {
+            Stream::new(tcb, context!(self)).abort();
+            self.scheduler.push(id, tcb);
+        }
+    }
+
+    /// Stops counting a connection against the limits of the shard and the group, if it is a counted client.
+    #[inline]
+    pub fn uncount(&mut self, id: u32) {
+        if let Some(tcb) = self.slots.tcb_mut(id).filter(|tcb| tcb.has(TcbFlags::COUNTED)) {
+            self.usage.uncount(self.config, tcb);
+            let service = self.files.current_version(tcb.service);
+            self.group.release_client(self.config, service, tcb.flow.remote.addr);
+        }
+    }
+
+    /// Frees a connection's memory and slot. The connection must not be in the run queue.
+    #[inline]
+    pub fn free(&mut self, id: u32) {
+        let mut context = context!(self);
+        let Some(tcb) = self.slots.tcb_mut(id) else { return };
+        context.charge_to(tcb);
+        timers::release_buffers(tcb, &mut context);
+        self.shared.tls.remove(id);
+        self.scheduler.cancel(id, tcb);
+        self.files.leave(tcb.service);
+        self.uncount(id);
+        self.usage.unlist_half_open(self.slots, id);
+        self.usage.unlist_time_wait(self.slots, id);
+        self.slots.remove(id);
+    }
+
+    /// Logs the end of a client connection if its service has connection logging enabled. `describe` adds the details
+    /// of a relay.
+    #[inline]
+    pub fn log_end(&mut self, id: u32, describe: impl FnOnce(&mut ConnectionEnd, &Relay)) {
+        let Some(tcb) = self.slots.tcb(id) else { return };
+        let clients = &self.config.services[usize::from(tcb.service)].clients;
+        if !clients.log || !tcb.has(TcbFlags::COUNTED) || !tcb.has(TcbFlags::ACCEPTED) {
+            return;
+        }
+        let session = self.shared.tls.get(id);
+        let mut end = ConnectionEnd {
+            bytes_in: tcb.bytes_in,
+            bytes_out: tcb.bytes_out,
+            lasted_us: self.now.since_us(tcb.opened_at),
+            why: close_reason(tcb, self.now, self.config),
+            tls_failure: session.and_then(|session| session.failure),
+            tls_version: session.and_then(|session| Some(session.details.as_ref()?.version)),
+            ..ConnectionEnd::new(tcb.flow, self.files.current_version(tcb.service))
+        };
+        if let Some(relay) = self.slots.relay(id) {
+            describe(&mut end, relay);
+        }
+        self.end_log.record(self.config, tcb.service, end);
+    }
+}

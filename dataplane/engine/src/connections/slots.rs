@@ -1,0 +1,215 @@
+//! The connections that terminate in a shard, indexed by slot ID and by flow.
+
+use crate::addr::Flow;
+use crate::hash::flow_hash;
+use crate::service::ServiceState;
+use crate::service::relay::{Relay, Side, Why};
+use crate::settings::Settings;
+use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
+use crate::table::FlowTable;
+use crate::tcp::isn;
+use crate::tcp::tcb::{Tcb, TcbFlags};
+use crate::wire::plain::Plain;
+use crate::wire::segment::Segment;
+
+/// Sentinel ID that refers to no slot.
+pub(crate) const NONE: u32 = u32::MAX;
+
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub tcb: Tcb,
+    pub service: ServiceState,
+}
+
+#[derive(Debug)]
+pub(crate) struct Slots {
+    all: Vec<Option<Slot>>,
+    /// The IDs of the vacant slots, used as a stack.
+    vacant: Vec<u32>,
+    table: FlowTable,
+}
+
+impl Slots {
+    pub fn new(config: &Settings) -> Slots {
+        let count = config.max_connections as usize;
+        let table = FlowTable::with_capacity(count, isn::table_secret(&config.isn_key));
+        Slots { all: Vec::with_capacity(count), vacant: Vec::with_capacity(count), table }
+    }
+
+    /// Returns all slots allocated so far, including vacant ones.
+    #[inline(always)]
+    pub fn all(&self) -> &[Option<Slot>] {
+        &self.all
+    }
+
+    #[inline(always)]
+    pub fn table(&self) -> &FlowTable {
+        &self.table
+    }
+
+    #[inline(always)]
+    pub fn get(&self, id: u32) -> Option<&Slot> {
+        self.all.get(id as usize)?.as_ref()
+    }
+
+    #[inline(always)]
+    pub fn get_mut(&mut self, id: u32) -> Option<&mut Slot> {
+        self.all.get_mut(id as usize)?.as_mut()
+    }
+
+    #[inline(always)]
+    pub fn tcb(&self, id: u32) -> Option<&Tcb> {
+        Some(&self.get(id)?.tcb)
+    }
+
+    #[inline(always)]
+    pub fn tcb_mut(&mut self, id: u32) -> Option<&mut Tcb> {
+        Some(&mut self.get_mut(id)?.tcb)
+    }
+
+    #[inline(always)]
+    pub fn pair_mut(&mut self, first: u32, second: u32) -> Option<(&mut Tcb, &mut Tcb)> {
+        let [first, second] = self.all.get_disjoint_mut([first as usize, second as usize]).ok()?;
+        Some((&mut first.as_mut()?.tcb, &mut second.as_mut()?.tcb))
+    }
+
+    #[inline]
+    pub fn has(&self, id: u32, flags: TcbFlags) -> bool {
+        self.tcb(id).is_some_and(|tcb| tcb.has(flags))
+    }
+
+    /// Returns the TCB and relay state of connection `id` if it is a relay leg.
+    #[inline]
+    pub fn leg(&mut self, id: u32) -> Option<(&mut Tcb, &mut Relay)> {
+        let Slot { tcb, service } = self.get_mut(id)?;
+        if let ServiceState::Relay(relay) = service { Some((tcb, relay)) } else { None }
+    }
+
+    #[inline]
+    pub fn relay(&self, id: u32) -> Option<&Relay> {
+        if let ServiceState::Relay(relay) = &self.get(id)?.service { Some(relay) } else { None }
+    }
+
+    /// Returns the pool and backend indices of a relay, given its two legs in either order.
+    pub fn backend_of(&self, leg: u32, other: u32) -> Option<(usize, u16)> {
+        let legs = [leg, other].into_iter().filter_map(|id| self.relay(id));
+        let to_backend = legs.into_iter().find(|relay| relay.is_attached(Side::Backend))?;
+        Some((to_backend.pool()?, to_backend.own_backend))
+    }
+
+    /// Returns the connection that holds the mode, journal and mirror for a leg: its client, or else the leg itself.
+    pub fn owner_of(&self, id: u32) -> u32 {
+        let leg = self.relay(id).filter(|relay| relay.is_attached(Side::Backend));
+        leg.and_then(Relay::other).unwrap_or(id)
+    }
+
+    pub fn pool_of(&self, id: u32) -> Option<usize> {
+        self.relay(id)?.pool()
+    }
+
+    /// Records the close reason for the client leg of a relay.
+    pub fn set_end_reason(&mut self, client: u32, reason: Why) {
+        if let Some((_, relay)) = self.leg(client)
+            && !relay.is_attached(Side::Backend)
+        {
+            relay.end_reason = relay.end_reason.or(reason);
+        }
+    }
+
+    /// Iterates over all connections in slot ID order.
+    pub fn live(&self) -> impl Iterator<Item = (u32, &Tcb)> {
+        (0..).zip(&self.all).filter_map(|(id, slot)| Some((id, &slot.as_ref()?.tcb)))
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
+        self.all.iter_mut().flatten()
+    }
+
+    #[inline]
+    pub fn has_flow(&self, id: u32, flow: &Flow) -> bool {
+        self.tcb(id).is_some_and(|tcb| tcb.flow == *flow)
+    }
+
+    #[inline(always)]
+    pub fn matches_fast_path(&self, id: u32, segment: &Plain<'_>) -> bool {
+        self.get(id).is_some_and(|slot| segment.is_of(&slot.tcb.flow))
+    }
+
+    #[inline(always)]
+    pub fn find(&self, segment: &Segment<'_>) -> Option<u32> {
+        self.table.find(segment.hash, &segment.flow, |id| self.has_flow(id, &segment.flow))
+    }
+
+    pub fn find_flow(&self, flow: &Flow) -> Option<u32> {
+        self.table.find(flow_hash(flow), flow, |id| self.has_flow(id, flow))
+    }
+
+    /// Inserts a connection and returns its slot ID. The caller must have checked `max_connections`.
+    #[inline(always)]
+    pub fn insert(&mut self, slot: Slot) -> u32 {
+        let flow = slot.tcb.flow;
+        let id = self.vacant.pop().unwrap_or_else(|| self.grow());
+        self.all[id as usize] = Some(slot);
+        let inserted = self.table.insert(flow_hash(&flow), &flow, id);
+        assert!(inserted.is_ok(), "the flow table has capacity for every slot");
+        id
+    }
+
+    /// Appends an empty slot and returns its ID. The slot is not added to the vacant list.
+    #[inline]
+    pub fn grow(&mut self) -> u32 {
+        self.all.push(None);
+        self.all.len() as u32 - 1
+    }
+
+    #[inline]
+    pub fn remove(&mut self, id: u32) {
+        let Some(Slot { tcb, .. }) = &self.all[id as usize] else { return };
+        self.table.remove(flow_hash(&tcb.flow), &tcb.flow, id);
+        self.all[id as usize] = None;
+        self.vacant.push(id);
+    }
+
+    pub fn save_vacant(&self, out: &mut Writer<'_>) {
+        out.ids(&self.vacant);
+    }
+
+    pub fn restore_vacant(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.vacant.extend(input.ids(self.all.len())?);
+        if self.vacant.iter().any(|&id| self.get(id).is_some()) {
+            return Err(input.invalid("vacant slot", self.vacant.len() as u64));
+        }
+        Ok(())
+    }
+
+    pub fn save_draining(&self, out: &mut Writer<'_>) {
+        let is_draining = |id: &u32| self.relay(*id).is_some_and(|relay| relay.is_draining);
+        (0..self.all.len() as u32).filter(is_draining).for_each(|id| out.u32(id));
+    }
+
+    pub fn restore_draining(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let id = input.u32("draining leg")?;
+            let leg = self.leg(id).filter(|(_, it)| it.is_detached());
+            leg.ok_or_else(|| input.invalid("draining leg", id.into()))?.1.is_draining = true;
+        }
+        Ok(())
+    }
+
+    pub fn check(&self, config: &Settings) -> Result<(), &'static str> {
+        ensure(self.all.len() <= config.max_connections as usize, "number of slots")?;
+        let live = self.live().count();
+        let empty = self.vacant.iter().all(|&id| self.get(id).is_none());
+        ensure(empty && self.vacant.len() + live == self.all.len(), "vacant slot list")?;
+        let found = self.live().all(|(id, tcb)| self.find_flow(&tcb.flow) == Some(id));
+        ensure(found && self.table.len() == live, "flow table")
+    }
+
+    /// Returns whether `ids` contains every connection with `flag` exactly once, and no other connection.
+    pub fn is_list_of<'a>(&self, flag: TcbFlags, ids: impl IntoIterator<Item = &'a u32>) -> bool {
+        let mut expected: Vec<_> =
+            (0..self.all.len() as u32).map(|id| self.has(id, flag)).collect();
+        let take = |&id: &u32| expected.get_mut(id as usize).is_some_and(std::mem::take);
+        ids.into_iter().all(take) && !expected.contains(&true)
+    }
+}

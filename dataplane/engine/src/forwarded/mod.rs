@@ -1,0 +1,195 @@
+//! The state of a single forwarded connection.
+
+mod table;
+
+pub(crate) use table::{ForwardTable, origin};
+
+use arrayvec::ArrayVec;
+
+use crate::addr::Flow;
+use crate::seq::SeqNumber;
+use crate::service::relay::Why;
+use crate::settings::{ProxyHeader, Settings};
+use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::time::Instant;
+use crate::wire::proxy;
+
+/// Sentinel index for a service, pool or backend that was removed by a reload.
+pub(crate) const REMOVED: u16 = u16::MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forwarded {
+    pub client: Flow,
+    pub server: Flow,
+    pub(crate) service: u16,
+    pub(crate) pool: u16,
+    /// Index of the current backend. `first` is the index of the first backend tried.
+    pub(crate) index: u16,
+    pub(crate) first: u16,
+    /// Number of backends tried.
+    pub(crate) tries: u8,
+    pub(crate) half_open: bool,
+    /// Whether the connection has ended, or is direct and its client has sent a FIN. A closed connection does not count
+    /// against any limit, but its packets are still forwarded.
+    pub(crate) closed: bool,
+    /// Whether the backend responds directly to the client (direct server return).
+    pub(crate) direct: bool,
+    /// The version of the PROXY header that the backend has yet to acknowledge, if any.
+    pub(crate) header: ProxyHeader,
+    /// Sequence number of the client's first byte.
+    pub(crate) first_byte: SeqNumber,
+}
+
+impl Forwarded {
+    /// Returns whether data may still flow. A direct connection counts as closed after the client's FIN.
+    pub(crate) fn may_be_open(&self) -> bool {
+        !self.closed || self.direct
+    }
+
+    /// Returns the sequence number of the client's first byte if a PROXY header is still unacknowledged.
+    #[must_use]
+    pub fn introduced_at(&self) -> Option<SeqNumber> {
+        (self.header != ProxyHeader::None).then_some(self.first_byte)
+    }
+
+    #[must_use]
+    pub fn first_byte(&self) -> SeqNumber {
+        self.first_byte
+    }
+
+    /// Returns the unacknowledged PROXY header, or an empty vector if there is none.
+    #[must_use]
+    pub fn header(&self) -> ArrayVec<u8, { proxy::MAX_LEN }> {
+        proxy::header(self.header, &self.client)
+    }
+
+    #[must_use]
+    pub fn is_half_open(&self) -> bool {
+        self.half_open
+    }
+
+    /// Returns whether the connection is closed and is kept only to forward late packets.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Returns whether the backend responds directly to the client. If so, [`server`](Self::server) is a flow from the
+    /// client to the backend's own address, which determines the next hop.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_direct(&self) -> bool {
+        self.direct
+    }
+
+    /// Returns the endpoints of packets sent to the backend.
+    #[must_use]
+    pub fn ends_at_server(&self) -> Flow {
+        match self.direct {
+            true => Flow { local: self.client.remote, remote: self.client.local },
+            false => self.server,
+        }
+    }
+
+    /// Returns the connection's flow table entries. A direct connection has only the client-side entry.
+    pub(crate) fn flow_entries(&self, id: u32) -> impl Iterator<Item = (u32, Flow)> {
+        let both = [(2 * id, self.client), (2 * id + 1, self.server)];
+        both.into_iter().take(if self.direct { 1 } else { 2 })
+    }
+
+    pub(crate) fn save(&self, out: &mut Writer<'_>) {
+        out.flow(&self.client);
+        out.flow(&self.server);
+        [self.service, self.pool, self.index, self.first].iter().for_each(|&index| out.u16(index));
+        out.u8(self.tries);
+        [self.half_open, self.closed, self.direct].iter().for_each(|&flag| out.bool(flag));
+        out.u8(self.header as u8);
+        out.u32(self.first_byte.0);
+    }
+
+    pub(crate) fn restore(input: &mut Reader<'_>) -> Result<Forwarded, SnapshotError> {
+        Ok(Forwarded {
+            client: input.flow("forwarded connection client flow")?,
+            server: input.flow("forwarded connection backend flow")?,
+            service: input.u16("forwarded connection service index")?,
+            pool: input.u16("forwarded connection pool index")?,
+            index: input.u16("forwarded connection backend index")?,
+            first: input.u16("forwarded connection first backend index")?,
+            tries: input.u8("forwarded connection attempt count")?,
+            half_open: input.bool("forwarded connection half-open flag")?,
+            closed: input.bool("forwarded connection closed flag")?,
+            direct: input.bool("forwarded connection direct flag")?,
+            header: match input.u8("PROXY header version")? {
+                0 => ProxyHeader::None,
+                1 => ProxyHeader::V1,
+                2 => ProxyHeader::V2,
+                other => return Err(input.invalid("PROXY header version", other.into())),
+            },
+            first_byte: SeqNumber(input.u32("forwarded connection sequence number")?),
+        })
+    }
+
+    pub(crate) fn is_valid(&self, config: &Settings) -> bool {
+        let Forwarded { client, server: backend, service, .. } = *self;
+        let endpoints = [client.remote, backend.local, backend.remote];
+        endpoints.iter().all(|endpoint| endpoint.addr.is_same_version(&client.local.addr))
+            && (service == REMOVED || usize::from(service) < config.services.len())
+            && client != backend
+            && self.tries > 0
+            && !(self.closed && self.half_open)
+    }
+}
+
+/// The forwarded connection that a packet belongs to, and the packet's direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The connection ID, which is valid until the connection is removed.
+    pub id: u32,
+    pub from_server: bool,
+}
+
+/// Traffic on a forwarded connection since the primary's last report.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ForwardReport {
+    /// Bytes from the client that the backend has acknowledged.
+    pub bytes_in: u64,
+    /// Bytes from the backend that the client has acknowledged.
+    pub bytes_out: u64,
+    /// The latest ACK numbers of the client and the backend, or zeros if they are unknown.
+    pub acked: [SeqNumber; 2],
+    /// The reason why the connection ended, if it has ended.
+    pub why: Why,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Account {
+    pub opened_us: u64,
+    /// Duration of the handshake.
+    pub waited_ms: u32,
+    pub sum: ForwardReport,
+    /// The time when the connection last carried data or closed. No step depends on it, and snapshots omit it.
+    pub active_at: Instant,
+}
+
+impl Account {
+    pub fn save(&self, out: &mut Writer<'_>) {
+        let ForwardReport { bytes_in, bytes_out, acked, why: reason } = self.sum;
+        [self.opened_us, bytes_in, bytes_out].iter().for_each(|&value| out.u64(value));
+        [self.waited_ms, acked[0].0, acked[1].0].iter().for_each(|&value| out.u32(value));
+        out.u8(reason as u8);
+    }
+
+    pub fn restore(input: &mut Reader<'_>, now: Instant) -> Result<Account, SnapshotError> {
+        let opened_us = input.u64("forwarded connection start time")?;
+        let bytes_in = input.total("forwarded connection byte count")?;
+        let bytes_out = input.total("forwarded connection byte count")?;
+        let waited_ms = input.u32("client wait time")?;
+        let mut acked = || Ok(SeqNumber(input.u32("forwarded connection ACK number")?));
+        let acked = [acked()?, acked()?];
+        let reason = input.u8("forwarded connection end reason")?;
+        let reason = Why::from_number(reason)
+            .ok_or_else(|| input.invalid("forwarded connection end reason", reason.into()))?;
+        let sum = ForwardReport { bytes_in, bytes_out, acked, why: reason };
+        Ok(Account { opened_us, waited_ms, sum, active_at: now })
+    }
+}

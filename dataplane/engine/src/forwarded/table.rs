@@ -1,0 +1,261 @@
+//! The table of a shard's forwarded connections, indexed by ID and by the client-side and backend-side flows.
+
+use super::{Account, Forwarded, Origin, REMOVED};
+use crate::addr::Flow;
+use crate::connections::Usage;
+use crate::hash::flow_hash;
+use crate::pool::Pool;
+use crate::renumbering::PoolMap;
+use crate::settings::Settings;
+use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::table::FlowTable;
+use crate::tcp::isn;
+use crate::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct ForwardTable {
+    connections: Vec<Option<Forwarded>>,
+    /// The statistics of each connection, by ID.
+    accounts: Vec<Account>,
+    /// A stack of the IDs of vacant entries.
+    vacant: Vec<u32>,
+    capacity: usize,
+    /// Maps the client-side flow to `2 * id` and the backend-side flow to `2 * id + 1`.
+    flows: FlowTable,
+}
+
+impl ForwardTable {
+    /// Creates the table. Allocates memory only if at least one pool uses forwarding.
+    pub fn new(config: &Settings) -> ForwardTable {
+        let capacity = if config.forwards() { config.max_connections as usize } else { 0 };
+        ForwardTable::with_capacity(config, capacity)
+    }
+
+    pub fn with_capacity(config: &Settings, capacity: usize) -> ForwardTable {
+        ForwardTable {
+            connections: Vec::with_capacity(capacity),
+            accounts: Vec::with_capacity(capacity),
+            vacant: Vec::with_capacity(capacity),
+            capacity,
+            flows: FlowTable::with_capacity(2 * capacity, isn::table_secret(&config.isn_key)),
+        }
+    }
+
+    pub fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let entry_bytes = size_of::<Option<Forwarded>>() + size_of::<Account>() + size_of::<u32>();
+        let entries_bytes = self.capacity * entry_bytes;
+        if self.capacity > 0 { entries_bytes + self.flows.memory_bytes() } else { 0 }
+    }
+
+    /// Returns all entries that have ever been used, including vacant ones.
+    #[inline(always)]
+    pub fn all(&self) -> &[Option<Forwarded>] {
+        &self.connections
+    }
+
+    #[inline(always)]
+    pub fn flows(&self) -> &FlowTable {
+        &self.flows
+    }
+
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.connections.len() - self.vacant.len()
+    }
+
+    pub(crate) fn account(&self, id: u32) -> Account {
+        self.accounts.get(id as usize).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn account_mut(&mut self, id: u32) -> &mut Account {
+        &mut self.accounts[id as usize]
+    }
+
+    pub fn has_capacity(&self) -> bool {
+        !self.vacant.is_empty() || self.connections.len() < self.capacity
+    }
+
+    pub fn open(&self) -> impl Iterator<Item = &Forwarded> {
+        self.connections.iter().flatten().filter(|connection| !connection.closed)
+    }
+
+    /// Returns a connection for modification. The caller must not change its flows.
+    pub fn get_mut(&mut self, id: u32) -> Option<&mut Forwarded> {
+        self.connections.get_mut(id as usize)?.as_mut()
+    }
+
+    pub(crate) fn find(&self, hash: u32, flow: &Flow) -> Option<Origin> {
+        if self.flows.is_empty() {
+            return None;
+        }
+        self.flows.find(hash, flow, |entry| self.flow(entry) == Some(flow)).map(origin)
+    }
+
+    /// Returns the flow that a flow table entry refers to.
+    #[inline(always)]
+    pub fn flow(&self, entry: u32) -> Option<&Flow> {
+        let connection = self.connections.get(entry as usize / 2)?.as_ref()?;
+        Some(if entry.is_multiple_of(2) { &connection.client } else { &connection.server })
+    }
+
+    /// Inserts a connection and returns its ID, or `None` if the table is full.
+    pub fn insert(&mut self, connection: Forwarded, now: Instant) -> Option<u32> {
+        let id = match self.vacant.pop() {
+            Some(id) => id,
+            None if self.connections.len() == self.capacity => return None,
+            None => {
+                self.connections.push(None);
+                self.accounts.push(Account::default());
+                self.connections.len() as u32 - 1
+            }
+        };
+        self.accounts[id as usize] =
+            Account { opened_us: now.as_micros(), active_at: now, ..Account::default() };
+        self.put(id, connection);
+        Some(id)
+    }
+
+    fn put(&mut self, id: u32, connection: Forwarded) {
+        self.connections[id as usize] = Some(connection);
+        for (entry, flow) in connection.flow_entries(id) {
+            let inserted = self.flows.insert(flow_hash(&flow), &flow, entry);
+            assert!(
+                inserted.is_ok(),
+                "the flow table must have capacity for both flows of every connection"
+            );
+        }
+    }
+
+    fn take(&mut self, id: u32) -> Option<Forwarded> {
+        let connection = self.connections.get_mut(id as usize)?.take()?;
+        for (entry, flow) in connection.flow_entries(id) {
+            self.flows.remove(flow_hash(&flow), &flow, entry);
+        }
+        Some(connection)
+    }
+
+    pub fn replace(&mut self, id: u32, connection: Forwarded) {
+        self.take(id);
+        self.put(id, connection);
+    }
+
+    pub fn remove(&mut self, id: u32) {
+        if self.take(id).is_some() {
+            self.vacant.push(id);
+        }
+    }
+
+    /// Updates each connection's service index after a reload. Allocates the table if forwarding was just enabled.
+    pub fn reload(&mut self, services: &[Option<u16>], new: &Settings) {
+        if self.capacity == 0 {
+            *self = ForwardTable::new(new);
+        }
+        for connection in self.connections.iter_mut().flatten() {
+            let service = services.get(usize::from(connection.service));
+            connection.service = service.copied().flatten().unwrap_or(REMOVED);
+        }
+    }
+
+    /// Counts all open connections against their limits.
+    pub fn add_to_usage(&self, usage: &mut Usage, config: &Settings) {
+        for connection in self.open() {
+            usage.add_connection(
+                config,
+                connection.service,
+                connection.client.remote.addr,
+                connection.half_open,
+            );
+        }
+    }
+
+    /// Updates each connection's pool and backend indices, and adds it to its backend's connection count.
+    pub fn renumber_backends(&mut self, old_to_new: &PoolMap, pools: &mut [Pool]) {
+        for connection in self.connections.iter_mut().flatten() {
+            let pool = old_to_new.get(connection.pool.into());
+            let renumber = |backend| pool.and_then(|pool| pool.backend(backend)).unwrap_or(REMOVED);
+            connection.first = renumber(connection.first);
+            connection.index = renumber(connection.index);
+            connection.pool =
+                pool.and_then(|pool| u16::try_from(pool.index).ok()).unwrap_or(REMOVED);
+            if let Some(counts) = pool.and_then(|pool| pools[pool.index].backend(connection.index))
+            {
+                counts.connections += u32::from(!connection.closed);
+            }
+        }
+    }
+
+    /// Adds the number of open connections of each backend to `connections`, which is indexed by pool and backend.
+    pub fn count_by_backend(&self, connections: &mut [Vec<u32>]) {
+        for connection in self.open() {
+            let pool = connections.get_mut(usize::from(connection.pool));
+            let backend = pool.and_then(|pool| pool.get_mut(usize::from(connection.index)));
+            backend.into_iter().for_each(|count| *count += 1);
+        }
+    }
+
+    /// Returns the number of open forwarded connections of a service, and how many of them are half-open.
+    pub fn count_of_service(&self, service: usize) -> (usize, usize) {
+        let own = || self.open().filter(|connection| usize::from(connection.service) == service);
+        (own().count(), own().filter(|connection| connection.half_open).count())
+    }
+
+    pub fn save(&self, out: &mut Writer<'_>) {
+        out.u32(self.connections.len() as u32);
+        for connection in &self.connections {
+            out.bool(connection.is_some());
+            connection.iter().for_each(|connection| connection.save(out));
+        }
+        out.ids(&self.vacant);
+        let used = self
+            .connections
+            .iter()
+            .zip(&self.accounts)
+            .filter(|(connection, _)| connection.is_some());
+        used.for_each(|(_, account)| account.save(out));
+    }
+
+    pub fn restore(
+        &mut self,
+        config: &Settings,
+        now: Instant,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        let count = input.u32("number of forwarded connections")?;
+        if count as usize > self.capacity {
+            return Err(SnapshotError::Capacity { what: "forwarded connections" });
+        }
+        for id in 0..count {
+            self.connections.push(None);
+            if input.bool("forwarded connection")? {
+                let connection = Forwarded::restore(input)?;
+                let in_use = |flow| self.find(flow_hash(flow), flow).is_some();
+                if in_use(&connection.client)
+                    || in_use(&connection.server)
+                    || !connection.is_valid(config)
+                {
+                    return Err(input.invalid("forwarded connection", id.into()));
+                }
+                self.put(id, connection);
+            }
+        }
+        self.vacant.extend(input.ids(count as usize)?);
+        let empty = self.vacant.iter().all(|&id| self.connections[id as usize].is_none());
+        if !empty || self.count() != self.connections.iter().flatten().count() {
+            return Err(input.invalid("forwarded connection free list", self.vacant.len() as u64));
+        }
+        for connection in &self.connections {
+            let account = connection.map(|_| Account::restore(input, now)).transpose()?;
+            self.accounts.push(account.unwrap_or_default());
+        }
+        Ok(())
+    }
+}
+
+#[inline(always)]
+pub(crate) fn origin(entry: u32) -> Origin {
+    Origin { id: entry / 2, from_server: entry % 2 == 1 }
+}

@@ -1,0 +1,187 @@
+//! Limits and balancing across the shards of a group.
+//!
+//! On the primary, each shard publishes its counts in the group's [`Ledger`]. A step consults the ledger when it admits
+//! a client under a limit (`admission`) or selects a backend of a *shared* pool (`selection`), which is one with a
+//! connection limit, least connections or a single `writer`.
+//!
+//! Other workers change the ledger concurrently, so its responses cannot be recomputed. The step records them as
+//! `decisions`, which are logged ahead of the step's input, and a backup's step reads them instead of a ledger. Nothing
+//! else that is derived from the ledger may affect replicated state.
+
+mod admission;
+mod decisions;
+mod member;
+mod selection;
+mod writer;
+
+use std::sync::Arc;
+
+use crate::connections::{List, Slots, Usage};
+use crate::digest::Digest;
+use crate::ledger::Ledger;
+use crate::pool::Pool;
+use crate::retired::Files;
+use crate::settings::{Balance, Settings};
+use crate::time::Instant;
+use decisions::Decisions;
+pub use decisions::MAX_DECISION_BYTES;
+use member::Member;
+pub use selection::PoolUpdate;
+pub(crate) use selection::Priority;
+pub(crate) use writer::{restore_writers, save_writers};
+
+/// The parts of a shard from which its contributions to the ledger are computed.
+pub(crate) struct View<'a> {
+    pub index: u16,
+    pub config: &'a Settings,
+    pub files: &'a Files,
+    pub pools: &'a [Pool],
+    pub slots: &'a Slots,
+    pub usage: &'a Usage,
+    /// The clients that are waiting for each pool.
+    pub queues: &'a [List],
+}
+
+/// Borrows a [`View`] from fields with the same names.
+macro_rules! view {
+    ($owner:ident, $queues:expr) => {
+        $crate::group::View {
+            index: $owner.index,
+            config: &$owner.config,
+            files: &$owner.files,
+            pools: &$owner.pools,
+            slots: &$owner.slots,
+            usage: &$owner.usage,
+            queues: $queues,
+        }
+    };
+}
+pub(crate) use view;
+
+#[derive(Debug, Default)]
+pub(crate) struct Group {
+    /// Whether limits apply to the group. All replicas agree on this and on `shared_pools`.
+    is_enabled: bool,
+    /// For each pool, whether it is shared.
+    shared_pools: Vec<bool>,
+    decisions: Decisions,
+    /// Present only on the primary.
+    member: Option<Box<Member>>,
+}
+
+impl Group {
+    #[inline]
+    pub fn is_shared(&self, pool: usize) -> bool {
+        self.shared_pools.get(pool).is_some_and(|is_shared| *is_shared)
+    }
+
+    /// Records that the connections, the queue or the backends of a pool may have changed.
+    #[inline]
+    pub fn touch(&mut self, pool: usize) {
+        if self.is_shared(pool)
+            && let Some(member) = &mut self.member
+        {
+            member.touch(pool);
+        }
+    }
+
+    pub fn enable(&mut self) {
+        (self.is_enabled, self.decisions) = (true, Decisions::new());
+    }
+
+    /// Determines which pools are shared, after they have been created or reloaded.
+    pub fn share_pools(&mut self, config: &Settings, pools: &mut [Pool]) {
+        if !self.is_enabled {
+            return;
+        }
+        self.shared_pools.clear();
+        for (pool, config) in pools.iter_mut().zip(&config.pools) {
+            let single_writer = config.has_single_writer();
+            let has_limit = config.backends.iter().any(|backend| backend.max_connections.is_some());
+            self.shared_pools.push(single_writer || has_limit || config.balance == Balance::Least);
+            pool.undivide_limits(config);
+            pool.writer.take_if(|_| !single_writer);
+        }
+    }
+
+    pub fn join_ledger(&mut self, shard: &View<'_>, ledger: &Arc<Ledger>) {
+        self.leave_ledger(shard.usage);
+        self.member = Some(Box::new(Member::new(shard, &self.shared_pools, Arc::clone(ledger))));
+        self.publish_sources(shard.usage, true);
+        self.publish_services(shard);
+        self.publish_pools(shard);
+        // No other node can undo a new primary's state, so it votes without delay.
+        if self.confirm_writers(shard, 0, 0) {
+            self.confirm_writers(shard, 0, 0);
+        }
+    }
+
+    pub fn leave_ledger(&mut self, usage: &Usage) {
+        self.publish_sources(usage, false);
+        self.member = None;
+        self.decisions.clear();
+    }
+
+    pub fn set_clock(&mut self, shard: &View<'_>, offset_us: u64) {
+        if let Some(member) = &mut self.member {
+            member.clock_offset_us = offset_us;
+        }
+        (0..shard.pools.len()).for_each(|pool| self.touch(pool));
+        self.publish_pools(shard);
+    }
+
+    pub(crate) fn ledger(&self) -> Option<&Ledger> {
+        Some(&self.member.as_ref()?.ledger)
+    }
+
+    pub(crate) fn ledger_time(&self, time: Instant) -> Instant {
+        let offset_us = self.member.as_ref().map_or(0, |member| member.clock_offset_us);
+        Instant::from_micros(time.as_micros().wrapping_add(offset_us))
+    }
+
+    #[inline]
+    pub fn take_decisions(&mut self, log: impl FnOnce(&[u8])) {
+        if !self.decisions.bytes().is_empty() {
+            log(self.decisions.bytes());
+            self.decisions.clear();
+        }
+    }
+
+    pub fn follow_decisions(&mut self, decisions: &[u8]) {
+        self.decisions.load(decisions);
+    }
+
+    /// Runs `decide` on the primary, and returns the logged result on a backup. Returns `None` if the input has
+    /// exhausted its decisions.
+    fn decide(
+        &mut self,
+        digest: &mut Digest,
+        decide: impl FnOnce(&mut Member) -> u16,
+    ) -> Option<u16> {
+        let decision = match &mut self.member {
+            Some(member) => {
+                let has_space = self.decisions.has_space();
+                let decision = has_space.then(|| decide(member));
+                match decision {
+                    Some(decision) => self.decisions.record(decision),
+                    // A client that is queued for this reason must be woken again.
+                    None => member.ledger.notify(),
+                }
+                decision
+            }
+            None => self.decisions.read(),
+        };
+        digest.fold(decision.map_or(u64::MAX, u64::from));
+        decision
+    }
+
+    /// Moves the shard's contributions to the services and pools of a new configuration.
+    pub fn reload(&mut self, shard: &View<'_>) {
+        let Some(old) = self.member.take() else { return };
+        let mut new = Member::new(shard, &self.shared_pools, Arc::clone(&old.ledger));
+        new.inherit(*old);
+        self.member = Some(Box::new(new));
+        self.publish_services(shard);
+        self.publish_pools(shard);
+    }
+}

@@ -1,0 +1,122 @@
+//! Commands for backends, and the selection that relayed and forwarded clients share.
+
+use crate::addr::Addr;
+use crate::connections::Slots;
+use crate::group::{Priority, view};
+use crate::pool::{BackendCounts, Choice, Pool};
+use crate::relay::RelayContext;
+use crate::service::relay::{Mode, Relay, Why};
+use crate::tcp::tcb::TcbFlags;
+
+/// A command that changes the state of a backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServerOrder {
+    pub pool: u16,
+    pub server: u16,
+    pub change: ServerChange,
+    /// Whether to reset the backend's connections. With [`ServerChange::Up`], the connections of the pool's backup
+    /// backends are reset instead. Clients covered by replay fail over to another backend.
+    pub ends: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerChange {
+    /// An operator set the backend's weight (0 to 256). A backend with weight 0 gets no new clients.
+    Weight(u16),
+    /// The backend passes its health checks and can receive clients.
+    Up,
+    /// The backend fails its health checks.
+    Down,
+    /// The backend's host name resolves to a new address.
+    Address(Addr),
+}
+
+impl ServerOrder {
+    /// Returns whether this command terminates the connections to the given backend.
+    pub(crate) fn terminates(&self, pools: &[Pool], pool: usize, backend: u16) -> bool {
+        let own = pools.get(pool).filter(|_| self.ends && pool == usize::from(self.pool));
+        own.is_some_and(|pool| match self.change {
+            ServerChange::Up => backend != self.server && pool.is_backup(backend),
+            _ => backend == self.server,
+        })
+    }
+}
+
+impl RelayContext<'_> {
+    pub fn backend_changed(&mut self, command: &ServerOrder) {
+        let Some(pool) = self.pools.get_mut(usize::from(command.pool)) else { return };
+        match command.change {
+            ServerChange::Weight(weight) => pool.set_weight(command.server, weight),
+            ServerChange::Up => pool.set_health(command.server, true, self.now),
+            ServerChange::Down => pool.set_health(command.server, false, self.now),
+            ServerChange::Address(addr) => pool.move_to(command.server, addr),
+        }
+        self.wake_first(command.pool.into());
+        if command.change == ServerChange::Down
+            && self.standby_options(command.pool.into()).is_some()
+        {
+            self.wake_standbys();
+        }
+        if command.ends {
+            self.end_legs(|slots, pools, id| {
+                let leg = slots.relay(id).filter(|leg| leg.occupies_backend());
+                leg.is_some_and(|leg| {
+                    leg.pool().is_some_and(|pool| command.terminates(pools, pool, leg.own_backend))
+                })
+            });
+        }
+    }
+
+    /// Resets the backend legs that match `ends`. Their clients are reset too, unless they can fail over.
+    pub fn end_legs(&mut self, ends: impl Fn(&Slots, &[Pool], u32) -> bool) {
+        self.shared.work.charge(self.slots.all().len() as u64 * crate::work::ENTRY);
+        for id in 0..self.slots.all().len() as u32 {
+            if !ends(self.slots, self.pools, id) {
+                continue;
+            }
+            // The client of a leg that is still connecting tries another backend.
+            if let Some(client) = self.slots.relay(id).and_then(Relay::other)
+                && self.slots.has(id, TcbFlags::ACCEPTED)
+                && self.mode(client) == Mode::Plain
+            {
+                self.slots.set_end_reason(client, Why::Ordered);
+            }
+            self.abort(id);
+        }
+    }
+
+    /// Selects a backend with `choose`, through the group if the pool is shared.
+    #[inline]
+    pub fn select_backend(
+        &mut self,
+        pool: usize,
+        priority: Priority,
+        mut choose: impl FnMut(&mut Pool) -> Choice,
+    ) -> Choice {
+        let backends = self.config.pools.get(pool).map_or(0, |config| config.backends.len());
+        self.shared.work.charge(backends as u64 * 8 * crate::work::ENTRY);
+        if !self.group.is_shared(pool) {
+            return self.pools.get_mut(pool).map_or(Choice::Unavailable, &mut choose);
+        }
+        let shard = view!(self, self.clients.queues());
+        let choice = self.group.select(&shard, &mut self.shared.digest, pool, priority, choose);
+        if choice.backend().is_some() {
+            self.pools[pool].has_used_writer = self.pools[pool].writer.is_some();
+        }
+        choice
+    }
+
+    /// Wakes the client at the head of the pool's queue, because a backend may now have capacity.
+    pub fn wake_first(&mut self, pool: usize) {
+        self.group.touch(pool);
+        if let Some(first) = self.clients.first(pool) {
+            self.enqueue(first);
+        }
+    }
+
+    /// Returns the counters of a relay's backend, given its two legs in either order.
+    pub(super) fn counts_of(&mut self, leg: u32, other: u32) -> Option<&mut BackendCounts> {
+        let (pool, backend) = self.slots.backend_of(leg, other)?;
+        self.pools[pool].backend(backend)
+    }
+}

@@ -1,0 +1,247 @@
+//! Relays. A relay consists of two connections, called legs: the client's connection, and a backend connection that is
+//! opened after the client's handshake. Relays depend only on replicated state, so all replicas produce the same output.
+//!
+//! A relay's [`Mode`] selects the code that moves its data. With `replay`, the client may be moved to another backend.
+//! With a standby, it has two backend legs. Either can become `plain` at any time, and then continues in the same step.
+//!
+//! [`Relays`] owns the waiting clients, journals and mirrors. Steps change them only through a [`RelayContext`].
+
+mod backends;
+mod check;
+mod clients;
+mod linger;
+mod opening;
+mod plain;
+mod ports;
+mod reload;
+mod replay;
+mod save;
+
+pub use backends::{ServerChange, ServerOrder};
+pub(crate) use clients::ProxyStatus;
+pub(crate) use opening::MAX_TRIES;
+pub(crate) use ports::port_stride;
+pub(crate) use replay::marks_in;
+pub use replay::{BackendMark, Coverage, Protection, ReplayCause, Staleness, StandbyCounts};
+
+use crate::addr::{Endpoint, Flow};
+use crate::connections::{Connections, EndLog, List, Scheduler, Slots, Usage, connections};
+use crate::forwarded::ForwardTable;
+use crate::group::Group;
+use crate::hash::Division;
+use crate::pool::Pool;
+use crate::retired::Files;
+use crate::service::relay::{Mode, Side};
+use crate::settings::Settings;
+use crate::tcp::tcb::TcbFlags;
+use crate::tcp::{Shared, State};
+use crate::time::Instant;
+use clients::RelayClients;
+use linger::lingers;
+use replay::Replays;
+
+#[derive(Debug)]
+pub(crate) struct Relays {
+    clients: RelayClients,
+    replays: Replays,
+}
+
+/// The state of the relays, and what they borrow from their shard.
+pub(crate) struct RelayContext<'a> {
+    clients: &'a mut RelayClients,
+    replays: &'a mut Replays,
+    pools: &'a mut Vec<Pool>,
+
+    // These determine which source ports are available.
+    forwarded: &'a ForwardTable,
+    index: u16,
+    division: Division,
+
+    // These are the fields of `Connections`.
+    now: Instant,
+    config: &'a Settings,
+    files: &'a mut Files,
+    shared: &'a mut Shared,
+    slots: &'a mut Slots,
+    scheduler: &'a mut Scheduler,
+    usage: &'a mut Usage,
+    group: &'a mut Group,
+    end_log: &'a mut EndLog,
+}
+
+impl Relays {
+    pub fn new(config: &Settings) -> Relays {
+        Relays { clients: RelayClients::new(config), replays: Replays::default() }
+    }
+
+    /// Reserves memory if replay or a standby is in use.
+    pub fn reserve(&mut self, config: &Settings) {
+        self.replays.reserve(config);
+    }
+
+    #[inline(always)]
+    pub fn context<'a>(
+        &'a mut self,
+        connections: Connections<'a>,
+        pools: &'a mut Vec<Pool>,
+        forwarded: &'a ForwardTable,
+        (index, division): (u16, Division),
+    ) -> RelayContext<'a> {
+        let Connections { now, config, files, shared, slots, scheduler, usage, group, end_log } =
+            connections;
+        let Relays { clients, replays } = self;
+        RelayContext {
+            clients,
+            replays,
+            pools,
+            forwarded,
+            index,
+            division,
+            now,
+            config,
+            files,
+            shared,
+            slots,
+            scheduler,
+            usage,
+            group,
+            end_log,
+        }
+    }
+
+    /// Returns the journals and mirrors.
+    #[inline]
+    pub fn tables(&self) -> &Replays {
+        &self.replays
+    }
+
+    #[inline]
+    pub fn queues(&self) -> &[List] {
+        self.clients.queues()
+    }
+
+    pub fn has_queue(&self, pool: usize) -> bool {
+        self.clients.first(pool).is_some()
+    }
+
+    pub fn client_behind(&self, proxy: u32, own: &Flow) -> Option<Endpoint> {
+        self.clients.behind(proxy, own)
+    }
+
+    /// Returns whether a closed connection must keep its slot, because its data is waiting for a backend.
+    #[inline]
+    pub fn lingers(&self, slots: &Slots, id: u32) -> bool {
+        lingers(slots, &self.replays, id)
+    }
+}
+
+impl RelayContext<'_> {
+    /// Processes a leg before it sends: finds a backend, moves data, or reacts to the end of either leg.
+    #[inline(never)]
+    pub fn advance(&mut self, id: u32) {
+        let Some((tcb, relay)) = self.slots.leg(id) else { return };
+        if !relay.is_accepted && relay.is_attached(Side::Backend) && tcb.has(TcbFlags::ACCEPTED) {
+            self.record_accepted(id);
+        } else if tcb.state == State::Closed
+            && lingers(self.slots, self.replays, id)
+            && self.linger(id)
+        {
+            return;
+        }
+        if !self.replays.was_used() || self.dispatch(id, Cause::Turn) == Mode::Plain {
+            self.advance_plain(id);
+        }
+    }
+
+    /// Detaches a leg that has ended, or is being removed, from its partner.
+    fn detach(&mut self, id: u32) {
+        if self.replays.was_used() {
+            self.dispatch(id, Cause::End);
+        }
+        self.detach_plain(id);
+    }
+
+    /// Runs the code of the relay's mode, and returns the mode that handles the leg from now on.
+    #[inline]
+    fn dispatch(&mut self, id: u32, cause: Cause) -> Mode {
+        let mut owner = self.slots.owner_of(id);
+        match self.mode(owner) {
+            Mode::Plain => {}
+            Mode::Replay => {
+                if cause == Cause::End {
+                    self.detach_replay(owner, id);
+                } else if self.advance_replay(owner, id) {
+                    return Mode::Replay;
+                }
+                // The client may have dropped this leg.
+                owner = self.slots.owner_of(id);
+            }
+            Mode::Standby => self.advance_standby(owner, id),
+        }
+        self.guard_staleness(owner, id);
+        if self.replays.standbys.mirrors(owner, id) { Mode::Standby } else { Mode::Plain }
+    }
+
+    /// Logs the end of a connection that has entered TIME-WAIT, and releases its share of a pool.
+    pub fn enter_time_wait(&mut self, id: u32) {
+        self.log_end(id);
+        self.forget_protection(id);
+        self.finish_draining(id);
+    }
+
+    /// Removes a connection, together with its relay state if it has any. It must not be in the run queue.
+    pub fn remove(&mut self, id: u32) {
+        self.log_end(id);
+        if self.slots.relay(id).is_some() {
+            self.detach(id);
+            self.finish_draining(id);
+            self.forget_protection(id);
+            self.leave_queue(id);
+            self.clients.remove(id);
+        }
+        connections!(self).free(id);
+        self.replays.remove(id, &mut self.shared.buffers.blocks);
+    }
+
+    /// Removes a connection that may be in the run queue, so that its slot or flow can be reused.
+    pub fn evict(&mut self, id: u32) {
+        if self.slots.has(id, TcbFlags::QUEUED) {
+            self.scheduler.dequeue(id);
+        }
+        self.remove(id);
+    }
+
+    fn log_end(&mut self, id: u32) {
+        let (clients, replays) = (&*self.clients, &*self.replays);
+        connections!(self).log_end(id, |end, relay| {
+            end.behind = clients.behind(id, &end.flow);
+            end.server = relay.pool().map(|pool| pool as u16).zip(relay.backend);
+            end.waited_ms = replays.waited_ms(id).unwrap_or(relay.waited_ms);
+            end.why = relay.end_reason.or(end.why);
+            (end.coverage, end.replay_cause) = (replays.coverage(id), replays.cause(id));
+            end.protection = replays.standbys.protection(id);
+        });
+    }
+
+    fn mode(&self, owner: u32) -> Mode {
+        self.slots.relay(owner).map_or(Mode::Plain, |relay| relay.mode)
+    }
+
+    #[inline]
+    fn enqueue(&mut self, id: u32) {
+        if let Some(tcb) = self.slots.tcb_mut(id) {
+            self.scheduler.push(id, tcb);
+        }
+    }
+
+    fn abort(&mut self, id: u32) {
+        connections!(self).abort(id);
+    }
+}
+
+/// Why a leg is being processed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Turn,
+    End,
+}

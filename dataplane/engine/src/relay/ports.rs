@@ -1,0 +1,99 @@
+//! Chooses the source address and port of a backend connection.
+
+use crate::addr::{Endpoint, Flow};
+use crate::connections::connections;
+use crate::hash::{flow_hash, port_for};
+use crate::relay::RelayContext;
+use crate::seq::SeqNumber;
+use crate::tcp::State;
+use crate::tcp::tcb::TcbFlags;
+use crate::work;
+
+/// Number of consecutive source ports to try. If none is free, the same number of scattered ports is tried before
+/// moving on to the next source address.
+const SEQUENTIAL_PORTS: u32 = 64;
+/// Time after which a new connection's timestamps are guaranteed to be newer than those of the previous connection on
+/// the same flow. Includes a margin for segments still in flight.
+const TIME_WAIT_REUSE_US: u64 = 10_000;
+/// The lowest source port.
+const FIRST_PORT: u16 = 1024;
+
+/// Returns a golden-ratio stride through `ports` ports, which spreads successive choices evenly.
+pub(crate) fn port_stride(ports: u32) -> u32 {
+    ports * 618 / 1000
+}
+
+impl RelayContext<'_> {
+    /// Opens a connection to a backend from a source port whose return traffic hashes to this shard.
+    pub(super) fn connect_from(
+        &mut self,
+        vip: Endpoint,
+        service: u16,
+        pool: usize,
+        backend: u16,
+    ) -> Option<u32> {
+        let (flow, above) =
+            self.free_flow(vip, pool, backend).filter(|it| it.0.remote.addr.is_host())?;
+        connections!(self).recycle().into_iter().for_each(|oldest| self.evict(oldest));
+        let id = connections!(self).open(flow, service)?;
+        if let (Some(above), Some((tcb, _))) = (above, self.slots.leg(id)) {
+            tcb.raise_isn_above(above);
+        }
+        Some(id)
+    }
+
+    /// Returns an unused flow to a backend that hashes to this shard, and the SND.NXT of any previous connection.
+    pub fn free_flow(
+        &mut self,
+        vip: Endpoint,
+        pool: usize,
+        backend: u16,
+    ) -> Option<(Flow, Option<SeqNumber>)> {
+        let config = self.config;
+        let mut remote = self.pools[pool].endpoint(&config.pools[pool], backend.into())?;
+        if remote.port == 0 {
+            // Use the port that the client connected to.
+            remote.port = vip.port;
+        }
+        let halves = self.division.halves_of(self.index, config.shards);
+        let (direct, sources) = (config.pools[pool].is_direct(), &config.pools[pool].sources);
+        // With direct server return the backend also has the VIP, so it drops packets from that address.
+        let sources = std::iter::once(&vip.addr).chain(sources).skip(usize::from(direct));
+        for &source in sources.filter(|source| source.is_same_version(&remote.addr)) {
+            for tried in 0..(2 * SEQUENTIAL_PORTS).min(halves.count) {
+                self.shared.work.charge(16 * work::ENTRY);
+                // Long-lived connections that were opened together occupy long ranges of consecutive ports.
+                let stride = if tried < SEQUENTIAL_PORTS { 0 } else { port_stride(halves.count) };
+                let index = self.pools[pool].next_port(backend, halves.count, stride);
+                let port = port_for(halves.at(index), source, remote);
+                if port < FIRST_PORT || config.service_at(Endpoint::new(source, port)).is_some() {
+                    continue;
+                }
+                let flow = Flow { local: Endpoint::new(source, port), remote };
+                if let Ok(above) = self.vacate(&flow) {
+                    return Some((flow, above));
+                }
+            }
+        }
+        None
+    }
+
+    /// Ensures that a flow is unused. Evicts a connection in TIME-WAIT if its timestamps are old enough, and returns
+    /// the SND.NXT of that connection.
+    fn vacate(&mut self, flow: &Flow) -> Result<Option<SeqNumber>, InUse> {
+        if self.forwarded.find(flow_hash(flow), flow).is_some() {
+            return Err(InUse);
+        }
+        let Some(id) = self.slots.find_flow(flow) else { return Ok(None) };
+        let now = self.now;
+        let old = self.slots.leg(id).map(|(tcb, _)| tcb).filter(|tcb| {
+            let older = tcb.active_at.plus_us(TIME_WAIT_REUSE_US) <= now;
+            tcb.state == State::TimeWait && tcb.has(TcbFlags::TIMESTAMPS) && older
+        });
+        let above = old.map(|tcb| tcb.snd_nxt).ok_or(InUse)?;
+        self.evict(id);
+        Ok(Some(above))
+    }
+}
+
+struct InUse;

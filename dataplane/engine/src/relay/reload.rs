@@ -1,0 +1,85 @@
+//! Keeps relays running through a reload.
+
+use std::sync::Arc;
+
+use super::Relays;
+use crate::connections::{Slot, Slots};
+use crate::pool::Pool;
+use crate::relay::RelayContext;
+use crate::renumbering::PoolMap;
+use crate::retired::Needs;
+use crate::service::ServiceState;
+use crate::service::relay::{Mode, Side};
+use crate::settings::{PoolSettings, Settings};
+use crate::tcp::tcb::TcbFlags;
+
+impl Relays {
+    /// Adds the settings that connection `id` may still use to `needs`.
+    pub fn add_needs(&self, slots: &Slots, pools: usize, id: u32, needs: &mut Needs) {
+        let Some(relay) = slots.relay(id) else { return };
+        let is_opening = relay.side == Side::Client
+            && !relay.is_detached()
+            && !slots.has(relay.other, TcbFlags::ACCEPTED);
+        let may_fail_over =
+            relay.mode != Mode::Plain || self.replays.standbys.protection(id).is_some();
+        match relay.pool().filter(|&pool| pool < pools) {
+            Some(pool) if is_opening || may_fail_over => _ = needs.pools.insert(pool as u16),
+            Some(_) => {}
+            None => needs.rules |= is_opening,
+        }
+    }
+}
+
+impl RelayContext<'_> {
+    /// Returns the settings that a leg's pool had when its client connected. Its list of backends may be outdated.
+    #[inline]
+    pub(super) fn pool_settings(&self, id: u32) -> Option<&PoolSettings> {
+        let (service, pool) = (self.slots.tcb(id)?.service, self.slots.relay(id)?.pool()?);
+        self.files.kept_pool(service, pool).map(Arc::as_ref).or_else(|| self.config.pools.get(pool))
+    }
+
+    /// Switches to the new configuration's pools, matched by name. Retained backends keep their weight and health.
+    pub fn reload(&mut self, old_config: &Settings, old_to_new: &PoolMap) {
+        let marks = self.marks_before_reload(old_config);
+        let new_config = self.config;
+        if new_config.pools != old_config.pools {
+            let new = Pool::all_of(new_config, self.index);
+            let old = std::mem::replace(self.pools, new);
+            let new_to_old = PoolMap::new(&new_config.pools, &old_config.pools);
+            for (index, (pool, config)) in self.pools.iter_mut().zip(&new_config.pools).enumerate()
+            {
+                if let Some(matched) = new_to_old.get(index) {
+                    pool.inherit(
+                        config,
+                        &old_config.pools[matched.index],
+                        &old[matched.index],
+                        matched,
+                    );
+                }
+            }
+        }
+        self.pools.iter_mut().for_each(Pool::forget_connections);
+        self.renumber_mirrors(old_to_new);
+        for Slot { tcb, service } in self.slots.iter_mut() {
+            let ServiceState::Relay(relay) = service else { continue };
+            let Some(old_pool) = relay.pool().filter(|&pool| pool < old_config.pools.len()) else {
+                continue;
+            };
+            let pool = old_to_new.get(old_pool);
+            relay.set_pool(pool.map(|pool| pool.index));
+            for backend in [&mut relay.first, &mut relay.own_backend] {
+                *backend = pool.and_then(|pool| pool.backend(*backend)).unwrap_or(u16::MAX);
+            }
+            if !tcb.has(TcbFlags::ACTIVE) {
+                relay.backend = relay.backend.and_then(|backend| pool?.backend(backend));
+            }
+            if !relay.occupies_backend() {
+                continue;
+            }
+            let counts = pool.and_then(|pool| self.pools[pool.index].backend(relay.own_backend));
+            counts.into_iter().for_each(|counts| counts.connections += 1);
+        }
+        self.clients.reload(new_config, self.slots, self.scheduler);
+        self.reload_standbys(&marks);
+    }
+}

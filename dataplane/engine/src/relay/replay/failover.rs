@@ -1,0 +1,252 @@
+//! Detects and handles the loss of a covered relay's backend. When a backend process is killed, its kernel sends a FIN.
+//! A FIN therefore counts as a loss, but only at a point where a healthy backend would not close.
+//!
+//! | how the backend leg ends | action |
+//! |---|---|
+//! | with an outstanding request | connect to another backend immediately |
+//! | between two requests | connect to another backend on the next request, or send a FIN after [`PARKED_US`] |
+//! | with a FIN during a response that has no length | end like an ordinary relay |
+//! | with a FIN or RST after the client's FIN | end like an ordinary relay, since that FIN often cancels the request |
+//! | after the last response | end like an ordinary relay |
+
+use super::table::Covered;
+use super::transfer::is_closed;
+use super::{Coverage, ReplayCause};
+use crate::connections::NONE;
+use crate::pool::Choice;
+use crate::relay::RelayContext;
+use crate::relay::opening::{MAX_TRIES, age_ms};
+use crate::service::relay::{Phase, Relay, Side, Why};
+use crate::settings::Replay;
+use crate::tcp::tcb::TcbFlags;
+use crate::tcp::timers::NEVER;
+
+/// Maximum number of failovers without new data for the client. The request itself may be crashing the backends.
+const MAX_LOSSES: u8 = 3;
+/// Maximum number of failovers per request, regardless of progress.
+const MAX_FAILOVERS: u8 = 7;
+/// How long an idle client connection is kept open after its backend connection has ended.
+const PARKED_US: u64 = 10_000_000;
+/// Idle time after which a backend with an outstanding request is probed. Linux responds to two probes per second.
+const PROBE_US: u64 = 1_000_000;
+/// Number of unacknowledged probes after which a backend is lost. One suffices if it is failing its health checks.
+const MAX_PROBES: u8 = 4;
+/// A backend's catch-up rate is evaluated only after `max_pause_us / RATE_CHECK_DIVISOR` has elapsed.
+const RATE_CHECK_DIVISOR: u64 = 5;
+
+impl RelayContext<'_> {
+    /// Handles the end of a covered relay's leg. Runs before the leg is detached as in an ordinary relay.
+    #[inline(never)]
+    pub(in crate::relay) fn detach_replay(&mut self, client: u32, id: u32) {
+        let Some(backend) = self.backend_leg(client, id) else { return };
+        if id == client {
+            self.drop_journal(client);
+        } else if self.slots.has(backend, TcbFlags::ACCEPTED) {
+            self.forward_responses(client, backend, true);
+            self.handle_backend_loss(client, backend);
+        }
+    }
+
+    /// Decides whether to fail over, end coverage or close the client after a backend's last byte.
+    pub(super) fn handle_backend_loss(&mut self, client: u32, backend: u32) {
+        let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
+        let Some((client_tcb, backend_tcb)) = self.slots.pair_mut(client, backend) else { return };
+        let fin = backend_tcb.has(TcbFlags::FIN_RECEIVED);
+        let client_done = client_tcb.has(TcbFlags::INPUT_ENDED) && client_tcb.recv.is_empty();
+        let idle_timeout = backend_tcb.has(TcbFlags::CLOSING) && !client_done;
+        let is_canceled = client_done && (fin || !backend_tcb.has(TcbFlags::RESET));
+        let (idle, behind) = (journal.is_idle(), journal.is_behind());
+        if idle && client_done && !fin {
+            self.drop_backend(client, backend);
+            return self.end_client(client, true, Why::ClientClosed);
+        }
+        if !behind && (fin && journal.may_end_here() || is_canceled || idle_timeout) {
+            return self.drop_journal(client);
+        }
+        let differs = std::mem::take(&mut status.differs);
+        if status.losses >= MAX_LOSSES || !idle && journal.failovers() >= MAX_FAILOVERS {
+            return match behind {
+                true => self.give_up(client, Why::ServerReset, ReplayCause::TooManyBackends),
+                false => {
+                    self.end_coverage(client, Coverage::Uncovered, ReplayCause::TooManyBackends)
+                }
+            };
+        }
+        journal.rewind();
+        status.losses += 1;
+        (status.failing_over, status.parked, status.probes, status.skipping_since) =
+            (true, idle, 0, None);
+        status.waited_ms = status.waited_ms.or(self.slots.relay(client).map(|leg| leg.waited_ms));
+        let tried = match differs {
+            true => self.slots.relay(client).map(|relay| (relay.first, relay.tries.max(1))),
+            // The backend may merely have closed an idle connection, so it remains eligible.
+            false => self
+                .slots
+                .backend_of(client, backend)
+                .filter(|_| !(fin && idle))
+                .map(|(_, lost)| (lost, 1)),
+        };
+        let pool = self.slots.backend_of(client, backend).map(|(pool, _)| &self.pools[pool]);
+        let has_next = |(first, tries): &(u16, u8)| {
+            *tries < MAX_TRIES
+                && pool.is_some_and(|pool| pool.next_after(*first, *tries) != Choice::Unavailable)
+        };
+        let tried = tried.filter(has_next);
+        if differs && tried.is_none() {
+            return self.give_up(client, Why::Diverged, ReplayCause::Body);
+        }
+        self.drop_backend(client, backend);
+        let Some((tcb, relay)) = self.slots.leg(client) else { return };
+        (relay.first, relay.tries) = tried.unwrap_or((0, 0));
+        relay.waited_ms = age_ms(tcb, self.now);
+        if idle {
+            (relay.phase, tcb.deadlines.service) = (Phase::Pausing, self.now.plus_us(PARKED_US));
+        }
+    }
+
+    /// Detaches and ends the backend leg, but keeps the client connection open.
+    pub(in crate::relay) fn drop_backend(&mut self, client: u32, backend: u32) {
+        // Enqueue the client first, so that it takes precedence over the clients in the pool's queue.
+        self.enqueue(client);
+        self.detach_backend(backend);
+        if let Some((_, relay)) = self.slots.leg(client) {
+            relay.other = NONE;
+        }
+        let Some(tcb) = self.slots.tcb_mut(backend) else { return };
+        self.shared.buffers.blocks.bill(tcb.service);
+        tcb.recv.clear(&mut self.shared.buffers.blocks);
+        if is_closed(tcb) {
+            return;
+        }
+        // Without HTTP framing, a FIN would make the backend mistake partial client data for the complete stream.
+        let framed =
+            self.replays.journal(client).is_some_and(|journal| journal.protocol() == Replay::Http);
+        if tcb.has(TcbFlags::INPUT_ENDED) && (framed || tcb.has(TcbFlags::CLOSING)) {
+            tcb.set(TcbFlags::CLOSING);
+            self.enqueue(backend);
+        } else {
+            self.abort(backend);
+        }
+    }
+
+    /// Detaches a backend leg from its client, and releases its share of the backend's connection limit.
+    pub(super) fn detach_backend(&mut self, leg: u32) {
+        self.counts_of(leg, leg).into_iter().for_each(|counts| counts.connections -= 1);
+        if let Some((pool, _)) = self.slots.backend_of(leg, leg) {
+            self.wake_first(pool);
+        }
+        if let Some((tcb, relay)) = self.slots.leg(leg) {
+            relay.detach();
+            tcb.deadlines.service = NEVER;
+        }
+    }
+
+    /// Returns whether a client that has lost its backend needs a new one now.
+    #[cold]
+    pub(in crate::relay) fn needs_backend(&mut self, client: u32) -> bool {
+        let Some(Covered { status, journal, .. }) = self.replays.covered(client) else {
+            // The journal is gone because the client connection can no longer send data.
+            self.end_client(client, true, Why::Limit);
+            return false;
+        };
+        let Some((tcb, relay)) = self.slots.leg(client) else { return false };
+        if status.parked && journal.is_idle() && tcb.recv.is_empty() {
+            if relay.timer_fired || tcb.has(TcbFlags::INPUT_ENDED) {
+                self.end_client(client, true, Why::ServerClosed);
+            }
+            return false;
+        }
+        if relay.pool().is_none() {
+            self.give_up(client, Why::NoBackend, ReplayCause::NoBackend);
+            return false;
+        }
+        // The data of a lost backend is queued even beyond the send buffer limit. Wait for it to drain, or each further
+        // backend could add the same amount for a client that is not reading.
+        let limit = self.config.services[usize::from(tcb.service)].send_buffer_bytes;
+        if tcb.send.len() > u64::from(limit) {
+            (status.parked, relay.phase) = (true, Phase::Pausing);
+            return false;
+        }
+        if std::mem::take(&mut status.parked) {
+            (relay.phase, relay.timer_fired, tcb.deadlines.service) =
+                (Phase::Attached, false, NEVER);
+            relay.waited_ms = age_ms(tcb, self.now);
+        }
+        true
+    }
+
+    /// Resets a client connection that no backend can resume. If a backend's response differed, that difference is
+    /// recorded instead of `cause`.
+    pub(in crate::relay) fn give_up(&mut self, client: u32, reason: Why, cause: ReplayCause) {
+        let difference = self.replays.covered(client).and_then(|covered| covered.status.cause);
+        let (coverage, reason) = if difference.is_some() {
+            (Coverage::Diverged, Why::Diverged)
+        } else {
+            (Coverage::Uncovered, reason)
+        };
+        self.end_coverage(client, coverage, difference.unwrap_or(cause));
+        if let Some(backend) = self.slots.relay(client).and_then(Relay::other) {
+            self.drop_backend(client, backend);
+        }
+        self.end_client(client, false, reason);
+    }
+
+    /// Ends a client that has no backend, by sending a FIN or a RST after its queued data.
+    pub(super) fn end_client(&mut self, client: u32, fin: bool, reason: Why) {
+        self.leave_queue(client);
+        self.drop_journal(client);
+        self.slots.set_end_reason(client, reason);
+        let Some((tcb, relay)) = self.slots.leg(client) else { return };
+        tcb.deadlines.service = NEVER;
+        if fin {
+            relay.timer_fired = false;
+            tcb.set(TcbFlags::CLOSING);
+            relay.detach();
+        } else {
+            relay.detach_for_reset();
+        }
+        self.end_detached(client);
+    }
+
+    /// Starts the probe timer for a backend from which a response or FIN is expected. During a download no data is in
+    /// flight to the backend, so retransmission timeouts cannot detect that its host has failed.
+    pub(super) fn arm_probe_timer(&mut self, client: u32, backend: u32) {
+        let closing = self.slots.has(backend, TcbFlags::CLOSING);
+        let expects_reply =
+            self.replays.journal(client).is_some_and(|journal| closing || !journal.is_idle());
+        let Some((tcb, relay)) = self.slots.leg(backend) else { return };
+        let backend_is_open = relay.is_attached(Side::Backend) && !tcb.has(TcbFlags::FIN_RECEIVED);
+        if expects_reply && backend_is_open && tcb.deadlines.service == NEVER {
+            tcb.deadlines.service = self.now.plus_us(PROBE_US);
+        }
+    }
+
+    /// If the probe timer has fired, probes or resets an unresponsive backend, and aborts a catch-up that is too slow.
+    pub(super) fn check_backend(&mut self, client: u32, backend: u32) {
+        if !self.slots.leg(backend).is_some_and(|(_, relay)| std::mem::take(&mut relay.timer_fired))
+        {
+            return;
+        }
+        let max_pause_us = self.replay_limits(client).max_pause_us;
+        let down = self.counts_of(client, backend).is_some_and(|counts| counts.down);
+        let Some(Covered { status, journal, .. }) = self.replays.covered(client) else { return };
+        let Some(tcb) = self.slots.tcb_mut(backend).filter(|tcb| !is_closed(tcb)) else { return };
+        // Timers can fire late, so the response to the last probe may be older than the probe interval.
+        let silent_us = self.now.since_us(tcb.active_at);
+        if silent_us < PROBE_US * (u64::from(status.probes) + 1) {
+            status.probes = 0;
+        }
+        let skipping_us = status.skipping_since.map_or(0, |since| self.now.since_us(since));
+        let (skipped, len) = journal.catching_up().unwrap_or_default();
+        let would_exceed = u128::from(skipping_us) * u128::from(len)
+            > u128::from(max_pause_us) * u128::from(skipped);
+        if status.probes >= if down { 1 } else { MAX_PROBES } {
+            tcb.reset();
+        } else if skipping_us >= max_pause_us / RATE_CHECK_DIVISOR && would_exceed {
+            self.give_up(client, Why::ServerReset, ReplayCause::Pause);
+        } else if silent_us >= PROBE_US {
+            status.probes += 1;
+            tcb.set(TcbFlags::PROBE);
+        }
+    }
+}

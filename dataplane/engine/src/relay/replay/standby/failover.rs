@@ -1,0 +1,465 @@
+//! Decides when a mirror drops one of its backends.
+//!
+//! The end of a backend's connection is part of its output. A killed process and a healthy one both send a FIN or RST,
+//! so a backend counts as lost only if the other one does not end at the same point.
+//!
+//! | situation | dropped | when |
+//! |---|---|---|
+//! | the outputs differ | the standby | immediately |
+//! | one backend has ended, and the other has produced more | the one that ended | immediately |
+//! | one backend has ended, and the other stays open | the one that ended | after the wait |
+//! | one backend has ended, and the other ignores probes | the other one | after the wait |
+//! | only one backend has accepted the connection | the other one | after the wait |
+//! | the active backend is behind the standby | the active backend | after the wait without any output |
+//! | the standby has exceeded its maximum lag | the standby | after the wait, unless it has halved the lag |
+//! | the standby is behind, and the client needs its output or FIN | the standby | after the wait without any output |
+
+use super::comparison::Progress;
+use super::missed::Twin;
+use super::table::Mirror;
+use super::{Protection, ReplayCause, Role};
+use crate::connections::NONE;
+use crate::relay::RelayContext;
+use crate::relay::replay::mode::Transition;
+use crate::relay::replay::transfer::is_closed;
+use crate::service::relay::Why;
+use crate::settings::StandbySettings;
+use crate::tcp::tcb::TcbFlags;
+
+/// The maximum lag while three quarters of the buffers are in use, in bytes.
+const LOW_MEMORY_LAG_BYTES: usize = 64 << 10;
+
+/// The number of intervals into which a wait is divided for probing.
+const PROBE_INTERVALS: u64 = 5;
+
+/// The reason why a mirror cannot continue as it is.
+#[derive(Clone, Copy, Debug)]
+enum Verdict {
+    Drop(Role, ReplayCause),
+    /// The relay continues or ends like an ordinary relay to this backend.
+    Keep(Role),
+    /// The standby cannot continue after the loss of the active backend.
+    Reset(Why),
+}
+
+impl Role {
+    pub(super) fn lost(self) -> ReplayCause {
+        [ReplayCause::ActiveLost, ReplayCause::StandbyLost][self as usize]
+    }
+
+    fn stalled(self) -> ReplayCause {
+        [ReplayCause::ActiveStalled, ReplayCause::StandbySlow][self as usize]
+    }
+}
+
+impl RelayContext<'_> {
+    /// Processes a mirror that the caller has taken from the table, and puts it back if it continues. `lingers`
+    /// is set for a closed client whose data is waiting for the backends.
+    pub(super) fn run_mirror(&mut self, owner: u32, mut mirror: Mirror, lingers: bool) {
+        let Some(tcb) = self.slots.tcb(owner) else { return };
+        self.shared.buffers.blocks.bill(tcb.service);
+        // A mark wakes every mirror, so even an idle one must count.
+        self.replays.work.parsed(0);
+        if tcb.has(TcbFlags::ACTIVE) {
+            return self.await_standby(owner, mirror);
+        }
+        if is_closed(tcb) && !lingers {
+            return self.end_mirror(owner, mirror);
+        }
+        while let Err(verdict) = self.advance_mirror(owner, &mut mirror) {
+            match verdict {
+                Verdict::Drop(role, cause) => {
+                    self.drop_role(owner, &mut mirror, role, cause);
+                    if role == Role::Standby {
+                        return self.keep_only(owner, mirror, Role::Active);
+                    }
+                }
+                Verdict::Keep(role) => return self.keep_only(owner, mirror, role),
+                Verdict::Reset(reason) => {
+                    self.abort_role(owner, &mut mirror, Role::Standby);
+                    self.transition(owner, Transition::EndStandby(mirror));
+                    self.wake(owner);
+                    return self.end_client(owner, false, reason);
+                }
+            }
+        }
+        mirror.fold_into(&mut self.shared.digest);
+        self.replays.standbys.put_mirror(owner, mirror);
+    }
+
+    fn advance_mirror(&mut self, client: u32, mirror: &mut Mirror) -> Result<(), Verdict> {
+        let accepted =
+            mirror.legs.map(|leg| leg.id.is_some_and(|id| self.slots.has(id, TcbFlags::ACCEPTED)));
+        mirror.started |= accepted == [true; 2];
+        let produced = Role::BOTH.map(|role| self.collect_output(client, mirror, role));
+        let pool = self.slots.pool_of(client).unwrap_or(usize::MAX);
+        let is_stale = |role: &Role| self.is_stale(pool, mirror.leg(*role).backend);
+        if mirror.promoted {
+            return match is_stale(&Role::Standby) {
+                true => Err(Verdict::Reset(Why::Ordered)),
+                false => self.catch_up(client, mirror),
+            };
+        }
+        if let Some(role) = [Role::Standby, Role::Active].into_iter().find(is_stale) {
+            return Err(Verdict::Drop(role, ReplayCause::Stale));
+        }
+        let options =
+            self.mirror_options(client).ok_or(Verdict::Drop(Role::Standby, ReplayCause::Reload))?;
+        if !mirror.started {
+            if let Some(role) = Role::BOTH.into_iter().find(|role| mirror.leg(*role).id.is_none()) {
+                return Err(Verdict::Drop(role, role.lost()));
+            }
+            let connecting = Role::BOTH.into_iter().find(|role| accepted[role.other() as usize]);
+            return self.wait_for(mirror, connecting, false, &options);
+        }
+        let (progress, produced) = self.exchange(client, mirror, &options, produced)?;
+        if let Progress::Behind(role) = progress
+            && mirror.leg(role).has_ended()
+        {
+            return Err(Verdict::Drop(role, role.lost()));
+        }
+        if progress == Progress::Even {
+            self.close_together(client, mirror)?;
+        }
+        let awaited = self.laggard(mirror, progress, &options);
+        // A throttled standby must halve its lag, so mere progress does not restart its wait.
+        let restarts =
+            |role| produced[role as usize] && !(role == Role::Standby && mirror.throttled);
+        self.wait_for(mirror, awaited, awaited.is_some_and(restarts), &options)
+    }
+
+    /// Moves and compares as much data as possible. Returns the result, and which backends have produced output.
+    fn exchange(
+        &mut self,
+        client: u32,
+        mirror: &mut Mirror,
+        options: &StandbySettings,
+        mut produced: [bool; 2],
+    ) -> Result<(Progress, [bool; 2]), Verdict> {
+        let blocks = &self.shared.buffers.blocks;
+        let is_low = blocks.free() < blocks.allowance() / 4;
+        let max_lag = (options.max_lag_bytes as usize).min(if is_low {
+            LOW_MEMORY_LAG_BYTES
+        } else {
+            usize::MAX
+        });
+        let validators = options.is_stateless;
+        let differs = |cause| Verdict::Drop(Role::Standby, cause);
+        loop {
+            let progress = self.with_sink(client, &mut mirror.comparison, |comparison, sink| {
+                comparison.compare(sink, validators)
+            });
+            let progress = progress.map_err(differs)?;
+            self.update_throttle(mirror, max_lag);
+            if progress == Progress::Behind(Role::Standby)
+                && !options.waits_for_both
+                && !mirror.throttled
+            {
+                self.with_sink(client, &mut mirror.comparison, |comparison, sink| {
+                    comparison.deliver_ahead(sink, max_lag)
+                })
+                .map_err(differs)?;
+                self.update_throttle(mirror, max_lag);
+            }
+            let more = Role::BOTH.map(|role| self.collect_output(client, mirror, role));
+            if more == [false; 2] {
+                self.forward_to_both(client, mirror, false)
+                    .map_err(|(role, cause)| Verdict::Drop(role, cause))?;
+                return Ok((progress, produced));
+            }
+            produced = [produced[0] || more[0], produced[1] || more[1]];
+        }
+    }
+
+    /// Pauses the client when the standby's lag exceeds `max_lag` in either direction, until the lag has halved.
+    fn update_throttle(&self, mirror: &mut Mirror, max_lag: usize) {
+        let queued = mirror.legs.map(|leg| Some(self.slots.tcb(leg.id?)?.send.len() as usize));
+        let unread =
+            queued[1].zip(queued[0]).map_or(0, |(standby, active)| standby.saturating_sub(active));
+        let lag = unread.max(mirror.comparison.unverified_len());
+        mirror.throttled = lag > if mirror.throttled { max_lag / 2 } else { max_lag };
+    }
+
+    /// Forwards the end of the output once both backends have ended at the same point.
+    fn close_together(&mut self, client: u32, mirror: &mut Mirror) -> Result<(), Verdict> {
+        let ids = || mirror.legs.iter().filter_map(|leg| leg.id);
+        // The idle timeout closes each leg separately, but the backends must see the same input.
+        if ids().any(|id| self.slots.has(id, TcbFlags::CLOSING)) {
+            ids().for_each(|id| self.send_fin(id));
+        }
+        let [active, standby] = mirror.legs;
+        if !active.has_ended() || !standby.has_ended() {
+            return Ok(());
+        }
+        if ids().next().is_none() {
+            let failed =
+                Role::BOTH.into_iter().find(|role| mirror.leg(role.other()).failure.is_none());
+            return Err(
+                match failed.filter(|_| active.failure.is_some() != standby.failure.is_some()) {
+                    Some(role) => Verdict::Drop(role, role.lost()),
+                    None => Verdict::Keep(Role::Active),
+                },
+            );
+        }
+        // The legs stay attached, because the client may send more data.
+        self.flush_output(client, mirror, if active.fin { Role::Active } else { Role::Standby });
+        self.slots.set_end_reason(client, Why::ServerClosed);
+        self.send_fin(client);
+        Ok(())
+    }
+
+    fn send_fin(&mut self, id: u32) {
+        if let Some(tcb) = self.slots.tcb_mut(id).filter(|tcb| !tcb.has(TcbFlags::CLOSING)) {
+            tcb.set(TcbFlags::CLOSING);
+            self.wake(id);
+        }
+    }
+
+    /// Returns the backend that must be dropped unless the situation changes in time.
+    fn laggard(
+        &mut self,
+        mirror: &Mirror,
+        progress: Progress,
+        options: &StandbySettings,
+    ) -> Option<Role> {
+        let [active, standby] = mirror.legs;
+        let is_down =
+            standby.id.and_then(|id| self.counts_of(id, id)).is_some_and(|counts| counts.down);
+        let ending = mirror.legs.map(|leg| (leg.failure.is_some(), leg.has_ended()));
+        let queue = |id: Option<u32>| self.slots.tcb(id?).map(|tcb| tcb.send.len());
+        match progress {
+            Progress::Behind(role) if mirror.leg(role.other()).failure.is_some() => {
+                Some(role.other())
+            }
+            Progress::Behind(Role::Active) => Some(Role::Active),
+            Progress::Behind(Role::Standby) => {
+                let is_needed = mirror.throttled || options.waits_for_both || active.fin || is_down;
+                is_needed.then_some(Role::Standby)
+            }
+            // Backends may stop reading while the client does not read their output.
+            Progress::Blocked => None,
+            Progress::Even if ending[0] != ending[1] => {
+                Some(Role::BOTH[usize::from(ending[0] < ending[1])])
+            }
+            Progress::Even if mirror.throttled => Some(Role::Standby),
+            Progress::Even => {
+                let is_stuck = |id| {
+                    self.slots.tcb(id).is_some_and(|tcb| tcb.unsent() > 0 || tcb.rtt.backoff() > 0)
+                };
+                (active.id.is_some_and(is_stuck) && queue(standby.id) == Some(0))
+                    .then_some(Role::Active)
+            }
+        }
+    }
+
+    /// Starts, continues or ends the wait for a backend. Fails if the wait has lasted too long.
+    fn wait_for(
+        &mut self,
+        mirror: &mut Mirror,
+        role: Option<Role>,
+        restarts: bool,
+        options: &StandbySettings,
+    ) -> Result<(), Verdict> {
+        let ongoing = mirror.awaited.filter(|(awaited, _)| Some(*awaited) == role && !restarts);
+        mirror.awaited = ongoing.or(role.map(|role| (role, self.now)));
+        let Some((role, since)) = mirror.awaited else { return Ok(()) };
+        let mut until = since.plus_us(options.wait_us);
+        // An idle backend on a failed host looks like a healthy one, so it must respond before it replaces the other.
+        let has_ended = mirror.leg(role).has_ended();
+        let other = mirror.leg(role.other()).id.and_then(|id| Some((id, self.slots.leg(id)?)));
+        let silent = other.filter(|(_, (tcb, _))| has_ended && tcb.active_at < since);
+        if until <= self.now {
+            let role = if silent.is_some() { role.other() } else { role };
+            let cause = if has_ended { role.lost() } else { role.stalled() };
+            return Err(Verdict::Drop(role, cause));
+        }
+        if let Some((id, (tcb, relay))) = silent {
+            until = until.min(self.now.plus_us(options.wait_us / PROBE_INTERVALS));
+            if std::mem::take(&mut relay.timer_fired) {
+                tcb.set(TcbFlags::PROBE);
+                self.wake(id);
+            }
+        }
+        // The timer of a leg that is still connecting is its connect timeout.
+        let id = mirror.leg(role.other()).id.or(mirror.leg(role).id);
+        if let Some((id, tcb)) = id.and_then(|id| Some((id, self.slots.tcb_mut(id)?)))
+            && until < tcb.deadlines.service
+        {
+            tcb.deadlines.service = until;
+            self.wake(id);
+        }
+        Ok(())
+    }
+
+    /// After the loss of the active backend, verifies the standby's output until it is in step with the client.
+    fn catch_up(&mut self, client: u32, mirror: &mut Mirror) -> Result<(), Verdict> {
+        let validators = self.mirror_options(client).is_some_and(|options| options.is_stateless);
+        let is_aligned = loop {
+            let is_aligned = self.with_sink(client, &mut mirror.comparison, |comparison, sink| {
+                comparison.compare(sink, validators)?;
+                comparison.realign(sink)
+            });
+            let reset = |cause| {
+                Verdict::Reset(if cause == ReplayCause::Memory {
+                    Why::Limit
+                } else {
+                    Why::Diverged
+                })
+            };
+            if is_aligned.map_err(reset)? || !self.collect_output(client, mirror, Role::Standby) {
+                break is_aligned == Ok(true);
+            }
+        };
+        if is_aligned {
+            return Err(Verdict::Keep(Role::Standby));
+        }
+        let (standby, is_full) = (
+            *mirror.leg(Role::Standby),
+            self.with_sink(client, &mut mirror.comparison, |_, sink| sink.is_full()),
+        );
+        if standby.has_ended() && !is_full {
+            if mirror.comparison.unverified_len() > 0
+                && mirror.owes_response(Role::Standby, Role::Standby.lost())
+            {
+                let pool = self.slots.pool_of(client).unwrap_or(usize::MAX);
+                self.mark_behind(pool, standby.backend, Role::Standby.lost());
+            }
+            return Err(Verdict::Reset(standby.failure.unwrap_or(Why::Diverged)));
+        }
+        mirror.throttled = false;
+        self.forward_to_both(client, mirror, false).map_err(|_| Verdict::Reset(Why::Limit))
+    }
+
+    /// Ends the protection of a client, and resets the connection to one of its backends.
+    fn drop_role(&mut self, client: u32, mirror: &mut Mirror, role: Role, cause: ReplayCause) {
+        self.set_protection(client, Protection::Unprotected(cause));
+        self.guard_dropped(client, mirror, role, cause);
+        self.abort_role(client, mirror, role);
+        mirror.promoted = role == Role::Active;
+        if let Some((_, relay)) = self.slots.leg(client) {
+            relay.backend = Some(mirror.leg(role.other()).backend);
+        }
+    }
+
+    /// Resets a backend's connection, so that the backend cannot mistake partial data for the complete stream.
+    fn abort_role(&mut self, owner: u32, mirror: &mut Mirror, role: Role) {
+        mirror.comparison.output(role).clear(&mut self.shared.buffers.blocks);
+        self.detach_role(owner, mirror, role).into_iter().for_each(|id| self.abort(id));
+    }
+
+    /// Turns the relay into an ordinary relay to the remaining backend, or ends it if that backend has closed.
+    fn keep_only(&mut self, client: u32, mut mirror: Mirror, role: Role) {
+        let leg = *mirror.leg(role);
+        // If neither backend has accepted the connection or sent anything, the relay tries again.
+        let retries = !mirror.started && mirror.comparison.output(role).is_empty();
+        if leg.id.is_some() || !retries {
+            self.flush_output(client, &mut mirror, role);
+        }
+        self.transition(client, Transition::EndStandby(mirror));
+        self.wake(client);
+        match leg.id {
+            Some(id) => self.wake(id),
+            None if retries => {}
+            None if leg.fin => self.end_client(client, true, Why::ServerClosed),
+            None => self.end_client(client, false, leg.failure.unwrap_or_default()),
+        }
+    }
+
+    /// Ends both legs after the client has ended. Each one delivers the client's remaining data first.
+    fn end_mirror(&mut self, client: u32, mut mirror: Mirror) {
+        for role in Role::BOTH {
+            self.collect_output(client, &mut mirror, role);
+        }
+        if !mirror.started {
+            Role::BOTH.into_iter().for_each(|role| self.abort_role(client, &mut mirror, role));
+        }
+        while let Err((role, cause)) = self.forward_to_both(client, &mut mirror, true) {
+            self.drop_role(client, &mut mirror, role, cause);
+        }
+        let failed = |role: &Role| {
+            mirror.leg(*role).failure.is_some() && mirror.leg(role.other()).failure.is_none()
+        };
+        let failed = Role::BOTH.into_iter().find(failed).filter(|_| !mirror.promoted);
+        if mirror.comparison.is_level()
+            && Role::BOTH.iter().all(|role| self.lacks_input(&mirror, *role))
+        {
+            // It is not known yet whether either backend takes the last data.
+            for role in Role::BOTH {
+                let Some(id) = mirror.leg(role).id else { continue };
+                let twin = mirror.leg(role.other()).id.map_or(Twin::Failed, Twin::Draining);
+                self.replays.standbys.entry(id).twin = Some(twin);
+            }
+        } else if let Some(role) = failed {
+            self.drop_role(client, &mut mirror, role, role.lost());
+        }
+        self.drain_role(client, &mut mirror, Role::Active);
+        let is_stateful = self.slots.pool_of(client).is_some_and(|pool| self.is_stateful(pool));
+        let standby = mirror.leg(Role::Standby).id.filter(|_| is_stateful);
+        let standby = standby.filter(|_| mirror.comparison.unverified_len() > 0);
+        if standby.is_none() {
+            self.drain_role(client, &mut mirror, Role::Standby);
+        }
+        self.slots.leg(client).into_iter().for_each(|(_, relay)| relay.detach());
+        let Some((id, (_, relay))) = standby.and_then(|id| Some((id, self.slots.leg(id)?))) else {
+            return self.transition(client, Transition::EndStandby(mirror));
+        };
+        (relay.other, mirror.awaited) = (NONE, None);
+        mirror.comparison.output(Role::Active).clear(&mut self.shared.buffers.blocks);
+        self.transition(client, Transition::PassMirror(id));
+        self.await_standby(id, mirror);
+    }
+
+    /// Keeps the standby's leg open after its client has ended, until the standby has produced everything that the
+    /// client received. Otherwise, it could miss a write whose success the active backend has reported.
+    fn await_standby(&mut self, id: u32, mut mirror: Mirror) {
+        let (pool, role) = (self.slots.pool_of(id).unwrap_or(usize::MAX), Role::Standby);
+        let (mut result, mut produced) = (Ok(()), false);
+        // An earlier turn may have left output that has not been compared.
+        let mut has_output = !mirror.comparison.output(role).is_empty();
+        while result.is_ok() && mirror.comparison.unverified_len() > 0 {
+            let is_new = self.collect_output(id, &mut mirror, role);
+            if !std::mem::take(&mut has_output) && !is_new {
+                break;
+            }
+            result = self
+                .with_sink(id, &mut mirror.comparison, |comparison, sink| {
+                    comparison.compare(sink, false)
+                })
+                .map(drop);
+            produced |= is_new;
+        }
+        if result.is_ok() && self.replays.work.ends_turn() && mirror.leg(role).id.is_some() {
+            return self.replays.standbys.put_mirror(id, mirror);
+        }
+        let options = self.mirror_options(id).filter(|_| mirror.comparison.unverified_len() > 0);
+        if let (Ok(()), Some(options)) = (result, options) {
+            result = match self.wait_for(&mut mirror, Some(role), produced, &options) {
+                _ if mirror.leg(role).has_ended() => Err(role.lost()),
+                Err(_) => Err(role.stalled()),
+                Ok(()) => return self.replays.standbys.put_mirror(id, mirror),
+            };
+        }
+        if let Err(cause) = result {
+            match mirror.leg(role).backend {
+                _ if !mirror.owes_response(role, cause) => {}
+                backend if cause == role.lost() || cause == role.stalled() => {
+                    self.mark_behind(pool, backend, cause);
+                }
+                backend => self.mark_stale(pool, backend, cause),
+            }
+            self.abort_role(id, &mut mirror, role);
+        }
+        self.drain_role(id, &mut mirror, role);
+        self.transition(id, Transition::EndStandby(mirror));
+    }
+
+    /// Detaches a backend's leg, which ends like the client did once it has sent its queued data.
+    fn drain_role(&mut self, owner: u32, mirror: &mut Mirror, role: Role) {
+        let leg = self.detach_role(owner, mirror, role).and_then(|id| self.slots.leg(id));
+        let Some((tcb, relay)) = leg else { return };
+        relay.backend = mirror.has_input.then_some(mirror.leg(role).backend);
+        if !tcb.has(TcbFlags::CLOSING) {
+            relay.detach_for_reset();
+        }
+    }
+}

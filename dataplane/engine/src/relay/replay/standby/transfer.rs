@@ -1,0 +1,201 @@
+//! Moves data between a client, its two backend legs and their comparison.
+
+use super::comparison::{Comparison, Sink};
+use super::table::Mirror;
+use super::{ReplayCause, Role};
+use crate::buffer::{BLOCK_BYTES, SendQueue};
+use crate::connections::{End, NONE, end};
+use crate::relay::RelayContext;
+use crate::relay::replay::head::MAX_BYTES;
+use crate::relay::replay::transfer::{accepts_data, is_closed};
+use crate::service::relay::Why;
+use crate::tcp::context;
+use crate::tcp::stream::{Stream, blocks_for};
+use crate::tcp::tcb::TcbFlags;
+
+impl RelayContext<'_> {
+    /// Moves a backend's received data to the comparison, and detaches its leg if that has closed. Returns whether
+    /// there was any data.
+    pub(super) fn collect_output(&mut self, owner: u32, mirror: &mut Mirror, role: Role) -> bool {
+        let (leg, output) = (&mut mirror.legs[role as usize], mirror.comparison.output(role));
+        let Some((id, tcb)) = leg.id.and_then(|id| Some((id, self.slots.tcb_mut(id)?))) else {
+            return false;
+        };
+        // Leave further data in the receive queue, where it closes the window, once any head can be complete.
+        let len = if output.len() < MAX_BYTES || is_closed(tcb) { tcb.recv.len() } else { 0 };
+        if len > 0 {
+            output.append(&mut self.shared.buffers.blocks, std::mem::take(&mut tcb.recv));
+            Stream::new(tcb, context!(self)).on_consumed(len);
+        }
+        leg.fin = tcb.has(TcbFlags::FIN_RECEIVED) && tcb.recv.is_empty();
+        if let Some(end) = end(tcb, self.now, self.config) {
+            leg.failure = match end {
+                End::Closed => None,
+                End::TimedOut => Some(Why::ServerSilent),
+                End::Aborted => Some(Why::Limit),
+                End::Reset | End::Refused => Some(Why::ServerReset),
+            };
+            leg.lacks_input = !tcb.send.is_empty();
+            if !tcb.has(TcbFlags::ACCEPTED)
+                && let Some((pool, backend)) = self.slots.backend_of(id, id)
+            {
+                self.pools[pool].refused(backend, self.now);
+                self.guard_refused(id);
+            }
+        }
+        if len > 0 {
+            self.counts_of(id, id).into_iter().for_each(|counts| counts.bytes_from += len as u64);
+            self.wake(id);
+        }
+        if self.slots.tcb(id).is_some_and(is_closed) {
+            self.detach_role(owner, mirror, role);
+        }
+        len > 0
+    }
+
+    /// Detaches a backend's leg from its mirror, and returns the leg, which the caller must end if it is still open.
+    pub(super) fn detach_role(
+        &mut self,
+        owner: u32,
+        mirror: &mut Mirror,
+        role: Role,
+    ) -> Option<u32> {
+        let id = mirror.legs[role as usize].id.take()?;
+        self.detach_backend(id);
+        if let Some((_, relay)) = self.slots.leg(owner).filter(|_| owner != id) {
+            relay.other = mirror.leg(role.other()).id.unwrap_or(NONE);
+        }
+        self.wake(id);
+        Some(id)
+    }
+
+    /// Sends the client's data and FIN to the backends. `all` is set for a client that has ended, and ignores the
+    /// limit of the send queues. Fails if one backend cannot be given the data.
+    pub(super) fn forward_to_both(
+        &mut self,
+        client: u32,
+        mirror: &mut Mirror,
+        all: bool,
+    ) -> Result<(), (Role, ReplayCause)> {
+        // Each direction has its own turn, so that neither can starve the other.
+        self.end_turn(client);
+        let is_open = |id: &u32| self.slots.tcb(*id).is_some_and(accepts_data);
+        let (first, copy) = match mirror.legs.map(|leg| leg.id.filter(is_open)) {
+            _ if self.slots.tcb(client).is_none_or(|tcb| tcb.recv.is_empty()) => (None, None),
+            [Some(active), standby] => (Some(active), standby),
+            [None, standby] => (standby, None),
+        };
+        // A leg that has reached its idle timeout is still attached, but would miss the data.
+        let misses = |role: &Role| mirror.leg(*role).id.is_some_and(|id| !is_open(&id));
+        if let Some(role) = Role::BOTH.into_iter().find(misses).filter(|_| first.is_some()) {
+            return Err((role, role.lost()));
+        }
+        if let Some(first) = first.filter(|_| all || !mirror.throttled) {
+            let (len, fits) =
+                self.move_requests(client, &mut mirror.comparison, (first, copy), all);
+            for id in [Some(first), copy].into_iter().flatten().filter(|_| len > 0) {
+                self.counts_of(id, id).into_iter().for_each(|counts| counts.bytes_to += len as u64);
+                self.wake(id);
+                self.wake(client);
+            }
+            if len > 0 {
+                self.guard_forwarded(client, mirror);
+            }
+            if !fits {
+                return Err((Role::Standby, ReplayCause::Memory));
+            }
+        }
+        if self
+            .slots
+            .tcb(client)
+            .is_some_and(|tcb| tcb.recv.is_empty() && tcb.has(TcbFlags::INPUT_ENDED))
+        {
+            mirror.comparison.record_client_fin();
+            let due = Role::BOTH.into_iter().filter(|role| mirror.comparison.is_fin_due(*role));
+            due.filter_map(|role| mirror.leg(role).id).for_each(|id| self.transfer(client, id));
+        }
+        Ok(())
+    }
+
+    /// Moves the client's data to the leg `first`, and copies it to the leg `copy`. Returns the number of bytes moved,
+    /// and whether there was enough memory.
+    fn move_requests(
+        &mut self,
+        client: u32,
+        comparison: &mut Comparison,
+        (first, copy): (u32, Option<u32>),
+        all: bool,
+    ) -> (usize, bool) {
+        let (block, scratch) = self.replays.standbys.scratch.split_at_mut(MAX_BYTES);
+        let (mut context, mut moved) = (context!(self), 0);
+        let work = &mut self.replays.work;
+        while let Some((source, target)) = self.slots.pair_mut(client, first) {
+            let limit = u64::from(context.service(target).send_buffer_bytes);
+            let buffers = &mut context.shared.buffers;
+            let len = source.recv.front(&buffers.blocks).len();
+            if len == 0 || !all && (target.send.len() + len as u64 > limit || work.ends_turn()) {
+                break;
+            }
+            // The copy needs one block, and the request parser needs the rest.
+            if copy.is_some() && (buffers.blocks.free() as usize) <= blocks_for(BLOCK_BYTES) {
+                return (moved, false);
+            }
+            source.recv.peek(&buffers.blocks, 0, &mut block[..len]);
+            moved += target.send.take_blocks(buffers, &mut source.recv, len as u64);
+            Stream::new(source, context.reborrow()).on_consumed(len);
+            let buffers = &mut context.shared.buffers;
+            if let Some(standby) = copy.and_then(|id| self.slots.tcb_mut(id)) {
+                standby.send.push_bytes(buffers, &block[..len]);
+            }
+            comparison.set_has_response(false);
+            // The responses to the last requests of a client that has ended are never compared.
+            if !all {
+                comparison.requests.observe(&block[..len], &mut buffers.blocks, scratch, work);
+            }
+        }
+        (moved, true)
+    }
+
+    /// Calls `deliver` with the comparison and the client's send queue, and schedules the client if anything was
+    /// queued. The queue counts as full if the client cannot receive data or has ended.
+    pub(super) fn with_sink<R>(
+        &mut self,
+        owner: u32,
+        comparison: &mut Comparison,
+        deliver: impl FnOnce(&mut Comparison, &mut Sink<'_>) -> R,
+    ) -> R {
+        let is_client = !self.slots.has(owner, TcbFlags::ACTIVE);
+        let mut unused = SendQueue::new();
+        let (queue, max_queued) =
+            match self.slots.tcb_mut(owner).filter(|tcb| is_client && accepts_data(tcb)) {
+                Some(tcb) => (
+                    &mut tcb.send,
+                    self.config.services[usize::from(tcb.service)].send_buffer_bytes.into(),
+                ),
+                None => (&mut unused, 0),
+            };
+        let (before, buffers) = (queue.len(), &mut self.shared.buffers);
+        let mut sink = Sink {
+            queue,
+            max_queued,
+            buffers,
+            scratch: &mut self.replays.standbys.scratch,
+            work: &mut self.replays.work,
+        };
+        let result = deliver(comparison, &mut sink);
+        if sink.queue.len() > before {
+            comparison.set_has_response(true);
+            self.wake(owner);
+        }
+        result
+    }
+
+    /// Delivers all of a backend's collected output without comparing it, regardless of the limit of the send queue.
+    pub(super) fn flush_output(&mut self, client: u32, mirror: &mut Mirror, role: Role) {
+        self.with_sink(client, &mut mirror.comparison, |comparison, sink| {
+            if sink.max_queued > 0 {
+                sink.queue.take_blocks(sink.buffers, comparison.output(role), u64::MAX);
+            }
+        });
+    }
+}

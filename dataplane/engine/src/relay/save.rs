@@ -1,0 +1,71 @@
+//! The parts of a snapshot that belong to relays and their pools. Each part was added by a different version.
+
+use super::{RelayContext, Relays};
+use crate::connections::Slots;
+use crate::pool::{Pool, ReplayCounts};
+use crate::service::relay::Mode;
+use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
+use crate::tcp::Shared;
+use crate::tcp::tcb::TcbFlags;
+
+impl Relays {
+    pub fn save_clients(&self, pools: &[Pool], slots: &Slots, out: &mut Writer<'_>) {
+        pools.iter().for_each(|pool| pool.save(out));
+        self.clients.save(slots, out);
+    }
+
+    pub fn save_journals(&self, pools: &[Pool], shared: &Shared, out: &mut Writer<'_>) {
+        pools.iter().for_each(|pool| pool.counts.replay.save(out));
+        pools.iter().for_each(|pool| pool.save_replay_causes(out));
+        self.replays.save(&shared.buffers.blocks, out);
+    }
+
+    pub fn save_mirrors(&self, pools: &[Pool], shared: &Shared, out: &mut Writer<'_>) {
+        pools.iter().for_each(|pool| pool.save_staleness(out));
+        self.replays.standbys.save(&shared.buffers.blocks, out);
+    }
+}
+
+impl RelayContext<'_> {
+    pub fn restore_clients(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.pools.iter_mut().try_for_each(|pool| pool.restore(input))?;
+        self.clients.restore(self.slots, input)
+    }
+
+    /// `is_legacy` selects the format of snapshot version 10.
+    pub fn restore_journals(
+        &mut self,
+        is_legacy: bool,
+        input: &mut Reader<'_>,
+    ) -> Result<(), SnapshotError> {
+        for pool in self.pools.iter_mut() {
+            pool.counts.replay = ReplayCounts::restore(input)?;
+        }
+        if !is_legacy {
+            self.pools.iter_mut().try_for_each(|pool| pool.restore_replay_causes(input))?;
+        }
+        self.replays.restore(self.slots, &mut self.shared.buffers.blocks, is_legacy, input)
+    }
+
+    pub fn restore_mirrors(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.pools.iter_mut().try_for_each(|pool| pool.restore_staleness(input))?;
+        self.replays.standbys.restore(self.slots, &mut self.shared.buffers.blocks, input)?;
+        self.recount_standbys();
+        Ok(())
+    }
+
+    pub fn restore_standby_input(&mut self, section: &[u8]) -> Result<(), SnapshotError> {
+        self.replays.standbys.restore_section(self.slots, section)
+    }
+
+    /// Derives what a snapshot does not store: each relay's mode, and the side of each detached leg.
+    pub fn finish_restore(&mut self) {
+        for id in 0..self.slots.all().len() as u32 {
+            let Some((tcb, relay)) = self.slots.leg(id) else { continue };
+            relay.mode = self.replays.implied_mode(id).unwrap_or(Mode::Plain);
+            if relay.is_detached() && tcb.has(TcbFlags::ACTIVE) {
+                relay.restore_as_backend();
+            }
+        }
+    }
+}

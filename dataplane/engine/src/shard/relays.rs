@@ -1,0 +1,132 @@
+//! The public queries and commands for [relays](crate::relay) and their pools.
+
+use super::{ConnectionId, ConnectionInfo, Shard};
+use crate::addr::Endpoint;
+use crate::egress::Egress;
+use crate::pool::{BackendCounts, Pool, PoolCounts};
+use crate::relay::{
+    BackendMark, Coverage, Protection, ReplayCause, ServerOrder, Staleness, StandbyCounts, marks_in,
+};
+use crate::service::relay::Side;
+use crate::time::Instant;
+
+impl Shard {
+    /// Returns the counters of each pool, in configuration order.
+    pub fn pools(&self) -> impl Iterator<Item = PoolCounts> {
+        self.pools.iter().map(|pool| pool.counts)
+    }
+
+    /// Returns the counters of each pool's backends, in configuration order.
+    pub fn backends(&self) -> impl Iterator<Item = impl Iterator<Item = BackendCounts>> {
+        self.pools.iter().map(Pool::backends)
+    }
+
+    /// Returns the counters of one pool's backends in configuration order, or nothing if the pool does not exist.
+    pub fn backends_of(&self, pool: u16) -> impl Iterator<Item = BackendCounts> {
+        self.pools.get(usize::from(pool)).into_iter().flat_map(Pool::backends)
+    }
+
+    /// Returns the backend leg of a relayed client, if it has one.
+    #[must_use]
+    pub fn server_leg(&self, client: ConnectionId) -> Option<ConnectionInfo> {
+        let relay = self.slots.relay(client.0).filter(|relay| relay.is_attached(Side::Client))?;
+        self.connection_info(ConnectionId(relay.other()?))
+    }
+
+    #[must_use]
+    pub fn is_server_leg(&self, id: ConnectionId) -> bool {
+        self.slots.owner_of(id.0) != id.0
+    }
+
+    /// Returns the pool and backend indices of a relayed client.
+    #[must_use]
+    pub fn server_place(&self, client: ConnectionId) -> Option<(u16, u16)> {
+        let other = self.slots.relay(client.0)?.other()?;
+        let (pool, backend) = self.slots.backend_of(client.0, other)?;
+        Some((pool as u16, backend))
+    }
+
+    /// Applies a backend command. Replicated like a [`step`](Self::step).
+    pub fn take_order<E: Egress>(&mut self, now: Instant, command: &ServerOrder, egress: &mut E) {
+        self.now = self.now.max(now);
+        if usize::from(command.pool) >= self.pools.len() {
+            return;
+        }
+        self.relays().backend_changed(command);
+        if command.ends {
+            self.end_forwarded(|shard, id| shard.is_forwarded_to(id, command));
+        }
+        let mut budget = self.config.max_packets_per_step;
+        self.send_all(egress, &mut budget);
+    }
+
+    /// Returns the original client from this connection's PROXY header, if any.
+    #[must_use]
+    pub fn client_behind(&self, proxy: ConnectionId) -> Option<Endpoint> {
+        self.relays.client_behind(proxy.0, &self.slots.tcb(proxy.0)?.flow)
+    }
+
+    /// Returns the replay state of a relay's client. Returns `None` if the connection started without replay or has not
+    /// been assigned a backend yet.
+    #[must_use]
+    pub fn coverage(&self, client: ConnectionId) -> Option<Coverage> {
+        self.relays.tables().coverage(client.0)
+    }
+
+    /// Returns the reason why a relay's client lost coverage or diverged.
+    #[must_use]
+    pub fn replay_cause(&self, client: ConnectionId) -> Option<ReplayCause> {
+        self.relays.tables().cause(client.0)
+    }
+
+    /// Returns each cause that has occurred in a pool, with the number of clients affected.
+    pub fn replay_causes(&self, pool: u16) -> impl Iterator<Item = (ReplayCause, u64)> {
+        let counts =
+            self.pools.get(usize::from(pool)).into_iter().flat_map(|pool| pool.replay_causes);
+        ReplayCause::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
+    }
+
+    /// Returns the standby state of a relay's client. Returns `None` if the connection started without `standby`, has
+    /// not been assigned a backend yet, or has ended.
+    #[must_use]
+    pub fn protection(&self, client: ConnectionId) -> Option<Protection> {
+        self.relays.tables().standbys.protection(client.0)
+    }
+
+    /// Returns the index of a protected client's standby in its pool.
+    #[must_use]
+    pub fn standby_of(&self, client: ConnectionId) -> Option<u16> {
+        self.relays.tables().standbys.backend_of(client.0)
+    }
+
+    #[must_use]
+    pub fn standby_counts(&self, pool: u16) -> StandbyCounts {
+        self.pools.get(usize::from(pool)).map(|pool| pool.standby).unwrap_or_default()
+    }
+
+    /// Returns the backends of all stateful pools, including removed pools that still have connections.
+    pub fn marks(&self) -> impl Iterator<Item = BackendMark> {
+        let pools = if self.relays.tables().was_used() { self.pools.len() } else { 0 };
+        (0..pools).flat_map(|pool| marks_in(&self.config, &self.pools, pool))
+    }
+
+    /// Returns the staleness of a pool's backends in configuration order.
+    pub fn staleness(&self, pool: u16) -> impl Iterator<Item = Staleness> {
+        self.pools.get(usize::from(pool)).into_iter().flat_map(|pool| pool.staleness())
+    }
+
+    /// Adopts a backend's staleness from another shard or an operator, unless this shard has a later value. Replicated
+    /// like a [`step`](Self::step).
+    pub fn raise_staleness<E: Egress>(
+        &mut self,
+        now: Instant,
+        (pool, backend): (u16, u16),
+        staleness: Staleness,
+        egress: &mut E,
+    ) {
+        self.now = self.now.max(now);
+        self.relays().update_staleness(pool.into(), backend, |_| staleness);
+        let mut budget = self.config.max_packets_per_step;
+        self.send_all(egress, &mut budget);
+    }
+}
