@@ -38,6 +38,9 @@ pub struct MemberStatus {
     pub since_us: u64,
     /// A human-readable description of what this node is waiting for, or why it is spare.
     pub reason: Option<String>,
+    /// Whether the node is a spare because its peers have refused it, so that an operator must intervene.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refused: bool,
     pub gate: Option<Gate>,
     /// Whether the node has suspended traffic because it is in post-stall quarantine.
     pub silent: bool,

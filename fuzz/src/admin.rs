@@ -4,9 +4,9 @@
 use std::sync::{Arc, LazyLock};
 
 use admin::{
-    AdminSource, BackendCommand, CaptureRequest, CaptureStream, CommandError, ConnPage, ConnRow,
-    ConnStats, EventRecord, Filter, KeyNames, LatencyReport, ReloadReport, RequestError, Status,
-    TcpState, Unavailable, router,
+    AdminSource, BackendCommand, CaptureRequest, CaptureStream, ConnPage, ConnRow, ConnStats,
+    EventRecord, Filter, KeyNames, LatencyReport, ReloadReport, RequestError, Status, TcpState,
+    Unavailable, router,
 };
 use controlplane::{Accepted, RoleCommand, RoleCommandError};
 use hyper::server::conn::http1;
@@ -67,7 +67,7 @@ fn rows() -> Vec<ConnRow> {
 struct Source;
 
 impl AdminSource for Source {
-    fn role_command(&self, order: RoleCommand) -> Result<Accepted, CommandError> {
+    fn role_command(&self, order: RoleCommand) -> Result<Accepted, RequestError> {
         match order {
             RoleCommand::Switchover { .. } => Ok(Accepted::Began { attempt: 1 }),
             RoleCommand::Drain | RoleCommand::Undrain => Err(RoleCommandError::Busy.into()),

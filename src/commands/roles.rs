@@ -7,10 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{AdminClient, AdminError, GroupStatus, RequestError, Status};
+use admin::{AdminClient, AdminError, ApiError, ErrorCode, GroupStatus, RequestError, Status};
 use anyhow::{Context, bail};
 use controlplane::{
-    Accepted, MemberStatus, NodeName, NodeState, RoleCommand, RoleCommandError,
+    Accepted, MemberStatus, NodeName, NodeState, RoleCommand,
     status::{PeerStatus, SwitchoverStatus},
 };
 
@@ -177,11 +177,11 @@ fn send_with_retry(
             outcome => return outcome,
         };
         let Ok(status) = client.status() else { return Err(refusal) };
-        let reason = refusal.to_string();
+        let Some(reason) = refusal.downcast_ref::<ApiError>() else { return Err(refusal) };
         let should_retry = |member: &MemberStatus| {
             let restarts =
-                command == RoleCommand::Drain && awaits_restart(&reason, member, started.elapsed());
-            member.state == NodeState::Primary && (restarts || is_transient(&reason, member))
+                command == RoleCommand::Drain && awaits_restart(reason, member, started.elapsed());
+            member.state == NodeState::Primary && (restarts || is_transient(reason))
         };
         if !status.members().any(should_retry) {
             return Err(refusal);
@@ -191,24 +191,22 @@ fn send_with_retry(
 }
 
 /// Returns whether the rejection is due to a state transfer or another role change that is still in progress.
-fn is_transient(reason: &str, member: &MemberStatus) -> bool {
-    let joins = |peer| RoleCommandError::PeerNotInSync { peer };
-    member.peers.iter().any(|peer| is_rejection_for(reason, peer, joins))
-        || is_rejection(reason, &RoleCommandError::Busy)
+fn is_transient(reason: &ApiError) -> bool {
+    matches!(reason.code, Some(ErrorCode::Busy | ErrorCode::PeerNotInSync))
 }
 
 /// Returns whether a peer that could take over is restarting, for example because all nodes are restarted at once. Such
 /// a peer reports that it is drained, exits, and then reappears on one path after another. A peer that merely stopped
 /// responding may never return.
-fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool {
+fn awaits_restart(reason: &ApiError, member: &MemberStatus, waited: Duration) -> bool {
     let restarts = |peer: &PeerStatus| {
         let paths = [Some(&peer.link), peer.second_link.as_ref(), Some(&peer.lan)];
         let paths = || paths.into_iter().flatten();
         let ago =
             paths().filter_map(|path| path.last_heard_us_ago).min().map(Duration::from_micros);
         let concerned =
-            is_rejection_for(reason, peer, |peer| RoleCommandError::PeerUnreachable { peer })
-                || is_rejection_for(reason, peer, |peer| RoleCommandError::PeerDrained { peer });
+            matches!(reason.code, Some(ErrorCode::PeerUnreachable | ErrorCode::PeerDrained))
+                && reason.peer.as_ref() == Some(&peer.name);
         let may_return = match (peer.drained, paths().any(|path| path.heard)) {
             (true, true) => waited < RESTART_TIMEOUT,
             (true, false) => ago.is_some_and(|ago| ago < RESTART_TIMEOUT),
@@ -217,38 +215,6 @@ fn awaits_restart(reason: &str, member: &MemberStatus, waited: Duration) -> bool
         concerned && may_return
     };
     member.peers.iter().any(restarts)
-}
-
-/// Returns whether the rejection message matches the error that `make_error` creates for this peer.
-fn is_rejection_for(
-    reason: &str,
-    peer: &PeerStatus,
-    make_error: impl Fn(NodeName) -> RoleCommandError,
-) -> bool {
-    peer.name.parse().is_ok_and(|name| is_rejection(reason, &make_error(name)))
-}
-
-/// Returns whether the rejection message describes `error`, in the wording of this release or of the previous one,
-/// which the node still runs during an upgrade.
-fn is_rejection(reason: &str, error: &RoleCommandError) -> bool {
-    let previous = match error {
-        RoleCommandError::Busy => {
-            "a change of roles is under way; look at `holdfast status` and order again after it"
-                .into()
-        }
-        RoleCommandError::PeerUnreachable { peer } => format!(
-            "{peer} is not heard well on both link and service LAN, so it cannot be given the service; check both paths"
-        ),
-        RoleCommandError::PeerNotInSync { peer } => format!(
-            "{peer} does not hold the state, so it cannot be given the service; order again when `holdfast status` \
-             says `in sync`"
-        ),
-        RoleCommandError::PeerDrained { peer } => {
-            format!("{peer} is drained; run `holdfast undrain` there first")
-        }
-        _ => error.to_string(),
-    };
-    reason == error.to_string() || reason == previous
 }
 
 fn send_command(
@@ -261,7 +227,9 @@ fn send_command(
         _ => client.role_command(&command),
     };
     response.map_err(|error| match error {
-        AdminError::Refused { status: 409, message, .. } => anyhow::anyhow!(message),
+        AdminError::Refused { status: 409, message, code, peer, .. } => {
+            ApiError { code, peer, ..ApiError::new(message) }.into()
+        }
         other => status::failure(&other).into(),
     })
 }
@@ -304,6 +272,8 @@ impl WaitArgs {
 mod tests {
     use controlplane::status::{LanState, PathStatus};
 
+    use controlplane::RoleCommandError;
+
     use super::*;
     use crate::run::supervisor::tests::member;
 
@@ -332,9 +302,7 @@ mod tests {
     #[test]
     fn only_transient_rejections_are_retried() {
         let peer = NodeName::new("b").unwrap();
-        let is_retried = |reason: RoleCommandError| {
-            is_transient(&reason.to_string(), &with_peer(false, true, 0))
-        };
+        let is_retried = |reason: RoleCommandError| is_transient(&reason.into());
         assert!(
             is_retried(RoleCommandError::PeerNotInSync { peer })
                 && is_retried(RoleCommandError::Busy)
@@ -354,7 +322,8 @@ mod tests {
                            check both paths";
         let drained = "b is drained; run `holdfast undrain` there first";
         let classify = |reason| {
-            (is_transient(reason, &member), awaits_restart(reason, &member, Duration::ZERO))
+            let reason = &ApiError::new(String::from(reason)).with_code();
+            (is_transient(reason), awaits_restart(reason, &member, Duration::ZERO))
         };
         assert_eq!([busy, not_in_sync].map(classify), [(true, false); 2]);
         assert_eq!([unreachable, drained].map(classify), [(false, true); 2]);
@@ -365,7 +334,7 @@ mod tests {
     fn waits_for_restarting_peer_but_not_for_dead_peer() {
         let peer = NodeName::new("b").unwrap();
         let awaits = |reason: RoleCommandError, peer: &MemberStatus, waited_s| {
-            awaits_restart(&reason.to_string(), peer, Duration::from_secs(waited_s))
+            awaits_restart(&reason.into(), peer, Duration::from_secs(waited_s))
         };
         let unresponsive = || RoleCommandError::PeerUnreachable { peer };
         assert!(

@@ -17,7 +17,7 @@ use std::{
 
 use admin::{AdminSource, Status};
 use anyhow::Context;
-use controlplane::{MemberStatus, NodeState, events::SpareReason};
+use controlplane::{MemberStatus, NodeState};
 use sd_notify::NotifyState;
 use tracing::warn;
 
@@ -140,11 +140,10 @@ fn least_settled(status: Status) -> MemberStatus {
 
 /// Returns whether the node has settled: it holds the state, or is excluded until an operator intervenes.
 fn is_settled(member: &MemberStatus) -> bool {
-    let refused = member.reason.as_deref() == Some(SpareReason::Refused.description());
     matches!(member.state, NodeState::Primary | NodeState::Backup)
         || member.drained
         || member.standby
-        || member.state == NodeState::Spare && refused
+        || member.refused
 }
 
 fn status_line(member: &MemberStatus) -> String {
@@ -234,7 +233,7 @@ pub mod tests {
 
     #[test]
     fn node_that_needs_an_operator_also_reports_ready() {
-        let refused = member("spare", Some(SpareReason::Refused.description()));
+        let refused = MemberStatus { refused: true, ..member("spare", None) };
         assert_eq!(seconds_to_start(&[refused]), 0);
         assert_eq!(seconds_to_start(&[MemberStatus { drained: true, ..member("spare", None) }]), 0);
         assert_eq!(seconds_to_start(&[member("starting", Some("waits for a run"))]), 31);

@@ -19,10 +19,9 @@ use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand};
 
 use super::capture::CaptureRequest;
+use super::error::{ApiError, ErrorCode};
 use super::latency::LatencyReport;
-use super::types::{
-    ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
-};
+use super::types::{BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a reload, during which the node reads all of its files.
@@ -49,7 +48,13 @@ pub enum AdminError {
     Timeout(PathBuf),
     /// The node rejected the request. `column` is the position of an error in the filter expression.
     #[error("{message}")]
-    Refused { status: u16, message: String, column: Option<usize> },
+    Refused {
+        status: u16,
+        message: String,
+        column: Option<usize>,
+        code: Option<ErrorCode>,
+        peer: Option<String>,
+    },
     #[error("invalid response from {path}: {reason}")]
     Protocol { path: PathBuf, reason: String },
 }
@@ -230,8 +235,8 @@ impl AdminClient {
         let body = self.read_body(response).await?;
         let error: ApiError = serde_json::from_slice(&body)
             .map_err(|_| self.protocol_error(format!("HTTP {status}")))?;
-        let (message, column) = (error.error, error.column);
-        Err(AdminError::Refused { status: status.as_u16(), message, column })
+        let ApiError { error: message, column, code, peer } = error.with_code();
+        Err(AdminError::Refused { status: status.as_u16(), message, column, code, peer })
     }
 
     async fn read_body(&self, response: Response<Incoming>) -> Result<Bytes, AdminError> {

@@ -7,6 +7,7 @@
 
 pub mod capture;
 pub mod client;
+mod error;
 pub mod filter;
 pub mod latency;
 pub mod server;
@@ -15,15 +16,16 @@ pub mod types;
 
 pub use capture::{CaptureRequest, CaptureStream};
 pub use client::{AdminClient, AdminError};
+pub use error::{ApiError, ErrorCode};
 pub use filter::{Filter, FilterError};
 pub use latency::{Bucket, Distribution, Distributions, LatencyReport, WorkerLatency};
-pub use server::{AdminSource, CommandError, RequestError, Unavailable, router, serve};
+pub use server::{AdminSource, RequestError, Unavailable, router, serve};
 pub use socket::{AdminSocket, BindError};
 pub use types::{
-    ApiError, BackendCommand, BackendHealth, BackendLeg, BackendStatus, CertificateStatus,
-    ClientTrustStatus, ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts,
-    Counters, Coverage, EtcdStatus, EventRecord, GroupStatus, KeyNames, LinkStatus, MemoryStatus,
-    PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadReport, ServiceStatus,
-    StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus, UnreachedGroup, VipStatus,
-    VoterStatus, VotingStatus, WorkerStatus,
+    BackendCommand, BackendHealth, BackendLeg, BackendStatus, CertificateStatus, ClientTrustStatus,
+    ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts, Counters, Coverage,
+    EtcdStatus, EventRecord, GroupStatus, KeyNames, LinkStatus, MemoryStatus, PoolStatus,
+    PortStatus, RegisterStatus, ReloadMismatch, ReloadReport, ServiceStatus, StandbyStatus,
+    StateTransferStatus, Status, TcpState, TlsStatus, UnreachedGroup, VipStatus, VoterStatus,
+    VotingStatus, WorkerStatus,
 };

@@ -21,12 +21,11 @@ use controlplane::identity::NodeName;
 use controlplane::role_command::{Accepted, RoleCommand, RoleCommandError};
 
 use super::capture::{CaptureRequest, CaptureStream};
+use super::error::ApiError;
 use super::filter::Filter;
 use super::latency::LatencyReport;
 use super::socket::AdminSocket;
-use super::types::{
-    ApiError, BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status,
-};
+use super::types::{BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status};
 
 /// Default number of rows or events in a response.
 const DEFAULT_LIMIT: usize = 1_000;
@@ -49,6 +48,8 @@ pub enum RequestError {
     /// The request is unsafe, or cannot be executed in the current state.
     #[error("{0}")]
     Conflict(String),
+    #[error(transparent)]
+    Rejected(#[from] RoleCommandError),
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
@@ -74,7 +75,7 @@ pub trait AdminSource: Send + Sync + 'static {
     fn events(&self, after: u64, limit: usize) -> Vec<EventRecord>;
 
     /// Executes a role change command. If it is accepted, the change starts before this returns.
-    fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError>;
+    fn role_command(&self, command: RoleCommand) -> Result<Accepted, RequestError>;
 
     /// Starts a switchover of one group. The default implementation supports only a single group.
     ///
@@ -84,7 +85,7 @@ pub trait AdminSource: Send + Sync + 'static {
         if group > 0 {
             return Err(RequestError::unknown_group(group, 1));
         }
-        Ok(self.role_command(RoleCommand::Switchover { to })?)
+        self.role_command(RoleCommand::Switchover { to })
     }
 
     /// Returns the latencies recorded so far. Restarts the recording if `reset` is set.
@@ -118,24 +119,6 @@ pub trait AdminSource: Send + Sync + 'static {
         filter: &Filter,
         request: CaptureRequest,
     ) -> Result<CaptureStream, RequestError>;
-}
-
-/// The reason why a role change command was not accepted.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum CommandError {
-    #[error(transparent)]
-    Refused(#[from] RoleCommandError),
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
-}
-
-impl From<CommandError> for RequestError {
-    fn from(error: CommandError) -> RequestError {
-        match error {
-            CommandError::Refused(refused) => RequestError::Conflict(refused.to_string()),
-            CommandError::Unavailable(unavailable) => RequestError::Unavailable(unavailable),
-        }
-    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -222,7 +205,7 @@ async fn not_found() -> Response {
         "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/latency/reset, /v1/switchover, \
          /v1/drain, /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload or /v1/reload"
             .to_owned();
-    (StatusCode::NOT_FOUND, Json(ApiError { error, column: None })).into_response()
+    (StatusCode::NOT_FOUND, Json(ApiError::new(error))).into_response()
 }
 
 /// Returns the node's status, which `holdfast status --json` prints as `details`.
@@ -336,7 +319,7 @@ async fn role_command<S: AdminSource>(source: Arc<S>, command: RoleCommand) -> R
 }
 
 fn bad_request(error: String, column: Option<usize>) -> Response {
-    (StatusCode::BAD_REQUEST, Json(ApiError { error, column })).into_response()
+    (StatusCode::BAD_REQUEST, Json(ApiError { column, ..ApiError::new(error) })).into_response()
 }
 
 async fn respond<T: Serialize + Send + 'static, E: Into<RequestError> + Send + 'static>(
@@ -353,6 +336,9 @@ async fn run_blocking<T: Send + 'static, E: Into<RequestError> + Send + 'static>
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(error)) => match error.into() {
             RequestError::BadRequest(error) => (StatusCode::BAD_REQUEST, error),
+            RequestError::Rejected(error) => {
+                return Err((StatusCode::CONFLICT, Json(ApiError::from(error))).into_response());
+            }
             RequestError::Conflict(error) => (StatusCode::CONFLICT, error),
             RequestError::Unavailable(Unavailable(error)) => {
                 (StatusCode::SERVICE_UNAVAILABLE, error)
@@ -363,5 +349,5 @@ async fn run_blocking<T: Send + 'static, E: Into<RequestError> + Send + 'static>
             (StatusCode::SERVICE_UNAVAILABLE, error)
         }
     };
-    Err((status, Json(ApiError { error, column: None })).into_response())
+    Err((status, Json(ApiError::new(error))).into_response())
 }

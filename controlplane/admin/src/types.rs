@@ -600,14 +600,6 @@ pub struct KeyNames {
     pub keys: Vec<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApiError {
-    pub error: String,
-    /// Position of the error in the filter expression, starting at 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub column: Option<usize>,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use admin::{
     AdminClient, AdminError, AdminSocket, AdminSource, BackendCommand, CaptureRequest,
-    CaptureStream, CommandError, ConnPage, ConnRow, ConnStats, EventRecord, Filter, KeyNames,
-    LatencyReport, ReloadReport, RequestError, Status, TcpState, Unavailable, serve,
+    CaptureStream, ConnPage, ConnRow, ConnStats, EventRecord, Filter, KeyNames, LatencyReport,
+    ReloadReport, RequestError, Status, TcpState, Unavailable, serve,
 };
 use controlplane::{Accepted, NodeName, RoleCommand, RoleCommandError};
 
@@ -44,7 +44,7 @@ impl AdminSource for Source {
         (1..=5).filter(|seq| *seq > after).take(limit).map(event).collect()
     }
 
-    fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError> {
+    fn role_command(&self, command: RoleCommand) -> Result<Accepted, RequestError> {
         match command {
             RoleCommand::Switchover { to: Some(_) } => Ok(Accepted::Began { attempt: 7 }),
             RoleCommand::Switchover { to: None } => Err(RoleCommandError::Busy.into()),
@@ -278,7 +278,7 @@ fn failed_requests_return_descriptive_errors() {
     with_server(|path| {
         let client = AdminClient::new(path);
         match client.connections("sport = :80 and state open", 10).unwrap_err() {
-            AdminError::Refused { status: 400, message, column: Some(23) } => {
+            AdminError::Refused { status: 400, message, column: Some(23), .. } => {
                 assert!(message.contains("invalid state \"open\""), "{message}");
             }
             other => panic!("{other:?}"),

@@ -34,6 +34,7 @@ impl<R: Register> Member<R> {
             state,
             since_us: self.role_since_us,
             reason: self.reason(now_us),
+            refused: matches!(self.phase, Phase::Spare(crate::events::SpareReason::Refused)),
             gate,
             silent,
             lan: self.lan.state,

@@ -92,7 +92,7 @@ fn print(text: &str) -> io::Result<()> {
 /// Converts an admin API error into a failure with the appropriate exit code.
 pub fn failure(error: &AdminError) -> Failure {
     match error {
-        AdminError::Refused { status: 400, message, column } => {
+        AdminError::Refused { status: 400, message, column, .. } => {
             let position = column.map(|column| format!(" (column {column})")).unwrap_or_default();
             Failure::usage(format!("{message}{position}"))
         }

@@ -1,6 +1,6 @@
 //! Treats a node's groups as a unit: aggregates their status and dispatches commands to all of them.
 
-use admin::CommandError;
+use admin::RequestError;
 use controlplane::{Accepted, MemberStatus, NodeState, RoleCommand};
 
 pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
@@ -53,8 +53,8 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
 pub fn dispatch(
     command: RoleCommand,
     members: &[MemberStatus],
-    mut send: impl FnMut(usize) -> Result<Accepted, CommandError>,
-) -> Result<Accepted, CommandError> {
+    mut send: impl FnMut(usize) -> Result<Accepted, RequestError>,
+) -> Result<Accepted, RequestError> {
     let (mut groups, others): (Vec<_>, Vec<_>) =
         (0..members.len()).partition(|group| members[*group].state == NodeState::Primary);
     if groups.is_empty() || !matches!(command, RoleCommand::Switchover { .. }) {
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn commands_go_to_primary_groups_first() {
-        let reached = |command, response: Result<Accepted, CommandError>| {
+        let reached = |command, response: Result<Accepted, RequestError>| {
             let mut reached = Vec::new();
             let outcome = dispatch(command, &members(), |group| {
                 reached.push(group);

@@ -9,10 +9,10 @@ use std::{
 };
 
 use admin::{
-    AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, CommandError,
-    ConnPage, ConnRow, ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport,
-    LinkStatus, MemoryStatus, PoolStatus, ReloadReport, RequestError, ServiceStatus,
-    StateTransferStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
+    AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
+    ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport, LinkStatus,
+    MemoryStatus, PoolStatus, ReloadReport, RequestError, ServiceStatus, StateTransferStatus,
+    Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
     Accepted, MemberStatus, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
@@ -183,7 +183,7 @@ impl AdminSource for Sources {
         self.events.after(after, limit)
     }
 
-    fn role_command(&self, command: RoleCommand) -> Result<Accepted, CommandError> {
+    fn role_command(&self, command: RoleCommand) -> Result<Accepted, RequestError> {
         groups::dispatch(command, &self.members()?, |group| self.send_command(group, command))
     }
 
@@ -303,7 +303,7 @@ impl Sources {
         self.configs.get(summaries.first().map_or(0, |main_worker| main_worker.settings))
     }
 
-    fn send_command(&self, group: usize, command: RoleCommand) -> Result<Accepted, CommandError> {
+    fn send_command(&self, group: usize, command: RoleCommand) -> Result<Accepted, RequestError> {
         Ok(send_query(&self.members[group], |reply| MemberQuery::RoleCommand(command, reply))??)
     }
 
