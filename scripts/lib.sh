@@ -57,6 +57,13 @@ need_programs() {
     [ ${#missing[@]} -eq 0 ] || die "required programs are missing; run 'apt install ${missing[*]}'"
 }
 
+# exec_drill NAME ARGUMENT…: replaces the shell with a drill of the harness.
+exec_drill() {
+    local drill=$TARGET/$HOLDFAST_PROFILE/drill
+    [ -x "$drill" ] || die "cannot find $drill; run 'scripts/setup' first"
+    exec "$drill" "$@"
+}
+
 # until_true SECONDS WHAT COMMAND…: polls COMMAND until it succeeds; dies naming WHAT at the deadline.
 until_true() {
     local seconds=$1 what=$2 deadline

@@ -16,7 +16,7 @@ use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{DigitallySignedStruct, Error, NamedGroup, SignatureAlgorithm, SignatureScheme};
 
-use crate::random::Random;
+use random::Random;
 
 thread_local! {
     /// rustls needs a static source of randomness. A world runs on a single thread.

@@ -19,7 +19,6 @@ pub mod net;
 pub mod node;
 pub mod panics;
 pub mod plan;
-pub mod random;
 pub mod shrink;
 pub mod time;
 pub mod trace;

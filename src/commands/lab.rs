@@ -28,9 +28,9 @@ const SCRIPTS: [(&str, &str); 11] = [
     ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
     ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),
-    ("replay-drill.d/demo.sh", include_str!("../../scripts/replay-drill.d/demo.sh")),
-    ("replay-drill.d/machines.sh", include_str!("../../scripts/replay-drill.d/machines.sh")),
-    ("tls-drill.d/demo.sh", include_str!("../../scripts/tls-drill.d/demo.sh")),
+    ("lab.d/replay-demo.sh", include_str!("../../scripts/lab.d/replay-demo.sh")),
+    ("lab.d/machines.sh", include_str!("../../scripts/lab.d/machines.sh")),
+    ("lab.d/tls-demo.sh", include_str!("../../scripts/lab.d/tls-demo.sh")),
 ];
 
 /// Runs `holdfast lab`.

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use serde_json::Value;
 
-use crate::lab::{Lab, VIP, in_namespace, wait_for};
 use crate::relay::serve;
 use crate::takeover::serving;
+use harness::{Lab, VIP, in_namespace, wait_for};
 
 /// The address of the lab's clients, which act as proxies in these tests.
 const PROXY: &str = "10.77.0.10";
@@ -96,7 +96,7 @@ fn sni_and_proxy_header_are_applied_and_logged() {
     }
     assert!(page("").contains("<title>Holdfast</title>"));
     stream.shutdown(Shutdown::Write).unwrap();
-    let log = lab.www().with_file_name("b.log");
+    let log = lab.file("b.log");
     let ended = || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
         log.lines().find(|line| line.contains("connection_ended")).map(str::to_owned)

@@ -1,7 +1,7 @@
 //! GSO segments through the kernel in both directions, for a built-in service, a relay and a forwarded connection.
 
-use crate::lab::{Lab, VIP, VIP6, wait_for};
 use crate::relay::{relay, serve};
+use harness::{Lab, VIP, VIP6, wait_for};
 
 /// Node a offloads segmentation to the kernel. Node b, which takes over, segments and checksums in software.
 #[test]
@@ -11,7 +11,7 @@ fn gso_segments_pass_with_and_without_tso() {
     let forwarded = (relay(9004, "swmu", &[v4]) + &relay(9006, "swmu", &[v6]))
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
     let lab = Lab::up().set("LAB_EXTRA", forwarded + &relay(9000, "swmu", &[v4]));
-    let profile = lab.www().with_file_name("b.profile.toml");
+    let profile = lab.file("b.profile.toml");
     std::fs::write(profile, "[offloads]\ntx_tcp_checksum = false")
         .expect("cannot write the profile");
     let _backends = [v4, v6].map(|address| serve(&lab, address));

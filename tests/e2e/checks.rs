@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::lab::{Lab, VIP, wait_for};
 use crate::takeover::serving;
+use harness::{Lab, VIP, wait_for};
 
 /// The backends' ports for clients and for health checks.
 const PORT: u16 = 9000;
@@ -218,7 +218,7 @@ fn reloading_health_checks_keeps_connections_open() {
     let change = |from: &str, to: &str| {
         let pool = |keys| format!("[[cluster.pool]]\nname = \"db\"\n{keys}");
         for node in ["a", "b"] {
-            let path = lab.www().with_file_name(format!("{node}.toml"));
+            let path = lab.file(&format!("{node}.toml"));
             let text = std::fs::read_to_string(&path).expect("cannot read the configuration file");
             assert!(text.contains(&pool(from)), "{text}");
             std::fs::write(&path, text.replace(&pool(from), &pool(to)))

@@ -4,9 +4,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::lab::{Lab, VIP, VIP6, let_traffic_flow, wait_for};
 use crate::relay::relay;
 use crate::takeover::{paired, serving};
+use harness::{Lab, VIP, VIP6, wait_for};
 
 /// Size of the repeated block in bytes. Its pattern has the prime period 251, so a missing byte shifts all later ones.
 const BLOCK: usize = 251 * 256;
@@ -126,7 +126,9 @@ fn transfers_survive_takeover(lab: Lab) {
             [std::thread::spawn(|| download(down)), std::thread::spawn(|| upload(up))]
         })
         .collect();
-    let_traffic_flow(1000);
+    wait_for("each transfer to have moved 100 kB", 10, || {
+        lab.sh("ss -HOtni '( dport = :9004 or dport = :9006 )' | grep -cE 'bytes_(acked|received):[0-9]{6}' || true") == "4"
+    });
     assert!(
         clients.iter().all(|client| !client.is_finished()),
         "a transfer finished before the takeover"

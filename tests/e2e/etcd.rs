@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{Client, ECHO, Lab, let_traffic_flow, wait_for};
+use crate::takeover::{INTERACTIVE, serving};
+use harness::{Client, ECHO, Lab, Scenario, elapse, wait_for};
 
 /// A long detection timeout, because this test is about etcd rather than detection speed.
 const SLOW_DETECTION: [(&str, &str); 1] = [("LAB_DETECTION_MS", "200")];
@@ -11,23 +12,13 @@ fn register(lab: &Lab, node: &str) -> Value {
     lab.status()[node]["details"]["register"].clone()
 }
 
-fn serving(lab: &Lab, node: &str) -> bool {
-    lab.status()["primary"] == node
-}
-
-fn echo_until(lab: &Lab, stop: &str) -> Client {
-    let args = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
-    lab.probe(&[&args[..], &["--duration", "80", "--until-file", stop]].concat())
-}
-
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn takeover_requires_etcd() {
     let lab = Lab::up_with(&["--register", "etcd"]);
     lab.start_with(&SLOW_DETECTION);
-    let stop = lab.scratch("stop");
-    let client = echo_until(&lab, stop.to_str().expect("the path is not valid UTF-8"));
-    let_traffic_flow(500);
+    let client = lab.load("echo", ECHO, INTERACTIVE);
+    lab.await_traffic();
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 10, || lab.status()["b"]["gate"] == "open" && serving(&lab, "b"));
     lab.start_node("a", &SLOW_DETECTION);
@@ -52,12 +43,11 @@ fn takeover_requires_etcd() {
     wait_for("node a to request a takeover from the register", 10, || {
         lab.status()["a"]["reason"].to_string().contains("to take over")
     });
-    let_traffic_flow(1_000);
+    elapse(1_000);
     assert_eq!(lab.status()["a"]["role"], "backup", "no role may change without etcd");
     lab.run(&["start", "etcd"]);
     wait_for("node a to serve", 10, || serving(&lab, "a"));
     assert_eq!(register(&lab, "a")["problem"], Value::Null);
-    let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    lab.await_traffic();
+    Scenario::new(&lab, [&client]).verify();
 }

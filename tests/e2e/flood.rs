@@ -4,11 +4,12 @@ use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use random::Random;
 use rustix::net::{
     AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sendto, socket_with,
 };
 
-use crate::lab::{Lab, VIP, VIP6};
+use harness::{Lab, VIP, VIP6};
 
 /// The rate in packets per second, and the number of packets per burst.
 const RATE: u64 = 50_000;
@@ -57,7 +58,7 @@ pub fn flood_v6(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
         let destination = SocketAddr::V6(SocketAddrV6::new(to, 0, 0, 0));
         while started.elapsed() < Duration::from_secs(seconds) {
             for _ in 0..BURST {
-                let packet = forge(kind, splitmix64(sent), (to, port));
+                let packet = forge(kind, Random::new(sent, 0).bits(), (to, port));
                 // Ignore errors, so that a full send queue does not stop the flood.
                 let _ = sendto(&socket, &packet, SendFlags::DONTWAIT, &destination);
                 sent += 1;
@@ -68,16 +69,8 @@ pub fn flood_v6(lab: &Lab, seconds: u64, port: u16, kind: Kind) {
     });
 }
 
-/// Returns pseudorandom bits derived from `count` (SplitMix64).
-fn splitmix64(count: u64) -> u64 {
-    let mut bits = count.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
-}
-
 fn forge(kind: Kind, random: u64, to: (Ipv6Addr, u16)) -> Vec<u8> {
-    let numbers = splitmix64(random).to_be_bytes();
+    let numbers = Random::new(random, 0).bits().to_be_bytes();
     let (source, flags, payload) = match kind {
         Kind::Syns => {
             let address = (0x2000 << 112) | u128::from(random);

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, VIP, count, let_traffic_flow, wait_for};
 use crate::relay::{relay, serve};
 use crate::takeover::serving;
+use harness::{Client, Lab, VIP, count, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
 const CONNECTIONS: u64 = 5;
@@ -57,18 +57,28 @@ fn forwarded_connections_are_visible_on_both_nodes() {
         assert!(to >= 640 && from >= 640 && connections == CONNECTIONS, "{to} {from}");
         [to, from]
     };
-    let_traffic_flow(2000);
+    // The primary reports traffic only periodically.
+    let await_report = |node, [to, from]: [u64; 2]| {
+        wait_for("a traffic report", 20, || {
+            let now = backend_counters(&lab, node);
+            now[0] > to
+                && now[1] > from
+                && rows(&lab, node, "").iter().all(|it| count(&it["bytes_out"]) >= 64)
+        })
+    };
+    await_report("b", [640; 2]);
     let before = check("a");
     check("b");
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(&lab, "b"));
-    let_traffic_flow(2000);
+    let [to, from, _] = backend_counters(&lab, "b");
+    await_report("b", [to, from]);
     let after = check("b");
     assert!(after[0] > before[0] && after[1] > before[1], "{before:?} {after:?}");
 
     std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
-    let log = lab.www().with_file_name("b.log");
+    let log = lab.file("b.log");
     let closed = || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
         let closed = log.lines().filter(|line| line.contains("connection_ended"));

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, count, let_traffic_flow, wait_for};
 use crate::relay::{relay, serve};
 use crate::reload::{SERVICE, append_config, reload};
 use crate::switchover::run_command;
+use harness::{Client, Lab, Scenario, count, elapse, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
@@ -73,7 +73,8 @@ fn survives(lab: &Lab, roles: &str, inject_fault: impl FnOnce()) {
         !counts.contains(&0) && counts.iter().sum::<u64>() >= 16 * clients.len() as u64
     });
     inject_fault();
-    let_traffic_flow(300);
+    // The downloads are too slow to show progress through their socket buffers.
+    Scenario::new(lab, &clients[..clients.len() / 4 * 3]).await_progress();
     fs::write(&stop, "").expect("cannot create the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
@@ -98,7 +99,7 @@ pub fn assert_all_groups_respond(lab: &Lab, port: u16) {
 
 /// Returns how many times `node` has logged `event`.
 fn logged(lab: &Lab, node: &str, event: &str) -> usize {
-    let log = fs::read_to_string(lab.www().with_file_name(format!("{node}.log")));
+    let log = fs::read_to_string(lab.file(&format!("{node}.log")));
     log.expect("cannot read the node's log").matches(&format!("event=\"{event}\"")).count()
 }
 
@@ -166,7 +167,7 @@ fn register_decides_for_each_group(lab: &Lab, voter: &str) {
         lab.run(&["kill", voter]);
         assert_all_groups_respond(lab, 7);
         lab.run(&["kill", "a"]);
-        let_traffic_flow(1_500);
+        elapse(1_500);
         assert_eq!(
             with_role(&lab.status(), 0, "primary"),
             "",
@@ -197,7 +198,7 @@ fn fence_runs_once_for_all_groups() {
     let (fence, calls) = (lab.scratch("fence"), lab.scratch("calls"));
     let script = format!(
         "#!/bin/sh\nread -r pid _ <{}\nsleep 0.5\nkill -KILL \"$pid\"\necho $HOLDFAST_FENCE_NODE >>{}\n",
-        lab.www().with_file_name("$HOLDFAST_FENCE_NODE.pid").display(),
+        lab.file("$HOLDFAST_FENCE_NODE.pid").display(),
         calls.display()
     );
     fs::write(&fence, script).unwrap();

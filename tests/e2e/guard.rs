@@ -10,7 +10,7 @@ use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 use serde_json::Value;
 
 use crate::flood::{Kind, flood, flood_v6};
-use crate::lab::{Client, ECHO, Lab, VIP, VIP6, count, wait_for};
+use harness::{Client, ECHO, Lab, VIP, VIP6, count, wait_for};
 
 const OPEN: u16 = 1001;
 const FEW: u16 = 1002;

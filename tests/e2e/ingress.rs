@@ -1,8 +1,8 @@
 //! Flood ingress: the bridge floods frames for the service, so the node that takes over has already received the
 //! clients' frames.
 
-use crate::lab::{Client, ECHO, Lab, RATE, VMAC, let_traffic_flow, wait_for};
-use crate::takeover::{serving, survives_in};
+use crate::takeover::{INTERACTIVE, serving, survives_in};
+use harness::{Client, ECHO, Fault, Lab, RATE, Scenario, VMAC, wait_for};
 
 const DISCARD6: &str = "[fd77::100]:9";
 /// A multicast MAC address that belongs to no assigned group, so switches do not treat it specially.
@@ -54,22 +54,11 @@ fn clients_survive_a_primary_crash_with_flood_ingress() {
 fn service_mac_may_be_multicast() {
     let lab = flood_lab();
     lab.start_with(&[("LAB_VMAC", MULTICAST_MAC)]);
-    let stop = lab.scratch("stop");
-    let until =
-        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
-    let probe = |command: &str, target: &str, extra_args: &[&str]| -> Client {
-        lab.probe(&[&[command, "--target", target][..], extra_args, &until].concat())
-    };
-    let clients = [
-        probe("echo", ECHO, &["-n", "10", "--size", "64", "--interval", "10"]),
-        probe("upload", DISCARD6, &RATE),
-    ];
-    let_traffic_flow(1000);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 10, || serving(&lab, "b"));
-    let_traffic_flow(1000);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    clients.into_iter().for_each(|client| drop(client.must_succeed()));
+    let clients =
+        [lab.load("echo", ECHO, INTERACTIVE), lab.load("upload", DISCARD6, "upload --rate 20")];
+    let scenario = Scenario::new(&lab, &clients);
+    scenario.survive(&[Fault::Kill("a")]);
+    scenario.verify();
     assert!(worker_counter(&lab, "b", "replayed") > 0);
     let neighbors = lab.run(&["exec", "client", "ip", "neighbour", "show"]);
     assert!(neighbors.contains(MULTICAST_MAC), "{neighbors}");
@@ -79,23 +68,17 @@ fn service_mac_may_be_multicast() {
 fn learned_service_mac_is_detected_and_relearned() {
     let lab = flood_lab();
     lab.run(&["start"]);
-    let stop = lab.scratch("stop");
-    let until =
-        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
     let add_fdb_entry =
         ["exec", "client", "bridge", "fdb", "add", VMAC, "dev", "lan-a", "master", "dynamic"];
     lab.run(&add_fdb_entry);
-    let echo = ["echo", "--target", ECHO, "-n", "10", "--size", "64", "--interval", "10"];
-    let client = lab.probe(&[&echo[..], &until].concat());
-    let log = lab.www().with_file_name("b.log");
-    let noticed = || std::fs::read_to_string(&log).unwrap_or_default().contains("not_flooded");
+    let client = lab.load("echo", ECHO, INTERACTIVE);
+    let noticed = || lab.log("b").contains("not_flooded");
     wait_for("node b to detect that client frames are not flooded", 10, noticed);
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 10, || serving(&lab, "b"));
     wait_for("the bridge to learn the port of node b", 5, || {
         learned_port(&lab).as_deref() == Some("lan-b")
     });
-    let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    lab.await_traffic();
+    Scenario::new(&lab, [&client]).verify();
 }

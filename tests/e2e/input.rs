@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
-use crate::lab::{ECHO, Lab, VIP, holdfast_path, in_namespace, wait_for};
+use harness::{ECHO, Lab, VIP, holdfast_path, in_namespace, wait_for};
 
 const EXTRA_SERVICE: &str =
     "[[cluster.service]]\nname = \"extra\"\nkind = \"discard\"\nport = 99\n";
 
 fn log_of(lab: &Lab, node: &str) -> String {
-    let path = lab.www().with_file_name(format!("{node}.log"));
+    let path = lab.file(&format!("{node}.log"));
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
@@ -49,7 +49,7 @@ fn peer_with_different_files_is_rejected_with_a_diff() {
 #[test]
 fn duplicate_node_reports_what_is_in_use() {
     let lab = Lab::with_pair();
-    let config = lab.www().with_file_name("a.toml");
+    let config = lab.file("a.toml");
     let output = in_namespace("hf-a", &holdfast_path())
         .args(["run", "-c"])
         .arg(config)

@@ -2,46 +2,10 @@
 
 use std::process::Stdio;
 
-use crate::lab::{Client, Lab, RATE, VIP6, VMAC, let_traffic_flow, wait_for};
+use crate::takeover::{INTERACTIVE, add_big_file, all_clients};
+use harness::{Client, Fault, Lab, RATE, Scenario, VIP6, VMAC, elapse, wait_for};
 
 const ECHO: &str = "[fd77::100]:7";
-const DISCARD: &str = "[fd77::100]:9";
-const STREAM: &str = "[fd77::100]:19";
-const STREAM_N: &str = "[fd77::100]:20";
-
-fn download(lab: &Lab) -> Client {
-    let mut curl = lab.client("curl");
-    curl.args(["-6", "--silent", "--show-error", "--limit-rate", "3M", "--max-time", "60"])
-        .args(["-o", lab.scratch("download").to_str().expect("the path is not valid UTF-8")])
-        .arg(format!("http://[{VIP6}]/big.bin"));
-    Client::start("curl", curl)
-}
-
-/// Starts one client of each kind. Each runs until the file `stop` appears or its transfer is complete.
-fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
-    let until = ["--duration", "60", "--until-file", stop];
-    let probe = |command: &str, target: &str, arguments: &[&str]| {
-        lab.probe(&[&[command, "--target", target], arguments].concat())
-    };
-    vec![
-        download(lab),
-        probe("download", STREAM, &[&["--endless"][..], &RATE, &until].concat()),
-        probe("download", STREAM_N, &[["--bytes", "8000000"], RATE].concat()),
-        probe("upload", DISCARD, &[&RATE[..], &until].concat()),
-        probe("upload-echo", ECHO, &[["--bytes", "8000000"], RATE].concat()),
-        echo(lab, stop),
-        probe("idle", ECHO, &["-n", "50", "--until-file", stop]),
-    ]
-}
-
-/// Creates a lab with a file to download. Returns the lab and the file's contents.
-fn lab_with_file() -> (Lab, Vec<u8>) {
-    let lab = Lab::up();
-    let bytes: Vec<u8> =
-        (0..10_000_000u64).map(|i| (i.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
-    lab.add_file("big.bin", &bytes);
-    (lab, bytes)
-}
 
 fn ping(lab: &Lab) {
     let output = lab.client("ping").args(["-6", "-c", "2", "-W", "2", VIP6]).output();
@@ -53,23 +17,15 @@ fn ping(lab: &Lab) {
 fn ipv6_only_lan_carries_heartbeats() {
     let lab = Lab::up();
     lab.start_ipv6_only();
-    let stop = lab.scratch("stop");
-    let clients = echo(&lab, stop.to_str().expect("the path is not valid UTF-8"));
-    let_traffic_flow(500);
+    let client = lab.load("echo", ECHO, INTERACTIVE);
+    lab.await_traffic();
     // Without heartbeats on the LAN, the backup would now take over.
     lab.run(&["loss", "link", "100"]);
     wait_for("node a to lose its backup", 10, || lab.status()["a"]["in_sync"] == false);
-    let_traffic_flow(500);
+    elapse(500);
     let status = lab.status();
     assert_eq!((&status["primary"], &status["b"]["role"]), (&"a".into(), &"spare".into()));
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    clients.must_succeed();
-}
-
-/// Starts echo connections that run until the file `stop` appears.
-fn echo(lab: &Lab, stop: &str) -> Client {
-    let command = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
-    lab.probe(&[&command[..], &["--duration", "60", "--until-file", stop]].concat())
+    Scenario::new(&lab, [&client]).verify();
 }
 
 /// Returns the MAC address for the VIP in the client's neighbor cache.
@@ -84,22 +40,13 @@ fn neighbor(lab: &Lab) -> String {
 }
 
 fn survives(start: impl FnOnce(&Lab)) {
-    let (lab, bytes) = lab_with_file();
+    let lab = Lab::up();
+    add_big_file(&lab);
     start(&lab);
-    let stop = lab.scratch("stop");
-    let clients = all_clients(&lab, stop.to_str().expect("the path is not valid UTF-8"));
-    let_traffic_flow(1500);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || lab.status()["primary"] == "b");
-    let_traffic_flow(1500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    for client in clients {
-        client.must_succeed();
-    }
-    assert!(
-        std::fs::read(lab.scratch("download")).expect("cannot read the downloaded file") == bytes,
-        "the downloaded file differs from the original"
-    );
+    let clients = all_clients(&lab, &format!("[{VIP6}]"));
+    let scenario = Scenario::new(&lab, &clients);
+    scenario.survive(&[Fault::Kill("a")]);
+    scenario.verify();
 }
 
 #[test]
@@ -168,8 +115,7 @@ fn conns_lists_and_filters_ipv6_connections() {
     assert_eq!(conns(&["src", "fd77::/64"]), 3);
     assert_eq!(conns(&["dst", "[fd77::10]"]), 3);
     assert_eq!(conns(&["dst", "[fd77::11]"]), 0);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    Scenario::new(&lab, [&client]).verify();
 }
 
 #[test]

@@ -5,14 +5,14 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::lab::{DISCARD, ECHO, Lab, RATE, STREAM, holdfast_path, let_traffic_flow, wait_for};
+use harness::{DISCARD, ECHO, Lab, RATE, STREAM, elapse, holdfast_path, wait_for};
 
 const NODES: [&str; 2] = ["a", "b"];
 const OLD: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 const NEW: &str = "2222222222222222222222222222222222222222222222222222222222222222";
 
 fn lab_file(lab: &Lab, name: &str) -> PathBuf {
-    lab.www().with_file_name(name)
+    lab.file(name)
 }
 
 fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
@@ -47,7 +47,7 @@ fn keys_rotate_under_load_without_interruption() {
             &[&["echo", "--target", ECHO, "-n", "20", "--interval", "5"][..], &until].concat(),
         ),
     ];
-    let_traffic_flow(500);
+    lab.await_traffic();
     let first = key_names(&lab, "a")["node"][0].clone();
     for keys in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
         for node in NODES {
@@ -58,7 +58,7 @@ fn keys_rotate_under_load_without_interruption() {
                     == key_names(&lab, node)["node"]
             });
         }
-        let_traffic_flow(300);
+        lab.await_traffic();
     }
     let status = lab.status();
     assert_ne!(key_names(&lab, "b")["node"][0], first, "the key should have changed");
@@ -81,7 +81,7 @@ fn keys_rotate_under_load_without_interruption() {
     // The pair must still be able to fail over.
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 10, || lab.status()["primary"] == "b");
-    let_traffic_flow(500);
+    lab.await_traffic();
     std::fs::write(&stop, "").expect("cannot create the stop file");
     clients.into_iter().for_each(|client| drop(client.must_succeed()));
 }
@@ -96,7 +96,7 @@ fn node_with_a_different_key_is_rejected_and_counted() {
     wait_for("both nodes to report an unknown key", 20, || {
         NODES.iter().all(|node| reason(node).contains("key it does not have"))
     });
-    let_traffic_flow(3_000);
+    elapse(3_000);
     let status = lab.status();
     for node in NODES {
         assert_eq!(

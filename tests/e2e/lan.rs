@@ -6,8 +6,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::lab::{Lab, SLOW_DETECTION_MS, count, in_namespace, let_traffic_flow, wait_for};
 use crate::takeover::{paired, survives_in};
+use harness::{Lab, SLOW_DETECTION_MS, count, elapse, in_namespace, wait_for};
 
 /// The maximum time from detecting the silent path (one detection timeout after the fault) to the switchover, in µs.
 const MAX_SWITCHOVER_US: u64 = 3_000_000;
@@ -62,7 +62,7 @@ fn epoch(lab: &Lab) -> u64 {
 }
 
 fn log(lab: &Lab, node: &str) -> String {
-    let path = lab.www().with_file_name(format!("{node}.log"));
+    let path = lab.file(&format!("{node}.log"));
     std::fs::read_to_string(path).expect("cannot read the node's log")
 }
 
@@ -94,7 +94,7 @@ fn assert_switchover_to_b(directions: Cut) {
         &[],
         |lab| {
             cut_primary_lan(lab, directions);
-            let_traffic_flow(1000);
+            elapse(1000);
             assert!(paired(lab, "b"), "the pair should stay in sync throughout");
             repair(lab);
         },
@@ -131,7 +131,7 @@ fn roles_are_unchanged_when_the_backup_loses_its_lan() {
             wait_for("both nodes to determine their LAN state", 5, || {
                 lan(lab, "b") == "silent" && lan(lab, "a") == "answers"
             });
-            let_traffic_flow(2000);
+            elapse(2000);
             assert!(paired(lab, "a"), "the backup should stay in sync throughout");
             repair(lab);
         },
@@ -186,7 +186,7 @@ fn carrier_loss_switches_over_within_the_detection_timeout() {
             assert_eq!(carrier(lab, "a"), (false, false));
             let text = lab.holdfast("status", "a", &[]);
             assert!(text.contains("lan HAS NO CARRIER"), "{text}");
-            let_traffic_flow(1000);
+            elapse(1000);
             assert!(paired(lab, "b"), "the pair should stay in sync throughout");
             set_lan_port(lab, "a", "up");
         },

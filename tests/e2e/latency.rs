@@ -4,11 +4,11 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::lab::{ECHO, Lab, holdfast_path};
+use harness::{ECHO, Lab, holdfast_path};
 
 /// Returns the output of `holdfast status --latency` for `node`.
 fn latency_of(lab: &Lab, node: &str, extra_args: &[&str]) -> String {
-    let socket = lab.www().with_file_name(format!("{node}.sock"));
+    let socket = lab.file(&format!("{node}.sock"));
     let output = Command::new(holdfast_path())
         .args(["status", "--latency", "-s"])
         .arg(socket)

@@ -1,11 +1,11 @@
 //! The log in bundles and on several workers, over real kernel interfaces.
 
-use crate::lab::{Lab, VIP, VIP6, count, in_namespace, wait_for};
 use crate::relay::{relay, serve};
+use harness::{Lab, VIP, VIP6, count, in_namespace, wait_for};
 
 const BYTES: u64 = 30_000_000;
 
-fn upload(lab: &Lab, target: &str, extra_args: &[&str]) -> crate::lab::Client {
+fn upload(lab: &Lab, target: &str, extra_args: &[&str]) -> harness::Client {
     let bytes = BYTES.to_string();
     lab.probe(&[&["upload-echo", "--target", target, "--bytes", &bytes], extra_args].concat())
 }

@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{Lab, count, let_traffic_flow, wait_for};
 use crate::takeover::{paired, role_of, serving, survives_in};
+use harness::{Lab, count, elapse, wait_for};
 
 /// Returns the status that `node` reports for its peer.
 fn peer(lab: &Lab, node: &str) -> Value {
@@ -22,7 +22,7 @@ fn both_reachable(lab: &Lab, link: &str, expected: bool) -> bool {
 }
 
 fn count_log_lines(lab: &Lab, node: &str, pattern: &str) -> usize {
-    let log = std::fs::read_to_string(lab.www().with_file_name(format!("{node}.log")));
+    let log = std::fs::read_to_string(lab.file(&format!("{node}.log")));
     log.expect("cannot read the node's log")
         .lines()
         .filter(|line| line.contains(pattern) && !line.contains("own_stall"))
@@ -40,7 +40,7 @@ fn fail_link(lab: &Lab, command: &str, key: &str, other: u64) {
     wait_for("both nodes to switch to the other link", 5, || {
         both_use(lab, other) && both_reachable(lab, key, false)
     });
-    let_traffic_flow(1000);
+    elapse(1000);
     for (node, before) in ["a", "b"].into_iter().zip(before) {
         assert_eq!(
             count_log_lines(lab, node, "WARN"),
@@ -73,10 +73,10 @@ fn clients_survive_the_loss_of_each_link_in_turn() {
         |lab| {
             assert!(both_use(lab, 1));
             fail_link(lab, "link", "link", 2);
-            let_traffic_flow(500);
+            lab.await_traffic();
             restore_link(lab, "link", "link");
             fail_link(lab, "link2", "second_link", 1);
-            let_traffic_flow(500);
+            lab.await_traffic();
             restore_link(lab, "link2", "second_link");
         },
         |lab| paired(lab, "a"),
@@ -100,9 +100,9 @@ fn clients_survive_one_way_link_loss() {
             wait_for("node a to switch to the second link", 5, || {
                 count(&peer(lab, "a")["active_link"]) == 2
             });
-            let_traffic_flow(500);
+            lab.await_traffic();
             lab.run(&["loss", "link2", "100", "b"]);
-            let_traffic_flow(1000);
+            elapse(1000);
             assert_eq!(count(&peer(lab, "b")["active_link"]), 1);
         },
         |lab| paired(lab, "a"),
@@ -123,7 +123,7 @@ fn losing_both_links_makes_the_backup_spare_until_one_recovers() {
                 let alone = lab.status()["a"]["in_sync"] == false;
                 alone && serving(lab, "a") && role_of(lab, "b") == "spare"
             });
-            let_traffic_flow(500);
+            lab.await_traffic();
             lab.run(&["loss", "link2", "0"]);
         },
         |lab| paired(lab, "a") && both_use(lab, 2),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::lab::{ECHO, Lab, RATE, holdfast_path, in_namespace};
+use harness::{ECHO, Lab, RATE, holdfast_path, in_namespace};
 
 fn run(node: &str, command: &str) -> String {
     let args: Vec<&str> = command.split(' ').collect();
@@ -38,7 +38,7 @@ fn nodes_start_with_interfaces_down_and_gro_enabled() {
 fn doctor_changes_an_interface_only_with_fix() {
     let lab = Lab::up_with(&["--vdev", "af_packet_dpdk"]);
     lab.run(&["start"]);
-    let file = lab.www().with_file_name("a.toml");
+    let file = lab.file("a.toml");
     let doctor = |extra_args: &[&str]| -> Value {
         let mut doctor = in_namespace("hf-a", &holdfast_path());
         doctor.args(["doctor", "--json", "-c"]).arg(&file).args(extra_args);

@@ -4,6 +4,8 @@
 //! `--all`. The tests inject faults and collect the results from `holdfast-probe`, `curl` and `socat`, which verify
 //! that every byte is correct and that no connection is reset.
 
+#![allow(clippy::unwrap_used)]
+
 mod backend_selection;
 mod bulk;
 mod checks;
@@ -17,7 +19,7 @@ mod ingress;
 mod input;
 mod ipv6;
 mod keys;
-mod lab;
+mod kills;
 mod lan;
 mod latency;
 mod link_offload;

@@ -2,8 +2,8 @@
 
 use std::net::TcpStream;
 
-use crate::lab::{ECHO, Lab, in_namespace, wait_for};
 use crate::takeover::serving;
+use harness::{ECHO, Lab, in_namespace, wait_for};
 
 /// Returns the number of established connections in the metrics of `node`, or `None` if the node does not respond.
 fn established(node: &str) -> Option<u64> {

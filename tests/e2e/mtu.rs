@@ -6,8 +6,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, RATE, VIP, VIP6, in_namespace, wait_for};
 use crate::{direct, relay::relay};
+use harness::{Client, Lab, RATE, VIP, VIP6, in_namespace, wait_for};
 
 /// The namespace of the remote clients, and the router's interface toward them.
 const REMOTE: &str = "hf-far";

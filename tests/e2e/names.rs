@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::lab::{Lab, VIP, holdfast_path, wait_for};
 use crate::relay::serve;
 use crate::reload::reload;
 use crate::takeover::serving;
+use harness::{Lab, VIP, holdfast_path, wait_for};
 
 const PORT: u16 = 9100;
 /// The A records of a name, each given as the last octet of its address.
@@ -123,7 +123,7 @@ fn dns_backends_change_without_affecting_clients() {
     assert!(after[1] == before[1] && after[3] > 0, "{before:?}, then {after:?}");
 
     for node in ["a", "b"] {
-        let path = lab.www().with_file_name(format!("{node}.toml"));
+        let path = lab.file(&format!("{node}.toml"));
         let text = std::fs::read_to_string(&path).expect("cannot read the configuration file");
         std::fs::write(&path, text.replace("servers = 4", "servers = 5"))
             .expect("cannot write the configuration file");

@@ -4,7 +4,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::lab::{ECHO, Lab, in_namespace, wait_for};
+use harness::{ECHO, Lab, in_namespace, wait_for};
 
 /// The URL of the status page, which keeps updating itself once loaded.
 const PAGE: &str = "http://127.0.0.1:9464/";

@@ -8,17 +8,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
 
-use crate::lab::{Client, Lab, RATE, VIP, count, let_traffic_flow, wait_for};
 use crate::switchover::run_command;
-use crate::takeover::{paired, serving};
+use crate::takeover::{ECHO_CONNECTIONS, echo_clients, paired, serving};
 use crate::trio::{all_but, wait_until_in_sync};
+use harness::{Client, Lab, RATE, Scenario, VIP, count, wait_for};
 
 /// A backend in the client's namespace, on an otherwise unused port.
 const BACKEND: &str = "10.77.0.10:9000";
 /// An address on which nothing listens.
 const DOWN: &str = "10.77.0.10:9001";
-/// The number of connections that [`clients`] opens.
-const CONNECTIONS: u32 = 1 + 20 + 1 + 50;
 
 /// Returns the configuration that relays `port` of the VIP to `addresses`.
 pub fn relay(port: u16, rule: &str, addresses: &[&str]) -> String {
@@ -67,21 +65,6 @@ pub fn serve(lab: &Lab, address: &str) -> Arc<BackendStats> {
     stats
 }
 
-/// Starts one client of each kind on `port`. Each runs until the file `stop` appears or its transfer is complete.
-fn clients(lab: &Lab, port: u16, stop: &str) -> [Client; 4] {
-    let target = format!("{VIP}:{port}");
-    let until = ["--duration", "60", "--until-file", stop];
-    let probe = |command: &str, extra_args: &[&str]| {
-        lab.probe(&[&[command, "--target", &target], extra_args].concat())
-    };
-    [
-        probe("upload-echo", &[&["--bytes", "8000000"], &RATE[..]].concat()),
-        probe("echo", &[&["-n", "20", "--size", "64", "--interval", "10"], &until[..]].concat()),
-        probe("halfclose", &["--hold-until-file", stop]),
-        probe("idle", &["-n", "50", "--until-file", stop]),
-    ]
-}
-
 /// Starts the nodes with the given relays (port and backends), starts the clients, runs `inject_fault`, and asserts
 /// that no connection fails.
 fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl Fn(&Lab)) -> Lab {
@@ -90,20 +73,14 @@ fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl 
     let up = relays.iter().filter_map(|(_, backends)| backends.last());
     let backends: Vec<_> = up.map(|address| serve(&lab, address)).collect();
     lab.run(&["start"]);
-    let stop = lab.scratch("stop");
-    let stop_text = stop.to_str().expect("the path is not valid UTF-8");
     let clients: Vec<_> =
-        relays.iter().flat_map(|(port, _)| clients(&lab, *port, stop_text)).collect();
-    let_traffic_flow(1500);
-    inject_fault(&lab);
-    let_traffic_flow(1500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    for client in clients {
-        client.must_succeed();
-    }
+        relays.iter().flat_map(|(port, _)| echo_clients(&lab, &format!("{VIP}:{port}"))).collect();
+    let scenario = Scenario::new(&lab, &clients);
+    scenario.disturb(inject_fault, |_| true);
+    scenario.verify();
     for stats in backends {
         let opened = stats.connections.load(Ordering::Relaxed);
-        assert_eq!(opened, CONNECTIONS, "no backend connection should have been reopened");
+        assert_eq!(opened, ECHO_CONNECTIONS, "no backend connection should have been reopened");
         assert_eq!(stats.failures.load(Ordering::Relaxed), 0);
     }
     lab
@@ -113,7 +90,7 @@ fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl 
 fn kill_both_in_turn(lab: &Lab) {
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 20, || serving(lab, "b"));
-    let_traffic_flow(1500);
+    lab.await_traffic();
     lab.run(&["start", "a"]);
     wait_for("the pair to be in sync", 30, || paired(lab, "b"));
     lab.run(&["kill", "b"]);

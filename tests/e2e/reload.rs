@@ -5,23 +5,21 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use crate::lab::{
-    Client, DISCARD, ECHO, Lab, RATE, STREAM, VIP, holdfast_path, let_traffic_flow, wait_for,
-};
+use harness::{Client, DISCARD, ECHO, Lab, RATE, STREAM, VIP, holdfast_path, wait_for};
 
 pub const SERVICE: &str = "[[cluster.service]]\nname = \"late\"\nkind = \"echo\"\nport = 8007\n";
 const LEN: usize = 6_000_000;
 
 /// Appends lines to the configuration file of `node`.
 pub fn append_config(lab: &Lab, node: &str, lines: &str) {
-    let path = lab.www().with_file_name(format!("{node}.toml"));
+    let path = lab.file(&format!("{node}.toml"));
     let mut file =
         OpenOptions::new().append(true).open(path).expect("cannot open the configuration file");
     write!(file, "\n{lines}\n").expect("cannot write the configuration file");
 }
 
 pub fn reload(lab: &Lab, node: &str) -> (Option<i32>, String) {
-    let socket = lab.www().with_file_name(format!("{node}.sock"));
+    let socket = lab.file(&format!("{node}.sock"));
     let Output { status, stdout, stderr } =
         Command::new(holdfast_path()).arg("reload").arg("-s").arg(socket).output().unwrap();
     (status.code(), String::from_utf8([stdout, stderr].concat()).unwrap())
@@ -59,7 +57,7 @@ fn reloading_services_and_files_keeps_all_connections() {
     ];
     // Limit the rate, so that most of the file is not yet buffered when it changes.
     let old = download(&lab, "old", &["--limit-rate", "1M"]);
-    let_traffic_flow(500);
+    wait_for("the download to begin", 10, || old.1.metadata().is_ok_and(|file| file.len() > 0));
     std::fs::write(&file, vec![b'n'; LEN]).unwrap();
     append_config(&lab, "a", SERVICE);
     let (code, text) = reload(&lab, "a");
@@ -77,7 +75,7 @@ fn reloading_services_and_files_keeps_all_connections() {
     append_config(&lab, "b", "[cluster.commit]\nrule = \"quorum\"");
     let (code, text) = reload(&lab, "b");
     assert!(code == Some(1) && text.contains("duplicate table [cluster.commit]"), "{text}");
-    let path = lab.www().with_file_name("b.toml");
+    let path = lab.file("b.toml");
     let invalid = std::fs::read_to_string(&path).unwrap();
     let (valid, _) = invalid.split_once("[[cluster.service]]\nname = \"late\"").unwrap();
     std::fs::write(&path, valid.to_owned() + SERVICE).unwrap();
@@ -106,7 +104,7 @@ fn reloading_services_and_files_keeps_all_connections() {
 fn reload_reports_ignored_lines() {
     let lab = Lab::up().with_slow_detection();
     lab.run(&["start"]);
-    let path = lab.www().with_file_name("a.toml");
+    let path = lab.file("a.toml");
     let titled = format!("encryption none\n{}", std::fs::read_to_string(&path).unwrap());
     for (more, expected) in [("", 0), ("\n[unknown]\n", 1)] {
         std::fs::write(&path, titled.clone() + more).unwrap();

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::lab::{Lab, VIP, count, wait_for};
 use crate::relay::relay;
 use crate::upgrade::{RELEASES, build, upgrade};
+use harness::{Lab, VIP, count, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
 pub const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
@@ -82,7 +82,7 @@ fn identical_response_resumes_and_different_one_is_detected() {
     assert_eq!(counts, [1; 3], "{pool}");
     assert_eq!(count(&pool["replay_causes"]["body"]), 1, "{pool}");
     wait_for("the closed connection to be logged", 10, || {
-        let log = std::fs::read_to_string(lab.www().with_file_name("b.log")).unwrap();
+        let log = std::fs::read_to_string(lab.file("b.log")).unwrap();
         log.replace('"', "").contains("replay=diverged replay_cause=body")
     });
 }

@@ -1,7 +1,7 @@
 //! Tests with many concurrent connections.
 
-use crate::lab::{ECHO, Lab, let_traffic_flow, wait_for};
 use crate::relay::relay;
+use harness::{ECHO, Lab, wait_for};
 
 const CONNECTIONS: u64 = 10_000;
 
@@ -29,7 +29,6 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
 
     lab.run(&["kill", "a"]);
     wait_for("node b to serve", 10, || lab.status()["primary"] == "b");
-    let_traffic_flow(500);
     std::fs::write(&stop, "").expect("cannot create the stop file");
     client.must_succeed();
 }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::{Output, Stdio};
 
-use crate::lab::{Lab, STREAM_N, VIP};
+use harness::{Lab, STREAM_N, VIP};
 
 fn curl(lab: &Lab, arguments: &[&str]) -> Output {
     lab.client("curl")

@@ -5,9 +5,9 @@ use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
 
-use crate::lab::{Lab, VIP, wait_for};
 use crate::relay::relay;
 use crate::replay::{TIMEOUT, accept, expect};
+use harness::{Lab, VIP, wait_for};
 
 const BACKENDS: [&str; 2] = ["10.77.0.10:9000", "10.77.0.10:9001"];
 
@@ -51,7 +51,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
     );
     drop((client, standby));
     wait_for("the connection to be logged", 10, || {
-        let log = std::fs::read_to_string(lab.www().with_file_name("b.log")).unwrap();
+        let log = std::fs::read_to_string(lab.file("b.log")).unwrap();
         log.replace('"', "").contains("standby=unprotected standby_cause=active_lost")
     });
     assert!(lab.holdfast("events", "b", &[]).contains("is stale (active_lost)"));

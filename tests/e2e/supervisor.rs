@@ -4,11 +4,11 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::lab::{Lab, holdfast_path, wait_for};
 use crate::switchover::in_sync;
 use crate::takeover::{survives, survives_in};
 use crate::trio::wait_until_in_sync;
 use crate::upgrade::build;
+use harness::{Lab, holdfast_path, wait_for};
 
 /// A node that is run the way systemd runs it with the packaged unit file.
 struct Unit<'a> {

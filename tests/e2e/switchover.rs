@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::lab::{Lab, wait_for};
 use crate::takeover::{role_of, serving, survives};
+use harness::{Lab, wait_for};
 
 /// Runs `holdfast COMMAND` against `node` and waits for the command to take effect.
 pub fn run_command(lab: &Lab, node: &str, command: &str) {

@@ -2,35 +2,35 @@
 
 use std::process::Command;
 
-use crate::lab::{
-    Client, DISCARD, ECHO, Lab, RATE, STREAM, STREAM_N, VIP, holdfast_path, let_traffic_flow,
+use harness::{
+    Client, DISCARD, ECHO, Lab, RATE, STREAM, STREAM_N, Scenario, VIP, elapse, holdfast_path,
     wait_for,
 };
 
-/// Starts one client of each kind. Each runs until the file `stop` appears or its transfer is complete.
-fn all_clients(lab: &Lab, stop: &str) -> Vec<Client> {
-    let mut curl = lab.client("curl");
-    curl.args(["--silent", "--show-error", "--limit-rate", "3M", "--max-time", "60"])
-        .args(["-o", lab.scratch("download").to_str().expect("the path is not valid UTF-8")])
-        .arg(format!("http://{VIP}/big.bin"));
-    let until = ["--duration", "60", "--until-file", stop];
-    let probe = |command: &str, target: &str, extra_args: &[&str]| {
-        lab.probe(&[&[command, "--target", target], extra_args].concat())
-    };
-    vec![
-        Client::start("curl", curl),
-        probe("download", STREAM, &[&["--endless"][..], &RATE, &until].concat()),
-        probe("download", STREAM_N, &[["--bytes", "8000000"], RATE].concat()),
-        probe("upload", DISCARD, &[&RATE[..], &until].concat()),
-        probe("upload-echo", ECHO, &[["--bytes", "8000000"], RATE].concat()),
-        probe(
-            "echo",
-            ECHO,
-            &[&["-n", "20", "--size", "64", "--interval", "10"][..], &until].concat(),
-        ),
-        probe("halfclose", ECHO, &["--hold-until-file", stop]),
-        probe("idle", ECHO, &["-n", "50", "--until-file", stop]),
-    ]
+/// Starts one client of each kind. The nodes must have been started after [`add_big_file`].
+pub fn all_clients(lab: &Lab, host: &str) -> Vec<Client> {
+    let load = |port, arguments| lab.load(arguments, &format!("{host}:{port}"), arguments);
+    let mut clients = echo_clients(lab, &format!("{host}:7"));
+    clients.extend([
+        lab.download("curl", host, "www/big.bin", "3M"),
+        load(19, "download --endless --rate 20"),
+        load(20, "download --bytes 8000000 --rate 20"),
+        load(9, "upload --rate 20"),
+    ]);
+    clients
+}
+
+/// Starts each kind of client that an echo service can have, with [`ECHO_CONNECTIONS`] in total.
+pub fn echo_clients(lab: &Lab, target: &str) -> Vec<Client> {
+    let kinds = ["upload-echo --bytes 8000000 --rate 20", INTERACTIVE, "halfclose", "idle -n 50"];
+    kinds.map(|arguments| lab.load(arguments, target, arguments)).into()
+}
+
+pub const ECHO_CONNECTIONS: u32 = 1 + 20 + 1 + 50;
+pub const INTERACTIVE: &str = "echo -n 20 --size 64 --interval 10";
+
+pub fn add_big_file(lab: &Lab) {
+    lab.sh(r#"head -c 10M /dev/urandom >"$LAB_DIR/www/big.bin""#);
 }
 
 /// Starts all clients, runs `inject_fault`, waits for `recovered`, and asserts that every client succeeds.
@@ -49,42 +49,29 @@ pub fn survives_in(
     inject_fault: impl Fn(&Lab),
     recovered: impl Fn(&Lab) -> bool,
 ) -> Lab {
-    let bytes: Vec<u8> =
-        (0..10_000_000u64).map(|i| (i.wrapping_mul(0x9e37_79b9) >> 13) as u8).collect();
-    lab.add_file("big.bin", &bytes);
+    add_big_file(&lab);
     lab.run(&["start"]);
     for command in prepare {
         lab.run(command);
     }
-    let stop = lab.scratch("stop");
-    let clients = all_clients(&lab, stop.to_str().expect("the path is not valid UTF-8"));
-    let_traffic_flow(1500);
-    inject_fault(&lab);
-    wait_for("the lab to recover", 20, || recovered(&lab));
-    let_traffic_flow(1500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    for client in clients {
-        client.must_succeed();
-    }
-    assert!(
-        std::fs::read(lab.scratch("download")).expect("cannot read the downloaded file") == bytes,
-        "the downloaded file differs from the original"
-    );
+    let clients = all_clients(&lab, VIP);
+    let scenario = Scenario::new(&lab, &clients);
+    scenario.disturb(inject_fault, recovered);
+    scenario.verify();
     lab
 }
 
 pub fn serving(lab: &Lab, node: &str) -> bool {
-    lab.status()["primary"] == node
+    lab.nodes().find(|it| lab.node(it).serving) == Some(node)
 }
 
 pub fn role_of(lab: &Lab, node: &str) -> String {
-    lab.status()[node]["role"].as_str().unwrap_or("down").into()
+    Some(lab.node(node).role).filter(|role| !role.is_empty()).unwrap_or("down".into())
 }
 
 /// Returns whether `node` is the primary and both nodes are in sync.
 pub fn paired(lab: &Lab, node: &str) -> bool {
-    let status = lab.status();
-    status["primary"] == node && ["a", "b"].iter().all(|node| status[node]["in_sync"] == true)
+    serving(lab, node) && ["a", "b"].iter().all(|node| lab.node(node).in_sync)
 }
 
 #[test]
@@ -110,7 +97,7 @@ fn clients_survive_a_primary_crash_with_early_commit() {
         Lab::up_with(&["--commit", "swfr"]),
         &[],
         |lab| {
-            assert!(lab.counter("packets_early") > 1_000, "payload should be sent early");
+            wait_for("payload to be sent early", 10, || lab.counter("packets_early") > 1_000);
             lab.run(&["kill", "a"]);
         },
         |lab| serving(lab, "b"),
@@ -122,9 +109,7 @@ fn clients_survive_a_primary_crash_with_early_commit() {
 
 /// Returns the exit code of `holdfast status --check` on node a.
 fn status_check_code(lab: &Lab) -> Option<i32> {
-    let mut holdfast = Command::new(holdfast_path());
-    holdfast.args(["status", "--check", "-s"]).arg(lab.www().with_file_name("a.sock"));
-    holdfast.output().expect("cannot run holdfast").status.code()
+    lab.try_holdfast("status", "a", &["--check"]).status.code()
 }
 
 #[test]
@@ -146,7 +131,7 @@ fn paused_primary_steps_down_on_resume_and_rejoins() {
         |lab| {
             lab.run(&["freeze", "a"]);
             wait_for("node b to serve", 10, || serving(lab, "b"));
-            let_traffic_flow(2000);
+            elapse(2000);
             lab.run(&["thaw", "a"]);
         },
         |lab| paired(lab, "b"),
@@ -165,7 +150,7 @@ fn link_loss_makes_the_backup_spare_until_the_link_recovers() {
                 let alone = lab.status()["a"]["in_sync"] == false;
                 alone && serving(lab, "a") && role_of(lab, "b") == "spare"
             });
-            let_traffic_flow(500);
+            lab.await_traffic();
             lab.run(&["loss", "link", "0"]);
         },
         |lab| paired(lab, "a"),
@@ -176,26 +161,10 @@ fn link_loss_makes_the_backup_spare_until_the_link_recovers() {
 fn connections_opened_during_the_takeover_are_accepted() {
     let lab = Lab::with_pair();
     lab.run(&["kill", "a"]);
-    let clients: Vec<_> = (0..5)
-        .map(|_| {
-            lab.probe(&[
-                "echo",
-                "--target",
-                ECHO,
-                "-n",
-                "4",
-                "--size",
-                "32",
-                "--interval",
-                "20",
-                "--duration",
-                "3",
-            ])
-        })
-        .collect();
-    for client in clients {
-        client.must_succeed();
-    }
+    let clients: Vec<_> =
+        (0..5).map(|_| lab.load("echo", ECHO, "echo -n 4 --size 32 --interval 20")).collect();
+    lab.await_traffic();
+    Scenario::new(&lab, &clients).verify();
     wait_for("node b to serve", 5, || serving(&lab, "b"));
 }
 
@@ -209,7 +178,7 @@ fn clients_survive_crashes_of_both_nodes_in_turn() {
             wait_for("node b to serve", 10, || serving(lab, "b"));
             lab.run(&["start", "a"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "b"));
-            let_traffic_flow(500);
+            lab.await_traffic();
             lab.run(&["kill", "b"]);
         },
         |lab| serving(lab, "a"),
@@ -228,7 +197,7 @@ fn clients_survive_a_second_crash_with_packet_loss() {
             });
             lab.run(&["start", "b"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "a"));
-            let_traffic_flow(500);
+            lab.await_traffic();
             lab.run(&["kill", "a"]);
         },
         |lab| serving(lab, "b"),

@@ -6,13 +6,13 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::lab::{Lab, VIP, wait_for};
 use crate::reload::reload;
+use harness::{Lab, VIP, wait_for};
 
 #[test]
 fn session_survives_a_renewal_and_a_takeover() {
     let lab = Lab::up_with(&["--tls"]).with_slow_detection();
-    let file = |name: &str| lab.www().with_file_name("tls").join(name);
+    let file = |name: &str| lab.file("tls").join(name);
     lab.run(&["start"]);
     let mut openssl = lab.client("timeout");
     openssl.args(["30", "openssl", "s_client", "-brief", "-verify_return_error", "-CAfile"]);

@@ -3,9 +3,9 @@
 
 use std::process::Command;
 
-use crate::lab::{Lab, wait_for};
 use crate::switchover::run_command;
 use crate::takeover::{role_of, serving, survives_in};
+use harness::{Lab, wait_for};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::groups::{assert_all_groups_respond, groups_at, wait_for_roles};
-use crate::lab::{Lab, VIP, holdfast_path, let_traffic_flow, wait_for};
 use crate::relay::relay;
 use crate::replay::{TIMEOUT, accept, expect};
 use crate::switchover::{in_sync, run_command};
 use crate::takeover::{paired, role_of, serving, survives, survives_in};
+use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
 
 /// The builds of earlier releases. Only `scripts/test --all` provides the oldest.
 pub const RELEASES: [&str; 2] = ["oldest-release", "last-release"];
@@ -53,10 +53,10 @@ fn upgrade_by_log(lab: &Lab, environment: &[(&str, &str)]) {
     restart(lab, "b", environment);
     wait_for("the upgraded node to be in sync", 20, || paired(lab, "a"));
     assert_eq!(upgrade_method(lab, "--peer"), "log");
-    let_traffic_flow(500);
+    lab.await_traffic();
     run_command(lab, "a", "switchover");
     wait_for("the old node to be in sync", 20, || paired(lab, "b"));
-    let_traffic_flow(500);
+    lab.await_traffic();
     restart(lab, "a", environment);
 }
 
@@ -66,7 +66,7 @@ fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
     wait_for("node b to detect node a", 10, || role_of(lab, "b") == "spare");
     assert_eq!(upgrade_method(lab, "--peer"), "snapshot");
     wait_for("node a to detect node b and switch over", 10, || {
-        let socket = lab.www().with_file_name("a.sock");
+        let socket = lab.file("a.sock");
         let mut switchover = Command::new(holdfast_path());
         switchover.arg("switchover").arg("--wait").arg("-s").arg(socket);
         switchover.output().is_ok_and(|output| output.status.success())
@@ -189,7 +189,7 @@ fn migrate_to_two_groups(lab: Lab) {
     lab.run(&["kill", "a"]);
     lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", "a"]);
     // The second group of node a has no peer. Wait until after it would normally have started alone.
-    let_traffic_flow(6_000);
+    elapse(6_000);
     assert_all_groups_respond(&lab, 7);
     let status = lab.status();
     assert_eq!((&status["a"]["role"], &status["b"]["role"]), (&"spare".into(), &"primary".into()));

@@ -1,7 +1,7 @@
 //! The service LAN and the link are tagged VLANs on the nodes' ports.
 
-use crate::lab::{Lab, wait_for};
 use crate::takeover::{paired, serving, survives_in};
+use harness::{Lab, wait_for};
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]

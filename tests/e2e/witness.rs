@@ -2,30 +2,17 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use crate::lab::{Client, ECHO, Lab, let_traffic_flow, wait_for};
+use harness::{Client, ECHO, Lab, Scenario, elapse, wait_for};
 
-fn role_of(lab: &Lab, node: &str) -> String {
-    lab.status()[node]["role"].as_str().unwrap_or("down").into()
-}
-
-fn serving(lab: &Lab, node: &str) -> bool {
-    lab.status()["primary"] == node
-}
-
-/// Starts echo clients that verify every byte, before, during and after the fault.
-fn echo_until(lab: &Lab, stop: &str) -> Client {
-    let args = ["echo", "--target", ECHO, "-n", "20", "--size", "64", "--interval", "10"];
-    lab.probe(&[&args[..], &["--duration", "80", "--until-file", stop]].concat())
-}
+use crate::takeover::{INTERACTIVE, role_of, serving};
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn takeover_requires_a_majority_of_voters() {
     let lab = Lab::up_with(&["--register", "raft"]);
     lab.run(&["start"]);
-    let stop = lab.scratch("stop");
-    let client = echo_until(&lab, stop.to_str().expect("the path is not valid UTF-8"));
-    let_traffic_flow(500);
+    let client = lab.load("echo", ECHO, INTERACTIVE);
+    lab.await_traffic();
     lab.run(&["kill", "b"]);
     wait_for("node a to serve without a backup", 10, || {
         lab.status()["a"]["gate"] == "open" && serving(&lab, "a")
@@ -40,19 +27,18 @@ fn takeover_requires_a_majority_of_voters() {
     }
     // An in-sync pair does not need the witness until one of the nodes fails.
     lab.run(&["kill", "w"]);
-    let_traffic_flow(500);
+    elapse(500);
     assert!(serving(&lab, "a"));
     lab.run(&["kill", "a"]);
     wait_for("node b to request a takeover from the register", 5, || {
         lab.status()["b"]["reason"].to_string().contains("to take over")
     });
-    let_traffic_flow(1_000);
+    elapse(1_000);
     assert_eq!(role_of(&lab, "b"), "backup", "no role may change without a majority");
     lab.run(&["start", "w"]);
     wait_for("node b to serve", 10, || serving(&lab, "b"));
-    let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    lab.await_traffic();
+    Scenario::new(&lab, [&client]).verify();
 }
 
 #[test]
@@ -85,13 +71,11 @@ fn silent_primary_is_fenced_before_the_takeover() {
     std::fs::set_permissions(&fence, PermissionsExt::from_mode(0o755)).unwrap();
     let extra = format!("[register]\nfence = [\"{}\"]", fence.display());
     lab.start_with(&[("LAB_EXTRA", &extra)]);
-    let stop = lab.scratch("stop");
-    let client = echo_until(&lab, stop.to_str().expect("the path is not valid UTF-8"));
-    let_traffic_flow(500);
+    let client = lab.load("echo", ECHO, INTERACTIVE);
+    lab.await_traffic();
     lab.run(&["freeze", "a"]);
     wait_for("node b to serve", 10, || serving(&lab, "b"));
     assert!(is_off.exists(), "node b should have fenced node a before taking over");
-    let_traffic_flow(500);
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    lab.await_traffic();
+    Scenario::new(&lab, [&client]).verify();
 }

@@ -9,22 +9,10 @@ use contract::{Epoch, Incarnation};
 use controlplane::register::{Proposal, Register as _};
 use controlplane::{NodeId, NodeName, QuorumChannels, QuorumRegister, View};
 use etcd::{Operation, Proposer, Reply};
+use random::Random;
 
 const SEEDS: u64 = 6_000;
 const NODES: usize = 3;
-
-struct Random(u64);
-
-impl Random {
-    /// Returns a uniform random value in `0..end` (splitmix64).
-    fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % end as u64) as usize
-    }
-}
 
 /// An in-memory etcd that holds the key and the history of its values.
 struct Etcd {
@@ -122,15 +110,15 @@ impl World {
     }
 
     fn step(&mut self) {
-        let index = self.random.below(NODES);
-        match self.random.below(16) {
+        let index = self.random.index(NODES);
+        match self.random.index(16) {
             0..=4 => self.poll_member(index),
             5..=8 => self.send(index),
             9..=12 => self.deliver(),
             // The outstanding request times out.
             13 => self.nodes[index].outstanding = None,
             14 => self.nodes[index].proposer.schedule_read(),
-            _ if self.random.below(8) == 0 => {
+            _ if self.random.index(8) == 0 => {
                 self.incarnations += 1;
                 self.nodes[index] = Node::start(index, self.incarnations);
             }
@@ -140,7 +128,7 @@ impl World {
 
     /// Runs one poll of the member, which repeats the same proposal until it is decided.
     fn poll_member(&mut self, index: usize) {
-        let others = self.random.below(2);
+        let others = self.random.index(2);
         let node = &mut self.nodes[index];
         node.register.refresh();
         let backup = NodeId { name: NodeName::new("x").unwrap(), ..node.id };
@@ -195,8 +183,8 @@ impl World {
         if self.wire.is_empty() {
             return;
         }
-        let mut message = self.wire.swap_remove(self.random.below(self.wire.len()));
-        if self.random.below(6) == 0 {
+        let mut message = self.wire.swap_remove(self.random.index(self.wire.len()));
+        if self.random.index(6) == 0 {
             return;
         }
         let Some(response) = message.response.take() else {
@@ -213,7 +201,7 @@ impl World {
 
     /// Simulates a heartbeat that carries another node's view.
     fn receive_heartbeat(&mut self, index: usize) {
-        let from = self.random.below(NODES);
+        let from = self.random.index(NODES);
         let view = self.nodes[from].register.view().clone();
         self.nodes[index].register.observe(&view);
     }

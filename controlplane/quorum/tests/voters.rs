@@ -12,6 +12,7 @@ use contract::{Epoch, Incarnation};
 use controlplane::register::Change;
 use controlplane::{NodeId, NodeName, View};
 use quorum::{Disk, Role, Voter, Voters};
+use random::Random;
 
 const NAMES: [&str; 3] = ["a", "b", "witness"];
 const A: usize = 0;
@@ -51,7 +52,7 @@ impl Disk for SimDisk {
 
 struct World {
     now_ms: u64,
-    random: u64,
+    random: Random,
     loss_percent: u64,
     witness: Option<usize>,
     voters: [Option<Voter>; 3],
@@ -73,7 +74,7 @@ impl World {
     fn with(seed: u64, witness: Option<usize>) -> World {
         let mut world = World {
             now_ms: 0,
-            random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678,
+            random: Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678),
             loss_percent: 0,
             witness,
             voters: [None, None, None],
@@ -86,15 +87,6 @@ impl World {
         };
         (0..3).for_each(|index| world.start(index));
         world
-    }
-
-    /// Returns a uniform random value in `low..=high` (splitmix64).
-    fn random(&mut self, low: u64, high: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        low + (z ^ (z >> 31)) % (high - low + 1)
     }
 
     fn start(&mut self, index: usize) {
@@ -160,13 +152,13 @@ impl World {
     }
 
     fn transmit(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
-        if self.cut[from][to] || self.random(0, 99) < self.loss_percent {
+        if self.cut[from][to] || self.random.between(0, 99) < self.loss_percent {
             return;
         }
-        let copies = if self.random(0, 49) == 0 { 2 } else { 1 };
+        let copies = if self.random.between(0, 49) == 0 { 2 } else { 1 };
         for _ in 0..copies {
-            let late = self.random(0, 19) == 0;
-            let delay_ms = if late { self.random(2, 60) } else { 1 };
+            let late = self.random.between(0, 19) == 0;
+            let delay_ms = if late { self.random.between(2, 60) } else { 1 };
             self.sent += 1;
             self.wire.insert((self.now_ms + delay_ms, self.sent), (from, to, bytes.clone()));
         }
@@ -181,7 +173,7 @@ impl World {
     fn propose_with(&mut self, index: usize, others: &[usize]) -> Option<View> {
         let mut node_id = |index| NodeId {
             name: name(index),
-            incarnation: Incarnation(self.random(1, u64::MAX - 1)),
+            incarnation: Incarnation(self.random.between(1, u64::MAX - 1)),
         };
         let node = node_id(index);
         let others: Vec<NodeId> = others.iter().copied().map(node_id).collect();
@@ -218,11 +210,11 @@ impl World {
 
     /// Injects random faults, interleaved with proposals.
     fn inject_faults(&mut self, faults: u64) {
-        self.loss_percent = self.random(0, 15);
+        self.loss_percent = self.random.between(0, 15);
         for _ in 0..faults {
-            let index = self.random(0, 2) as usize;
-            let other = (index + 1 + self.random(0, 1) as usize) % 3;
-            match self.random(0, 7) {
+            let index = self.random.between(0, 2) as usize;
+            let other = (index + 1 + self.random.between(0, 1) as usize) % 3;
+            match self.random.between(0, 7) {
                 0 => self.crash(index),
                 1 => self.disks[index].crashes = true,
                 2 => self.cut[index][other] = true,
@@ -234,13 +226,13 @@ impl World {
                 }
                 4 => self.cut = [[false; 3]; 3],
                 _ => {
-                    let side = self.random(0, 1) as usize;
+                    let side = self.random.between(0, 1) as usize;
                     self.propose(side);
                 }
             }
-            let duration_ms = self.random(0, 150);
+            let duration_ms = self.random.between(0, 150);
             self.run_ms(duration_ms);
-            if self.voters[index].is_none() && self.random(0, 1) == 0 {
+            if self.voters[index].is_none() && self.random.between(0, 1) == 0 {
                 self.start(index);
             }
         }
@@ -329,7 +321,7 @@ fn simultaneous_elections_resolve_quickly() {
             world.run_ms(1);
         }
         world.crash(leader);
-        let gap_ms = world.random(0, 3);
+        let gap_ms = world.random.between(0, 3);
         let started_ms = world.now_ms;
         let views: Vec<_> = others
             .iter()
@@ -388,7 +380,7 @@ fn lagging_voter_catches_up_from_a_snapshot() {
 #[test]
 fn one_view_is_decided_per_epoch_despite_faults() {
     for_seeds(1_500, |world| {
-        let faults = world.random(5, 40);
+        let faults = world.random.between(5, 40);
         world.inject_faults(faults);
         world.heal();
         world.run_ms(3_000);

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use contract::Epoch;
 use controlplane::{QuorumChannels, QuorumRegister, View};
 use etcd::{Operation, Proposer, Reply};
+use random::Random;
 
 /// Interval at which a node polls etcd. A watch would be faster, and would exercise fewer interleavings.
 const POLL_US: u64 = 50_000;
@@ -35,7 +36,7 @@ struct InFlight {
 }
 
 pub struct Etcd {
-    random: u64,
+    random: Random,
     pub loss_percent: u64,
     /// Maximum delay of the occasional slow request or response.
     pub max_delay_us: u64,
@@ -56,7 +57,7 @@ impl Etcd {
     pub fn new(seed: u64) -> Etcd {
         let view = View::default();
         Etcd {
-            random: seed ^ 0x00e7_cd00,
+            random: Random(seed ^ 0x00e7_cd00),
             loss_percent: 0,
             max_delay_us: 60_000,
             is_down: false,
@@ -69,14 +70,6 @@ impl Etcd {
             sent: 0,
             incarnations: 0,
         }
-    }
-
-    fn random(&mut self, low: u64, high: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        low + (z ^ (z >> 31)) % (high - low + 1)
     }
 
     pub fn start_node(&mut self, index: usize) -> QuorumRegister {
@@ -209,12 +202,15 @@ impl Etcd {
     }
 
     fn transmit(&mut self, now_us: u64, message: InFlight) {
-        if self.cut[message.client] || self.random(0, 99) < self.loss_percent {
+        if self.cut[message.client] || self.random.between(0, 99) < self.loss_percent {
             return;
         }
-        let late = self.random(0, 19) == 0;
-        let delay_us =
-            if late { self.random(2_000, self.max_delay_us) } else { self.random(100, 1_500) };
+        let late = self.random.between(0, 19) == 0;
+        let delay_us = if late {
+            self.random.between(2_000, self.max_delay_us)
+        } else {
+            self.random.between(100, 1_500)
+        };
         self.enqueue(now_us + delay_us, message);
     }
 

@@ -14,7 +14,7 @@ fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
 fn cut_in_turn(world: &mut World) {
     let (a_to_b, b_to_a) = (true, true);
     let faults = [Fault::LinkDown { a_to_b, b_to_a }, Fault::LanDown { a_to_b, b_to_a }];
-    let first = usize::from(world.random(0, 3) == 0);
+    let first = usize::from(world.random.between(0, 3) == 0);
     world.inject(faults[first]);
     world.run_random_us(0, 45_000);
     world.inject(faults[1 - first]);
@@ -24,7 +24,7 @@ fn cut_in_turn(world: &mut World) {
 fn node_with_working_fence_survives_partition() {
     for_seeds(200, |world| {
         let (a, b) = formed(world);
-        let winner = if world.random(0, 1) == 0 { a } else { b };
+        let winner = if world.random.between(0, 1) == 0 { a } else { b };
         world.fences().behavior[winner.other() as usize] = Behavior::FAILING;
         cut_in_turn(world);
         world.run_us(2 * DETECTION_US);

@@ -36,7 +36,7 @@ fn cut_all_paths(world: &mut World) {
 fn surviving_node_serves() {
     for_seeds(60, |world| {
         let (a, b) = formed(world);
-        let (dead, survivor) = if world.random(0, 1) == 0 { (a, b) } else { (b, a) };
+        let (dead, survivor) = if world.random.between(0, 1) == 0 { (a, b) } else { (b, a) };
         world.inject(Fault::Crash(dead));
         world.run_us(DETECTION_US + DECISION_US);
         assert!(serves_alone(world, survivor));
@@ -64,7 +64,7 @@ fn full_partition_leaves_one_primary() {
     for_seeds(60, |world| {
         let (a, b) = formed(world);
         cut_all_paths(world);
-        let cut = world.random(0, 2) as usize;
+        let cut = world.random.between(0, 2) as usize;
         if cut < 2 {
             world.etcd().cut[cut] = true;
         }
@@ -97,13 +97,13 @@ fn repeated_switchovers_succeed() {
 fn concurrent_faults_preserve_invariants() {
     for_seeds(80, |world| {
         let _roles = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         world.etcd().loss_percent = world.loss_percent * 5;
-        world.etcd().max_delay_us = world.random(5_000, 400_000);
-        for _ in 0..world.random(2, 12) {
-            let side = if world.random(0, 1) == 0 { Side::A } else { Side::B };
-            let length_us = world.random(1_000, 250_000);
-            match world.random(0, 10) {
+        world.etcd().max_delay_us = world.random.between(5_000, 400_000);
+        for _ in 0..world.random.between(2, 12) {
+            let side = if world.random.between(0, 1) == 0 { Side::A } else { Side::B };
+            let length_us = world.random.between(1_000, 250_000);
+            match world.random.between(0, 10) {
                 0 => world.inject(Fault::Pause(side, length_us)),
                 1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == Side::B }),
                 2 => world.inject(Fault::LanDown { a_to_b: side == Side::A, b_to_a: true }),
@@ -121,7 +121,7 @@ fn concurrent_faults_preserve_invariants() {
                 _ => world.inject(Fault::Crash(side)),
             }
             world.run_us(length_us);
-            if world.random(0, 1) == 0 {
+            if world.random.between(0, 1) == 0 {
                 world.recover();
             }
             world.run_random_us(0, 400_000);

@@ -78,7 +78,7 @@ fn assert_solo(world: &World, side: Side) {
 fn pair_survives_lossy_paths() {
     for_seeds(300, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         world.run_us(2_000_000);
         assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
         assert_eq!(world.role(b), Role::Backup);
@@ -89,7 +89,7 @@ fn pair_survives_lossy_paths() {
 fn backup_takes_over_when_the_primary_dies() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 1);
+        world.loss_percent = world.random.between(0, 1);
         world.inject(Fault::Crash(a));
         world.run_us(DETECTION_US);
         assert_solo(world, b);
@@ -100,7 +100,7 @@ fn backup_takes_over_when_the_primary_dies() {
 fn primary_opens_its_gate_when_the_backup_dies() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 1);
+        world.loss_percent = world.random.between(0, 1);
         world.inject(Fault::Crash(b));
         world.run_us(DETECTION_US);
         assert_solo(world, a);
@@ -127,7 +127,8 @@ fn time_in_role_restarts_only_when_the_role_changes() {
 fn restarted_node_rejoins_and_can_take_over() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        let (mut dead, mut survivor) = if world.random(0, 1) == 0 { (a, b) } else { (b, a) };
+        let (mut dead, mut survivor) =
+            if world.random.between(0, 1) == 0 { (a, b) } else { (b, a) };
         for _ in 0..3 {
             world.inject(Fault::Crash(dead));
             world.run_random_us(500, 300_000);
@@ -144,13 +145,13 @@ fn restarted_node_rejoins_and_can_take_over() {
 fn faults_during_join_preserve_invariants() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         world.inject(Fault::Crash(a));
         world.run_us(DETECTION_US);
         world.start(a);
         world.run_random_us(0, 80_000);
-        let length_us = world.random(1_000, 250_000);
-        match world.random(0, 5) {
+        let length_us = world.random.between(1_000, 250_000);
+        match world.random.between(0, 5) {
             0 => world.inject(Fault::Pause(a, length_us)),
             1 => world.inject(Fault::Pause(b, length_us)),
             2 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true }),
@@ -182,7 +183,7 @@ fn faults_during_join_preserve_invariants() {
 fn paused_primary_leaves_exactly_one_primary() {
     for_seeds(800, |world| {
         let (a, b) = formed(world);
-        let pause_us = world.random(1_000, 300_000);
+        let pause_us = world.random.between(1_000, 300_000);
         world.inject(Fault::Pause(a, pause_us));
         world.run_us(pause_us + DETECTION_US);
         let primaries = [a, b].map(|side| matches!(world.role(side), Role::Primary(_)));
@@ -197,7 +198,7 @@ fn paused_primary_leaves_exactly_one_primary() {
 fn paused_backup_never_takes_over() {
     for_seeds(800, |world| {
         let (a, b) = formed(world);
-        let pause_us = world.random(1_000, 300_000);
+        let pause_us = world.random.between(1_000, 300_000);
         world.inject(Fault::Pause(b, pause_us));
         world.run_us(pause_us + DETECTION_US);
         assert!(matches!(world.role(a), Role::Primary(_)));
@@ -243,9 +244,9 @@ fn primary_replaced_while_paused_never_resumes() {
 fn backup_takes_over_if_primary_dies_in_short_stall() {
     for_seeds(800, |world| {
         let (a, b) = formed(world);
-        let pause_us = world.random(35_000, 190_000);
+        let pause_us = world.random.between(35_000, 190_000);
         world.inject(Fault::Pause(b, pause_us));
-        let before_us = world.random(0, pause_us);
+        let before_us = world.random.between(0, pause_us);
         world.run_us(before_us);
         let removed = world.role(a) == Role::Primary(GateMode::Open);
         world.inject(Fault::Crash(a));
@@ -259,9 +260,9 @@ fn backup_takes_over_if_primary_dies_in_short_stall() {
 fn primary_resumes_if_backup_dies_in_short_stall() {
     for_seeds(800, |world| {
         let (a, b) = formed(world);
-        let pause_us = world.random(35_000, 190_000);
+        let pause_us = world.random.between(35_000, 190_000);
         world.inject(Fault::Pause(a, pause_us));
-        let before_us = world.random(0, pause_us);
+        let before_us = world.random.between(0, pause_us);
         world.run_us(before_us);
         let taken_over = world.role(b) == Role::Primary(GateMode::Open);
         world.inject(Fault::Crash(b));
@@ -275,7 +276,7 @@ fn primary_resumes_if_backup_dies_in_short_stall() {
 fn link_loss_makes_the_backup_spare_and_the_primary_solo() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        let directions = world.random(1, 3);
+        let directions = world.random.between(1, 3);
         world.inject(Fault::LinkDown { a_to_b: directions & 1 != 0, b_to_a: directions & 2 != 0 });
         world.run_us(2 * DETECTION_US);
         assert_solo(world, a);
@@ -290,7 +291,7 @@ fn link_loss_makes_the_backup_spare_and_the_primary_solo() {
 fn lan_loss_changes_nothing() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        let directions = world.random(1, 3);
+        let directions = world.random.between(1, 3);
         world.inject(Fault::LanDown { a_to_b: directions & 1 != 0, b_to_a: directions & 2 != 0 });
         world.run_us(500_000);
         assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
@@ -302,12 +303,12 @@ fn lan_loss_changes_nothing() {
 fn one_way_loss_on_all_paths_leaves_one_primary() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        let a_to_b = world.random(0, 1) == 0;
+        let a_to_b = world.random.between(0, 1) == 0;
         let faults = [
             Fault::LinkDown { a_to_b, b_to_a: !a_to_b },
             Fault::LanDown { a_to_b, b_to_a: !a_to_b },
         ];
-        let order = world.random(0, 1) as usize;
+        let order = world.random.between(0, 1) as usize;
         world.inject(faults[order]);
         world.run_random_us(0, 60_000);
         world.inject(faults[1 - order]);
@@ -348,10 +349,10 @@ fn diverged_backup_never_takes_over() {
 fn consecutive_single_faults_preserve_invariants() {
     for_seeds(800, |world| {
         let (a, b) = formed(world);
-        for _ in 0..world.random(1, 6) {
-            let side = if world.random(0, 1) == 0 { a } else { b };
-            let length_us = world.random(1_000, 250_000);
-            match world.random(0, 4) {
+        for _ in 0..world.random.between(1, 6) {
+            let side = if world.random.between(0, 1) == 0 { a } else { b };
+            let length_us = world.random.between(1_000, 250_000);
+            match world.random.between(0, 4) {
                 0 => world.inject(Fault::Pause(side, length_us)),
                 1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == b }),
                 2 => world.inject(Fault::LanDown { a_to_b: side == a, b_to_a: true }),

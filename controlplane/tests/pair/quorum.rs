@@ -90,7 +90,7 @@ fn full_partition_leaves_one_primary() {
         cut_all_paths(world);
         // Optionally partition the voters too: isolate one node, or separate the nodes while both still reach the
         // witness.
-        match world.random(0, 3) {
+        match world.random.between(0, 3) {
             0 => world.trio().isolate(a as usize),
             1 => world.trio().isolate(b as usize),
             2 => {
@@ -113,13 +113,14 @@ fn full_partition_leaves_one_primary() {
 fn concurrent_faults_preserve_invariants() {
     for_seeds(40, |world| {
         let _roles = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         world.trio().loss_percent = world.loss_percent * 3;
-        for _ in 0..world.random(2, 12) {
-            let side = if world.random(0, 1) == 0 { Side::A } else { Side::B };
-            let (from, to) = (world.random(0, 2) as usize, world.random(0, 2) as usize);
-            let length_us = world.random(1_000, 250_000);
-            match world.random(0, 11) {
+        for _ in 0..world.random.between(2, 12) {
+            let side = if world.random.between(0, 1) == 0 { Side::A } else { Side::B };
+            let (from, to) =
+                (world.random.between(0, 2) as usize, world.random.between(0, 2) as usize);
+            let length_us = world.random.between(1_000, 250_000);
+            match world.random.between(0, 11) {
                 0 => world.inject(Fault::Pause(side, length_us)),
                 1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == Side::B }),
                 2 => world.inject(Fault::LanDown { a_to_b: side == Side::A, b_to_a: true }),
@@ -135,7 +136,7 @@ fn concurrent_faults_preserve_invariants() {
                 _ => world.inject(Fault::Crash(side)),
             }
             world.run_us(length_us);
-            if world.random(0, 1) == 0 {
+            if world.random.between(0, 1) == 0 {
                 world.recover();
             }
             world.run_random_us(0, 400_000);
@@ -182,7 +183,7 @@ fn restarted_node_waits_for_its_peer() {
 fn repeated_switchovers_succeed_with_or_without_witness() {
     for_seeds(40, |world| {
         let (a, b) = formed(world);
-        if world.random(0, 1) == 0 {
+        if world.random.between(0, 1) == 0 {
             world.trio().crash(WITNESS);
         }
         for _ in 0..2 {
@@ -200,12 +201,12 @@ fn repeated_switchovers_succeed_with_or_without_witness() {
 fn faults_during_switchover_preserve_invariants() {
     for_seeds(40, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         world.command(a, SWITCHOVER);
         world.run_random_us(0, 8_000);
-        let side = if world.random(0, 1) == 0 { a } else { b };
-        let length_us = world.random(1_000, 250_000);
-        match world.random(0, 5) {
+        let side = if world.random.between(0, 1) == 0 { a } else { b };
+        let length_us = world.random.between(1_000, 250_000);
+        match world.random.between(0, 5) {
             0 => world.inject(Fault::Pause(side, length_us)),
             1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == a }),
             2 => cut_all_paths(world),

@@ -105,7 +105,7 @@ fn run(make: fn(u64) -> World, base: u64, count: u64) -> Tally {
 
 fn schedule(seed: u64, world: &mut World) {
     // Use short timeouts, so that many decisions happen in little simulated time.
-    let heartbeat_us = world.random(2, 4) * 1_500;
+    let heartbeat_us = world.random.between(2, 4) * 1_500;
     world.config = MemberConfig {
         heartbeat_us,
         detection_timeout_us: 4 * heartbeat_us,
@@ -116,12 +116,12 @@ fn schedule(seed: u64, world: &mut World) {
     world.workers = WORKERS[seed as usize % WORKERS.len()];
     world.step_us = 500;
     world.checks_overlap = false;
-    world.drift_ppm = [0, 200, 50_000, 300_000][world.random(0, 3) as usize];
+    world.drift_ppm = [0, 200, 50_000, 300_000][world.random.between(0, 3) as usize];
     set_up(world);
-    world.loss_percent = world.random(0, 4);
+    world.loss_percent = world.random.between(0, 4);
     let mut max_delay_us = DEFAULT_MAX_DELAY_US;
-    if world.random(0, 1) == 0 {
-        max_delay_us = world.random(5_000, 300_000);
+    if world.random.between(0, 1) == 0 {
+        max_delay_us = world.random.between(5_000, 300_000);
         world.max_delay_us = max_delay_us;
     }
     let loss_percent = world.loss_percent * 3;
@@ -129,13 +129,13 @@ fn schedule(seed: u64, world: &mut World) {
         world.store().set_impairment(loss_percent, max_delay_us);
     }
     // Most schedules are short, but some faults take time to have an effect.
-    let (faults, pauses_us) = match world.random(0, 7) {
+    let (faults, pauses_us) = match world.random.between(0, 7) {
         0 => (12, [300, 8_000, 60_000, 180_000]),
         _ => (8, [100, 2_000, 12_000, 60_000]),
     };
-    for _ in 0..world.random(3, faults) {
+    for _ in 0..world.random.between(3, faults) {
         inject_random_fault(world);
-        let max_us = pauses_us[world.random(0, 3) as usize];
+        let max_us = pauses_us[world.random.between(0, 3) as usize];
         world.run_random_us(0, max_us);
         repair_some_faults(world);
     }
@@ -146,7 +146,7 @@ fn schedule(seed: u64, world: &mut World) {
 
 /// Brings the nodes into a random initial state before faults are injected.
 fn set_up(world: &mut World) {
-    let kind = world.random(0, 15);
+    let kind = world.random.between(0, 15);
     if kind == 0 {
         world.log_versions = [1, 2];
     }
@@ -160,8 +160,11 @@ fn set_up(world: &mut World) {
     }
     // Crash and restart one node, so that faults hit a join in progress.
     if (3..=7).contains(&kind) {
-        let (dead, survivor) =
-            if world.random(0, 1) == 0 { (SIDES[0], SIDES[1]) } else { (SIDES[1], SIDES[0]) };
+        let (dead, survivor) = if world.random.between(0, 1) == 0 {
+            (SIDES[0], SIDES[1])
+        } else {
+            (SIDES[1], SIDES[0])
+        };
         world.run_random_us(0, 20_000);
         world.inject(Fault::Crash(dead));
         world.run_until(500_000, |world| serves_alone(world, survivor));
@@ -172,12 +175,12 @@ fn set_up(world: &mut World) {
 }
 
 fn inject_random_fault(world: &mut World) {
-    let side = SIDES[world.random(0, 1) as usize];
-    let (from, to) = (world.random(0, 2) as usize, world.random(0, 2) as usize);
-    let length_us = world.random(1_000, 120_000);
-    let a_to_b = world.random(0, 1) == 0;
-    let b_to_a = !a_to_b || world.random(0, 2) > 0;
-    match world.random(0, 25) {
+    let side = SIDES[world.random.between(0, 1) as usize];
+    let (from, to) = (world.random.between(0, 2) as usize, world.random.between(0, 2) as usize);
+    let length_us = world.random.between(1_000, 120_000);
+    let a_to_b = world.random.between(0, 1) == 0;
+    let b_to_a = !a_to_b || world.random.between(0, 2) > 0;
+    match world.random.between(0, 25) {
         3 | 11..=13 if world.has_fence() => change_fence(world, side),
         8..=10 if world.has_fence() => {
             world.inject(Fault::LinkDown { a_to_b, b_to_a });
@@ -223,12 +226,12 @@ fn inject_random_fault(world: &mut World) {
 /// Randomizes the node's fence command, so that it may be slow, fail, or start too early.
 fn change_fence(world: &mut World, side: Side) {
     let mut duration_us = || {
-        let max_us = [2_000, 40_000, 400_000][world.random(0, 2) as usize];
-        world.random(0, max_us)
+        let max_us = [2_000, 40_000, 400_000][world.random.between(0, 2) as usize];
+        world.random.between(0, max_us)
     };
     let (delay_us, off_after_us, exits_after_us) = (duration_us(), duration_us(), duration_us());
-    let off_after_us = (world.random(0, 2) > 0).then_some(off_after_us);
-    let times_out = world.random(0, 7) == 0;
+    let off_after_us = (world.random.between(0, 2) > 0).then_some(off_after_us);
+    let times_out = world.random.between(0, 7) == 0;
     let behavior = Behavior { delay_us, off_after_us, exits_after_us, times_out };
     world.note(format!("fence of {side:?}: {behavior:?}"));
     world.fences().behavior[side as usize] = behavior;
@@ -237,15 +240,16 @@ fn change_fence(world: &mut World, side: Side) {
 /// Repairs a random subset of the faults.
 fn repair_some_faults(world: &mut World) {
     for side in SIDES {
-        if !world.is_running(side) && world.random(0, 2) > 0 {
+        if !world.is_running(side) && world.random.between(0, 2) > 0 {
             world.start(side);
         }
     }
-    if world.has_store() && !world.store().is_external_running() && world.random(0, 1) == 0 {
+    if world.has_store() && !world.store().is_external_running() && world.random.between(0, 1) == 0
+    {
         world.note("the witness or etcd restarted");
         world.store().set_external_running(true);
     }
-    match world.random(0, 15) {
+    match world.random.between(0, 15) {
         0..=2 => world.inject(Fault::Heal),
         3 | 4 if world.has_store() => world.store().heal(),
         5 => world.recover(),

@@ -23,7 +23,7 @@ pub fn assert_pair(world: &World, primary: Side) {
 fn repeated_switchovers_succeed() {
     for_seeds(150, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         for _ in 0..3 {
             world.command(a, SWITCHOVER);
             world.run_us(60_000);
@@ -39,12 +39,12 @@ fn repeated_switchovers_succeed() {
 fn faults_during_switchover_preserve_invariants() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 3);
+        world.loss_percent = world.random.between(0, 3);
         world.command(a, SWITCHOVER);
         world.run_random_us(0, 4_000);
-        let side = if world.random(0, 1) == 0 { a } else { b };
-        let length_us = world.random(1_000, 250_000);
-        match world.random(0, 4) {
+        let side = if world.random.between(0, 1) == 0 { a } else { b };
+        let length_us = world.random.between(1_000, 250_000);
+        match world.random.between(0, 4) {
             0 => world.inject(Fault::Pause(side, length_us)),
             1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == a }),
             2 => world.inject(Fault::LanDown { a_to_b: side == a, b_to_a: true }),
@@ -65,8 +65,8 @@ fn faults_during_switchover_preserve_invariants() {
 fn drained_node_leaves_and_rejoins_when_undrained() {
     for_seeds(100, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 2);
-        let drained = if world.random(0, 1) == 0 { a } else { b };
+        world.loss_percent = world.random.between(0, 2);
+        let drained = if world.random.between(0, 1) == 0 { a } else { b };
         world.command(drained, RoleCommand::Drain);
         world.run_us(1_500_000);
         assert_solo(world, drained.other());
@@ -81,7 +81,7 @@ fn drained_node_leaves_and_rejoins_when_undrained() {
 fn rolling_upgrade_switches_over_by_snapshot() {
     for_seeds(100, |world| {
         let (a, b) = formed(world);
-        world.loss_percent = world.random(0, 2);
+        world.loss_percent = world.random.between(0, 2);
         // Upgrade the backup.
         world.inject(Fault::Crash(b));
         world.run_us(200_000);
@@ -113,7 +113,7 @@ fn primary_survives_peer_failure_in_snapshot_switchover() {
         world.run_us(1_500_000);
         world.command(a, SWITCHOVER);
         world.run_random_us(0, 15_000);
-        match world.random(0, 2) {
+        match world.random.between(0, 2) {
             0 => world.inject(Fault::Pause(b, 300_000)),
             1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true }),
             _ => world.inject(Fault::Crash(b)),
@@ -140,7 +140,7 @@ fn serves_alone(world: &World, side: Side) -> bool {
 fn primary_never_mistakes_a_takeover_for_its_switchover() {
     for make in [World::with_witness, World::with_etcd] {
         for_worlds(24, make, |world| {
-            world.workers = [world.random(1, 3) as u16, 1];
+            world.workers = [world.random.between(1, 3) as u16, 1];
             let (a, b) = formed(world);
             world.command(a, SWITCHOVER);
             isolate_primary(world);

@@ -7,6 +7,7 @@ use std::io;
 use contract::Epoch;
 use controlplane::{NodeName, QuorumChannels, QuorumRegister, View};
 use quorum::{Disk, Voter, Voters};
+use random::Random;
 
 pub const WITNESS: usize = 2;
 const NAMES: [&str; 3] = ["a", "b", "w"];
@@ -37,7 +38,7 @@ impl Disk for SimDisk {
 }
 
 pub struct Trio {
-    random: u64,
+    random: Random,
     pub loss_percent: u64,
     /// Maximum delay of the occasional slow message, including disk latency.
     pub max_delay_us: u64,
@@ -60,7 +61,7 @@ pub struct Trio {
 impl Trio {
     pub fn new(seed: u64) -> Trio {
         let mut trio = Trio {
-            random: seed ^ 0x7219_f00d,
+            random: Random(seed ^ 0x7219_f00d),
             loss_percent: 0,
             max_delay_us: 40_000,
             voters: [None, None, None],
@@ -77,14 +78,6 @@ impl Trio {
         };
         trio.start(WITNESS);
         trio
-    }
-
-    fn random(&mut self, low: u64, high: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        low + (z ^ (z >> 31)) % (high - low + 1)
     }
 
     pub fn start(&mut self, index: usize) {
@@ -133,7 +126,7 @@ impl Trio {
 
     /// Crashes the voter during its next write. If the voter belongs to a node, that node crashes too.
     pub fn tear_next_write(&mut self, index: usize) {
-        self.disks[index].crash = Some(self.random(0, 1) == 0);
+        self.disks[index].crash = Some(self.random.between(0, 1) == 0);
     }
 
     pub fn isolate(&mut self, index: usize) {
@@ -222,15 +215,18 @@ impl Trio {
     }
 
     fn transmit(&mut self, now_us: u64, from: usize, to: usize, bytes: Vec<u8>) {
-        if self.cut[from][to] || self.random(0, 99) < self.loss_percent {
+        if self.cut[from][to] || self.random.between(0, 99) < self.loss_percent {
             return;
         }
-        let copies = if self.random(0, 49) == 0 { 2 } else { 1 };
+        let copies = if self.random.between(0, 49) == 0 { 2 } else { 1 };
         for _ in 0..copies {
-            let late = self.random(0, 49) == 0;
+            let late = self.random.between(0, 49) == 0;
             // The delay includes disk latency.
-            let delay_us =
-                if late { self.random(2_000, self.max_delay_us) } else { self.random(100, 1_500) };
+            let delay_us = if late {
+                self.random.between(2_000, self.max_delay_us)
+            } else {
+                self.random.between(100, 1_500)
+            };
             self.sent += 1;
             self.wire.insert((now_us + delay_us, self.sent), (from, to, bytes.clone()));
         }

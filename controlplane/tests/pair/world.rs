@@ -10,6 +10,7 @@ use controlplane::{
     AnyRegister, Identity, Manifest, Member, MemberConfig, NodeName, PairRegister, RoleCommand,
     View,
 };
+use random::Random;
 
 use crate::checker::Checker;
 use crate::clock::Clock;
@@ -136,7 +137,7 @@ pub struct World {
     /// The log versions of nodes started from now on.
     pub log_versions: [u16; 2],
     pub workers: [u16; 2],
-    random: u64,
+    pub random: Random,
     incarnations: u64,
     nodes: [Option<Node>; 2],
     /// Datagrams in flight, ordered by arrival time.
@@ -166,7 +167,7 @@ impl World {
             tally: Tally::default(),
             log_versions: [1; 2],
             workers: [1; 2],
-            random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5bd1_e995,
+            random: Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5bd1_e995),
             incarnations: 0,
             nodes: [None, None],
             wire: BTreeMap::new(),
@@ -223,15 +224,6 @@ impl World {
         }
     }
 
-    /// Returns a uniformly distributed number in `low..=high` (splitmix64).
-    pub fn random(&mut self, low: u64, high: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        low + (z ^ (z >> 31)) % (high - low + 1)
-    }
-
     pub fn note(&mut self, message: impl std::fmt::Display) {
         self.trace.push(format!("{} {message}", self.now_us));
     }
@@ -240,7 +232,7 @@ impl World {
         self.incarnations += 1;
         let name = |side| NodeName::new(if side == Side::A { "a" } else { "b" }).unwrap();
         let incarnation = Incarnation(self.incarnations);
-        let drift_ppm = self.random(0, 2 * self.drift_ppm) as i64 - self.drift_ppm as i64;
+        let drift_ppm = self.random.between(0, 2 * self.drift_ppm) as i64 - self.drift_ppm as i64;
         let clock = Clock::new(self.now_us, drift_ppm);
         let identity = Identity {
             name: name(side),
@@ -396,7 +388,7 @@ impl World {
     }
 
     pub fn run_random_us(&mut self, low: u64, high: u64) {
-        let for_us = self.random(low, high);
+        let for_us = self.random.between(low, high);
         self.run_us(for_us);
     }
 
@@ -576,7 +568,7 @@ impl World {
 
     /// Runs one iteration of a node's poll loop.
     fn poll_once(&mut self, side: Side) {
-        let period_us = self.random(50, 4 * self.step_us - 100);
+        let period_us = self.random.between(50, 4 * self.step_us - 100);
         let now_us = self.now_us;
         let Some(node) = &mut self.nodes[side as usize] else { return };
         if now_us < node.paused_until_us || now_us < node.next_poll_us {
@@ -643,17 +635,17 @@ impl World {
     }
 
     fn transmit(&mut self, from: Side, path: Path, payload: Payload) {
-        let lost = self.random(0, 99) < self.loss_percent;
+        let lost = self.random.between(0, 99) < self.loss_percent;
         if lost || self.down[usize::from(path == Path::Lan)][from as usize] {
             return;
         }
-        let copies = if self.random(0, 99) == 0 { 2 } else { 1 };
+        let copies = if self.random.between(0, 99) == 0 { 2 } else { 1 };
         for _ in 0..copies {
-            let late = self.random(0, 49) == 0;
+            let late = self.random.between(0, 49) == 0;
             let delay_us = match late {
-                true if self.max_delay_us > 0 => self.random(500, self.max_delay_us),
-                true => self.random(500, 4_000),
-                false => self.random(30, 400),
+                true if self.max_delay_us > 0 => self.random.between(500, self.max_delay_us),
+                true => self.random.between(500, 4_000),
+                false => self.random.between(30, 400),
             };
             self.sent += 1;
             self.wire

@@ -15,8 +15,8 @@ use super::stack::{Queues, instant, interface, set_clock};
 use super::work::{Phase, Pipe};
 use super::{Address, Settings, proxy};
 use crate::plan::{BackendCrash, BackendPlan, MAX_BACKENDS, Symptom, is_node};
-use crate::random::Random;
 use crate::time::US;
+use random::Random;
 
 /// Number of connections that can be opened simultaneously.
 const BACKLOG: usize = 4;

@@ -4,9 +4,9 @@ use arrayvec::ArrayVec;
 
 use super::{Frame, Router};
 use crate::coverage::Coverage;
-use crate::random::Random;
 use crate::time::{MS, S, US};
 use crate::wire::{self, CE, LINK_HEADER};
+use random::Random;
 
 /// Length of the first part of an IPv6 header, which contains the fields that no checksum covers.
 const IPV6_UNCOVERED: usize = 8;

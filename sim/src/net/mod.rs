@@ -13,7 +13,7 @@ use replication::Link;
 use crate::coverage::Coverage;
 use crate::node;
 use crate::plan::{MAX_BACKENDS, MAX_NODES, MAX_POOLS};
-use crate::random::Random;
+use random::Random;
 
 /// A network interface that sends and receives frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -12,8 +12,8 @@ use crate::host::exchange::RELAY_PORT;
 use crate::host::preamble::Preamble;
 use crate::host::proxy::Claim;
 use crate::host::work::Work;
-use crate::random::Random;
 use crate::time::{MS, S};
+use random::Random;
 
 /// The number of the network that contains the clients behind a proxy.
 const REMOTE: u8 = 99;

@@ -3,8 +3,8 @@
 use super::{TlsPlan, Version};
 use crate::host::preamble::Preamble;
 use crate::host::work::{Behavior, Ending, FILES, Work};
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// The TCP stack of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

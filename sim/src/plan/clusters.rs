@@ -4,8 +4,8 @@ use super::faults::{halt, node_fault, restart};
 use super::{Fault, MAX_NODES, Machine, NODES, Plan, Register};
 use crate::net::{Conditions, Direction, Station};
 use crate::node::trigger::Halt;
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 use worker::ConfirmLimits;
 
 /// Gives some worlds a binding register. Most of these get more than two nodes, and additional crashes at random times.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use engine::settings::SettingsBuilder;
 
 use super::{COOKIES_NEVER, NODES, Plan};
-use crate::random::Random;
 use crate::time::MS;
+use random::Random;
 
 /// Makes divergence the only fault in some pairs, so that both nodes run long enough to detect it.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

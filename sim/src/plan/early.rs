@@ -8,8 +8,8 @@ use super::faults::{halt, restart};
 use super::{Fault, Plan, TimedFault};
 use crate::net::{Direction, Station};
 use crate::node::trigger::Halt;
-use crate::random::Random;
 use crate::time::{MS, S};
+use random::Random;
 
 /// Applies the *early* commit rule to most services in some worlds.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

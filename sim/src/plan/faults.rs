@@ -6,8 +6,8 @@ use crate::net::{Burst, Direction, LineId, Router, Station};
 use crate::node::trigger::{Halt, Point};
 use crate::plan::misconfig::Misconfig;
 use crate::plan::{NODES, OutageKind};
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// A fault with its start time.
 #[derive(Clone, Debug, PartialEq, Eq)]

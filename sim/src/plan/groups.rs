@@ -11,9 +11,9 @@ use worker::{Layout, Split};
 use super::{Fault, Machine, Plan, is_vip};
 use crate::host::work::{Ending, Work};
 use crate::node;
-use crate::random::Random;
 use crate::time::MS;
 use crate::wire::{LINK_HEADER, TCP, be16};
+use random::Random;
 
 /// Maximum size of one transfer in bytes.
 const MAX_BYTES: u64 = 150_000;

@@ -11,8 +11,8 @@ use replication::MAX_LINKS;
 use super::{Fault, HostPlan, MAX_NODES, NODES, Plan, Stack, TimedFault};
 use crate::host::work::{Behavior, Ending, Work};
 use crate::net::{Conditions, Direction, LineId, Router, Station};
-use crate::random::Random;
 use crate::time::{MS, S};
+use random::Random;
 
 /// The subnet number of the service LAN.
 pub const LAN: u8 = 77;

@@ -2,8 +2,8 @@
 
 use super::{Fault, Plan, TimedFault};
 use crate::net::{Direction, Station};
-use crate::random::Random;
 use crate::time::{MS, S};
+use random::Random;
 
 /// In some worlds, cuts a node's LAN line in one or both directions for longer than the detection time.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

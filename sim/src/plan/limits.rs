@@ -6,8 +6,8 @@ use super::{Fault, JobPlan, Level, OutageKind, Plan, relays, settings, tls};
 use crate::host::exchange::{Exchange, HEADER_LEN, RELAY_PORT};
 use crate::host::work::{Behavior, Ending, Work};
 use crate::net::Station;
-use crate::random::Random;
 use crate::time::{MS, S};
+use random::Random;
 
 /// The setting that a world tests.
 #[derive(Clone, Copy)]

@@ -4,8 +4,8 @@ use replication::Link;
 
 use super::{Fault, Plan, TimedFault};
 use crate::net::{Conditions, Direction, Station};
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// Adds a second replication link to some worlds.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

@@ -8,8 +8,8 @@ use super::faults::{halt, restart};
 use super::{Fault, NODES, Plan};
 use crate::net::{Direction, Station};
 use crate::node::trigger::Halt;
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// Applies the *majority* commit rule to most services, in most worlds where it differs from the *all* rule.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

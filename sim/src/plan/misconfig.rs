@@ -3,8 +3,8 @@
 use super::faults::halt;
 use super::{Fault, Plan, TimedFault};
 use crate::node::trigger::Halt;
-use crate::random::Random;
 use crate::time::{MS, S};
+use random::Random;
 
 /// How a node is misconfigured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::net::{Direction, Station};
 use crate::node::offloads::Capabilities;
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// Generates a world. If `has_standby` is set, it has a pool with a standby in place of the optional pool with replay.
 pub(super) fn plan(seed: u64, has_standby: bool) -> Plan {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use engine::settings::{Balance, CongestionControl, PoolMode, ServiceKind, ServiceSettings};
 
 use super::{Fault, Machine, Plan};
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// Adds one or two reloads of all nodes.
 pub(super) fn add(plan: &mut Plan, random: &mut Random) {

@@ -12,8 +12,8 @@ use crate::host::session::{Request, RequestKind, Session};
 use crate::host::work::{Behavior, Work};
 use crate::net::Router;
 use crate::node::trigger::Halt;
-use crate::random::Random;
 use crate::time::{MS, S, US};
+use random::Random;
 
 /// Number of buffer blocks with which no client loses replay coverage for lack of memory.
 pub const AMPLE_BLOCKS: u32 = 1024;

@@ -3,7 +3,7 @@
 use engine::settings::{PoolMode, ProxyHeader};
 
 use super::Plan;
-use crate::random::Random;
+use random::Random;
 
 pub(super) fn vary(plan: &mut Plan, random: &mut Random) {
     let config = plan.machines[0].shard.clone();

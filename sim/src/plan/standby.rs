@@ -7,7 +7,7 @@ use engine::settings::{PoolMode, StandbySettings};
 use super::{Machine, Plan, replay};
 use crate::host::session::RequestKind;
 use crate::host::work::Work;
-use crate::random::Random;
+use random::Random;
 
 /// The wait for a backend. Packet loss at a node's LAN port delays a healthy backend for less than this.
 const WAIT_US: u64 = 40_000_000;

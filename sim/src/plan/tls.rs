@@ -5,7 +5,7 @@ use std::sync::Arc;
 use engine::settings::{CommitRule, ServiceKind};
 
 use super::{Level, Plan};
-use crate::random::Random;
+use random::Random;
 
 /// The application protocol of services that use ALPN.
 pub const ALPN: &str = "http/1.1";

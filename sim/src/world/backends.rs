@@ -18,8 +18,8 @@ use crate::host::exchange::{HEADER_LEN, RELAY_PORT};
 use crate::host::work::{Ending, Job, JobResult, Work};
 use crate::net::{Direction, Frame, Station};
 use crate::plan::{BackendPlan, OutageKind, Verdict};
-use crate::random::Random;
 use crate::time::S;
+use random::Random;
 
 /// All backends and their outages.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, FIN_ACK, Peer};
 use crate::support::{
-    DISCARD, DISCARD_INDEX, ECHO, HTTP, Recorder, Rng, STREAM, config, kick, parse, shard,
+    DISCARD, DISCARD_INDEX, ECHO, HTTP, Random, Recorder, STREAM, config, kick, parse, shard,
 };
 
 const STREAM_INDEX: u16 = 2;
@@ -137,7 +137,7 @@ fn fast_path_matches_for_erratic_client() {
 }
 
 fn run_erratic_client(seed: u64) -> u64 {
-    let mut rng = Rng(seed);
+    let mut rng = Random(seed);
     let config = variant(seed);
     let port = if seed % 4 == 3 { HTTP } else { ECHO };
     let mut peer = match seed % 5 {

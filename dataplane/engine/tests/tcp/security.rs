@@ -359,11 +359,11 @@ fn idle_connection_costs_less_than_a_kibibyte() {
 
 #[test]
 fn garbage_never_panics() {
-    let mut rng = crate::support::Rng(1);
+    let mut rng = crate::support::Random(1);
     let mut peer = Peer::established(config(), ECHO);
     for _ in 0..20_000 {
-        let flags = Flags(rng.next() as u8);
-        let near = |rng: &mut crate::support::Rng| {
+        let flags = Flags(rng.bits() as u8);
+        let near = |rng: &mut crate::support::Random| {
             let span = 1 << rng.below(33);
             rng.below(span) as i64 - (span / 2) as i64
         };
@@ -376,10 +376,10 @@ fn garbage_never_panics() {
             options.sack.push(block);
         }
         if rng.one_in(5) {
-            options.mss = Some(rng.next() as u16);
-            options.window_scale = Some(rng.next() as u8);
+            options.mss = Some(rng.bits() as u16);
+            options.window_scale = Some(rng.bits() as u8);
         }
-        peer.window = rng.next() as u16;
+        peer.window = rng.bits() as u16;
         peer.send_with(flags, seq, ack, &data, options);
         if rng.one_in(10) {
             peer.wait(rng.below(1_000_000));

@@ -187,14 +187,14 @@ fn spoofed_segment(random: &mut Random, (from, to): (u16, u16), flags: tcp::Flag
     let client = std::net::Ipv4Addr::new(10, 77, 0, 10);
     let header = SegmentHeader {
         flow: Flow { local: Endpoint::new(client, from), remote: Endpoint::new(VIP, to) },
-        seq: SeqNumber(random.next() as u32),
-        ack: SeqNumber(random.next() as u32),
+        seq: SeqNumber(random.bits() as u32),
+        ack: SeqNumber(random.bits() as u32),
         flags,
         window: 512,
         options: tcp::Options::default(),
     };
     let data = [0x66; 20];
-    let data = if random.permille(500) { &data[..] } else { &[] };
+    let data = if random.chance(500, 1000) { &data[..] } else { &[] };
     let mut packet = vec![0; 80];
     let len = header.emit(data.len() as u16, &mut packet);
     packet.truncate(len);

@@ -2,7 +2,6 @@
 //! TCP stack.
 
 #![allow(clippy::unwrap_used, reason = "panicking is how a test reports a failure")]
-#![allow(clippy::unwrap_used)]
 
 mod capture;
 mod checks;
@@ -330,8 +329,8 @@ fn garbage_frames_do_not_affect_clients() {
     let mut random = Random(99);
     for _ in 0..300 {
         for location in [Location::Lan(0), Location::Lan(1), Location::Link(0), Location::Link(1)] {
-            let mut frame: Vec<u8> = (0..random.below(200)).map(|_| random.next() as u8).collect();
-            if random.permille(700) && frame.len() > 14 {
+            let mut frame: Vec<u8> = (0..random.below(200)).map(|_| random.bits() as u8).collect();
+            if random.chance(700, 1000) && frame.len() > 14 {
                 frame[..6].copy_from_slice(&VMAC.0);
                 frame[12..14].copy_from_slice(&[8, (random.below(2) * 6) as u8]);
             }

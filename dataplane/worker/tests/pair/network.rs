@@ -6,31 +6,10 @@ use std::collections::{BinaryHeap, HashMap, HashSet};
 
 use engine::wire::ethernet::Mac;
 use engine::wire::{checksum, ipv4, ipv6};
+pub use random::Random;
 use replication::Link;
 
 use crate::world::{LINK_NICS, VIP, VIP_V6, mac};
-
-/// A SplitMix64 generator, which is good enough for fault injection and gives the same results on every machine.
-#[derive(Clone, Debug)]
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    pub fn permille(&mut self, chance: u64) -> bool {
-        self.below(1000) < chance
-    }
-}
 
 /// A network attachment point at which frames can be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -179,11 +158,12 @@ impl Network {
 
     fn cross_link(&mut self, now_us: u64, to: Location, frame: Vec<u8>) {
         let Impairments { link_loss, link_reorder, link_duplicate, .. } = self.impairments;
-        if self.random.permille(link_loss) {
+        if self.random.chance(link_loss, 1000) {
             return;
         }
-        let late_us = if self.random.permille(link_reorder) { self.random.below(300) } else { 0 };
-        if self.random.permille(link_duplicate) {
+        let late_us =
+            if self.random.chance(link_reorder, 1000) { self.random.below(300) } else { 0 };
+        if self.random.chance(link_duplicate, 1000) {
             let later_us = self.random.below(1000);
             self.deliver(now_us + LINK_DELAY_US + later_us, to, frame.clone());
         }
@@ -215,7 +195,7 @@ impl Network {
         let rx_blocked = self.rx_blocked.map(Location::Lan);
         let receives = |location: &Location| *location != from && rx_blocked != Some(*location);
         for location in to.into_iter().filter(receives) {
-            if !self.random.permille(self.impairments.lan_loss) {
+            if !self.random.chance(self.impairments.lan_loss, 1000) {
                 self.deliver(now_us + LAN_DELAY_US, location, frame.clone());
             }
         }

@@ -304,8 +304,8 @@ impl World {
         let mut random = Random(seed);
         World {
             now_us: 0,
-            clients: (0..clients).map(|index| Client::new(index, random.next())).collect(),
-            network: Network::new(random.next(), nodes.len(), clients, VMAC.0),
+            clients: (0..clients).map(|index| Client::new(index, random.bits())).collect(),
+            network: Network::new(random.bits(), nodes.len(), clients, VMAC.0),
             nodes,
             random,
             ingress,

@@ -2,32 +2,13 @@
 
 use crate::loans::is_lent;
 use crate::record::HEADER_BYTES;
+pub use random::Random;
 use std::collections::BTreeMap;
 
 use super::*;
 
 pub const A: Incarnation = Incarnation(0xa);
 pub const B: Incarnation = Incarnation(0xb);
-
-/// SplitMix64, a small seeded generator that is good enough for injecting link faults.
-pub struct Random(u64);
-
-impl Random {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    pub fn below(&mut self, end: usize) -> usize {
-        (self.next() % end as u64) as usize
-    }
-
-    pub fn percent(&mut self, chance: usize) -> bool {
-        self.below(100) < chance
-    }
-}
 
 pub fn config() -> SessionConfig {
     SessionConfig {
@@ -81,28 +62,30 @@ impl Wire {
         if self.history.len() < 200 {
             self.history.push((to, datagram.clone()));
         }
-        if random.percent(faults.lost) || faults.mtu.is_some_and(|mtu| datagram.len() > mtu) {
+        if random.chance(faults.lost as u64, 100)
+            || faults.mtu.is_some_and(|mtu| datagram.len() > mtu)
+        {
             return;
         }
-        if random.percent(faults.duplicated) {
+        if random.chance(faults.duplicated as u64, 100) {
             self.enqueue(random, now_us, to, datagram.clone());
         }
-        if random.percent(faults.replayed) {
-            let (to, old) = self.history[random.below(self.history.len())].clone();
+        if random.chance(faults.replayed as u64, 100) {
+            let (to, old) = self.history[random.index(self.history.len())].clone();
             self.enqueue(random, now_us, to, old);
         }
-        if random.percent(faults.corrupted) {
-            let offset = random.below(datagram.len());
-            datagram[offset] ^= 1 << random.below(8);
+        if random.chance(faults.corrupted as u64, 100) {
+            let offset = random.index(datagram.len());
+            datagram[offset] ^= 1 << random.index(8);
         }
-        if random.percent(faults.truncated) {
-            datagram.truncate(random.below(datagram.len()));
+        if random.chance(faults.truncated as u64, 100) {
+            datagram.truncate(random.index(datagram.len()));
         }
         self.enqueue(random, now_us, to, datagram);
     }
 
     fn enqueue(&mut self, random: &mut Random, now_us: u64, to: usize, datagram: Vec<u8>) {
-        let delay_us = 20 + random.below(self.faults.jitter_us + 1) as u64;
+        let delay_us = 20 + random.index(self.faults.jitter_us + 1) as u64;
         self.sent += 1;
         self.in_flight.insert((now_us + delay_us, self.sent), (to, datagram));
     }
@@ -172,19 +155,19 @@ impl Pair {
     /// Appends a random batch at node `from`, as far as the window allows, and adds its records to `all`.
     pub fn append_batch(&mut self, from: usize, all: &mut Vec<(u64, u16, Vec<u8>)>) {
         let Node { session, loans, .. } = &mut self.nodes[from];
-        for _ in 0..1 + self.random.below(6) {
-            let size = match self.random.below(10) {
+        for _ in 0..1 + self.random.index(6) {
+            let size = match self.random.index(10) {
                 0 => 0,
-                1..=7 => self.random.below(300),
-                _ => self.random.below(4_000),
+                1..=7 => self.random.index(300),
+                _ => self.random.index(4_000),
             };
             if session.available_bytes() < HEADER_BYTES + size {
                 break;
             }
-            let body: Vec<u8> = (0..size).map(|_| self.random.next() as u8).collect();
-            let shard = self.random.below(7) as u16;
+            let body: Vec<u8> = (0..size).map(|_| self.random.bits() as u8).collect();
+            let shard = self.random.index(7) as u16;
             let (first, second) = body.split_at(size / 3);
-            let loan = loans.next(2).filter(|_| self.random.percent(70));
+            let loan = loans.next(2).filter(|_| self.random.chance(70, 100));
             let position = session
                 .append_lent(shard, RecordKind::Input, &[first, second], loan)
                 .expect("available_bytes() reported enough space");

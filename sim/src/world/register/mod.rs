@@ -7,10 +7,10 @@ mod raft;
 use controlplane::{AnyRegister, PairRegister, View};
 
 use crate::plan::{self, Plan};
-use crate::random::Random;
 pub(super) use fence::{Fence, FenceEvent};
 use model::Model;
 pub(super) use raft::Raft;
+use random::Random;
 
 /// The registers of all groups.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use controlplane::register::{Change, QuorumChannels, QuorumRegister};
 use controlplane::{AnyRegister, View};
 
-use crate::random::Random;
+use random::Random;
 
 /// A message in flight.
 #[derive(Debug)]

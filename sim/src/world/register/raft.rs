@@ -9,8 +9,8 @@ use controlplane::{AnyRegister, NodeName, View};
 use quorum::{Disk, Voter, Voters};
 
 use crate::node::NAMES;
-use crate::random::Random;
 use crate::time::MS;
+use random::Random;
 
 const TICK_NS: u64 = 10 * MS;
 /// Tick interval in an idle world. Raft measures all time in ticks, so a longer interval only saves CPU time.

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use engine::wire::checksum::checksum;
 
-use super::Rng;
+use super::Random;
 
 /// Mask of the ECN bits in the second byte of an IPv4 header. Both bits set means Congestion Experienced.
 const ECN: u8 = 0b11;
@@ -46,7 +46,7 @@ pub struct Link {
     pub shape: Option<Shape>,
     /// Maximum packet size in both directions. Larger packets are dropped.
     pub mtu: usize,
-    rng: Rng,
+    rng: Random,
     in_flight: BinaryHeap<Reverse<Flight>>,
     sent: u64,
     pub lost: u64,
@@ -63,7 +63,7 @@ impl Link {
             quality,
             shape: None,
             mtu: usize::MAX,
-            rng: Rng(seed),
+            rng: Random(seed),
             in_flight: BinaryHeap::new(),
             sent: 0,
             lost: 0,
@@ -84,13 +84,13 @@ impl Link {
             self.lost += 1;
             return;
         };
-        if self.rng.permille(quality.loss_permille) {
+        if self.rng.chance(quality.loss_permille, 1000) {
             self.lost += 1;
             return;
         }
-        let copies = 1 + u64::from(self.rng.permille(quality.duplicate_permille));
+        let copies = 1 + u64::from(self.rng.chance(quality.duplicate_permille, 1000));
         for _ in 0..copies {
-            let late = self.rng.permille(quality.reorder_permille);
+            let late = self.rng.chance(quality.reorder_permille, 1000);
             let extra_us = if late { 1 + self.rng.below(quality.delay_us + 1) } else { 0 };
             self.sent += 1;
             let at = now_us + quality.delay_us + extra_us;

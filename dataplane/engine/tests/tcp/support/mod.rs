@@ -20,6 +20,7 @@ use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::checksum::finish_tcp;
 use engine::wire::segment::Segment;
+pub use random::Random;
 
 pub const ECHO: u16 = 7;
 pub const DISCARD: u16 = 9;
@@ -57,32 +58,6 @@ impl Egress for Recorder {
 /// Parses a packet and verifies its checksums.
 pub fn parse(packet: &[u8]) -> Segment<'_> {
     Segment::parse(packet, Checksums::Verify).expect("an emitted packet must be well-formed")
-}
-
-/// A small pseudorandom number generator (SplitMix64).
-#[derive(Clone)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    pub fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-
-    pub fn permille(&mut self, permille: u64) -> bool {
-        self.below(1000) < permille
-    }
 }
 
 pub fn stream(length: StreamLength) -> ServiceKind {

@@ -54,7 +54,7 @@ impl Session {
         use Ending::*;
         let mut bytes = || {
             let max_len = [2, 100, 50_000][random.below(3) as usize];
-            (0..=random.below(max_len)).map(|_| random.next() as u8).collect()
+            (0..=random.below(max_len)).map(|_| random.bits() as u8).collect()
         };
         let (request, response) = (bytes(), bytes());
         let kinds =
@@ -75,7 +75,7 @@ impl Session {
         Session {
             request,
             response,
-            backend_sends_first: random.permille(500),
+            backend_sends_first: random.chance(500, 1000),
             forged,
             pause_ms: random.below(3_000),
             ending,
@@ -171,9 +171,9 @@ fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
     config.pools[0].connect_timeout_us = 100_000_000;
     let mut rig = Rig::new(seed, &config);
     rig.fault_rate = [0, 20, 80][random.below(3) as usize];
-    let failover = random.permille(700).then(|| {
+    let failover = random.chance(700, 1000).then(|| {
         let max_us = [10_000, 100_000, 3_000_000][random.below(3) as usize];
-        (random.below(3), random.below(max_us), random.permille(500))
+        (random.below(3), random.below(max_us), random.chance(500, 1000))
     });
     let header = if mode == Mode::Direct { &[] } else { HEADER };
     let mut outcomes = Vec::new();

@@ -202,7 +202,7 @@ impl Rig {
 
     /// Reboots the client and connects from the same port as before.
     pub fn connect(&mut self) {
-        self.client = Host::boot(&[TEST_HOST], self.random.next());
+        self.client = Host::boot(&[TEST_HOST], self.random.bits());
         let now = Instant::from_micros(self.world.now_us);
         self.client.id = self
             .client
@@ -213,7 +213,7 @@ impl Rig {
     }
 
     pub fn reboot_backend(&mut self) {
-        self.backend = Host::boot(&[BACKEND, VIP], self.random.next());
+        self.backend = Host::boot(&[BACKEND, VIP], self.random.bits());
     }
 
     /// Sends a segment to the service from the client's port.
@@ -244,11 +244,14 @@ impl Rig {
     }
 
     fn send(&mut self, to_pair: bool, packet: Vec<u8>) {
-        let copies = 1 + u64::from(self.random.permille(self.fault_rate));
+        let copies = 1 + u64::from(self.random.chance(self.fault_rate, 1000));
         for _ in 0..copies {
-            let delay_us =
-                if self.random.permille(self.fault_rate) { self.random.below(20_000) } else { 0 };
-            if !self.random.permille(self.fault_rate) {
+            let delay_us = if self.random.chance(self.fault_rate, 1000) {
+                self.random.below(20_000)
+            } else {
+                0
+            };
+            if !self.random.chance(self.fault_rate, 1000) {
                 self.wire.push((self.world.now_us + delay_us, to_pair, packet.clone()));
             }
         }

@@ -11,7 +11,7 @@ use engine::shard::{Coverage, End, ReplayCause, ServerChange, ServerOrder};
 
 use super::net::{Exchange, Net};
 use crate::support::link::Link;
-use crate::support::{Rng, kick, pattern};
+use crate::support::{Random, kick, pattern};
 use scenario::Then::{Fin, Reset, Stay, Vanish};
 use scenario::{Scenario, Script, replay_config, serves};
 
@@ -307,7 +307,7 @@ fn enabling_replay_covers_only_new_clients() {
 }
 
 /// Returns a random request, and the head and body of its response.
-fn random_exchange(rng: &mut Rng) -> [String; 3] {
+fn random_exchange(rng: &mut Random) -> [String; 3] {
     let len = 1 + if rng.one_in(3) { rng.below(20_000) } else { rng.below(50) };
     let body: String = (0..len).map(|at| char::from(b'a' + pattern(at) % 26)).collect();
     let head = |status| format!("HTTP/1.1 {status} A\r\nDate: ~\r\nContent-Length: {len}\r\n\r\n");
@@ -326,7 +326,7 @@ fn random_exchange(rng: &mut Rng) -> [String; 3] {
 fn pipelined_responses_survive_failure_at_any_byte() {
     let cases = std::env::var("PROPTEST_CASES").map_or(64, |cases| cases.parse().unwrap());
     for seed in 0..cases {
-        let rng = &mut Rng(seed);
+        let rng = &mut Random(seed);
         let all: Vec<_> = (0..5).map(|_| random_exchange(rng)).collect();
         let requests =
             |from: usize| all[from..].iter().map(|exchange| &*exchange[0]).collect::<String>();

@@ -8,7 +8,7 @@ use super::scenario::Then::{self, Fin, Reset, Stay, Vanish};
 use super::scenario::{Scenario, Script, replay_config, serves};
 use super::{CHUNKED, GET, HALF, OTHER, WHOLE, command};
 use crate::support::link::{Link, Quality};
-use crate::support::{Rng, pattern};
+use crate::support::{Random, pattern};
 
 const WAIT_MS: u64 = 5_000;
 const LAG: usize = 64 << 10;
@@ -721,7 +721,7 @@ fn mirror_keeps_its_standby_and_release_rule_after_a_reload() {
 #[test]
 fn client_receives_a_prefix_of_the_output_whatever_happens() {
     for seed in 0..60 {
-        let mut rng = Rng(seed);
+        let mut rng = Random(seed);
         let mut below = |end: usize| rng.below(end as u64) as usize;
         let data = bytes(below(3 * LAG));
         let ends = [Stay, Fin, Reset, Vanish];

@@ -7,7 +7,7 @@ use super::scenario::Then::{Fin, Stay};
 use super::scenario::{Scenario, replay_config, serves};
 use super::{CHUNKED, GET, HALF, OTHER, WHOLE, http};
 use crate::relay::net::relay_config;
-use crate::support::Rng;
+use crate::support::Random;
 
 const TAG: &str = "ETag: \"1\"";
 const MODIFIED: &str = "Last-Modified: Mon, 01 Jan 2024 00:00:00 GMT";
@@ -168,7 +168,7 @@ fn third_backend_is_tried_if_the_second_differs() {
 #[test]
 fn equal_payload_continues_with_any_chunking() {
     let payload: String = ('a'..='z').cycle().take(60).collect();
-    let response = |rng: &mut Rng| {
+    let response = |rng: &mut Random| {
         let (mut text, mut rest) = (CHUNKED.to_owned(), &*payload);
         while !rest.is_empty() {
             let chunk;
@@ -178,7 +178,7 @@ fn equal_payload_continues_with_any_chunking() {
         text + "0\r\nA: b\r\n\r\n"
     };
     for seed in 0..300 {
-        let rng = &mut Rng(seed);
+        let rng = &mut Random(seed);
         let whole = response(rng);
         let mut scripts: Vec<_> = (0..3).map(|_| serves(response(rng), Fin)).collect();
         for script in &mut scripts {

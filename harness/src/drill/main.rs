@@ -1,0 +1,67 @@
+//! The drills, which repeat faults under load. `scripts/drill` and its siblings run the subcommand of the same name.
+
+#![allow(clippy::unwrap_used)]
+
+mod failover;
+mod interop;
+mod relay;
+mod replay;
+mod report;
+mod stall;
+mod standby;
+mod tls;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+#[derive(Parser)]
+#[command(multicall = true, args_override_self = true)]
+enum Drill {
+    #[command(name = "drill")]
+    Failover(Box<failover::Args>),
+    #[command(name = "relay-drill")]
+    Relay(relay::Args),
+    #[command(name = "replay-drill")]
+    Replay(replay::Args),
+    #[command(name = "standby-drill")]
+    Standby(standby::Args),
+    #[command(name = "tls-drill")]
+    Tls(tls::Args),
+    #[command(name = "stall-drill")]
+    Stall(stall::Args),
+    Interop(interop::Args),
+}
+
+fn positive() -> clap::builder::RangedU64ValueParser {
+    (1..).into()
+}
+
+/// Exits with 0 only if every check has passed.
+fn main() -> ExitCode {
+    let drill = Drill::try_parse_from(std::env::args_os().skip(1)).unwrap_or_else(|error| {
+        let _ = error.print();
+        let is_interop = std::env::args_os().nth(1).is_some_and(|name| name == "interop");
+        std::process::exit(error.exit_code().min(if is_interop { 2 } else { 1 }))
+    });
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!(
+            "drill: {} ({})",
+            panic.payload_as_str().unwrap_or("failed"),
+            panic.location().unwrap()
+        );
+    }));
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let has_passed = std::panic::catch_unwind(|| match &drill {
+        Drill::Failover(args) => failover::run(args),
+        Drill::Relay(args) => relay::run(args),
+        Drill::Replay(args) => replay::run(args),
+        Drill::Standby(args) => standby::run(args),
+        Drill::Tls(args) => tls::run(args),
+        Drill::Stall(args) => stall::run(args),
+        Drill::Interop(args) => interop::run(args),
+    });
+    if has_passed.unwrap_or(false) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

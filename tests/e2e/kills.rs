@@ -1,0 +1,56 @@
+//! One round of each kind of relay through a kill under load. A new scenario can start as a copy of one of these.
+
+use harness::{Backend, Client, Fault, Lab, Scenario, Service, VIP, count};
+
+use crate::takeover::INTERACTIVE;
+
+#[test]
+fn relayed_and_forwarded_clients_survive_the_loss_of_each_node() {
+    let lab = Lab::up_with(&["--backend"]);
+    let _backend = Backend::echo(&lab, "backend", 9000);
+    let service = |name, port| Service::relay(name, port).to(&["backend"], 9000);
+    let forwarded = service("forwarded", 1002).pool_keys("forward = true");
+    let lab = lab.serving(format!("{}{forwarded}", service("relayed", 1001)));
+    let clients = [1001, 1002].map(|port| lab.load("echo", &format!("{VIP}:{port}"), INTERACTIVE));
+    let scenario = Scenario::new(&lab, &clients);
+    scenario.round(&[Fault::Kill("a")]);
+    scenario.survive(&[Fault::Kill("b")]);
+    scenario.verify();
+    assert_eq!(
+        ["relayed", "forwarded"].map(|it| count(&lab.pool(it)["backends"][0]["opened"])),
+        [20; 2]
+    );
+}
+
+#[test]
+fn download_is_replayed_after_the_loss_of_a_node_and_its_backend() {
+    let lab = Lab::up().with_web_ports();
+    let backends = ["a", "b"].map(|host| Backend::echo(&lab, host, 9000));
+    // The third port of these backends sends an endless stream.
+    let service = Service::relay("stream", 1001).to(&["a", "b"], 9002);
+    let lab = lab.serving(service.pool_keys("replay = 'plain'\nreplay_pause_ms = 60000"));
+    let client = lab.load("download", &format!("{VIP}:1001"), "download --endless --rate 50");
+    let scenario = Scenario::new(&lab, [&client]);
+    scenario.await_progress();
+    let busy = backends.iter().find(|backend| !backend.written().is_empty()).unwrap();
+    scenario.survive(&[Fault::Kill("a"), Fault::KillBackend(busy)]);
+    harness::wait_for("the replay", 60, || lab.pool("stream")["counters"]["replayed"] == 1);
+    scenario.await_progress();
+    scenario.verify();
+}
+
+#[test]
+fn tls_session_continues_on_the_standby_after_the_loss_of_a_node_and_its_backend() {
+    let lab = Lab::up_with(&["--tls"]).with_web_ports();
+    let backends = ["a", "b"].map(|host| Backend::echo(&lab, host, 9000));
+    let service = Service::relay("echo", 1001).to(&["a", "b"], 9000);
+    let lab = lab.serving(service.keys(Service::TLS).pool_keys("standby = true"));
+    let socat =
+        lab.shell("client", r#"socat -t 30 - "OPENSSL:$VIP:1001,cafile=$LAB_DIR/tls/ca.pem""#);
+    let client = Client::fed("socat", socat, 5, |echoed| format!("{:999}\n", echoed.len()).into());
+    let scenario = Scenario::new(&lab, [&client]);
+    scenario.survive(&[Fault::Kill("a"), Fault::KillBackend(&backends[0])]);
+    scenario.verify();
+    assert!(client.received() == client.sent(), "the echo differs");
+    assert!(lab.pool("echo")["backends"][0]["stale"].is_string());
+}
