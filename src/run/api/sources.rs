@@ -191,7 +191,7 @@ impl AdminSource for Sources {
         if usize::from(group) >= self.members.len() {
             return Err(RequestError::unknown_group(group, self.members.len()));
         }
-        Ok(self.send_command(group.into(), RoleCommand::Switchover { to })?)
+        self.send_command(group.into(), RoleCommand::Switchover { to })
     }
 
     fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {

@@ -194,7 +194,7 @@ pub(crate) struct Tcb {
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub retransmissions: u32,
-    /// The adjacent connections in one of the shard's lists (`shard/lists.rs`).
+    /// The adjacent connections in one of the shard's lists (`connections/lists.rs`).
     pub older: u32,
     pub newer: u32,
 }

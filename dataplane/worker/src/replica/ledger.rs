@@ -1,5 +1,5 @@
 //! Logs the inputs that a shard needs because of other shards: the wake-ups of its queues, and new writers. See
-//! `engine/src/shard/group`.
+//! `engine/src/group`.
 
 use replication::{GateMode, GateQueue};
 
