@@ -183,6 +183,12 @@ impl Client {
         ))
     }
 
+    /// Stops the client. Panics if it has failed.
+    pub fn finish(self) {
+        self.stop();
+        self.must_succeed();
+    }
+
     /// Waits for the client to exit and returns its standard output. Panics if the client fails or times out.
     pub fn must_succeed(self) -> String {
         self.wait(90).unwrap_or_else(|error| panic!("client '{}' failed: {error}", self.name))

@@ -135,7 +135,7 @@ impl Lab {
     }
 
     pub fn log(&self, node: &str) -> String {
-        std::fs::read_to_string(self.file(&format!("{node}.log"))).unwrap_or_default()
+        std::fs::read_to_string(self.file(&format!("{node}.log"))).expect("cannot read the log")
     }
 
     pub fn pid(&self, node: &str) -> Option<i32> {
@@ -146,6 +146,13 @@ impl Lab {
     pub fn resident_kib(&self, node: &str) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid(node)?)).ok()?;
         status.split_once("VmRSS:")?.1.split_whitespace().next()?.parse().ok()
+    }
+
+    /// Kills the primary of a pair, and waits until its peer is serving.
+    #[track_caller]
+    pub fn fail_over_from(&self, node: &str) {
+        self.run(&["kill", node]);
+        wait_for("the backup to take over", 10, || self.node(peer_of(node)).serves_all_groups());
     }
 
     /// Signals a node without the delay of `scripts/lab`.

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use serde_json::Value;
 
 use crate::relay::serve;
-use crate::takeover::serving;
 use harness::{Lab, VIP, in_namespace, wait_for};
 
 /// The address of the lab's clients, which act as proxies in these tests.
@@ -81,8 +80,7 @@ fn sni_and_proxy_header_are_applied_and_logged() {
     );
     let seen = [web, api].map(|backend| backend.connections.load(Ordering::Relaxed));
     assert_eq!(seen, [1, 1]);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     stream.write_all(b"more").unwrap();
     let mut more = [0; 4];
     stream.read_exact(&mut more).expect("the connection did not survive the takeover");
@@ -96,9 +94,8 @@ fn sni_and_proxy_header_are_applied_and_logged() {
     }
     assert!(page("").contains("<title>Holdfast</title>"));
     stream.shutdown(Shutdown::Write).unwrap();
-    let log = lab.file("b.log");
     let ended = || {
-        let log = std::fs::read_to_string(&log).unwrap_or_default();
+        let log = lab.log("b");
         log.lines().find(|line| line.contains("connection_ended")).map(str::to_owned)
     };
     wait_for("the closed connection to be logged", 10, || ended().is_some());
@@ -156,8 +153,7 @@ fn clients_stay_queued_across_a_takeover() {
         outcomes(&mut long_wait) == (4, 0)
     });
     wait_for("the pair to be in sync", 10, || lab.status()["a"]["in_sync"] == true);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     // Classify all clients before closing any, because each close admits a queued client.
     let has_response = |client: &TcpStream| client.peek(&mut [0]).is_ok();
     let (served, mut long_wait): (Vec<_>, Vec<_>) = long_wait.into_iter().partition(has_response);

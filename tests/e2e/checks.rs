@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::takeover::serving;
 use harness::{Lab, VIP, wait_for};
 
 /// The backends' ports for clients and for health checks.
@@ -169,8 +168,7 @@ fn down_backends_get_no_clients_on_either_node() {
     one.stop();
     wait_for_health(["downrefused", "up"]);
     wait_for("node a to report the event", 5, || backend_events(&lab, "a").len() == 3);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     assert_eq!(backends_reached(&lab), "2");
     assert_eq!(
         backend_events(&lab, "b"),

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, Shutdown, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::relay::relay;
-use crate::takeover::{paired, serving};
+use crate::takeover::paired;
 use harness::{Lab, VIP, VIP6, wait_for};
 
 /// Size of the repeated block in bytes. Its pattern has the prime period 251, so a missing byte shifts all later ones.
@@ -133,8 +133,7 @@ fn transfers_survive_takeover(lab: Lab) {
         clients.iter().all(|client| !client.is_finished()),
         "a transfer finished before the takeover"
     );
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     let pauses: Vec<Duration> =
         clients.into_iter().map(|client| client.join().expect("a transfer failed")).collect();
     eprintln!("longest download and upload pauses over IPv4 and IPv6: {pauses:?}");

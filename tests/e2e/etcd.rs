@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::takeover::{INTERACTIVE, serving};
-use harness::{Client, ECHO, Lab, Scenario, elapse, wait_for};
+use harness::{ECHO, Lab, Scenario, elapse, wait_for};
 
 /// A long detection timeout, because this test is about etcd rather than detection speed.
 const SLOW_DETECTION: [(&str, &str); 1] = [("LAB_DETECTION_MS", "200")];

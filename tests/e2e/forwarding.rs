@@ -3,8 +3,7 @@
 use serde_json::Value;
 
 use crate::relay::{relay, serve};
-use crate::takeover::serving;
-use harness::{Client, Lab, VIP, count, wait_for};
+use harness::{Lab, VIP, count, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
 const CONNECTIONS: u64 = 5;
@@ -30,11 +29,7 @@ fn forwarded_connections_are_visible_on_both_nodes() {
     let lab = Lab::up().set("LAB_EXTRA", table);
     let seen = serve(&lab, BACKEND);
     lab.run(&["start"]);
-    let (stop, target) = (lab.scratch("stop"), format!("{VIP}:5432"));
-    let until =
-        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
-    let echo = ["echo", "--target", &target, "-n", "5", "--size", "64", "--interval", "10"];
-    let client: Client = lab.probe(&[&echo[..], &until].concat());
+    let client = lab.load("echo", &format!("{VIP}:5432"), "echo -n 5 --size 64 --interval 10");
 
     let check = |node: &str| {
         let count_matching = |filter: &str| rows(&lab, node, filter).len() as u64;
@@ -69,18 +64,15 @@ fn forwarded_connections_are_visible_on_both_nodes() {
     await_report("b", [640; 2]);
     let before = check("a");
     check("b");
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     let [to, from, _] = backend_counters(&lab, "b");
     await_report("b", [to, from]);
     let after = check("b");
     assert!(after[0] > before[0] && after[1] > before[1], "{before:?} {after:?}");
 
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
-    let log = lab.file("b.log");
+    client.finish();
     let closed = || {
-        let log = std::fs::read_to_string(&log).unwrap_or_default();
+        let log = lab.log("b");
         let closed = log.lines().filter(|line| line.contains("connection_ended"));
         closed.map(str::to_owned).collect::<Vec<_>>()
     };

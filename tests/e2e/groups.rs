@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::relay::{relay, serve};
 use crate::reload::{SERVICE, append_config, reload};
 use crate::switchover::run_command;
-use harness::{Client, Lab, Scenario, count, elapse, wait_for};
+use harness::{Lab, Scenario, count, elapse, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
@@ -58,13 +58,11 @@ fn survives(lab: &Lab, roles: &str, inject_fault: impl FnOnce()) {
     serve(lab, BACKEND);
     lab.run(&["start"]);
     wait_for_roles(lab, roles);
-    let stop = lab.scratch("stop");
-    let until =
-        ["--duration", "80", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
-    let echo = [&["echo", "-n", "16", "--interval", "50"][..], &until].concat();
-    let download = [&["download", "-n", "16", "--endless", "--rate", "1"][..], &until].concat();
-    let kinds = [(7, &echo), (1007, &echo), (1008, &echo), (19, &download)];
-    let clients: Vec<_> = kinds.iter().flat_map(|(port, args)| probes(lab, *port, args)).collect();
+    let (echo, download) = ("echo -n 16 --interval 50", "download -n 16 --endless --rate 1");
+    let mut clients = Vec::new();
+    for (port, kind) in [(7, echo), (1007, echo), (1008, echo), (19, download)] {
+        clients.extend(targets(lab, port).iter().map(|target| lab.load(target, target, kind)));
+    }
     wait_for("all connections to open, with at least one in each group", 10, || {
         let status = lab.status();
         let groups = NODES.into_iter().flat_map(|node| groups_at(&status, node));
@@ -75,32 +73,29 @@ fn survives(lab: &Lab, roles: &str, inject_fault: impl FnOnce()) {
     inject_fault();
     // The downloads are too slow to show progress through their socket buffers.
     Scenario::new(lab, &clients[..clients.len() / 4 * 3]).await_progress();
-    fs::write(&stop, "").expect("cannot create the stop file");
-    clients.into_iter().for_each(|client| drop(client.must_succeed()));
+    Scenario::new(lab, &clients).verify();
 }
 
-/// Starts one probe for `port` on each VIP.
-fn probes(lab: &Lab, port: u16, args: &[&str]) -> Vec<Client> {
+/// Returns the address of `port` on each VIP.
+fn targets(lab: &Lab, port: u16) -> Vec<String> {
     let env = lab.run(&["env"]);
     let vips = env
         .lines()
         .find_map(|line| line.strip_prefix("VIPS="))
         .expect("the lab environment has no VIPS");
-    let probe = |vip| lab.probe(&[args, &["--target", &format!("{vip}:{port}")]].concat());
-    vips.split(',').map(probe).collect()
+    vips.split(',').map(|vip| format!("{vip}:{port}")).collect()
 }
 
 /// Asserts that new connections to `port` receive an echo. Opens enough connections to reach every group.
 pub fn assert_all_groups_respond(lab: &Lab, port: u16) {
-    for client in probes(lab, port, &["connect", "-n", "40", "--interval", "2"]) {
-        client.must_succeed();
+    for target in targets(lab, port) {
+        lab.probe(&["connect", "-n", "40", "--interval", "2", "--target", &target]).must_succeed();
     }
 }
 
 /// Returns how many times `node` has logged `event`.
 fn logged(lab: &Lab, node: &str, event: &str) -> usize {
-    let log = fs::read_to_string(lab.file(&format!("{node}.log")));
-    log.expect("cannot read the node's log").matches(&format!("event=\"{event}\"")).count()
+    lab.log(node).matches(&format!("event=\"{event}\"")).count()
 }
 
 fn kill_and_restart(lab: &Lab, node: &str, roles_after_kill: &str, roles_after_restart: &str) {

@@ -10,7 +10,7 @@ use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
 use serde_json::Value;
 
 use crate::flood::{Kind, flood, flood_v6};
-use harness::{Client, ECHO, Lab, VIP, VIP6, count, wait_for};
+use harness::{ECHO, Lab, VIP, VIP6, count, wait_for};
 
 const OPEN: u16 = 1001;
 const FEW: u16 = 1002;
@@ -62,54 +62,39 @@ connections_burst = 300
 /// A long detection timeout, to prevent a takeover when a flood overloads the machine.
 const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 
-impl Lab {
-    fn with_limits() -> Lab {
-        let lab = Lab::up();
-        lab.start_with(&[("LAB_EXTRA", LIMITS), SLOW_DETECTION]);
-        lab
-    }
+fn lab_with_limits() -> Lab {
+    let lab = Lab::up();
+    lab.start_with(&[("LAB_EXTRA", LIMITS), SLOW_DETECTION]);
+    lab
+}
 
-    /// Adds an address to the client's interface, to serve as a separate source.
-    fn add_source(&self, source: Ipv4Addr) -> Ipv4Addr {
-        let address = format!("{source}/24");
-        let added = self.client("ip").args(["address", "add", &address, "dev", "lan"]).status();
-        assert!(added.is_ok_and(|status| status.success()), "{address}");
-        source
-    }
+/// Adds an address to the client's interface, to serve as a separate source.
+fn add_source(lab: &Lab, source: Ipv4Addr) -> Ipv4Addr {
+    let address = format!("{source}/24");
+    let added = lab.client("ip").args(["address", "add", &address, "dev", "lan"]).status();
+    assert!(added.is_ok_and(|status| status.success()), "{address}");
+    source
+}
 
-    fn service(&self, name: &str) -> Value {
-        let status = self.status();
-        let services = status["a"]["details"]["services"]
-            .as_array()
-            .expect("the status has no service list")
-            .clone();
-        services
-            .into_iter()
-            .find(|service| service["name"] == name)
-            .expect("the service is missing from the status")
-    }
+fn service_status(lab: &Lab, name: &str) -> Value {
+    let status = lab.status();
+    let services = status["a"]["details"]["services"]
+        .as_array()
+        .expect("the status has no service list")
+        .clone();
+    services
+        .into_iter()
+        .find(|service| service["name"] == name)
+        .expect("the service is missing from the status")
+}
 
-    fn refused(&self, service: &str, reason: &str) -> u64 {
-        count(&self.service(service)["counters"][format!("refused_{reason}")])
-    }
+fn refused(lab: &Lab, service: &str, reason: &str) -> u64 {
+    count(&service_status(lab, service)["counters"][format!("refused_{reason}")])
+}
 
-    /// Returns the number of log bytes that node a has sent to node b.
-    fn log_bytes(&self) -> u64 {
-        count(&self.status()["a"]["details"]["link"]["counters"]["bytes_sent"])
-    }
-
-    /// Starts background clients of the unlimited service at `target`. They run until the returned closure is called.
-    fn background(&self, target: &str) -> (Client, impl FnOnce(Client)) {
-        let stop = self.scratch("stop");
-        let path = stop.to_str().expect("the path is not valid UTF-8").to_owned();
-        let echo = ["echo", "--target", target, "-n", "20", "--interval", "10", "--duration", "60"];
-        let client = self.probe(&[&echo[..], &["--until-file", &path]].concat());
-        let finish = move |client: Client| {
-            std::fs::write(&stop, "").expect("cannot create the stop file");
-            client.must_succeed();
-        };
-        (client, finish)
-    }
+/// Returns the number of log bytes that node a has sent to node b.
+fn log_bytes(lab: &Lab) -> u64 {
+    count(&lab.status()["a"]["details"]["link"]["counters"]["bytes_sent"])
 }
 
 /// Connects from `source`. Returns `None` if the connection is refused.
@@ -161,8 +146,8 @@ fn assert_echoes(stream: &mut TcpStream) {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn limits_are_enforced_counted_and_isolated() {
-    let lab = Lab::with_limits();
-    let (background, finish) = lab.background(ECHO);
+    let lab = lab_with_limits();
+    let background = lab.load("background", ECHO, "echo -n 20 --interval 10");
     check_service_connection_limit(&lab);
     check_service_rate_limit(&lab);
     check_service_memory_limit(&lab);
@@ -181,24 +166,24 @@ fn limits_are_enforced_counted_and_isolated() {
         assert!(reasons.iter().all(|reason| line.contains(reason)), "{line}");
     }
     assert_eq!(lab.status()["in_sync"], true);
-    finish(background);
+    background.finish();
 }
 
 fn check_service_connection_limit(lab: &Lab) {
-    let source = lab.add_source(Ipv4Addr::new(10, 77, 0, 21));
+    let source = add_source(lab, Ipv4Addr::new(10, 77, 0, 21));
     let mut streams = lab.as_client(|| open_many(source, FEW, 200));
     assert_eq!(streams.len(), 40);
-    assert_eq!(lab.refused("few", "connections"), 200 - streams.len() as u64);
-    assert_eq!(count(&lab.service("few")["connections"]), streams.len() as u64);
+    assert_eq!(refused(lab, "few", "connections"), 200 - streams.len() as u64);
+    assert_eq!(count(&service_status(lab, "few")["connections"]), streams.len() as u64);
     streams.iter_mut().for_each(assert_echoes);
     drop(streams);
     // Closing connections frees capacity for new ones.
-    wait_for("the connections to close", 10, || lab.service("few")["connections"] == 0);
+    wait_for("the connections to close", 10, || service_status(lab, "few")["connections"] == 0);
     assert_eq!(lab.as_client(|| open_many(source, FEW, 5)).len(), 5);
 }
 
 fn check_service_rate_limit(lab: &Lab) {
-    let source = lab.add_source(Ipv4Addr::new(10, 77, 0, 22));
+    let source = add_source(lab, Ipv4Addr::new(10, 77, 0, 22));
     let started = std::time::Instant::now();
     let opened = lab.as_client(|| open_many(source, SLOW, 150)).len();
     let allowed = 20 + 20 * (started.elapsed().as_secs() as usize + 1);
@@ -206,12 +191,10 @@ fn check_service_rate_limit(lab: &Lab) {
         (20..=allowed).contains(&opened),
         "{opened} connections opened, expected at most {allowed}"
     );
-    assert_eq!(lab.refused("slow", "rate"), 150 - opened as u64);
-    std::thread::sleep(Duration::from_secs(2));
-    assert!(
-        lab.as_client(|| open(source, SLOW)).is_some(),
-        "the rate limit should admit a connection after the pause"
-    );
+    assert_eq!(refused(lab, "slow", "rate"), 150 - opened as u64);
+    wait_for("the rate limit to admit a connection", 2, || {
+        lab.as_client(|| open(source, SLOW)).is_some()
+    });
 }
 
 /// Checks the service's buffer limit with clients that send but never read.
@@ -230,9 +213,9 @@ fn check_service_memory_limit(lab: &Lab) {
             std::thread::sleep(Duration::from_millis(10));
         }
     });
-    let held = count(&lab.service("small")["buffer_bytes"]);
+    let held = count(&service_status(lab, "small")["buffer_bytes"]);
     assert!((400_000..=1 << 20).contains(&held), "{held} bytes");
-    assert!(streams.len() < 60 && lab.refused("small", "memory") > 0, "{}", streams.len());
+    assert!(streams.len() < 60 && refused(lab, "small", "memory") > 0, "{}", streams.len());
     // Accepted connections resume as soon as the client reads.
     let mut first = streams.swap_remove(0);
     first.set_nonblocking(false).expect("cannot make the socket blocking");
@@ -246,10 +229,10 @@ fn check_per_source_limits(lab: &Lab) {
     let (first_source, second_source) =
         (Ipv4Addr::new(10, 77, 0, 23), Ipv4Addr::new(10, 77, 0, 24));
     let [first_source, second_source] =
-        [first_source, second_source].map(|source| lab.add_source(source));
+        [first_source, second_source].map(|source| add_source(lab, source));
     let mut streams = lab.as_client(|| open_many(first_source, OPEN, 430));
     assert_eq!(streams.len(), 200);
-    assert!(lab.refused("open", "source_connections") > 0);
+    assert!(refused(lab, "open", "source_connections") > 0);
     streams.iter_mut().for_each(assert_echoes);
     // A different source has its own limits.
     let opened = lab.as_client(|| {
@@ -260,7 +243,7 @@ fn check_per_source_limits(lab: &Lab) {
         opened
     });
     assert!((300..2_000).contains(&opened), "{opened} connections");
-    assert!(lab.refused("open", "source_rate") > 0);
+    assert!(refused(lab, "open", "source_rate") > 0);
 }
 
 /// When the cluster's connection table is full, existing clients stay connected and new ones are refused.
@@ -270,7 +253,7 @@ fn full_table_refuses_the_next_client() {
     lab.start_with(&[("LAB_CONNECTIONS", "100"), ("LAB_EXTRA", LIMITS), SLOW_DETECTION]);
     // Use two sources, so that neither reaches the per-source limit.
     let (one, other) = (Ipv4Addr::new(10, 77, 0, 21), Ipv4Addr::new(10, 77, 0, 22));
-    let [one, other] = [one, other].map(|source| lab.add_source(source));
+    let [one, other] = [one, other].map(|source| add_source(&lab, source));
     let mut streams = lab.as_client(|| {
         let mut streams = open_many(one, OPEN, 200);
         streams.extend(open_many(other, OPEN, 200));
@@ -278,7 +261,7 @@ fn full_table_refuses_the_next_client() {
     });
     // Each shard has capacity for 1.5 times its share, plus a few connections.
     assert!((100..=212).contains(&streams.len()), "{} connections", streams.len());
-    assert_eq!(lab.refused("open", "full"), 400 - streams.len() as u64);
+    assert_eq!(refused(&lab, "open", "full"), 400 - streams.len() as u64);
     streams.iter_mut().for_each(assert_echoes);
 }
 
@@ -288,14 +271,16 @@ const CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x1
 type Flood = fn(&Lab, u64, u16, Kind);
 
 fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
-    let lab = Lab::with_limits();
-    let (background, finish) = lab.background(echo);
+    let lab = lab_with_limits();
+    let background = lab.load("background", echo, "echo -n 20 --interval 10");
     wait_for("the background clients to connect", 10, || lab.status()["a"]["connections"] == 20);
     let memory = || lab.status()["a"]["memory"]["pool_blocks_used"].as_u64();
-    let before = (lab.log_bytes(), lab.counter("segments"), memory());
+    let before = (log_bytes(&lab), lab.counter("segments"), memory());
     let opened = std::thread::scope(|scope| {
         let flooded = scope.spawn(|| flood(&lab, 4, COOKIES, Kind::Syns));
-        std::thread::sleep(Duration::from_secs(1));
+        wait_for("the flood", 10, || {
+            count(&service_status(&lab, "cookies")["counters"]["cookies_sent"]) > 1_000
+        });
         // The flood may fill the NIC's queue, so these SYNs may have to be retransmitted.
         let mut streams = lab.as_client(|| open_many(source, COOKIES, 20));
         streams.iter_mut().for_each(assert_echoes);
@@ -304,7 +289,7 @@ fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
         flooded.join().expect("the flood thread panicked");
         streams.len()
     });
-    let service = lab.service("cookies");
+    let service = service_status(&lab, "cookies");
     let sent = count(&service["counters"]["cookies_sent"]);
     assert!(sent > 20_000, "only {sent} forged SYNs received a cookie");
     assert_eq!(count(&service["counters"]["cookies_accepted"]), opened as u64);
@@ -313,12 +298,12 @@ fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
     let segments = lab.counter("segments") - before.1;
     assert!(segments < 40_000 && segments < sent, "{segments} segments for {sent} SYNs");
     assert!(memory() <= before.2.map(|blocks| blocks + 64), "{:?} blocks", memory());
-    let bytes = lab.log_bytes() - before.0;
+    let bytes = log_bytes(&lab) - before.0;
     assert!(bytes < segments * 200 + 500_000, "{bytes} bytes of log");
     let text = lab.holdfast("status", "a", &[]);
     assert!(text.contains(" accepted"), "{text}");
     assert_eq!(lab.status()["in_sync"], true);
-    finish(background);
+    background.finish();
 }
 
 #[test]
@@ -334,7 +319,7 @@ fn ipv6_syn_flood_uses_no_log_or_memory_and_cookies_work() {
 }
 
 fn check_blind_segments_are_not_logged(source: IpAddr, flood: Flood) {
-    let lab = Lab::with_limits();
+    let lab = lab_with_limits();
     let mut stream = lab.as_client(|| open(source, OPEN)).expect("the connection was refused");
     assert_echoes(&mut stream);
     let from = stream.local_addr().expect("the socket has no local address").port();

@@ -2,7 +2,7 @@
 //! clients' frames.
 
 use crate::takeover::{INTERACTIVE, serving, survives_in};
-use harness::{Client, ECHO, Fault, Lab, RATE, Scenario, VMAC, wait_for};
+use harness::{ECHO, Fault, Lab, Scenario, VMAC, wait_for};
 
 const DISCARD6: &str = "[fd77::100]:9";
 /// A multicast MAC address that belongs to no assigned group, so switches do not treat it specially.
@@ -74,8 +74,7 @@ fn learned_service_mac_is_detected_and_relearned() {
     let client = lab.load("echo", ECHO, INTERACTIVE);
     let noticed = || lab.log("b").contains("not_flooded");
     wait_for("node b to detect that client frames are not flooded", 10, noticed);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 10, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     wait_for("the bridge to learn the port of node b", 5, || {
         learned_port(&lab).as_deref() == Some("lan-b")
     });

@@ -2,33 +2,17 @@
 
 use std::process::Command;
 
-use harness::{ECHO, Lab, VIP, holdfast_path, in_namespace, wait_for};
+use harness::{Lab, VIP, holdfast_path, in_namespace, wait_for};
 
 const EXTRA_SERVICE: &str =
     "[[cluster.service]]\nname = \"extra\"\nkind = \"discard\"\nport = 99\n";
-
-fn log_of(lab: &Lab, node: &str) -> String {
-    let path = lab.file(&format!("{node}.log"));
-    std::fs::read_to_string(path).unwrap_or_default()
-}
-
-fn start_with_different_config(node: &str) {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lab");
-    let output = Command::new(script)
-        .args(["start", node])
-        .env("LAB_EXTRA", EXTRA_SERVICE)
-        .env("LAB_NO_WAIT", "1")
-        .output()
-        .expect("cannot run scripts/lab");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-}
 
 #[test]
 fn peer_with_different_config_is_rejected_with_a_diff() {
     let lab = Lab::up();
     lab.run(&["start", "a"]);
-    start_with_different_config("b");
-    wait_for("the difference to be logged", 20, || log_of(&lab, "b").contains("extra"));
+    lab.start_node("b", &[("LAB_EXTRA", EXTRA_SERVICE)]);
+    wait_for("the difference to be logged", 20, || lab.log("b").contains("extra"));
     assert_ne!(lab.status()["b"]["role"], "backup");
     assert_eq!(lab.status()["in_sync"], false);
 }
@@ -39,10 +23,8 @@ fn peer_with_different_files_is_rejected_with_a_diff() {
     lab.add_file("same-name.txt", b"one");
     lab.run(&["start", "a"]);
     lab.add_file("same-name.txt", b"two");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lab");
-    let started = Command::new(script).args(["start", "b"]).env("LAB_NO_WAIT", "1").status();
-    assert!(started.is_ok_and(|status| status.success()));
-    wait_for("the difference to be logged", 20, || log_of(&lab, "b").contains("same-name.txt"));
+    lab.start_node("b", &[]);
+    wait_for("the difference to be logged", 20, || lab.log("b").contains("same-name.txt"));
     assert_ne!(lab.status()["b"]["role"], "backup");
 }
 
@@ -66,36 +48,19 @@ fn duplicate_node_reports_what_is_in_use() {
 #[ignore = "slow: run with scripts/test --all"]
 fn garbage_datagrams_are_counted_and_have_no_effect() {
     let lab = Lab::with_pair();
-    let send = |namespace: &str, target: &str, bytes: &str| {
-        let script = format!("{bytes} | socat -u - UDP-SENDTO:{target}");
-        let sent = in_namespace(namespace, "sh").args(["-c", &script]).status();
-        assert!(sent.is_ok_and(|status| status.success()), "{script}");
+    let send = |host, target: &str, bytes| {
+        lab.sh_on(host, &format!("{bytes} | socat -u - UDP-SENDTO:{target}"))
     };
     // Give the kernel in hf-a a source address on the link. Otherwise its datagrams do not reach the nodes.
-    let address =
-        in_namespace("hf-a", "ip").args("address add 10.78.0.77/24 dev link0".split(' ')).status();
-    assert!(address.is_ok_and(|status| status.success()));
+    lab.sh_on("a", "ip address add 10.78.0.77/24 dev link0");
     for _ in 0..50 {
         for port in [7400, 7401, 7402, 9] {
-            send("hf-a", &format!("10.78.0.2:{port}"), "head -c 700 /dev/urandom");
-            send("hf-client", &format!("10.77.0.1:{port}"), "head -c 300 /dev/urandom");
-            send("hf-client", &format!("{VIP}:{port}"), "printf x");
+            send("a", &format!("10.78.0.2:{port}"), "head -c 700 /dev/urandom");
+            send("client", &format!("10.77.0.1:{port}"), "head -c 300 /dev/urandom");
+            send("client", &format!("{VIP}:{port}"), "printf x");
         }
     }
-    lab.probe(&[
-        "echo",
-        "--target",
-        ECHO,
-        "-n",
-        "4",
-        "--size",
-        "64",
-        "--interval",
-        "10",
-        "--duration",
-        "1",
-    ])
-    .must_succeed();
+    lab.sh("holdfast-probe echo --target $VIP:7 -n 4 --size 64 --interval 10 --duration 1");
     assert_eq!(lab.status()["in_sync"], true);
 }
 

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use crate::takeover::{INTERACTIVE, add_big_file, all_clients};
-use harness::{Client, Fault, Lab, RATE, Scenario, VIP6, VMAC, elapse, wait_for};
+use harness::{Fault, Lab, Scenario, VIP6, VMAC, elapse, wait_for};
 
 const ECHO: &str = "[fd77::100]:7";
 
@@ -80,8 +80,7 @@ fn ping_and_neighbor_entry_survive_a_takeover() {
     let lab = Lab::with_pair();
     ping(&lab);
     assert_eq!(neighbor(&lab), VMAC);
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || lab.status()["primary"] == "b");
+    lab.fail_over_from("a");
     ping(&lab);
     assert_eq!(neighbor(&lab), VMAC);
 }
@@ -101,9 +100,7 @@ fn closed_port_refuses_immediately() {
 #[test]
 fn conns_lists_and_filters_ipv6_connections() {
     let lab = Lab::with_pair();
-    let stop = lab.scratch("stop");
-    let stop_text = stop.to_str().expect("the path is not valid UTF-8");
-    let client = lab.probe(&["idle", "--target", ECHO, "-n", "3", "--until-file", stop_text]);
+    let client = lab.load("idle", ECHO, "idle -n 3");
     wait_for("the connections to open", 10, || {
         lab.status()["a"]["connections"].as_u64() >= Some(3)
     });

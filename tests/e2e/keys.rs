@@ -1,22 +1,16 @@
 //! Link keys: they can be rotated under load, and a node without a shared key is rejected.
 
-use std::path::PathBuf;
-use std::process::Command;
-
 use serde_json::Value;
 
-use harness::{DISCARD, ECHO, Lab, RATE, STREAM, elapse, holdfast_path, wait_for};
+use crate::takeover::endless_clients;
+use harness::{ECHO, Lab, Scenario, Signal, elapse, wait_for};
 
 const NODES: [&str; 2] = ["a", "b"];
 const OLD: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 const NEW: &str = "2222222222222222222222222222222222222222222222222222222222222222";
 
-fn lab_file(lab: &Lab, name: &str) -> PathBuf {
-    lab.file(name)
-}
-
 fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
-    std::fs::write(lab_file(lab, &format!("{node}.keys")), keys.join("\n"))
+    std::fs::write(lab.file(&format!("{node}.keys")), keys.join("\n"))
         .expect("cannot write the key file");
 }
 
@@ -37,16 +31,7 @@ fn keys_rotate_under_load_without_interruption() {
     let lab = Lab::up().with_slow_detection();
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD]));
     lab.run(&["start"]);
-    let stop = lab.scratch("stop");
-    let stop_text = stop.to_str().expect("the path is not valid UTF-8");
-    let until = ["--duration", "60", "--until-file", stop_text];
-    let clients = [
-        lab.probe(&[&["upload", "--target", DISCARD][..], &RATE, &until].concat()),
-        lab.probe(&[&["download", "--target", STREAM, "--endless"][..], &RATE, &until].concat()),
-        lab.probe(
-            &[&["echo", "--target", ECHO, "-n", "20", "--interval", "5"][..], &until].concat(),
-        ),
-    ];
+    let clients = endless_clients(&lab);
     lab.await_traffic();
     let first = key_names(&lab, "a")["node"][0].clone();
     for keys in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
@@ -71,19 +56,14 @@ fn keys_rotate_under_load_without_interruption() {
     }
     // Switching to a key that the peer lacks would split the pair, so the node rejects the reload and keeps running.
     write_keys(&lab, "a", &[OLD]);
-    let socket = lab_file(&lab, "a.sock");
-    let mut reload = Command::new(holdfast_path());
-    let refused =
-        reload.args(["keys", "reload", "-s"]).arg(socket).output().expect("cannot run holdfast");
+    let refused = lab.try_holdfast("keys", "a", &["reload"]);
     assert_eq!(refused.status.code(), Some(1));
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(stderr.contains("b does not have key"), "{stderr}");
     // The pair must still be able to fail over.
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 10, || lab.status()["primary"] == "b");
+    lab.fail_over_from("a");
     lab.await_traffic();
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    clients.into_iter().for_each(|client| drop(client.must_succeed()));
+    Scenario::new(&lab, &clients).verify();
 }
 
 #[test]
@@ -121,20 +101,10 @@ fn nodes_survive_sighup_sigusr1_and_sigusr2() {
     std::os::unix::fs::symlink("user@host.4711:1", lab.www().join(".#index.html"))
         .expect("cannot create the symlink");
     lab.run(&["start"]);
-    let stop = lab.scratch("stop");
-    let until =
-        ["--duration", "60", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
-    let client = lab.probe(&[&["echo", "--target", ECHO, "-n", "5"][..], &until].concat());
+    let client = lab.load("echo", ECHO, "echo -n 5");
     NODES.iter().for_each(|node| write_keys(&lab, node, &[OLD, NEW]));
-    for signal in ["USR1", "USR2", "HUP"] {
-        for node in NODES {
-            let pid = std::fs::read_to_string(lab_file(&lab, &format!("{node}.pid")));
-            let pid = pid.expect("cannot read the PID file");
-            let pid = pid.split_whitespace().next().expect("the PID file is empty");
-            let killed =
-                Command::new("kill").args(["-s", signal, pid]).status().expect("cannot run kill");
-            assert!(killed.success(), "node {node} exited before {signal} was sent");
-        }
+    for signal in [Signal::USR1, Signal::USR2, Signal::HUP] {
+        NODES.iter().for_each(|node| lab.signal(node, signal));
     }
     wait_for("both nodes to reload their keys", 5, || {
         NODES
@@ -142,6 +112,5 @@ fn nodes_survive_sighup_sigusr1_and_sigusr2() {
             .all(|node| key_names(&lab, node)["node"].as_array().is_some_and(|k| k.len() == 2))
     });
     assert_eq!(lab.status()["a"]["epoch"], 1, "no role should have changed");
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    client.finish();
 }

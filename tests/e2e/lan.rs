@@ -61,14 +61,9 @@ fn epoch(lab: &Lab) -> u64 {
     count(&lab.status()["a"]["details"]["member"]["epoch"])
 }
 
-fn log(lab: &Lab, node: &str) -> String {
-    let path = lab.file(&format!("{node}.log"));
-    std::fs::read_to_string(path).expect("cannot read the node's log")
-}
-
 /// Returns the time of the first `event` in the log of `node`, by that node's clock.
 fn at_us(lab: &Lab, node: &str, event: &str) -> Option<u64> {
-    let log = log(lab, node);
+    let log = lab.log(node);
     let line = log.lines().find(|line| line.contains(event));
     line?.split("at_us=").nth(1)?.split(' ').next()?.parse().ok()
 }
@@ -102,9 +97,9 @@ fn assert_switchover_to_b(directions: Cut) {
     );
     assert_eq!(epoch(&lab), 2, "expected exactly one role change");
     for event in ["lan_lost", "leaves_lan", "handed_over", "lan_regained"] {
-        assert!(log(&lab, "a").contains(event), "{event} is missing from the log of node a");
+        assert!(lab.log("a").contains(event), "{event} is missing from the log of node a");
     }
-    assert!(!log(&lab, "b").contains("took_over"), "expected a switchover, not a takeover");
+    assert!(!lab.log("b").contains("took_over"), "expected a switchover, not a takeover");
 }
 
 #[test]
@@ -138,7 +133,7 @@ fn roles_are_unchanged_when_the_backup_loses_its_lan() {
         |lab| paired(lab, "a") && lan(lab, "b") == "untested",
     );
     assert_eq!(epoch(&lab), 1);
-    assert!(!log(&lab, "a").contains("switchover_began"));
+    assert!(!lab.log("a").contains("switchover_began"));
 }
 
 /// Sets the bridge port of `node` to `up` or `down`, which simulates plugging in or unplugging its LAN cable.
@@ -193,6 +188,6 @@ fn carrier_loss_switches_over_within_the_detection_timeout() {
         |lab| paired(lab, "b") && lan(lab, "a") == "untested" && carrier(lab, "a") == (true, true),
     );
     assert_eq!(epoch(&lab), 2, "expected exactly one role change");
-    assert!(log(&lab, "a").contains("has no carrier"));
-    assert!(!log(&lab, "b").contains("took_over"), "expected a switchover, not a takeover");
+    assert!(lab.log("a").contains("has no carrier"));
+    assert!(!lab.log("b").contains("took_over"), "expected a switchover, not a takeover");
 }

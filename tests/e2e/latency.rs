@@ -1,22 +1,12 @@
 //! Reads the nodes' latency histograms while kernel clients put load on the pair.
 
-use std::process::Command;
-
 use serde_json::Value;
 
-use harness::{ECHO, Lab, holdfast_path};
+use harness::{ECHO, Lab};
 
 /// Returns the output of `holdfast status --latency` for `node`.
 fn latency_of(lab: &Lab, node: &str, extra_args: &[&str]) -> String {
-    let socket = lab.file(&format!("{node}.sock"));
-    let output = Command::new(holdfast_path())
-        .args(["status", "--latency", "-s"])
-        .arg(socket)
-        .args(extra_args)
-        .output()
-        .expect("cannot run holdfast");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("the output is not valid UTF-8")
+    lab.holdfast("status", node, &[&["--latency"], extra_args].concat())
 }
 
 fn histograms_of(lab: &Lab, node: &str, extra_args: &[&str]) -> Value {

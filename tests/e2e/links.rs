@@ -22,8 +22,7 @@ fn both_reachable(lab: &Lab, link: &str, expected: bool) -> bool {
 }
 
 fn count_log_lines(lab: &Lab, node: &str, pattern: &str) -> usize {
-    let log = std::fs::read_to_string(lab.file(&format!("{node}.log")));
-    log.expect("cannot read the node's log")
+    lab.log(node)
         .lines()
         .filter(|line| line.contains(pattern) && !line.contains("own_stall"))
         .count()

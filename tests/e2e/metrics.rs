@@ -2,7 +2,6 @@
 
 use std::net::TcpStream;
 
-use crate::takeover::serving;
 use harness::{ECHO, Lab, in_namespace, wait_for};
 
 /// Returns the number of established connections in the metrics of `node`, or `None` if the node does not respond.
@@ -34,8 +33,7 @@ fn clients_are_counted_once_across_join_and_takeover() {
         Some(0),
         "connections from the state transfer must not be counted"
     );
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     connect(50);
     wait_for("the new primary to count the new connections", 20, || established("b") == Some(50));
 }

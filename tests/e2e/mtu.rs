@@ -138,8 +138,7 @@ fn survives(mtu: u64, prepare: impl Fn(&RemoteNetwork<'_>)) -> u64 {
         wait_for_progress(&lab, "a", address);
     }
     let icmp_errors = lab.counter("tcp_path_mtu_told");
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || lab.status()["primary"] == "b");
+    lab.fail_over_from("a");
     for (address, mss) in &addresses {
         // The backup learned the path MTU along with the primary.
         assert_eq!(progress(&lab, "b", address).0, *mss);

@@ -12,7 +12,6 @@ use serde_json::Value;
 
 use crate::relay::serve;
 use crate::reload::reload;
-use crate::takeover::serving;
 use harness::{Lab, VIP, holdfast_path, wait_for};
 
 const PORT: u16 = 9100;
@@ -134,8 +133,7 @@ fn dns_backends_change_without_affecting_clients() {
     wait_for("the additional backend slot to appear", 20, || backend_list(&lab, "b") == updated);
     connections.iter_mut().for_each(assert_echoes);
 
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(&lab, "b"));
+    lab.fail_over_from("a");
     connections.iter_mut().for_each(assert_echoes);
     connections.extend((0..4).map(|_| connect(&lab)));
     assert_eq!((backend_list(&lab, "b"), clients()[1]), (updated, before[1]));

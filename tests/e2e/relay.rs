@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use serde_json::Value;
 
 use crate::switchover::run_command;
-use crate::takeover::{ECHO_CONNECTIONS, echo_clients, paired, serving};
+use crate::takeover::{ECHO_CONNECTIONS, echo_clients, paired};
 use crate::trio::{all_but, wait_until_in_sync};
-use harness::{Client, Lab, RATE, Scenario, VIP, count, wait_for};
+use harness::{Lab, Scenario, VIP, count, wait_for};
 
 /// A backend in the client's namespace, on an otherwise unused port.
 const BACKEND: &str = "10.77.0.10:9000";
@@ -88,13 +88,11 @@ fn survives(lab: Lab, rule: &str, relays: &[(u16, &[&str])], inject_fault: impl 
 
 /// Kills each node in turn.
 fn kill_both_in_turn(lab: &Lab) {
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 20, || serving(lab, "b"));
+    lab.fail_over_from("a");
     lab.await_traffic();
     lab.run(&["start", "a"]);
     wait_for("the pair to be in sync", 30, || paired(lab, "b"));
-    lab.run(&["kill", "b"]);
-    wait_for("node a to serve", 20, || serving(lab, "a"));
+    lab.fail_over_from("b");
 }
 
 #[test]
@@ -145,8 +143,7 @@ fn backends_may_use_ipv6_or_be_behind_the_gateway() {
     survives(lab, "swmu", &relays, |lab| {
         run_command(lab, "a", "switchover");
         wait_for("the pair to be in sync", 30, || paired(lab, "b"));
-        lab.run(&["kill", "b"]);
-        wait_for("node a to serve", 20, || serving(lab, "a"));
+        lab.fail_over_from("b");
     });
 }
 
@@ -165,9 +162,9 @@ fn relays_survive_with_two_backups_under_both_commit_rules() {
         survives(lab, rule, &[(5432, &[BACKEND])], |lab| {
             for _ in 0..2 {
                 let primary = lab.primary();
-                lab.run(&["kill", &primary]);
-                wait_until_in_sync(lab, &all_but(&primary));
-                lab.run(&["start", &primary]);
+                lab.run(&["kill", primary]);
+                wait_until_in_sync(lab, &all_but(primary));
+                lab.run(&["start", primary]);
                 wait_until_in_sync(lab, &["a", "b", "c"]);
             }
         });

@@ -3,9 +3,10 @@
 use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 
-use harness::{Client, DISCARD, ECHO, Lab, RATE, STREAM, VIP, holdfast_path, wait_for};
+use crate::takeover::endless_clients;
+use harness::{Client, Lab, Scenario, VIP, wait_for};
 
 pub const SERVICE: &str = "[[cluster.service]]\nname = \"late\"\nkind = \"echo\"\nport = 8007\n";
 const LEN: usize = 6_000_000;
@@ -19,9 +20,7 @@ pub fn append_config(lab: &Lab, node: &str, lines: &str) {
 }
 
 pub fn reload(lab: &Lab, node: &str) -> (Option<i32>, String) {
-    let socket = lab.file(&format!("{node}.sock"));
-    let Output { status, stdout, stderr } =
-        Command::new(holdfast_path()).arg("reload").arg("-s").arg(socket).output().unwrap();
+    let Output { status, stdout, stderr } = lab.try_holdfast("reload", node, &[]);
     (status.code(), String::from_utf8([stdout, stderr].concat()).unwrap())
 }
 
@@ -45,16 +44,7 @@ fn reloading_services_and_files_keeps_all_connections() {
     let lab = Lab::up().with_slow_detection();
     let file = lab.add_file("file.bin", &vec![b'o'; LEN]);
     lab.run(&["start"]);
-    let stop = lab.scratch("stop");
-    let until =
-        ["--duration", "80", "--until-file", stop.to_str().expect("the path is not valid UTF-8")];
-    let clients = [
-        lab.probe(&[&["upload", "--target", DISCARD][..], &RATE, &until].concat()),
-        lab.probe(&[&["download", "--target", STREAM, "--endless"][..], &RATE, &until].concat()),
-        lab.probe(
-            &[&["echo", "--target", ECHO, "-n", "20", "--interval", "5"][..], &until].concat(),
-        ),
-    ];
+    let clients = endless_clients(&lab);
     // Limit the rate, so that most of the file is not yet buffered when it changes.
     let old = download(&lab, "old", &["--limit-rate", "1M"]);
     wait_for("the download to begin", 10, || old.1.metadata().is_ok_and(|file| file.len() > 0));
@@ -90,14 +80,13 @@ fn reloading_services_and_files_keeps_all_connections() {
     assert_download(download(&lab, "new", &[]), b'n');
     // The next primary must behave the same way, for both old and new connections.
     let dead = lab.primary();
-    lab.run(&["kill", &dead]);
+    lab.run(&["kill", dead]);
     assert_download(old, b'o');
     late.must_succeed();
     let lab = lab.set("LAB_EXTRA", SERVICE);
-    lab.run(&["start", &dead]);
+    lab.run(&["start", dead]);
     wait_for("the pair to be in sync", 30, || lab.status()["a"]["in_sync"] == true);
-    std::fs::write(stop, "").unwrap();
-    clients.into_iter().for_each(|client| drop(client.must_succeed()));
+    Scenario::new(&lab, &clients).verify();
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn identical_response_resumes_and_different_one_is_detected() {
     assert_eq!(counts, [1; 3], "{pool}");
     assert_eq!(count(&pool["replay_causes"]["body"]), 1, "{pool}");
     wait_for("the closed connection to be logged", 10, || {
-        let log = std::fs::read_to_string(lab.file("b.log")).unwrap();
+        let log = lab.log("b");
         log.replace('"', "").contains("replay=diverged replay_cause=body")
     });
 }

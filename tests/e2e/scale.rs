@@ -8,17 +8,7 @@ const CONNECTIONS: u64 = 10_000;
 /// Keeps connections idle until the primary has crashed, then checks each with another echo. `legs` is the number of
 /// connections that a node holds per client connection.
 fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
-    let stop = lab.scratch("stop");
-    let count = CONNECTIONS.to_string();
-    let client = lab.probe(&[
-        "idle",
-        "--target",
-        target,
-        "-n",
-        &count,
-        "--until-file",
-        stop.to_str().expect("the path is not valid UTF-8"),
-    ]);
+    let client = lab.load("idle", target, &format!("idle -n {CONNECTIONS}"));
     let all = legs * CONNECTIONS;
     wait_for(&format!("{all} connections on both nodes"), 60, || {
         let status = lab.status();
@@ -27,10 +17,8 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
     let bytes = lab.status()["a"]["memory"]["bytes_per_idle_connection"].as_u64();
     assert!(bytes.is_some_and(|bytes| bytes > 0 && bytes <= 512), "{bytes:?} bytes per connection");
 
-    lab.run(&["kill", "a"]);
-    wait_for("node b to serve", 10, || lab.status()["primary"] == "b");
-    std::fs::write(&stop, "").expect("cannot create the stop file");
-    client.must_succeed();
+    lab.fail_over_from("a");
+    client.finish();
 }
 
 #[test]

@@ -51,7 +51,7 @@ fn standby_continues_and_the_lost_backend_is_stale_until_it_is_enabled() {
     );
     drop((client, standby));
     wait_for("the connection to be logged", 10, || {
-        let log = std::fs::read_to_string(lab.file("b.log")).unwrap();
+        let log = lab.log("b");
         log.replace('"', "").contains("standby=unprotected standby_cause=active_lost")
     });
     assert!(lab.holdfast("events", "b", &[]).contains("is stale (active_lost)"));

@@ -52,16 +52,12 @@ impl<'a> Unit<'a> {
 
     /// Runs the `ExecStop=` command, then sends SIGTERM regardless of the result. Returns the command's output.
     fn stop(&self) -> String {
-        let directory = self.lab.www();
-        let file = |kind: &str| directory.with_file_name(format!("{}.{kind}", self.node));
+        let config = self.lab.file(&format!("{}.toml", self.node));
         let mut drain = Command::new(holdfast_path());
-        let drain = drain.args(["drain", "--wait=60", "-c"]).arg(file("toml")).output();
-        let drain = drain.expect("cannot run holdfast");
-        let pid = std::fs::read_to_string(file("pid")).expect("cannot read the PID file");
-        let pid = pid.split(' ').next().expect("the PID file is empty").to_owned();
-        let killed = Command::new("kill").args(["-TERM", &pid]).status();
-        assert!(killed.expect("cannot run kill").success());
-        wait_for("the node to exit", 20, || !std::path::Path::new("/proc").join(&pid).exists());
+        let drain = drain.args(["drain", "--wait=60", "-c"]).arg(config).output().unwrap();
+        let process = format!("/proc/{}", self.lab.pid(self.node).unwrap());
+        self.lab.signal(self.node, harness::Signal::TERM);
+        wait_for("the node to exit", 20, || !std::path::Path::new(&process).exists());
         String::from_utf8_lossy(&[drain.stdout, drain.stderr].concat()).into_owned()
     }
 

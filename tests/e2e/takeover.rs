@@ -1,11 +1,6 @@
 //! Nodes crash, stall and lose frames. Clients must notice at most a pause.
 
-use std::process::Command;
-
-use harness::{
-    Client, DISCARD, ECHO, Lab, RATE, STREAM, STREAM_N, Scenario, VIP, elapse, holdfast_path,
-    wait_for,
-};
+use harness::{Client, DISCARD, ECHO, Lab, STREAM, Scenario, VIP, elapse, wait_for};
 
 /// Starts one client of each kind. The nodes must have been started after [`add_big_file`].
 pub fn all_clients(lab: &Lab, host: &str) -> Vec<Client> {
@@ -24,6 +19,12 @@ pub fn all_clients(lab: &Lab, host: &str) -> Vec<Client> {
 pub fn echo_clients(lab: &Lab, target: &str) -> Vec<Client> {
     let kinds = ["upload-echo --bytes 8000000 --rate 20", INTERACTIVE, "halfclose", "idle -n 50"];
     kinds.map(|arguments| lab.load(arguments, target, arguments)).into()
+}
+
+/// Starts an upload, a download and interactive clients, which all run until they are stopped.
+pub fn endless_clients(lab: &Lab) -> [Client; 3] {
+    [(DISCARD, "upload --rate 20"), (STREAM, "download --endless --rate 20"), (ECHO, INTERACTIVE)]
+        .map(|(target, arguments)| lab.load(arguments, target, arguments))
 }
 
 pub const ECHO_CONNECTIONS: u32 = 1 + 20 + 1 + 50;
@@ -174,8 +175,7 @@ fn clients_survive_crashes_of_both_nodes_in_turn() {
     survives(
         &[],
         |lab| {
-            lab.run(&["kill", "a"]);
-            wait_for("node b to serve", 10, || serving(lab, "b"));
+            lab.fail_over_from("a");
             lab.run(&["start", "a"]);
             wait_for("the pair to be in sync", 20, || paired(lab, "b"));
             lab.await_traffic();

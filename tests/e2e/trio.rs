@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::switchover::run_command;
 use crate::takeover::{role_of, serving, survives_in};
-use harness::{Lab, wait_for};
+use harness::{Lab, Node, wait_for};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 
@@ -18,7 +18,7 @@ pub fn all_but<'a>(node: &str) -> Vec<&'a str> {
 }
 
 /// Returns the primary if exactly `nodes` are in the in-sync set and all of them report being in sync.
-fn primary_of(lab: &Lab, nodes: &[&str]) -> Option<String> {
+fn primary_of(lab: &Lab, nodes: &[&str]) -> Option<Node> {
     let status = lab.status();
     let primary = status["primary"].as_str()?;
     let set = status[primary]["details"]["member"]["in_sync"]
@@ -27,12 +27,12 @@ fn primary_of(lab: &Lab, nodes: &[&str]) -> Option<String> {
     let mut set: Vec<&str> = set.iter().filter_map(|name| name.as_str()).collect();
     set.sort_unstable();
     let agree = set == nodes && nodes.iter().all(|node| status[node]["in_sync"] == true);
-    agree.then(|| primary.to_owned())
+    lab.nodes().find(|node| agree && *node == primary)
 }
 
 /// Waits until exactly `nodes` are in sync, and returns the primary. The timeout is long because a node that stalls on
 /// a busy machine is removed, and the delay before it is readmitted doubles each time.
-pub fn wait_until_in_sync(lab: &Lab, nodes: &[&str]) -> String {
+pub fn wait_until_in_sync(lab: &Lab, nodes: &[&str]) -> Node {
     let mut primary = None;
     wait_for(&format!("{nodes:?} to be in sync"), 60, || {
         primary = primary_of(lab, nodes);
@@ -46,10 +46,8 @@ fn third_node(one: &str, other: &str) -> &'static str {
 }
 
 fn assert_no_divergence(lab: &Lab) {
-    let www = lab.www();
     for node in NODES {
-        let log = std::fs::read_to_string(www.with_file_name(format!("{node}.log")));
-        let log = log.expect("cannot read the node's log");
+        let log = lab.log(node);
         for event in ["diverged", "log_refused", "two_primaries"] {
             assert!(!log.contains(&format!("\"{event}\"")), "node {node} logged {event}");
         }
@@ -59,13 +57,7 @@ fn assert_no_divergence(lab: &Lab) {
 /// Kills the primary while `successor` is missing the end of the log. `other`, which has the whole log, is paused until
 /// `successor` has had time to take over. Either backup may become the new primary.
 fn crash_the_primary(lab: &Lab, primary: &str, successor: &str, other: &str) {
-    let www = lab.www();
-    let pid = |node: &str| {
-        let file = www.with_file_name(format!("{node}.pid"));
-        let text = std::fs::read_to_string(file).expect("cannot read the PID file");
-        text.split(' ').next().expect("the PID file is empty").to_owned()
-    };
-    let (primary_pid, paused_pid) = (pid(primary), pid(other));
+    let [primary_pid, paused_pid] = [primary, other].map(|node| lab.pid(node).unwrap());
     let script = format!(
         "ip -n hf-w link set link-{successor} down
          kill -STOP {paused_pid}; kill -KILL {primary_pid}; sleep 0.4
@@ -83,15 +75,15 @@ fn clients_survive_a_crash_of_each_primary() {
         &[],
         |lab| {
             let mut primary = lab.primary();
-            let mut served = vec![primary.clone()];
+            let mut served = vec![primary];
             for successor in ["b", "c", "a"] {
                 if primary == successor {
                     continue;
                 }
-                crash_the_primary(lab, &primary, successor, third_node(successor, &primary));
-                served.push(wait_until_in_sync(lab, &all_but(&primary)));
+                crash_the_primary(lab, primary, successor, third_node(successor, primary));
+                served.push(wait_until_in_sync(lab, &all_but(primary)));
                 assert_no_divergence(lab);
-                lab.run(&["start", &primary]);
+                lab.run(&["start", primary]);
                 primary = wait_until_in_sync(lab, &NODES);
             }
             // Either of two backups may take over, so drain one to force the other to become the primary.
@@ -99,12 +91,12 @@ fn clients_survive_a_crash_of_each_primary() {
                 NODES.into_iter().filter(|node| !served.iter().any(|done| done == node))
             {
                 let primary = lab.primary();
-                let other = third_node(successor, &primary);
+                let other = third_node(successor, primary);
                 run_command(lab, other, "drain");
-                lab.run(&["kill", &primary]);
+                lab.run(&["kill", primary]);
                 wait_for(&format!("{successor} to serve"), 10, || serving(lab, successor));
                 run_command(lab, other, "undrain");
-                lab.run(&["start", &primary]);
+                lab.run(&["start", primary]);
             }
         },
         |lab| primary_of(lab, &NODES).is_some(),
@@ -120,7 +112,7 @@ fn clients_survive_backup_failures_and_operator_commands() {
         &[],
         |lab| {
             let primary = lab.primary();
-            let [first, second] = all_but(&primary).try_into().expect("expected two backups");
+            let [first, second] = all_but(primary).try_into().expect("expected two backups");
             lab.run(&["kill", second]);
             wait_until_in_sync(lab, &all_but(second));
             lab.run(&["start", second]);
@@ -156,14 +148,14 @@ fn clients_survive_a_primary_crash_with_majority_commit() {
         &[],
         |lab| {
             let primary = wait_until_in_sync(lab, &NODES);
-            let [successor, other] = all_but(&primary).try_into().expect("expected two backups");
+            let [successor, other] = all_but(primary).try_into().expect("expected two backups");
             // Drop some of the first backup's confirmations. The primary does not have to wait for them.
             lab.run(&["loss", "link", "30", successor]);
-            crash_the_primary(lab, &primary, successor, other);
+            crash_the_primary(lab, primary, successor, other);
             lab.run(&["loss", "link", "0", successor]);
-            wait_until_in_sync(lab, &all_but(&primary));
+            wait_until_in_sync(lab, &all_but(primary));
             assert_no_divergence(lab);
-            lab.run(&["start", &primary]);
+            lab.run(&["start", primary]);
         },
         |lab| primary_of(lab, &NODES).is_some(),
     );

@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::Value;
 
@@ -66,10 +66,7 @@ fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
     wait_for("node b to detect node a", 10, || role_of(lab, "b") == "spare");
     assert_eq!(upgrade_method(lab, "--peer"), "snapshot");
     wait_for("node a to detect node b and switch over", 10, || {
-        let socket = lab.file("a.sock");
-        let mut switchover = Command::new(holdfast_path());
-        switchover.arg("switchover").arg("--wait").arg("-s").arg(socket);
-        switchover.output().is_ok_and(|output| output.status.success())
+        lab.try_holdfast("switchover", "a", &["--wait"]).status.success()
     });
     assert!(serving(lab, "b"));
     lab.run(&["kill", "a"]);

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use harness::{Client, ECHO, Lab, Scenario, elapse, wait_for};
+use harness::{ECHO, Lab, Scenario, elapse, wait_for};
 
 use crate::takeover::{INTERACTIVE, role_of, serving};
 

@@ -14,7 +14,6 @@ pub const ECHO: usize = 0;
 pub const STREAM: usize = 2;
 pub const STREAM_BY_REQUEST: usize = 3;
 pub const HTTP: usize = 4;
-pub const PROGRAM: u16 = 5;
 /// Offset of the stream's first byte in the pattern.
 pub const SEED: u64 = 77;
 

@@ -63,7 +63,11 @@ fn run_case(lab: &Lab, lasting: &mut Vec<Client>, name: &str, report: &mut Repor
 
 /// Returns the names of the events that were logged after `since`, each once and with its count.
 fn events(lab: &Lab, since: &str) -> String {
-    let logs: String = lab.nodes().chain(["w"]).map(|node| lab.log(node)).collect();
+    let logs: String = lab
+        .nodes()
+        .chain(lab.file("w.log").exists().then_some("w"))
+        .map(|node| lab.log(node))
+        .collect();
     // A node with a faked clock may have logged future times.
     let now = lab.sh("date -u +%FT%T.%6NZ");
     let lines: BTreeSet<_> = logs.lines().filter(|line| (since..&*now).contains(line)).collect();
