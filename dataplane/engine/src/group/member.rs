@@ -72,7 +72,7 @@ impl Member {
                 .iter()
                 .map(service)
                 .collect(),
-            pools: pools.clone().map(|index| is_shared[index].then(|| pool(index))).collect(),
+            pools: pools.clone().map(|index| is_shared.get(index)?.then(|| pool(index))).collect(),
             touched: pools.clone().collect(),
             elections: pools.filter_map(|index| Election::new(shard, index)).collect(),
             queues: 0,
