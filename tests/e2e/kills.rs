@@ -25,25 +25,26 @@ fn relayed_and_forwarded_clients_survive_the_loss_of_each_node() {
 #[test]
 fn download_is_replayed_after_the_loss_of_a_node_and_its_backend() {
     let lab = Lab::up().with_web_ports();
-    let backends = ["a", "b"].map(|host| Backend::echo(&lab, host, 9000));
-    // The third port of these backends sends an endless stream.
-    let service = Service::relay("stream", 1001).to(&["a", "b"], 9002);
-    let lab = lab.serving(service.pool_keys("replay = 'plain'\nreplay_pause_ms = 60000"));
-    let client = lab.load("download", &format!("{VIP}:1001"), "download --endless --rate 50");
+    lab.sh("head -c 64M /dev/urandom >file");
+    let server = "python3 -m http.server --protocol HTTP/1.1 8080";
+    let backends = ["a", "b"].map(|host| Backend::start(&lab, "web", host, 8080, server));
+    let service = Service::relay("replayed", 1001).to(&["a", "b"], 8080);
+    let lab = lab.serving(service.pool_keys("replay = true\nreplay_pause_ms = 60000"));
+    let client = Client::throttled("curl", lab.shell("client", "curl -fsS $VIP:1001/file"), 20);
     let scenario = Scenario::new(&lab, [&client]);
     scenario.await_progress();
     let busy = backends.iter().find(|backend| !backend.written().is_empty()).unwrap();
     scenario.survive(&[Fault::Kill("a"), Fault::KillBackend(busy)]);
-    harness::wait_for("the replay", 60, || lab.pool("stream")["counters"]["replayed"] == 1);
-    scenario.await_progress();
     scenario.verify();
+    assert!(client.received() == lab.read("file"), "the download differs");
+    assert_eq!(lab.pool("replayed")["counters"]["replayed"], 1);
 }
 
 #[test]
 fn tls_session_continues_on_the_standby_after_the_loss_of_a_node_and_its_backend() {
     let lab = Lab::up_with(&["--tls"]).with_web_ports();
     let backends = ["a", "b"].map(|host| Backend::echo(&lab, host, 9000));
-    let service = Service::relay("echo", 1001).to(&["a", "b"], 9000);
+    let service = Service::relay("mirrored", 1001).to(&["a", "b"], 9000);
     let lab = lab.serving(service.keys(Service::TLS).pool_keys("standby = true"));
     let socat =
         lab.shell("client", r#"socat -t 30 - "OPENSSL:$VIP:1001,cafile=$LAB_DIR/tls/ca.pem""#);
@@ -52,5 +53,5 @@ fn tls_session_continues_on_the_standby_after_the_loss_of_a_node_and_its_backend
     scenario.survive(&[Fault::Kill("a"), Fault::KillBackend(&backends[0])]);
     scenario.verify();
     assert!(client.received() == client.sent(), "the echo differs");
-    assert!(lab.pool("echo")["backends"][0]["stale"].is_string());
+    assert!(lab.pool("mirrored")["backends"][0]["stale"].is_string());
 }
