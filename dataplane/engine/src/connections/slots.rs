@@ -91,9 +91,10 @@ impl Slots {
     }
 
     /// Returns the pool and backend indices of a relay, given its two legs in either order.
+    #[inline(always)]
     pub fn backend_of(&self, leg: u32, other: u32) -> Option<(usize, u16)> {
-        let legs = [leg, other].into_iter().filter_map(|id| self.relay(id));
-        let to_backend = legs.into_iter().find(|relay| relay.is_attached(Side::Backend))?;
+        let backend_leg = |id| self.relay(id).filter(|relay| relay.is_attached(Side::Backend));
+        let to_backend = backend_leg(leg).or_else(|| backend_leg(other))?;
         Some((to_backend.pool()?, to_backend.own_backend))
     }
 

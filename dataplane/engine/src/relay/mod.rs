@@ -133,6 +133,13 @@ impl Relays {
     pub fn lingers(&self, slots: &Slots, id: u32) -> bool {
         lingers(slots, &self.replays, id)
     }
+
+    /// Returns true only if [`RelayContext::advance`] would do nothing, as for a leg that only has data to send. This
+    /// saves building a context in half of all turns.
+    #[inline(always)]
+    pub fn is_idle(&self, slots: &Slots, id: u32) -> bool {
+        !self.replays.was_used() && plain::is_idle(slots, id)
+    }
 }
 
 impl RelayContext<'_> {
@@ -162,7 +169,7 @@ impl RelayContext<'_> {
     }
 
     /// Runs the code of the relay's mode, and returns the mode that handles the leg from now on.
-    #[inline]
+    #[inline(always)]
     fn dispatch(&mut self, id: u32, cause: Cause) -> Mode {
         let mut owner = self.slots.owner_of(id);
         match self.mode(owner) {

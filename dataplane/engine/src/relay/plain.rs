@@ -11,12 +11,29 @@
 //! | ends after the peer's FIN | delivers all received data, however long that takes |
 
 use super::opening::age_ms;
-use crate::connections::{End, NONE, end};
+use crate::connections::{End, NONE, Slots, end};
 use crate::relay::RelayContext;
 use crate::service::relay::{Phase, Side, Why};
 use crate::tcp::stream::Stream;
-use crate::tcp::tcb::TcbFlags;
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{State, context};
+
+#[inline(always)]
+fn has_input(leg: &Tcb) -> bool {
+    !leg.recv.is_empty() || leg.has(TcbFlags::INPUT_ENDED)
+}
+
+/// Returns whether both legs are established, and neither has anything to pass on.
+#[inline(always)]
+pub(super) fn is_idle(slots: &Slots, id: u32) -> bool {
+    let is_quiet =
+        |id| slots.tcb(id).is_some_and(|it| !has_input(it) && it.state == State::Established);
+    is_quiet(id)
+        && slots.relay(id).is_some_and(|relay| {
+            (relay.is_accepted || relay.side != Side::Backend)
+                && relay.other().is_some_and(is_quiet)
+        })
+}
 
 impl RelayContext<'_> {
     #[inline]
@@ -59,11 +76,10 @@ impl RelayContext<'_> {
     /// Moves as much data as fits from one leg's receive queue to the other leg's send queue.
     pub(super) fn transfer(&mut self, from: u32, to: u32) {
         let Some((source, target)) = self.slots.pair_mut(from, to) else { return };
-        let is_idle = source.recv.is_empty() && !source.has(TcbFlags::INPUT_ENDED);
         let is_closed = matches!(source.state, State::Closed | State::TimeWait);
         // A backend leg in SYN-SENT still accepts the remaining data of a client that has closed.
         let accepts_data = target.state.can_send() || is_closed && target.state == State::SynSent;
-        if is_idle || !accepts_data || target.has(TcbFlags::CLOSING) {
+        if !has_input(source) || !accepts_data || target.has(TcbFlags::CLOSING) {
             return;
         }
         let mut context = context!(self);

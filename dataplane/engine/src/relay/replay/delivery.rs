@@ -86,6 +86,7 @@ impl Delivery {
     }
 
     /// Parses the start of the backend's data in `from`, and advances the backend's body position `backend`.
+    #[inline(always)]
     pub fn read(
         &mut self,
         backend: &mut Body,

@@ -251,7 +251,7 @@ fn pump(
 }
 
 /// Moves the first `len` bytes of `from` to a send queue. Only the part of a block that is split is copied.
-#[inline]
+#[inline(always)]
 pub(super) fn pass(
     from: &mut Chain,
     len: usize,

@@ -38,6 +38,7 @@ impl Work {
 
 impl RelayContext<'_> {
     /// Charges the current turn to the step. If it has reached its limit, connection `id` gets another turn later.
+    #[inline(always)]
     pub(super) fn end_turn(&mut self, id: u32) {
         let work = std::mem::take(&mut self.replays.work);
         self.shared.work.charge(work.turn as u64 * BYTE_COST);
