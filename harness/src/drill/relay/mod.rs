@@ -71,8 +71,7 @@ fn postgres(lab: &Lab) -> Backend {
                setpriv --reuid postgres --regid postgres --clear-groups";
     lab.sh(&format!("install -do postgres data; {run} initdb -ND data -A trust"));
     lab.sh("echo host all all 10.77.0.0/24 trust >>data/pg_hba.conf");
-    // With fsync, commits would wait while the other clients' files are written to disk.
-    let line = format!("{run} postgres -F -D data -h {BACKEND_HOST} -k \"$WORK/data\"");
+    let line = format!("{run} postgres -D data -h {BACKEND_HOST} -k \"$WORK/data\"");
     Backend::start(lab, "postgres", "backend", 5432, &line)
 }
 
