@@ -6,7 +6,7 @@
 //! | work | handling |
 //! |---|---|
 //! | expired timers, and connections in the run queue | wait for the next step |
-//! | TLS records and HTTP requests | stay buffered; see `shard/deferred.rs` |
+//! | TLS records and HTTP requests | stay buffered; see `connections/deferred.rs` |
 //! | SACK blocks for a long scoreboard | are ignored, and loss detection waits for the next timer tick |
 //!
 //! The costs determine the effect of a log, so they must depend only on replicated state. In particular, they must be

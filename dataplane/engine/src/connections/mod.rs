@@ -1,11 +1,16 @@
 //! The connections that terminate in a shard, and the tables that must change whenever one is added or removed.
 
+mod admission;
+mod deferred;
 mod ended;
 mod lists;
+mod migration;
 mod scheduler;
 mod slots;
 mod usage;
 
+pub(crate) use admission::{Rejected, refusal};
+pub(crate) use deferred::save_deferred;
 pub use ended::{ConnectionEnd, End};
 pub(crate) use ended::{EndLog, close_reason, end};
 pub(crate) use lists::List;
@@ -20,6 +25,7 @@ use crate::retired::Files;
 use crate::service::relay::Relay;
 use crate::service::{ByteStream, ServiceState};
 use crate::settings::Settings;
+use crate::snapshot::{Reader, SnapshotError};
 use crate::tcp::stream::Stream;
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{Shared, context, timers};
@@ -148,5 +154,41 @@ impl Connections<'_> {
             describe(&mut end, relay);
         }
         self.end_log.record(self.config, tcb.service, end);
+    }
+
+    /// Reads a connection from a snapshot into the next slot.
+    pub fn restore_slot(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        let (config, files) = (self.config, &*self.files);
+        let mut tcb = crate::tcp::save::restore(config, files, self.shared, input)?;
+        let has = |file, offset, len| files.contain_range(tcb.service, file, offset, len);
+        let service = ServiceState::restore_with(input, has)?;
+        if !service.is_of(&config.services[usize::from(tcb.service)].kind) {
+            return Err(input.invalid("service kind", tcb.service.into()));
+        }
+        // Both flags are set again when the lists are restored.
+        tcb.clear(TcbFlags::IN_TIME_WAIT_LIST | TcbFlags::HALF_OPEN);
+        if tcb.has(TcbFlags::COUNTED) {
+            self.usage.count(self.config, &mut tcb);
+        }
+        self.files.enter(tcb.service);
+        self.slots.insert(Slot { tcb, service });
+        Ok(())
+    }
+
+    /// Runs expired timers until the work budget is spent.
+    #[inline(always)]
+    pub fn fire_timers(&mut self) {
+        while let Some(id) = self.scheduler.pop_expired(self.now) {
+            let mut context = context!(self);
+            let Some(slot) = self.slots.get_mut(id) else { continue };
+            context.charge_to(&slot.tcb);
+            slot.tcb.deadlines.armed = timers::NEVER;
+            timers::fire(&mut slot.tcb, &mut slot.service, &mut context);
+            self.scheduler.push(id, &mut slot.tcb);
+            self.shared.work.charge(crate::work::CONNECTION);
+            if self.shared.work.is_spent() {
+                return;
+            }
+        }
     }
 }

@@ -213,4 +213,24 @@ impl Slots {
         let take = |&id: &u32| expected.get_mut(id as usize).is_some_and(std::mem::take);
         ids.into_iter().all(take) && !expected.contains(&true)
     }
+
+    /// Looks up and prefetches the connections of a batch of segments, so that the cache misses overlap.
+    pub fn prefetch<const N: usize>(&self, segments: &[Segment<'_>]) -> [Option<u32>; N] {
+        let (mut ids, mut touched) = ([None; N], 0);
+        for (id, segment) in ids.iter_mut().zip(segments) {
+            let known = (segment.slot_hint as usize) < self.all().len();
+            *id = if known { Some(segment.slot_hint) } else { self.find(segment) };
+            if let Some(slot) = id.and_then(|id| self.get(id)) {
+                touched ^= slot.tcb.touch();
+            }
+        }
+        std::hint::black_box(touched);
+        ids
+    }
+
+    /// Repeats a lookup whose result was missing or stale.
+    #[cold]
+    pub fn find_again(&self, segment: &Segment<'_>) -> Option<u32> {
+        self.find(segment)
+    }
 }

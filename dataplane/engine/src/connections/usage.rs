@@ -4,6 +4,7 @@
 use super::lists::List;
 use super::slots::{Slot, Slots};
 use crate::addr::Addr;
+use crate::forwarded::ForwardTable;
 use crate::renumbering::match_services;
 use crate::retired::Files;
 use crate::settings::Settings;
@@ -328,6 +329,34 @@ impl Usage {
         )?;
         let half_open = self.half_open(slots);
         ensure(slots.is_list_of(TcbFlags::HALF_OPEN, &half_open), "half-open connection lists")
+    }
+
+    /// Checks that each service's usage counters match its connections.
+    pub fn check_counts(
+        &self,
+        slots: &Slots,
+        files: &Files,
+        forwarded: &ForwardTable,
+    ) -> Result<(), &'static str> {
+        for (index, service) in self.services.iter().enumerate() {
+            let own = |tcb: &Tcb| usize::from(tcb.service) == index;
+            let count = |flag| slots.live().filter(|(_, tcb)| own(tcb) && tcb.has(flag)).count();
+            let listed = service.half_open_list.ids(slots).count();
+            let (forwarded, half_forwarded) = forwarded.count_of_service(index);
+            if service.terminated_half_open() as usize != listed
+                || listed != count(TcbFlags::HALF_OPEN)
+                || service.connections as usize != count(TcbFlags::COUNTED) + forwarded
+                || service.forwarded_half_open as usize != half_forwarded
+            {
+                return Err("service connection count");
+            }
+            let retired = files.retired(index as u16);
+            let all = || slots.live().filter(|(_, tcb)| own(tcb)).count();
+            if retired.is_some_and(|retired| retired.connections as usize != all()) {
+                return Err("retired service connection count");
+            }
+        }
+        Ok(())
     }
 }
 

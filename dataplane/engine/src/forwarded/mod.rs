@@ -1,12 +1,44 @@
-//! The state of a single forwarded connection.
+//! Forwarded connections, used by pools with `forward`. The TCP connection runs end to end between the client and the
+//! backend, and Holdfast only translates addresses and ports.
+//!
+//! The shard stores only the chosen backend and source port. They are chosen in the step that processes the client's
+//! SYN, which then waits in the gate like any other packet. The primary forwards all other packets without logging them
+//! or running a step (see `replica/forwarder.rs` in the worker).
+//!
+//! Only the primary sees those packets. It logs the events that the shard needs as [`ForwardChange`]s.
+//!
+//! In the following cases a client of such a pool is relayed instead:
+//!
+//! | case | reason |
+//! |---|---|
+//! | the client returned a valid SYN cookie, or `backlog` handshakes are pending | floods must not reach backends |
+//! | all backends are full, or other clients are queued | only a relayed client can be queued |
+//! | the pool has a backend of the other IP version | forwarding cannot change the IP version |
+//! | the service has routes, or the client is a downstream proxy | the initial bytes must be read |
+//!
+//! The backends of a pool with `direct` have the VIP on a loopback interface and respond directly to clients.
+//!
+//! To make space for a PROXY header, the SYN's sequence number is decreased by the length of the header. All later
+//! sequence numbers of the client are unchanged.
 
+mod changes;
+mod context;
+mod opening;
+mod syn;
 mod table;
 
+pub use changes::ForwardChange;
+pub(crate) use context::ForwardContext;
+pub(crate) use opening::NotForwarded;
+pub(crate) use syn::max_segment;
 pub(crate) use table::{ForwardTable, origin};
 
 use arrayvec::ArrayVec;
 
 use crate::addr::Flow;
+use crate::group::PoolUpdate;
+use crate::pool::Pool;
+use crate::relay::{MAX_TRIES, ServerOrder};
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::settings::{ProxyHeader, Settings};
@@ -137,6 +169,22 @@ impl Forwarded {
             && client != backend
             && self.tries > 0
             && !(self.closed && self.half_open)
+    }
+
+    /// Returns the backend to try if the current one refuses the connection.
+    pub(crate) fn next_backend(&self, pools: &[Pool]) -> Option<u16> {
+        let pool = pools.get(usize::from(self.pool)).filter(|it| it.writer.is_none())?;
+        pool.next_after(self.first, self.tries).backend().filter(|_| self.tries < MAX_TRIES)
+    }
+
+    pub(crate) fn is_ended_by(&self, command: &ServerOrder, pools: &[Pool]) -> bool {
+        self.may_be_open() && command.terminates(pools, self.pool.into(), self.index)
+    }
+
+    /// Returns whether `update` terminates this connection.
+    #[must_use]
+    pub fn is_displaced_by(&self, update: &PoolUpdate) -> bool {
+        self.may_be_open() && update.displaces(self.pool.into(), self.server.remote)
     }
 }
 

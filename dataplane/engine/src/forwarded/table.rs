@@ -1,11 +1,12 @@
 //! The table of a shard's forwarded connections, indexed by ID and by the client-side and backend-side flows.
 
 use super::{Account, Forwarded, Origin, REMOVED};
-use crate::addr::Flow;
-use crate::connections::Usage;
+use crate::addr::{Addr, Flow};
+use crate::connections::{Refusal, Usage};
 use crate::hash::flow_hash;
 use crate::pool::Pool;
 use crate::renumbering::PoolMap;
+use crate::retired::Files;
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::table::FlowTable;
@@ -75,7 +76,27 @@ impl ForwardTable {
         &mut self.accounts[id as usize]
     }
 
-    pub fn has_capacity(&self) -> bool {
+    #[inline(always)]
+    pub fn get(&self, id: u32) -> Option<&Forwarded> {
+        self.all().get(id as usize)?.as_ref()
+    }
+
+    /// Returns the limit that a new forwarded connection would exceed, if any.
+    pub fn refusal(
+        &self,
+        config: &Settings,
+        files: &Files,
+        usage: &Usage,
+        service: u16,
+        client: Addr,
+    ) -> Option<Refusal> {
+        usage
+            .service_refusal(config, files, service)
+            .or_else(|| usage.source_refusal(config, client))
+            .or_else(|| (!self.has_capacity()).then_some(Refusal::Full))
+    }
+
+    fn has_capacity(&self) -> bool {
         !self.vacant.is_empty() || self.connections.len() < self.capacity
     }
 

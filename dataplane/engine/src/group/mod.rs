@@ -11,6 +11,7 @@
 mod admission;
 mod decisions;
 mod member;
+mod membership;
 mod selection;
 mod writer;
 
@@ -26,11 +27,13 @@ use crate::time::Instant;
 use decisions::Decisions;
 pub use decisions::MAX_DECISION_BYTES;
 use member::Member;
+pub use membership::Membership;
 pub use selection::PoolUpdate;
 pub(crate) use selection::Priority;
 pub(crate) use writer::{restore_writers, save_writers};
 
 /// The parts of a shard from which its contributions to the ledger are computed.
+#[derive(Debug)]
 pub(crate) struct View<'a> {
     pub index: u16,
     pub config: &'a Settings,
@@ -104,32 +107,6 @@ impl Group {
         }
     }
 
-    pub fn join_ledger(&mut self, shard: &View<'_>, ledger: &Arc<Ledger>) {
-        self.leave_ledger(shard.usage);
-        self.member = Some(Box::new(Member::new(shard, &self.shared_pools, Arc::clone(ledger))));
-        self.publish_sources(shard.usage, true);
-        self.publish_services(shard);
-        self.publish_pools(shard);
-        // No other node can undo a new primary's state, so it votes without delay.
-        if self.confirm_writers(shard, 0, 0) {
-            self.confirm_writers(shard, 0, 0);
-        }
-    }
-
-    pub fn leave_ledger(&mut self, usage: &Usage) {
-        self.publish_sources(usage, false);
-        self.member = None;
-        self.decisions.clear();
-    }
-
-    pub fn set_clock(&mut self, shard: &View<'_>, offset_us: u64) {
-        if let Some(member) = &mut self.member {
-            member.clock_offset_us = offset_us;
-        }
-        (0..shard.pools.len()).for_each(|pool| self.touch(pool));
-        self.publish_pools(shard);
-    }
-
     pub(crate) fn ledger(&self) -> Option<&Ledger> {
         Some(&self.member.as_ref()?.ledger)
     }
@@ -137,18 +114,6 @@ impl Group {
     pub(crate) fn ledger_time(&self, time: Instant) -> Instant {
         let offset_us = self.member.as_ref().map_or(0, |member| member.clock_offset_us);
         Instant::from_micros(time.as_micros().wrapping_add(offset_us))
-    }
-
-    #[inline]
-    pub fn take_decisions(&mut self, log: impl FnOnce(&[u8])) {
-        if !self.decisions.bytes().is_empty() {
-            log(self.decisions.bytes());
-            self.decisions.clear();
-        }
-    }
-
-    pub fn follow_decisions(&mut self, decisions: &[u8]) {
-        self.decisions.load(decisions);
     }
 
     /// Runs `decide` on the primary, and returns the logged result on a backup. Returns `None` if the input has

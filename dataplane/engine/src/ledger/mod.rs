@@ -2,7 +2,7 @@
 //! the group as a whole.
 //!
 //! The ledger is not replicated. Each new primary rebuilds it from its shards, and a step that consults it logs the
-//! outcome for the backups (see [`Shard::join_ledger`](crate::shard::Shard::join_ledger)). It is lock-free, so a stalled
+//! outcome for the backups (see [`Membership::join_ledger`](crate::shard::Membership::join_ledger)). It is lock-free, so a stalled
 //! worker cannot block another. Its entries are keyed by hashes of names, so shards can reload one at a time.
 
 mod counts;
@@ -48,7 +48,7 @@ impl Ledger {
         self.version.load(SeqCst)
     }
 
-    /// Makes all shards look for [updates](crate::shard::Shard::next_pool_update) again.
+    /// Makes all shards look for [updates](crate::shard::Membership::next_pool_update) again.
     pub fn notify(&self) {
         self.version.fetch_add(1, SeqCst);
     }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use super::{ServiceSettings, SettingsBuilder};
 use crate::addr::{Addr, Endpoint, serde_as_text};
+use crate::settings::AtLimit;
 
 /// A range of TCP ports or a single port, written as `50000-50100` or `80`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,6 +120,11 @@ impl SettingsBuilder {
     #[inline]
     fn find_service(&self, listens: impl Fn(&ServiceSettings) -> bool) -> Option<u16> {
         u16::try_from(self.services.iter().position(listens)?).ok()
+    }
+
+    /// Returns whether the service sends a RST to clients that are rejected because of a limit.
+    pub(crate) fn resets_at_limit(&self, service: u16) -> bool {
+        self.services[usize::from(service)].limits.at_limit == AtLimit::Reset
     }
 }
 

@@ -4,9 +4,11 @@ use super::{ConnectionId, ServiceUse, Shard, Slot};
 use crate::addr::Flow;
 use crate::buffer::BLOCK_BYTES;
 use crate::seq::SeqNumber;
+use crate::settings::Settings;
 use crate::tcp::State;
 use crate::tcp::recovery::Phase;
 use crate::tcp::tcb::{Tcb, TcbFlags};
+use crate::time::Instant;
 
 /// Details of a connection, for connection listings. Times are in microseconds and sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,51 +127,19 @@ pub struct MemoryUse {
     pub reserved_bytes: usize,
 }
 
-impl Shard {
-    /// Returns the connections in ID order, starting at `from` so that a listing can be resumed.
-    pub fn connections(&self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
-        self.slots
-            .live()
-            .skip_while(move |(id, _)| *id < from)
-            .map(|(id, tcb)| self.describe(id, tcb))
-    }
-
-    /// Returns the details of a connection, or `None` if no connection has this ID.
-    #[must_use]
-    pub fn connection_info(&self, id: ConnectionId) -> Option<ConnectionInfo> {
-        let slot = self.slots.get(id.0)?;
-        Some(self.describe(id.0, &slot.tcb))
-    }
-
-    /// Returns the state and sequence numbers of the connection on `flow`, if there is one.
-    #[must_use]
-    pub fn standing(&self, flow: &Flow) -> Option<Standing> {
-        let id = self.slots.find_flow(flow)?;
-        let tcb = &self.slots.get(id)?.tcb;
-        Some(Standing { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
-    }
-
-    /// Returns whether the connection on `flow` was reset so recently that the peer may not have received the RST.
-    pub(crate) fn has_reset(&self, flow: &Flow) -> bool {
-        self.shared.resets.contains(flow)
-    }
-
-    pub fn states(&self) -> impl Iterator<Item = (Flow, State)> {
-        self.slots.live().map(|(_, tcb)| (tcb.flow, tcb.state))
-    }
-
-    fn describe(&self, id: u32, tcb: &Tcb) -> ConnectionInfo {
+impl ConnectionInfo {
+    fn new(id: u32, tcb: &Tcb, config: &Settings, now: Instant) -> ConnectionInfo {
         ConnectionInfo {
             id,
             flow: tcb.flow,
             state: tcb.state,
             service: tcb.service,
-            service_name: self.config.services[usize::from(tcb.service)].name.clone(),
+            service_name: config.services[usize::from(tcb.service)].name.clone(),
             recv_queue: tcb.recv.len() as u64 + u64::from(tcb.assembler.bytes()),
             send_queue: tcb.send.len(),
             srtt_us: tcb.rtt.srtt_us(),
             rttvar_us: tcb.rtt.rttvar_us(),
-            rto_us: tcb.rtt.rto_us(&self.config.tcp),
+            rto_us: tcb.rtt.rto_us(&config.tcp),
             cwnd: tcb.congestion.cwnd,
             ssthresh: tcb.congestion.ssthresh,
             in_flight: tcb.sent.in_flight,
@@ -177,8 +147,8 @@ impl Shard {
             mss: tcb.mss,
             send_window: tcb.snd_wnd,
             recv_window: tcb.rcv_adv.distance(tcb.rcv_nxt).max(0).unsigned_abs(),
-            age_us: self.now.since_us(tcb.opened_at),
-            idle_us: self.now.since_us(tcb.active_at),
+            age_us: now.since_us(tcb.opened_at),
+            idle_us: now.since_us(tcb.active_at),
             bytes_in: tcb.bytes_in,
             bytes_out: tcb.bytes_out,
             unsent: tcb.unsent(),
@@ -204,6 +174,35 @@ impl Shard {
                 scales: tcb.has(TcbFlags::SCALED).then_some((tcb.snd_scale, tcb.rcv_scale)),
             },
         }
+    }
+}
+
+impl Shard {
+    /// Returns the connections in ID order, starting at `from` so that a listing can be resumed.
+    pub fn connections(&self, from: u32) -> impl Iterator<Item = ConnectionInfo> {
+        self.slots
+            .live()
+            .skip_while(move |(id, _)| *id < from)
+            .map(|(id, tcb)| ConnectionInfo::new(id, tcb, &self.config, self.now))
+    }
+
+    /// Returns the details of a connection, or `None` if no connection has this ID.
+    #[must_use]
+    pub fn connection_info(&self, id: ConnectionId) -> Option<ConnectionInfo> {
+        let slot = self.slots.get(id.0)?;
+        Some(ConnectionInfo::new(id.0, &slot.tcb, &self.config, self.now))
+    }
+
+    /// Returns the state and sequence numbers of the connection on `flow`, if there is one.
+    #[must_use]
+    pub fn standing(&self, flow: &Flow) -> Option<Standing> {
+        let id = self.slots.find_flow(flow)?;
+        let tcb = &self.slots.get(id)?.tcb;
+        Some(Standing { state: tcb.state, snd_nxt: tcb.snd_nxt, rcv_nxt: tcb.rcv_nxt })
+    }
+
+    pub fn states(&self) -> impl Iterator<Item = (Flow, State)> {
+        self.slots.live().map(|(_, tcb)| (tcb.flow, tcb.state))
     }
 
     #[must_use]
@@ -252,7 +251,16 @@ impl Shard {
     pub fn count_in(&self, state: State) -> usize {
         self.slots.live().filter(|(_, tcb)| tcb.state == state).count()
     }
+
+    /// Returns a running total of the work whose cost peers can choose, in units of roughly a nanosecond. Each step
+    /// limits its own work, and a caller can use this total to limit a series of steps. It is not replicated.
+    #[inline]
+    #[must_use]
+    pub fn work_done(&self) -> u64 {
+        self.shared.work.total()
+    }
 }
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -2,6 +2,7 @@
 //! packet in place.
 
 use super::{NONE, Shard, Slot};
+use crate::connections::connections;
 use crate::egress::Egress;
 use crate::tcp::predict::Expected;
 use crate::time::Instant;
@@ -87,11 +88,11 @@ impl Shard {
     ) -> Result<(), Malformed> {
         let mut budget = self.config.max_packets_per_step;
         self.now = self.now.max(now);
-        self.fire_timers();
+        connections!(self).fire_timers();
         let result =
             packets.try_for_each(|arrival| self.receive_packet(&arrival, egress, &mut budget));
         self.wake_starved();
-        self.send_all(egress, &mut budget);
+        self.send_all(egress, budget);
         result
     }
 

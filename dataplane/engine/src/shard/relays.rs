@@ -54,10 +54,9 @@ impl Shard {
         }
         self.relays().backend_changed(command);
         if command.ends {
-            self.end_forwarded(|shard, id| shard.is_forwarded_to(id, command));
+            self.forwarding().end_matching(|entry, pools| entry.is_ended_by(command, pools));
         }
-        let mut budget = self.config.max_packets_per_step;
-        self.send_all(egress, &mut budget);
+        self.send_all(egress, self.config.max_packets_per_step);
     }
 
     /// Returns the original client from this connection's PROXY header, if any.
@@ -126,7 +125,6 @@ impl Shard {
     ) {
         self.now = self.now.max(now);
         self.relays().update_staleness(pool.into(), backend, |_| staleness);
-        let mut budget = self.config.max_packets_per_step;
-        self.send_all(egress, &mut budget);
+        self.send_all(egress, self.config.max_packets_per_step);
     }
 }

@@ -6,18 +6,14 @@
 
 use std::sync::Arc;
 
-use super::{Shard, Slot, context};
+use super::{Shard, Slot};
 use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
 use crate::egress::Egress;
 use crate::group::view;
 use crate::renumbering::PoolMap;
 use crate::retired::{Needs, Plan};
-use crate::service::ServiceState;
 use crate::settings::{CommitRule, ConfigError, ServiceKind, Settings, SettingsBuilder};
-use crate::tcp::State;
-use crate::tcp::stream::{Event, Stream, dispatch};
-use crate::tcp::tcb::TcbFlags;
 use crate::time::Instant;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -87,10 +83,9 @@ impl Shard {
         self.reload_pools(&old);
         self.shared.tls.relist(|id| Some(self.slots.tcb(id)?.service));
         for id in 0..self.slots.all().len() as u32 {
-            self.migrate_http(id);
+            connections!(self).migrate_http(id);
         }
-        let mut budget = self.config.max_packets_per_step;
-        self.send_all(egress, &mut budget);
+        self.send_all(egress, self.config.max_packets_per_step);
         Ok(())
     }
 
@@ -147,53 +142,6 @@ impl Shard {
         blocks.adjust_accounts(config.block_limits());
     }
 
-    /// Moves an `http` connection to the current service if it is between responses, and responds to any pending
-    /// request.
-    #[cold]
-    pub(super) fn migrate_http(&mut self, id: u32) {
-        let tls_blocks = self.shared.tls.blocks(id, &self.shared.buffers.blocks);
-        let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
-        let Some(retired) = self.files.retired(tcb.service) else { return };
-        let ready = service.is_between_responses()
-            && matches!(tcb.state, State::Established | State::CloseWait)
-            && !tcb.has(TcbFlags::CLOSING | TcbFlags::HANDSHAKING)
-            && !tcb.send.has_content(&self.shared.buffers);
-        let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::INPUT_ENDED);
-        let services = &self.config.services;
-        let commit = services[usize::from(tcb.service)].commit;
-        let serves_files = |index: &u16| {
-            let service = &services[usize::from(*index)];
-            matches!(service.kind, ServiceKind::Http { .. })
-                && service.commit == commit
-                && service.clients.may_come(tcb.flow.remote.addr)
-                && (tcb.has(TcbFlags::TLS) || service.tls.is_none())
-        };
-        match retired.successor.filter(serves_files) {
-            _ if !ready => return,
-            Some(successor) => {
-                let buffers = &mut self.shared.buffers;
-                let blocks = tcb.blocks(buffers) + tls_blocks;
-                let (from, to) = (tcb.service.into(), successor.into());
-                buffers.blocks.rebill_anyway(blocks, from, to);
-                self.move_to_service(id, successor);
-            }
-            None if !has_input => return,
-            None => {
-                let context = context!(self);
-                if let ServiceState::Http(http) = service {
-                    http.end(&mut Stream::new(tcb, context));
-                }
-            }
-        }
-        let mut context = context!(self);
-        if let Some(Slot { tcb, service }) = self.slots.get_mut(id)
-            && has_input
-        {
-            context.charge_to(tcb);
-            dispatch(Event::Data, tcb, service, &mut context, &[]);
-        }
-    }
-
     /// Returns the retired services whose files this node lacks because it joined after the reload.
     pub fn services_without_files(&self) -> impl Iterator<Item = u16> {
         let kind = |number| &self.config.services[usize::from(number)].kind;
@@ -205,14 +153,13 @@ impl Shard {
     pub fn forsake<E: Egress>(&mut self, now: Instant, service: u16, egress: &mut E) {
         self.now = self.now.max(now);
         for id in 0..self.slots.all().len() as u32 {
-            self.migrate_http(id);
+            connections!(self).migrate_http(id);
             let own = self.slots.tcb(id).is_some_and(|tcb| tcb.service == service);
             if own && self.files.is_retired(service) {
                 connections!(self).abort(id);
             }
         }
-        let mut budget = self.config.max_packets_per_step;
-        self.send_all(egress, &mut budget);
+        self.send_all(egress, self.config.max_packets_per_step);
     }
 
     /// Returns the usage and buffer block count of each configured service, including its retired versions.

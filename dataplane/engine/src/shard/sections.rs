@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::Shard;
+use crate::connections::{connections, save_deferred};
 use crate::group::{restore_writers, save_writers};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 
@@ -28,7 +29,7 @@ const SPENT_COOKIES: u16 = 5;
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
         save_counters(self.shared.counters.named(), out);
-        save_section(DEFERRED, out, |out| self.save_deferred(out));
+        save_section(DEFERRED, out, |out| save_deferred(&self.slots, &self.shared.work, out));
         save_section(KEPT_POOLS, out, |out| self.files.save_kept(&self.config, out));
         save_section(STANDBY_INPUT, out, |out| self.relays.tables().standbys.save_section(out));
         save_section(WRITERS, out, |out| save_writers(&self.pools, out));
@@ -45,7 +46,7 @@ impl Shard {
                 KEPT_POOLS => self
                     .files
                     .restore_kept(Arc::make_mut(&mut self.config), &mut Reader::new(body))?,
-                DEFERRED => self.restore_deferred(&mut Reader::new(body))?,
+                DEFERRED => connections!(self).restore_deferred(&mut Reader::new(body))?,
                 STANDBY_INPUT => self.relays().restore_standby_input(body)?,
                 WRITERS => restore_writers(&mut self.pools, &mut Reader::new(body))?,
                 DRAINING => self.slots.restore_draining(&mut Reader::new(body))?,

@@ -24,7 +24,14 @@ impl Shard {
             while budget > 0
                 && let Some(id) = self.kick.pop(&mut round, &self.slots)
             {
-                self.send_kick(id, egress, &mut budget);
+                let mut context = context!(self);
+                let Some(slot) = self.slots.get_mut(id) else { continue };
+                context.charge_to(&slot.tcb);
+                // Any output after the first packet is deferred to the next step.
+                let mut quota = 1;
+                let more = slot.send(id, &mut context, egress, &mut quota);
+                budget -= 1 - quota;
+                self.finish_send(id, more);
             }
         }
         self.kick.end_if_done();
@@ -36,16 +43,5 @@ impl Shard {
     #[must_use]
     pub fn kicks_next(&self) -> Option<u16> {
         self.kick.next_rank(&self.slots)
-    }
-
-    /// Sends one packet for connection `id`. Any further output is deferred to the next step.
-    fn send_kick<E: Egress>(&mut self, id: u32, egress: &mut E, budget: &mut u32) {
-        let mut context = context!(self);
-        let Some(slot) = self.slots.get_mut(id) else { return };
-        context.charge_to(&slot.tcb);
-        let mut quota = 1;
-        let more = slot.send(id, &mut context, egress, &mut quota);
-        *budget -= 1 - quota;
-        self.finish_send(id, more);
     }
 }

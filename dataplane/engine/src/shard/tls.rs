@@ -28,6 +28,7 @@ impl Shard {
             }
         }
     }
+
     /// Returns the properties of a connection's TLS session, if its handshake has completed.
     #[must_use]
     pub fn tls_details(&self, id: ConnectionId) -> Option<&Details> {
@@ -113,7 +114,6 @@ impl Shard {
             self.handshakes().finish_step(result.id.slot, result);
             self.enqueue(result.id.slot);
         }
-        let mut budget = self.config.max_packets_per_step;
-        self.send_all(egress, &mut budget);
+        self.send_all(egress, self.config.max_packets_per_step);
     }
 }

@@ -1,4 +1,4 @@
-//! Forwards the packets of connections that this node does not terminate (`engine/src/shard/forwarding.rs`). They are
+//! Forwards the packets of connections that this node does not terminate (`engine/src/forwarded`). They are
 //! sent immediately, bypassing the log, the shard and the gate. Only a client's SYN is processed in a step.
 //!
 //! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and

@@ -16,11 +16,12 @@ impl<N: Nic> Replica<N> {
     pub(super) fn update_pools(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let mut busy = false;
         for index in 0..self.shards.slots.len() {
-            while let Some(update) = self.shards.slots[index].shard.next_pool_update() {
+            while let Some(update) = self.shards.slots[index].shard.membership().next_pool_update()
+            {
                 let input = Input::PoolUpdate(update);
                 let is_logged = match update.writer {
                     Some(_) => self.log_and_end(index, now, input, io, |shard, id| {
-                        shard.is_forwarded_displaced(id, &update)
+                        shard.forwarded(id).is_some_and(|entry| entry.is_displaced_by(&update))
                     }),
                     None => self.log_and_step(index, now, input, io),
                 };
@@ -45,6 +46,8 @@ impl<N: Nic> Replica<N> {
         let waiting = GateQueue::ALL.into_iter().filter(|queue| gate.len_of(*queue) > 0);
         let sent = waiting.map(|queue| gate.last_released(queue)).fold(confirmed, Ord::min);
         let slots = self.shards.slots.iter_mut();
-        slots.fold(false, |busy, slot| slot.shard.confirm_writers(logged.0, sent.0) | busy)
+        slots.fold(false, |busy, slot| {
+            slot.shard.membership().confirm_writers(logged.0, sent.0) | busy
+        })
     }
 }

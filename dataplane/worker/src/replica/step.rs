@@ -62,9 +62,9 @@ impl<N: Nic> Step<'_, N> {
         debug_assert_eq!(parsed, Ok(()), "segments should have been validated on receive");
         *touched = true;
         if !log.needs_records(slot_index) {
-            return shard.take_decisions(|_| ());
+            return shard.membership().take_decisions(|_| ());
         }
-        shard.take_decisions(|decisions| {
+        shard.membership().take_decisions(|decisions| {
             let input: Input<'_> = Input::Decisions(decisions);
             input.encode(now.shard, |kind, parts| log.record(slot_index, index, kind, parts, None));
         });

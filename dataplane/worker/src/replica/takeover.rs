@@ -27,7 +27,10 @@ impl<N: Nic> Replica<N> {
             }
             let epoch = self.directive.epoch;
             self.state = State::Ready;
-            self.shards.slots.iter_mut().for_each(|slot| slot.shard.join_ledger(&self.ledger));
+            self.shards
+                .slots
+                .iter_mut()
+                .for_each(|slot| slot.shard.membership().join_ledger(&self.ledger));
             self.mailbox.set_applied(epoch);
             let took_us = now_us.saturating_sub(since_us);
             io.events.emit_for_group(
@@ -79,7 +82,7 @@ impl<N: Nic> Replica<N> {
         }
         let (now, local) = (self.shards.time(now_us), Instant::from_micros(now_us));
         for slot in &mut self.shards.slots {
-            slot.shard.set_ledger_clock(now, local);
+            slot.shard.membership().set_ledger_clock(now, local);
             slot.last_sent.begin();
         }
         // The previous primary has already logged these ended connections.

@@ -3,12 +3,9 @@
 //! The primary periodically logs these statistics as [`ForwardReport`]s, so that they survive a takeover.
 
 use super::super::Shard;
-use super::ForwardChange;
 use crate::addr::Flow;
-use crate::connections::ConnectionEnd;
-use crate::forwarded::{Account, ForwardReport, Forwarded, REMOVED};
+use crate::forwarded::{Account, ForwardReport, Forwarded};
 use crate::seq::SeqNumber;
-use crate::service::relay::Why;
 use crate::time::Instant;
 
 /// Details of a forwarded connection, for connection listings.
@@ -98,29 +95,5 @@ impl Shard {
                 age_us: self.now.as_micros().saturating_sub(account.opened_us),
             })
         })
-    }
-
-    /// Logs the end of a connection, unless its client abandoned the handshake.
-    pub(super) fn log_forwarded_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
-        let Account { opened_us, waited_ms, sum, active_at } = self.forwarding.account(id);
-        let ForwardReport { bytes_in, bytes_out, .. } = sum;
-        let reason = match change {
-            ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
-            ForwardChange::Ended | ForwardChange::Closed => sum.why,
-            ForwardChange::PortInUse => Why::NoPort,
-            _ => Why::NoBackend,
-        };
-        let ended_at = if old.closed { active_at } else { self.now };
-        let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
-        let ended = ConnectionEnd {
-            server: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
-            bytes_in,
-            bytes_out,
-            lasted_us,
-            waited_ms,
-            why: reason,
-            ..ConnectionEnd::new(old.client, self.files.current_version(old.service))
-        };
-        self.end_log.record(&self.config, old.service, ended);
     }
 }

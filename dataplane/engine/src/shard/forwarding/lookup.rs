@@ -32,7 +32,7 @@ impl Shard {
     #[inline(always)]
     #[must_use]
     pub fn forwarded(&self, id: u32) -> Option<&Forwarded> {
-        self.forwarding.all().get(id as usize)?.as_ref()
+        self.forwarding.get(id)
     }
 
     /// Looks up the forwarded connection of a fast-path segment.
@@ -93,10 +93,6 @@ impl Shard {
         let Origin { id, from_server: from_backend } = self.forwarded_of_flow(flow)?;
         let connection = self.forwarded(id)?;
         Some(if from_backend { &connection.client } else { &connection.server })
-    }
-
-    pub(crate) fn is_forwarded(&self, flow: &Flow) -> bool {
-        self.forwarded_of_flow(flow).is_some()
     }
 
     /// Returns the backend of a direct connection. ICMP errors caused by its responses must be forwarded to it.

@@ -71,7 +71,7 @@ impl Rig {
                 shard.share_limits();
             }
             // Joining again must not count the connections twice.
-            (0..2).for_each(|_| pair[0].join_ledger(&ledger));
+            (0..2).for_each(|_| pair[0].membership().join_ledger(&ledger));
         }
         self.settle();
     }
@@ -79,7 +79,9 @@ impl Rig {
     fn input(&mut self, index: usize, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
         let ([primary, backup], mut out) = (&mut self.shards[index], Recorder::default());
         input(primary, self.now, &mut out);
-        primary.take_decisions(|decisions| backup.follow_decisions(decisions));
+        primary
+            .membership()
+            .take_decisions(|decisions| backup.membership().follow_decisions(decisions));
         input(backup, self.now, &mut Recorder::default());
         assert_eq!((primary.digest(), primary.check()), (backup.digest(), Ok(())));
         self.to_endpoints.extend(out.packets);
@@ -192,12 +194,13 @@ impl Rig {
         }
         let mut busy = !out.packets.is_empty();
         for index in 0..SHARDS.into() {
-            while let Some(update) = self.shards[index][0].next_pool_update() {
+            while let Some(update) = self.shards[index][0].membership().next_pool_update() {
                 self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
                 busy = true;
             }
-            busy |=
-                self.shards[index][0].confirm_writers(1, (self.unconfirmed != Some(index)).into());
+            busy |= self.shards[index][0]
+                .membership()
+                .confirm_writers(1, (self.unconfirmed != Some(index)).into());
         }
         busy
     }

@@ -3,7 +3,7 @@
 //! A connection with [`TcbFlags::DEFERRED`] stays in the run queue, and gets at most one turn in each step. Its receive
 //! window does not advance in the meantime, so its peer is slowed down and loses nothing.
 
-use super::{Shard, Slot, context};
+use super::{Connections, Slot, Slots, context};
 use crate::snapshot::{Reader, SnapshotError, Writer};
 use crate::tcp::stream::{Event, dispatch};
 use crate::tcp::tcb::TcbFlags;
@@ -13,18 +13,10 @@ use crate::work::Work;
 /// The interval at which deferred work is retried while no block is free.
 const RETRY_US: u64 = 10_000;
 
-impl Shard {
-    /// Returns a running total of the work whose cost peers can choose, in units of roughly a nanosecond. Each step
-    /// limits its own work, and a caller can use this total to limit a series of steps. It is not replicated.
-    #[inline]
-    #[must_use]
-    pub fn work_done(&self) -> u64 {
-        self.shared.work.total()
-    }
-
+impl Connections<'_> {
     /// Gives a connection one turn for its deferred work.
     #[cold]
-    pub(super) fn resume(&mut self, id: u32) {
+    pub fn resume(&mut self, id: u32) {
         let mut context = context!(self);
         let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
         tcb.clear(TcbFlags::DEFERRED);
@@ -43,7 +35,7 @@ impl Shard {
 
     /// Schedules the next turn of a connection that still has deferred work.
     #[cold]
-    pub(super) fn schedule_turn(&mut self, id: u32) {
+    pub fn schedule_turn(&mut self, id: u32) {
         let Some(tcb) = self.slots.tcb_mut(id) else { return };
         if self.shared.buffers.blocks.free() > 0 {
             self.scheduler.push(id, tcb);
@@ -52,22 +44,22 @@ impl Shard {
         }
     }
 
-    /// Writes the body of a snapshot section, which is empty unless work is in progress.
-    pub(super) fn save_deferred(&self, out: &mut Writer<'_>) {
-        let deferred = self.slots.live().filter(|(_, tcb)| tcb.has(TcbFlags::DEFERRED));
-        let ids: Vec<u32> = deferred.map(|(id, _)| id).collect();
-        if self.shared.work.spent() > 0 || !ids.is_empty() {
-            out.u32(self.shared.work.spent());
-            out.ids(&ids);
-        }
-    }
-
-    pub(super) fn restore_deferred(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    pub fn restore_deferred(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
         self.shared.work = Work::new(input.u32("spent work")?);
         for id in input.ids(self.slots.all().len())? {
             let tcb = self.slots.tcb_mut(id);
             tcb.ok_or_else(|| input.invalid("deferred slot", id.into()))?.set(TcbFlags::DEFERRED);
         }
         Ok(())
+    }
+}
+
+/// Writes the body of a snapshot section, which is empty unless work is in progress.
+pub(crate) fn save_deferred(slots: &Slots, work: &Work, out: &mut Writer<'_>) {
+    let deferred = slots.live().filter(|(_, tcb)| tcb.has(TcbFlags::DEFERRED));
+    let ids: Vec<u32> = deferred.map(|(id, _)| id).collect();
+    if work.spent() > 0 || !ids.is_empty() {
+        out.u32(work.spent());
+        out.ids(&ids);
     }
 }

@@ -1,20 +1,19 @@
 //! Translation of a client's SYN for the backend.
 
-use super::super::Shard;
-use super::Forwarded;
+use super::{ForwardContext, Forwarded};
 use crate::addr::Addr;
 use crate::egress::{Egress, Outgoing};
-use crate::settings::CommitRule;
+use crate::settings::{CommitRule, Settings};
 use crate::wire::readdress::limit_segments;
 use crate::wire::segment::{
-    MAX_HEADER_LEN, Segment, SegmentHeader, set_ttl_and_dscp, ttl_and_dscp,
+    MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len, set_ttl_and_dscp, ttl_and_dscp,
 };
 use crate::wire::tcp::{self, Flags, Options};
 use crate::wire::{Checksums, ipv4, ipv6};
 
 const FLAGS_OFFSET: usize = 13;
 
-impl Shard {
+impl ForwardContext<'_> {
     /// Forwards the client's SYN with its options, after translating its endpoints and clamping its MSS.
     pub(super) fn send_syn<E: Egress>(
         &mut self,
@@ -43,18 +42,21 @@ impl Shard {
             - tcp::HEADER_LEN;
         let len = ip_len + header.len();
         let original = ttl_and_dscp(syn.packet).filter(|_| connection.is_direct());
-        let (ttl, dscp) = original.unwrap_or((self.config.tcp.ttl, 0));
+        let (ttl, dscp) = original.unwrap_or((self.base.config.tcp.ttl, 0));
         set_ttl_and_dscp(&mut bytes, ttl, dscp);
         bytes[ip_len + 8..len].copy_from_slice(&header[8..]);
         bytes[ip_len + FLAGS_OFFSET] = flags.0;
         // With direct server return, responses bypass this node and need not fit its MTU.
         if !connection.is_direct() {
-            limit_segments(&mut bytes[ip_len..len], self.largest_forwarded(&flow.remote.addr));
+            limit_segments(
+                &mut bytes[ip_len..len],
+                max_segment(self.base.config, flow.remote.addr),
+            );
         }
         bytes[ip_len + tcp::CHECKSUM_AT..][..2].fill(0);
-        self.shared.counters.packets_out += 1;
-        self.shared.digest.fold_bytes(&bytes[..len]);
-        let service = self.config.services.get(usize::from(connection.service));
+        self.base.shared.counters.packets_out += 1;
+        self.base.shared.digest.fold_bytes(&bytes[..len]);
+        let service = self.base.config.services.get(usize::from(connection.service));
         egress.emit(&Outgoing {
             remote: connection.server.remote.addr,
             header: &bytes[..len],
@@ -64,13 +66,6 @@ impl Shard {
             swfr: None,
             quorum: service.is_some_and(|service| service.commit == CommitRule::Majority),
         });
-    }
-
-    /// Returns the maximum segment size that can be forwarded to or from `addr`.
-    #[must_use]
-    pub fn largest_forwarded(&self, addr: &Addr) -> u16 {
-        let ip_len = if addr.is_ipv4() { ipv4::HEADER_LEN } else { ipv6::HEADER_LEN };
-        self.config.mtu - (ip_len + tcp::HEADER_LEN) as u16
     }
 }
 
@@ -82,4 +77,8 @@ fn tcp_header(packet: &[u8], payload_len: usize) -> Option<&[u8]> {
         ipv6::Packet::parse(packet).ok()?.payload
     };
     segment.get(..segment.len().checked_sub(payload_len)?)
+}
+
+pub(crate) fn max_segment(config: &Settings, addr: Addr) -> u16 {
+    config.mtu - (ip_header_len(addr) + tcp::HEADER_LEN) as u16
 }

@@ -1,0 +1,175 @@
+//! The logged events that establish and end a forwarded connection.
+
+use super::{Account, ForwardContext, ForwardReport, Forwarded, REMOVED};
+use crate::connections::ConnectionEnd;
+use crate::pool::Pool;
+use crate::service::relay::Why;
+use crate::settings::ProxyHeader;
+
+/// An event on a forwarded connection, observed by the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum ForwardChange {
+    /// The connection is removed, because it closed some time ago or its endpoints are gone.
+    Ended = 0,
+    /// The backend refused the connection or timed out, and there is no other backend to try.
+    Unanswered = 1,
+    /// The backend refused the connection or timed out. The next backend is tried.
+    Refused = 2,
+    /// The backend still has an old connection on this source port. Another port is tried.
+    PortInUse = 3,
+    /// The backend has acknowledged the PROXY header.
+    HeaderTaken = 4,
+    /// The client has acknowledged the backend's SYN-ACK, which completes the handshake.
+    Established = 5,
+    /// The connection was closed or reset, or a direct connection's client sent a FIN. Limits no longer apply to it.
+    Closed = 6,
+    /// All backends tried have refused the connection. One may be restarting, so a new round of attempts begins.
+    NextRound = 7,
+}
+
+impl ForwardChange {
+    /// Returns whether the client's SYN must be resent, to another backend or from another port.
+    #[must_use]
+    pub fn is_retry(self) -> bool {
+        matches!(self, Self::Refused | Self::PortInUse | Self::NextRound)
+    }
+
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<ForwardChange> {
+        use ForwardChange::*;
+        let all =
+            [Ended, Unanswered, Refused, PortInUse, HeaderTaken, Established, Closed, NextRound];
+        all.get(usize::from(number)).copied()
+    }
+}
+
+impl ForwardContext<'_> {
+    pub fn apply(&mut self, id: u32, change: ForwardChange) {
+        self.base.shared.digest.fold(u64::from(id) << 8 | change as u64);
+        match change {
+            ForwardChange::HeaderTaken => {
+                self.mark_established(id);
+                if let Some(connection) = self.table.get_mut(id) {
+                    connection.header = ProxyHeader::None;
+                }
+            }
+            ForwardChange::Established => self.mark_established(id),
+            ForwardChange::Closed => self.close(id, change),
+            ForwardChange::Ended => self.remove(id, change),
+            ForwardChange::Unanswered => self.fail(id, change),
+            ForwardChange::Refused | ForwardChange::PortInUse | ForwardChange::NextRound => {
+                if self.retry(id, change).is_none() {
+                    self.fail(id, change);
+                }
+            }
+        }
+    }
+
+    /// Removes a connection for which no backend or source port was found.
+    fn fail(&mut self, id: u32, change: ForwardChange) {
+        let pool =
+            self.table.get(id).filter(|entry| !entry.closed).map(|entry| usize::from(entry.pool));
+        if let Some(Pool { counts, .. }) = pool.and_then(|pool| self.pools.get_mut(pool)) {
+            let is_port = change == ForwardChange::PortInUse;
+            *if is_port { &mut counts.no_port } else { &mut counts.no_backend } += 1;
+        }
+        self.remove(id, change);
+    }
+
+    fn mark_established(&mut self, id: u32) {
+        let Some(connection) = self.table.get_mut(id).filter(|entry| entry.half_open) else {
+            return;
+        };
+        connection.half_open = false;
+        let Forwarded { service, pool, index, .. } = *connection;
+        self.base.usage.establish_forwarded(service);
+        let account = self.table.account_mut(id);
+        let waited_ms = self.base.now.as_micros().saturating_sub(account.opened_us) / 1000;
+        account.waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
+        if let Some(pool) = self.pools.get_mut(usize::from(pool)) {
+            pool.taken(index);
+        }
+    }
+
+    /// Removes a connection from its backend's counters.
+    pub(super) fn leave_backend(&mut self, old: &Forwarded, change: ForwardChange) {
+        use ForwardChange::{NextRound, Refused, Unanswered};
+        let Some(pool) = self.pools.get_mut(usize::from(old.pool)) else { return };
+        if let Some(counts) = pool.backend(old.index) {
+            counts.connections -= 1;
+        }
+        if matches!(change, Refused | Unanswered | NextRound) {
+            pool.refused(old.index, self.base.now);
+        }
+        self.relays().wake_first(old.pool.into());
+    }
+
+    /// Stops counting a connection against all limits, and records its end in the connection log.
+    fn close(&mut self, id: u32, change: ForwardChange) {
+        let Some(connection) = self.table.get_mut(id).filter(|entry| !entry.closed) else {
+            return;
+        };
+        let old = *connection;
+        (connection.closed, connection.half_open) = (true, false);
+        self.leave_backend(&old, change);
+        self.table.account_mut(id).active_at = self.base.now;
+        // The client of a direct connection may still be receiving data, so the end is logged only on removal.
+        if !(old.direct && change == ForwardChange::Closed) {
+            self.log_end(id, &old, change);
+        }
+        let service = self.base.files.current_version(old.service);
+        self.base.group.release_client(self.base.config, service, old.client.remote.addr);
+        self.base.usage.remove_connection(
+            self.base.config,
+            old.service,
+            old.client.remote.addr,
+            old.half_open,
+        );
+    }
+
+    fn remove(&mut self, id: u32, change: ForwardChange) {
+        match self.table.get(id).copied() {
+            Some(old) if old.closed && old.direct => self.log_end(id, &old, ForwardChange::Ended),
+            _ => self.close(id, change),
+        }
+        self.table.remove(id);
+    }
+
+    /// Logs the end of a connection, unless its client abandoned the handshake.
+    fn log_end(&mut self, id: u32, old: &Forwarded, change: ForwardChange) {
+        let Account { opened_us, waited_ms, sum, active_at } = self.table.account(id);
+        let ForwardReport { bytes_in, bytes_out, .. } = sum;
+        let reason = match change {
+            ForwardChange::Ended | ForwardChange::Closed if old.half_open => return,
+            ForwardChange::Ended | ForwardChange::Closed => sum.why,
+            ForwardChange::PortInUse => Why::NoPort,
+            _ => Why::NoBackend,
+        };
+        let ended_at = if old.closed { active_at } else { self.base.now };
+        let lasted_us = ended_at.as_micros().saturating_sub(opened_us);
+        let ended = ConnectionEnd {
+            server: Some((old.pool, old.index)).filter(|_| old.index != REMOVED),
+            bytes_in,
+            bytes_out,
+            lasted_us,
+            waited_ms,
+            why: reason,
+            ..ConnectionEnd::new(old.client, self.base.files.current_version(old.service))
+        };
+        self.base.end_log.record(self.base.config, old.service, ended);
+    }
+
+    /// Removes the connections that a command `ends`.
+    pub fn end_matching(&mut self, ends: impl Fn(&Forwarded, &[Pool]) -> bool) {
+        for id in 0..self.table.all().len() as u32 {
+            if let Some(connection) = self.table.get(id).filter(|it| ends(it, self.pools)) {
+                if !connection.closed {
+                    let sum = &mut self.table.account_mut(id).sum;
+                    sum.why = sum.why.or(Why::Ordered);
+                }
+                self.apply(id, ForwardChange::Ended);
+            }
+        }
+    }
+}
