@@ -6,33 +6,39 @@ use crate::pci::PciId;
 use crate::profile::{IdleStrategy, Profile};
 use strict_toml::StrictError;
 
-const BUILTIN: &[(&str, &str)] = &[
-    ("af_packet", include_str!("../profiles/af_packet.toml")),
-    ("af_packet_dpdk", include_str!("../profiles/af_packet_dpdk.toml")),
-    ("tap", include_str!("../profiles/tap.toml")),
-    ("memif", include_str!("../profiles/memif.toml")),
-    ("ring", include_str!("../profiles/ring.toml")),
-    ("pcap", include_str!("../profiles/pcap.toml")),
-    ("null", include_str!("../profiles/null.toml")),
-    ("e1000", include_str!("../profiles/e1000.toml")),
-    ("igb", include_str!("../profiles/igb.toml")),
-    ("igc", include_str!("../profiles/igc.toml")),
-    ("i40e", include_str!("../profiles/i40e.toml")),
-    ("ice", include_str!("../profiles/ice.toml")),
-    ("ixgbe", include_str!("../profiles/ixgbe.toml")),
-    ("iavf", include_str!("../profiles/iavf.toml")),
-    ("ixgbevf", include_str!("../profiles/ixgbevf.toml")),
-    ("bnxt", include_str!("../profiles/bnxt.toml")),
-    ("mlx4", include_str!("../profiles/mlx4.toml")),
-    ("mlx5", include_str!("../profiles/mlx5.toml")),
-    ("sfc", include_str!("../profiles/sfc.toml")),
-    ("ionic", include_str!("../profiles/ionic.toml")),
-    ("hinic", include_str!("../profiles/hinic.toml")),
-    ("virtio", include_str!("../profiles/virtio.toml")),
-    ("vmxnet3", include_str!("../profiles/vmxnet3.toml")),
-    ("netvsc", include_str!("../profiles/netvsc.toml")),
-    ("ena", include_str!("../profiles/ena.toml")),
-    ("gve", include_str!("../profiles/gve.toml")),
+const NIC: &str = include_str!("../profiles/base/nic.toml");
+const SOFTWARE: &str = include_str!("../profiles/base/software.toml");
+const GUEST: &str = include_str!("../profiles/base/guest.toml");
+const JUMBO: &str = include_str!("../profiles/base/jumbo.toml");
+
+/// The name of each profile, the settings that it inherits, and its own settings.
+const BUILTIN: &[(&str, &[&str], &str)] = &[
+    ("af_packet", &[SOFTWARE, JUMBO], include_str!("../profiles/af_packet.toml")),
+    ("af_packet_dpdk", &[SOFTWARE, JUMBO], include_str!("../profiles/af_packet_dpdk.toml")),
+    ("tap", &[SOFTWARE], include_str!("../profiles/tap.toml")),
+    ("memif", &[SOFTWARE, JUMBO], include_str!("../profiles/memif.toml")),
+    ("ring", &[SOFTWARE, JUMBO], include_str!("../profiles/ring.toml")),
+    ("pcap", &[SOFTWARE, JUMBO], include_str!("../profiles/pcap.toml")),
+    ("null", &[SOFTWARE, JUMBO], include_str!("../profiles/null.toml")),
+    ("e1000", &[NIC, GUEST, JUMBO], include_str!("../profiles/e1000.toml")),
+    ("igb", &[NIC, JUMBO], include_str!("../profiles/igb.toml")),
+    ("igc", &[NIC, JUMBO], include_str!("../profiles/igc.toml")),
+    ("i40e", &[NIC, JUMBO], include_str!("../profiles/i40e.toml")),
+    ("ice", &[NIC, JUMBO], include_str!("../profiles/ice.toml")),
+    ("ixgbe", &[NIC, JUMBO], include_str!("../profiles/ixgbe.toml")),
+    ("iavf", &[NIC, GUEST, JUMBO], include_str!("../profiles/iavf.toml")),
+    ("ixgbevf", &[NIC, GUEST, JUMBO], include_str!("../profiles/ixgbevf.toml")),
+    ("bnxt", &[NIC, JUMBO], include_str!("../profiles/bnxt.toml")),
+    ("mlx4", &[NIC, JUMBO], include_str!("../profiles/mlx4.toml")),
+    ("mlx5", &[NIC, JUMBO], include_str!("../profiles/mlx5.toml")),
+    ("sfc", &[NIC, JUMBO], include_str!("../profiles/sfc.toml")),
+    ("ionic", &[NIC, JUMBO], include_str!("../profiles/ionic.toml")),
+    ("hinic", &[NIC, JUMBO], include_str!("../profiles/hinic.toml")),
+    ("virtio", &[NIC, GUEST, JUMBO], include_str!("../profiles/virtio.toml")),
+    ("vmxnet3", &[NIC, GUEST, JUMBO], include_str!("../profiles/vmxnet3.toml")),
+    ("netvsc", &[NIC, GUEST], include_str!("../profiles/netvsc.toml")),
+    ("ena", &[NIC, GUEST, JUMBO], include_str!("../profiles/ena.toml")),
+    ("gve", &[NIC, GUEST], include_str!("../profiles/gve.toml")),
 ];
 
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +59,7 @@ pub enum ProfileError {
 
 /// Returns the names of the built-in profiles in display order.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    BUILTIN.iter().map(|(name, _)| *name)
+    BUILTIN.iter().map(|(name, ..)| *name)
 }
 
 /// Returns all built-in profiles.
@@ -91,14 +97,13 @@ pub fn load_with_warnings(
 
 /// Like [`load`], but takes the overrides as TOML text and a source name for error messages.
 pub fn load_text(name: &str, overrides: Option<(&str, &str)>) -> Result<Profile, ProfileError> {
-    let (_, base) = BUILTIN
+    let &(_, inherited, own) = BUILTIN
         .iter()
-        .find(|(known, _)| *known == name)
+        .find(|(known, ..)| *known == name)
         .ok_or_else(|| ProfileError::UnknownName { name: name.to_owned() })?;
-    let profile: Profile = match overrides {
-        None => strict_toml::from_toml(base, name)?,
-        Some((text, source_name)) => strict_toml::from_toml_over(base, text, source_name)?,
-    };
+    let (text, source_name) = overrides.unwrap_or(("", name));
+    let profile =
+        strict_toml::from_toml_over_all(&[inherited, &[own]].concat(), text, source_name)?;
     validate(&profile)?;
     Ok(profile)
 }

@@ -1,9 +1,9 @@
 //! Hardware profiles: the settings for each type of NIC or virtual device, including EAL arguments, queues, offloads,
 //! buffers, idle strategy and failover timers.
 //!
-//! The built-in profiles are compiled in from the TOML files in `profiles/`. An operator's file can override individual
-//! keys ([`load`]). This crate contains only data, so that any crate can depend on it. It must never access a device, a
-//! clock or DPDK.
+//! The built-in profiles are compiled in from the TOML files in `profiles/`, which list only what differs from those in
+//! `profiles/base/`. An operator's file can override individual keys ([`load`]). This crate contains only data, so that
+//! any crate can depend on it. It must never access a device, a clock or DPDK.
 //!
 //! Start reading at [`Profile`]. [`for_card`] finds the profile for a PCI device.
 

@@ -91,8 +91,21 @@ pub fn from_toml_over<T: DeserializeOwned>(
     overrides: &str,
     source_name: &str,
 ) -> Result<T, StrictError> {
-    let (base, overrides) = (clean(base), clean(overrides));
-    let mut merged = parse(&base, "base", |_| None)?;
+    from_toml_over_all(&[base], overrides, source_name)
+}
+
+/// Like [`from_toml_over`], but the base consists of several texts, each of which overrides the ones before it.
+pub fn from_toml_over_all<T: DeserializeOwned>(
+    bases: &[&str],
+    overrides: &str,
+    source_name: &str,
+) -> Result<T, StrictError> {
+    let bases: Vec<_> = bases.iter().map(|base| clean(base)).collect();
+    let overrides = clean(overrides);
+    let mut merged = Spanned::new(0..0, DeTable::new());
+    for base in &bases {
+        merge(merged.get_mut(), parse(base, "base", |_| None)?.into_inner());
+    }
     merge(merged.get_mut(), parse(&overrides, source_name, |_| None)?.into_inner());
     read(&merged, &overrides.text, source_name, |_| None)
 }
