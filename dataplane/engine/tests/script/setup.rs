@@ -59,10 +59,7 @@ impl Setup {
         let mut header = header.clone();
         let peer = table(header.remove("peer"))?;
         let service = service(table(header.remove("service"))?)?;
-        // Only the released type can be deserialized.
-        #[allow(clippy::disallowed_types)]
-        let mut config: SettingsBuilder =
-            overlay(&engine::config::Config::from(base()), header)?.into();
+        let mut config = settings(header)?;
         config.services = vec![service];
         config.mtu += extra_mtu;
         let config = config.build().map_err(|error| error.to_string())?;
@@ -95,14 +92,25 @@ impl Setup {
     }
 }
 
-/// Returns the engine's default configuration, with smaller memory limits.
-fn base() -> SettingsBuilder {
-    SettingsBuilder::default().with(|it| {
+/// Returns the engine's default settings with smaller memory limits, and with `changes` applied.
+fn settings(changes: Table) -> Result<SettingsBuilder, String> {
+    let mut config = SettingsBuilder::default().with(|it| {
         it.max_connections = 16;
         it.pool_blocks = 4096;
         it.tx_segments = 4096;
         it.isn_key = *b"a key for script";
-    })
+    });
+    for (key, value) in changes {
+        let invalid = |error| format!("invalid {key}: {error}");
+        match key.as_str() {
+            "isn_key" => config.isn_key = value.try_into().map_err(invalid)?,
+            "mtu" => config.mtu = value.try_into().map_err(invalid)?,
+            "tcp" => config.tcp = value.try_into().map_err(invalid)?,
+            "tx_segments" => config.tx_segments = value.try_into().map_err(invalid)?,
+            _ => return Err(format!("unknown header key {key}")),
+        }
+    }
+    Ok(config)
 }
 
 fn service(mut changes: Table) -> Result<ServiceSettings, String> {
