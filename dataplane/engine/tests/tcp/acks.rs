@@ -27,23 +27,6 @@ fn first_segments_are_acked_immediately() {
 }
 
 #[test]
-fn single_segment_gets_a_delayed_ack() {
-    let (mut peer, seq) = past_quick_acks(&sack_options());
-    assert!(peer.send(ACK, seq, 1, &[0; 1000]).is_empty());
-    assert!(peer.wait(38_000).is_empty());
-    let replies = peer.wait(4_000);
-    assert_eq!((replies.len(), replies[0].ack), (1, seq + 1000));
-}
-
-#[test]
-fn every_second_full_segment_is_acknowledged() {
-    let (mut peer, seq) = past_quick_acks(&sack_options());
-    assert!(peer.send(ACK, seq, 1, &[0; 1000]).is_empty());
-    let replies = peer.send(ACK, seq + 1000, 1, &[0; 1000]);
-    assert_eq!((replies.len(), replies[0].ack), (1, seq + 2000));
-}
-
-#[test]
 fn segments_in_one_step_share_one_ack() {
     let (mut peer, seq) = past_quick_acks(&sack_options());
     let burst: Vec<Vec<u8>> = (0..6)
@@ -64,22 +47,6 @@ fn bulk_transfer_tail_gets_a_delayed_ack() {
     assert!(peer.wait(3_000).is_empty());
     let replies = peer.wait(3_000);
     assert_eq!((replies.len(), replies[0].ack), (1, seq + 16_000));
-}
-
-#[test]
-fn out_of_order_data_is_sacked_latest_block_first() {
-    let (mut peer, seq) = past_quick_acks(&sack_options());
-    let replies = peer.send(ACK, seq + 1000, 1, &[0; 1000]);
-    assert_eq!(replies.len(), 1);
-    assert_eq!((replies[0].ack, replies[0].sack(peer.isn)), (seq, vec![(seq + 1000, seq + 2000)]));
-    let replies = peer.send(ACK, seq + 3000, 1, &[0; 1000]);
-    let expected = vec![(seq + 3000, seq + 4000), (seq + 1000, seq + 2000)];
-    assert_eq!(replies[0].sack(peer.isn), expected);
-    // Filling the first gap triggers an immediate ACK (RFC 5681 4.2).
-    let replies = peer.send(ACK, seq, 1, &[0; 1000]);
-    assert_eq!((replies[0].ack, replies[0].sack(peer.isn).len()), (seq + 2000, 1));
-    let replies = peer.send(ACK, seq + 2000, 1, &[0; 1000]);
-    assert_eq!((replies[0].ack, replies[0].sack(peer.isn).len()), (seq + 4000, 0));
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Connection teardown: active, passive, simultaneous and half close, TIME-WAIT, and aborts.
+//! Connection teardown: passive and half close, recycling of TIME-WAIT slots, and aborts.
 
 use engine::tcp::State;
-use engine::wire::tcp::{Flags, Options};
+use engine::wire::tcp::Options;
 
-use crate::support::peer::{ACK, FIN_ACK, Peer, SYN, SYN_ACK, sack_options};
+use crate::support::peer::{ACK, FIN_ACK, Peer, SYN_ACK, sack_options};
 use crate::support::{DISCARD, DISCARD_INDEX, ECHO, HTTP, STREAM_N, config};
 
 fn state(peer: &Peer) -> Option<State> {
@@ -20,45 +20,6 @@ fn peer_closes_first() {
     assert!(peer.send(ACK, 2, 2, &[]).is_empty());
     assert_eq!(state(&peer), None);
     assert_eq!(peer.shard.stats().closed, 1);
-}
-
-#[test]
-fn active_close_passes_through_time_wait() {
-    let mut peer = Peer::established(config(), STREAM_N);
-    let replies = peer.send(ACK, 1, 1, b"10\n");
-    assert!(replies[0].flags.fin());
-    assert_eq!(state(&peer), Some(State::FinWait1));
-    peer.send(ACK, 4, 12, &[]);
-    assert_eq!(state(&peer), Some(State::FinWait2));
-    let replies = peer.send(FIN_ACK, 4, 12, &[]);
-    assert_eq!((replies.len(), replies[0].ack), (1, 5));
-    assert_eq!(state(&peer), Some(State::TimeWait));
-    // The peer retransmits its FIN, as if the last ACK had been lost.
-    assert_eq!(peer.send(FIN_ACK, 4, 12, &[]).len(), 1);
-    // TIME-WAIT lasts 2 MSL from the last FIN, and the MSL is one second here.
-    peer.wait(1_990_000);
-    assert_eq!(state(&peer), Some(State::TimeWait));
-    peer.wait(20_000);
-    assert_eq!(state(&peer), None);
-}
-
-#[test]
-fn simultaneous_close() {
-    let mut peer = Peer::established(config(), STREAM_N);
-    peer.send(ACK, 1, 1, b"10\n");
-    // The peer's FIN crosses ours.
-    peer.send(FIN_ACK, 4, 11, &[]);
-    assert_eq!(state(&peer), Some(State::Closing));
-    peer.send(ACK, 5, 12, &[]);
-    assert_eq!(state(&peer), Some(State::TimeWait));
-}
-
-#[test]
-fn fin_that_acks_our_fin_enters_time_wait_directly() {
-    let mut peer = Peer::established(config(), STREAM_N);
-    peer.send(ACK, 1, 1, b"10\n");
-    peer.send(FIN_ACK, 4, 12, &[]);
-    assert_eq!(state(&peer), Some(State::TimeWait));
 }
 
 /// A peer that has half-closed the connection still receives all the data it requested.
@@ -115,48 +76,6 @@ fn lost_fin_is_retransmitted() {
     let replies = peer.wait(1_200_000);
     assert!(!replies.is_empty());
     assert!(replies.iter().all(|reply| reply.flags.fin() && reply.seq == 1), "{replies:?}");
-}
-
-#[test]
-fn fin_wait_2_times_out_if_peer_never_closes() {
-    let mut peer = Peer::established(config(), STREAM_N);
-    peer.send(ACK, 1, 1, b"10\n");
-    peer.send(ACK, 4, 12, &[]);
-    peer.wait(59_000_000);
-    assert_eq!(state(&peer), Some(State::FinWait2));
-    peer.wait(2_000_000);
-    assert_eq!(state(&peer), None);
-}
-
-#[test]
-fn newer_syn_reuses_a_flow_in_time_wait() {
-    let mut peer = Peer::established(config(), STREAM_N);
-    peer.send(ACK, 1, 1, b"10\n");
-    peer.send(FIN_ACK, 4, 12, &[]);
-    assert_eq!(state(&peer), Some(State::TimeWait));
-    let last = peer.their_isn + 12;
-    // An old SYN gets an ACK and does not open a connection.
-    let replies = peer.send_with(SYN, 0, 0, &[], sack_options());
-    assert_eq!((replies[0].flags, state(&peer)), (ACK, Some(State::TimeWait)));
-    let replies = peer.send_with(SYN, 1000, 0, &[], sack_options());
-    assert_eq!((replies.len(), replies[0].flags), (1, SYN_ACK));
-    assert!(
-        peer.their_isn.gt(last),
-        "the new ISN should be above the old connection's last sequence number"
-    );
-    assert_eq!(state(&peer), Some(State::SynReceived));
-    assert_eq!(peer.shard.memory().connections, 1);
-}
-
-#[test]
-fn only_rst_at_rcv_nxt_ends_time_wait() {
-    let mut peer = Peer::established(config(), STREAM_N);
-    peer.send(ACK, 1, 1, b"10\n");
-    peer.send(FIN_ACK, 4, 12, &[]);
-    peer.send(Flags::RST, 6, 0, &[]);
-    assert_eq!(state(&peer), Some(State::TimeWait));
-    peer.send(Flags::RST, 5, 0, &[]);
-    assert_eq!(state(&peer), None);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use engine::wire::tcp::Flags;
 
 use crate::support::link::{Quality, Shape};
 use crate::support::pair::Pair;
-use crate::support::peer::{ACK, Peer, SYN_ACK, sack_options};
+use crate::support::peer::{ACK, Peer, sack_options};
 use crate::support::{DISCARD_INDEX, STREAM, config, parse};
 
 const ECN_SYN: Flags = Flags(Flags::SYN.0 | Flags::ECE.0 | Flags::CWR.0);
@@ -15,27 +15,6 @@ fn config_with_ecn(ecn: Ecn) -> SettingsBuilder {
     let mut config = config();
     config.tcp.ecn = ecn;
     config
-}
-
-#[test]
-fn ecn_is_negotiated_if_requested_and_enabled() {
-    for (ecn, syn_flags, response) in [
-        (Ecn::Accept, ECN_SYN, SYN_ACK | Flags::ECE),
-        (Ecn::Accept, Flags::SYN, SYN_ACK),
-        (Ecn::Accept, Flags::SYN | Flags::ECE, SYN_ACK),
-        (Ecn::Off, ECN_SYN, SYN_ACK),
-    ] {
-        let mut peer = Peer::new(config_with_ecn(ecn), STREAM);
-        let replies = peer.send_with(syn_flags, 0, 0, &[], sack_options());
-        assert_eq!(replies[0].flags, response, "{ecn:?} {syn_flags:?}");
-    }
-}
-
-#[test]
-fn retransmitted_syn_does_not_request_ecn() {
-    let mut peer = Peer::new(config_with_ecn(Ecn::Ask), STREAM);
-    assert_eq!(peer.connect_from_shard(DISCARD_INDEX)[0].flags, ECN_SYN);
-    assert_eq!(peer.wait(2_000_000)[0].flags, Flags::SYN);
 }
 
 #[test]

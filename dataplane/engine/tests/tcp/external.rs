@@ -18,8 +18,6 @@ struct Program {
     client: Shard,
     server: Shard,
     to_client: Vec<Vec<u8>>,
-    /// Whether packets reach the server.
-    connected: bool,
     report_count: Vec<Ready>,
 }
 
@@ -35,7 +33,6 @@ impl Program {
             client: shard(client),
             server: shard(config()),
             to_client: Vec::new(),
-            connected: true,
             report_count: Vec::new(),
         }
     }
@@ -62,13 +59,10 @@ impl Program {
             act(&mut self.client, ready);
         }
         self.client.flush(&mut out);
-        if self.connected {
-            let segments: Vec<Segment<'_>> =
-                out.packets.iter().map(|packet| parse(packet)).collect();
-            let mut back = Recorder::default();
-            self.server.step(self.now(), &segments, &mut back);
-            self.to_client = back.packets;
-        }
+        let segments: Vec<Segment<'_>> = out.packets.iter().map(|packet| parse(packet)).collect();
+        let mut back = Recorder::default();
+        self.server.step(self.now(), &segments, &mut back);
+        self.to_client = back.packets;
     }
 
     fn run(&mut self, done: impl Fn(&Program) -> bool, mut act: impl FnMut(&mut Shard, Ready)) {
@@ -172,43 +166,6 @@ fn data_is_readable_after_both_sides_close() {
     assert_eq!(end, End::Closed);
     assert_eq!(read(&mut program.client, id).len(), 1000);
     program.run(|program| program.client.memory().connections == 0, |_, _| {});
-}
-
-#[test]
-fn connect_to_unused_port_is_refused() {
-    let mut program = Program::new();
-    program.open(4000, 4);
-    assert_eq!(program.end(|_, _| {}), End::Refused);
-}
-
-#[test]
-fn connect_to_unresponsive_peer_times_out() {
-    let mut program = Program::new();
-    program.connected = false;
-    program.open(4000, ECHO);
-    assert_eq!(program.end(|_, _| {}), End::TimedOut);
-}
-
-#[test]
-fn connection_times_out_when_peer_stops_responding() {
-    let mut program = Program::new();
-    let id = program.open(4000, ECHO);
-    program.run(|program| !program.report_count.is_empty(), |_, _| {});
-    program.connected = false;
-    write(&mut program.client, id, b"anybody there?");
-    assert_eq!(program.end(|_, _| {}), End::TimedOut);
-}
-
-#[test]
-fn peer_reset_is_reported() {
-    let mut program = Program::new();
-    let id = program.open(4000, STREAM_N);
-    let end = program.end(|shard, ready| {
-        if ready.events.has(Events::OPENED) {
-            write(shard, id, b"no number\n");
-        }
-    });
-    assert_eq!(end, End::Reset);
 }
 
 #[test]

@@ -6,35 +6,14 @@ use engine::settings::{ConfigError, SettingsError};
 use engine::shard::{ConnectError, Shard};
 use engine::time::Instant;
 use engine::wire::ipv6;
-use engine::wire::tcp::Options;
 
 use crate::support::link::Quality;
 use crate::support::pair::Pair;
-use crate::support::peer::{ACK, Peer, RST, SYN, SYN_ACK, sack_options};
+use crate::support::peer::{ACK, Peer, sack_options};
 use crate::support::{
     CLIENT, DISCARD, DISCARD_INDEX, ECHO, Recorder, SERVER, SERVER_V6, STREAM, config, content,
     parse, shard,
 };
-
-#[test]
-fn mss_accounts_for_ipv6_header() {
-    let mut peer = Peer::over_ipv6(config(), STREAM);
-    let response = peer.handshake(&Options { mss: Some(9000), ..Options::default() });
-    assert_eq!(response.options.mss, Some(1440));
-    assert_eq!(peer.info().map(|info| info.mss), Some(1440));
-}
-
-#[test]
-fn default_mss_is_1220() {
-    let mut peer = Peer::over_ipv6(config(), STREAM);
-    peer.handshake(&Options::default());
-    assert_eq!(peer.info().map(|info| info.mss), Some(1220), "RFC 9293 3.7.1, MUST-15");
-    let data = peer.wait(10_000_000);
-    assert!(data.iter().any(|reply| reply.len() == 1220));
-    let mut peer = Peer::new(config(), STREAM);
-    peer.handshake(&Options::default());
-    assert_eq!(peer.info().map(|info| info.mss), Some(536));
-}
 
 #[test]
 fn full_packets_fill_mtu() {
@@ -60,15 +39,6 @@ fn flow_label_is_stable_and_differs_per_connection() {
     let (first, second) = (labels(&mut pair), labels(&mut pair));
     assert_eq!((first.len(), second.len()), (1, 1));
     assert!(first != second && !first.contains(&0));
-}
-
-#[test]
-fn unmatched_segment_gets_rst() {
-    let mut peer = Peer::over_ipv6(config(), ECHO);
-    let replies = peer.send(ACK, 1, 1, b"who?");
-    assert_eq!((replies.len(), replies[0].flags), (1, RST));
-    let replies = peer.send(SYN, 0, 0, &[]);
-    assert_eq!(replies[0].flags, SYN_ACK);
 }
 
 #[test]

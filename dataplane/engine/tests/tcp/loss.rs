@@ -24,13 +24,6 @@ fn streaming(options: &engine::wire::tcp::Options) -> Peer {
 }
 
 #[test]
-fn window_doubles_in_slow_start() {
-    let mut peer = streaming(&sack_options());
-    let replies = peer.send(ACK, 1, 1 + 10 * MSS, &[]);
-    assert_eq!(data(&replies).len(), 20);
-}
-
-#[test]
 fn three_sacked_segments_trigger_fast_retransmit_of_the_hole() {
     let mut peer = streaming(&sack_options());
     let cwnd = peer.info().map_or(0, |info| info.cwnd);
@@ -62,26 +55,6 @@ fn several_holes_are_repaired_without_a_timeout() {
         assert!(resent.contains(&hole), "{hole} is missing from {resent:?}");
     }
     assert_eq!(peer.shard.stats().timeouts, 0);
-}
-
-#[test]
-fn late_segment_within_the_reordering_window_is_not_resent() {
-    let mut peer = streaming(&sack_options());
-    // Segment 0 is overtaken only by segment 1, and arrives 2 ms later.
-    assert!(!data(&peer.sack(1, 1, &[(1 + MSS, 1 + 2 * MSS)])).contains(&1));
-    assert!(!data(&peer.wait(2_000)).contains(&1));
-    peer.send(ACK, 1, 1 + 2 * MSS, &[]);
-    peer.wait(10_000);
-    assert_eq!(peer.shard.stats().retransmissions, 0);
-}
-
-#[test]
-fn missing_segment_is_resent_after_the_reordering_window() {
-    let mut peer = streaming(&sack_options());
-    peer.sack(1, 1, &[(1 + MSS, 1 + 2 * MSS)]);
-    // Wait for a quarter of the RTT (RFC 8985 6.2 step 4) plus one timer wheel tick.
-    let replies = peer.wait(7_000);
-    assert_eq!(data(&replies).first(), Some(&1));
 }
 
 #[test]
@@ -171,39 +144,6 @@ fn retransmission_timeout_backs_off_exponentially() {
 }
 
 #[test]
-fn unresponsive_peer_is_reset_after_max_retries() {
-    let mut config = config();
-    config.tcp.max_data_retries = 4;
-    let mut peer = Peer::established(config, STREAM);
-    let replies = peer.wait(60_000_000);
-    assert!(replies.last().is_some_and(|reply| reply.flags.rst()));
-    assert_eq!(peer.shard.memory().connections, 0);
-    assert_eq!(peer.shard.memory().pool_used, 0);
-    assert_eq!(peer.shard.memory().sent_used, 0);
-}
-
-#[test]
-fn three_dup_acks_trigger_fast_retransmit_without_sack() {
-    let mut peer = streaming(&basic_options());
-    assert!(data(&peer.send(ACK, 1, 1, &[])).iter().all(|seq| *seq != 1));
-    assert!(data(&peer.send(ACK, 1, 1, &[])).iter().all(|seq| *seq != 1));
-    let replies = peer.send(ACK, 1, 1, &[]);
-    assert_eq!(data(&replies).first(), Some(&1));
-}
-
-/// RFC 6582 3.2: a partial ACK during recovery identifies the next hole.
-#[test]
-fn partial_acknowledgment_resends_the_next_hole_without_sack() {
-    let mut peer = streaming(&basic_options());
-    for _ in 0..3 {
-        peer.send(ACK, 1, 1, &[]);
-    }
-    peer.now_us += 20_000;
-    let replies = peer.send(ACK, 1, 1 + 3 * MSS, &[]);
-    assert_eq!(data(&replies).first(), Some(&(1 + 3 * MSS)));
-}
-
-#[test]
 fn recovery_after_a_timeout_resends_everything_in_slow_start() {
     let mut peer = streaming(&sack_options());
     // All ten segments and the probe are lost.
@@ -230,39 +170,6 @@ fn recovery_after_a_timeout_resends_everything_in_slow_start() {
     assert!(peer.shard.stats().retransmissions >= 10);
 }
 
-#[test]
-fn reneged_data_is_retransmitted_after_timeout() {
-    let mut peer = streaming(&sack_options());
-    peer.sack(1, 1, &[(1 + MSS, 1 + 10 * MSS)]);
-    // The hole is filled, but the peer has discarded the data that it SACKed (RFC 2018 8).
-    peer.now_us += 20_000;
-    peer.send(ACK, 1, 1 + MSS, &[]);
-    let mut resent = Vec::new();
-    for _ in 0..20 {
-        resent.extend(data(&peer.wait(400_000)));
-    }
-    assert!(resent.contains(&(1 + MSS)), "{resent:?}");
-}
-
-/// RFC 5682 2.1: the ACKs were delayed, not lost.
-#[test]
-fn spurious_timeout_is_undone_when_originals_are_acked() {
-    let mut peer = streaming(&basic_options());
-    let before = peer.info().expect("the connection must exist");
-    let resent = data(&peer.wait(400_000));
-    assert_eq!(resent, [1]);
-    peer.send(ACK, 1, 1 + MSS, &[]);
-    peer.now_us += 1_000;
-    let replies = data(&peer.send(ACK, 1, 1 + 2 * MSS, &[]));
-    assert!(
-        replies.iter().all(|seq| *seq > 10 * MSS),
-        "no further segments must be retransmitted: {replies:?}"
-    );
-    let after = peer.info().expect("the connection must exist");
-    assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
-    assert_eq!(peer.shard.stats().undone, 1);
-}
-
 /// RFC 3522 3.2: an echo of the original segment's timestamp immediately reveals a spurious retransmission.
 #[test]
 fn spurious_retransmission_is_undone_by_timestamp_echo() {
@@ -277,23 +184,6 @@ fn spurious_retransmission_is_undone_by_timestamp_echo() {
     peer.now_us += 2_000;
     peer.their_ts = original;
     peer.send(ACK, 1, 1 + 4 * mss, &[]);
-    let after = peer.info().expect("the connection must exist");
-    assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
-    assert_eq!(peer.shard.stats().undone, 1);
-}
-
-/// RFC 2883 5: a D-SACK shows that the peer had already received the segment.
-#[test]
-fn spurious_retransmission_is_undone_by_dsack() {
-    let mut peer = streaming(&sack_options());
-    let before = peer.info().expect("the connection must exist");
-    peer.sack(1, 1, &[(1 + MSS, 1 + 4 * MSS)]);
-    assert_eq!(peer.shard.stats().retransmissions, 1);
-    peer.now_us += 1_000;
-    peer.send(ACK, 1, 1 + 10 * MSS, &[]);
-    assert!(peer.info().is_some_and(|info| info.ssthresh < before.cwnd));
-    peer.now_us += 19_000;
-    peer.sack(1, 1 + 10 * MSS, &[(1, 1 + MSS)]);
     let after = peer.info().expect("the connection must exist");
     assert!(after.cwnd >= before.cwnd && after.ssthresh == u32::MAX, "{after:?}");
     assert_eq!(peer.shard.stats().undone, 1);

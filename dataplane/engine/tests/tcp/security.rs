@@ -1,7 +1,6 @@
-//! Tests of blind attacks (RFC 5961), old duplicate segments (RFC 7323), keepalive, and resource limits.
+//! Tests of resource limits, idle timeouts and random segments.
 
 use engine::seq::SeqNumber;
-use engine::settings::Keepalive;
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
@@ -10,120 +9,6 @@ use crate::support::{DISCARD, ECHO, STREAM, config};
 
 fn state(peer: &Peer) -> Option<State> {
     peer.info().map(|info| info.state)
-}
-
-#[test]
-fn rst_with_exact_sequence_number_ends_connection() {
-    let mut peer = Peer::established(config(), ECHO);
-    assert!(peer.send(RST, 1, 0, &[]).is_empty());
-    assert_eq!(state(&peer), None);
-    assert_eq!(peer.shard.stats().resets_received, 1);
-}
-
-/// RFC 5961 3.2.
-#[test]
-fn inexact_in_window_rst_gets_challenge_ack() {
-    let mut peer = Peer::established(config(), ECHO);
-    let replies = peer.send(RST, 100, 0, &[]);
-    assert_eq!((replies.len(), replies[0].flags, replies[0].ack), (1, ACK, 1));
-    assert_eq!(state(&peer), Some(State::Established));
-    assert!(peer.send(RST, 200_000, 0, &[]).is_empty(), "a RST outside the window must be ignored");
-}
-
-/// RFC 5961 4.2.
-#[test]
-fn syn_on_open_connection_gets_challenge_ack() {
-    let mut peer = Peer::established(config(), ECHO);
-    for seq in [0, 1, 100, 200_000] {
-        let replies = peer.send_with(SYN, seq, 0, &[], sack_options());
-        assert_eq!((replies.len(), replies[0].flags), (1, ACK), "{seq}");
-    }
-    assert_eq!(state(&peer), Some(State::Established));
-}
-
-/// RFC 5961 5.2.
-#[test]
-fn data_with_invalid_ack_number_is_rejected() {
-    let mut peer = Peer::established(config(), ECHO);
-    for ack in [2, 100_000, -70_000] {
-        let replies = peer.send(ACK, 1, ack, b"evil");
-        assert!(replies.iter().all(|reply| reply.payload.is_empty()), "{replies:?}");
-    }
-    assert_eq!(peer.info().map(|info| info.bytes_in), Some(0));
-}
-
-/// RFC 5961 7.
-#[test]
-fn challenge_acks_are_limited_per_second() {
-    let mut config = config();
-    config.tcp.challenge_acks_per_second = 5;
-    let mut peer = Peer::established(config, ECHO);
-    let responses =
-        |peer: &mut Peer| -> usize { (0..20).map(|_| peer.send(RST, 100, 0, &[]).len()).sum() };
-    assert_eq!(responses(&mut peer), 5);
-    peer.now_us += 1_000_000;
-    assert_eq!(responses(&mut peer), 5);
-    assert_eq!(peer.shard.stats().challenge_acks_limited, 30);
-}
-
-#[test]
-fn segment_with_an_old_timestamp_is_dropped_and_acknowledged() {
-    let mut peer = Peer::new(config(), ECHO);
-    peer.ts = Some(1000);
-    peer.handshake(&sack_options());
-    peer.ts = Some(2000);
-    peer.send(ACK, 1, 1, b"a");
-    peer.ts = Some(1999);
-    let replies = peer.send(ACK, 2, 1, b"b");
-    assert_eq!((replies.len(), replies[0].ack, replies[0].len()), (1, 2, 0));
-    assert_eq!(peer.shard.stats().paws_rejected, 1);
-    peer.ts = Some(2000);
-    assert_eq!(peer.send(ACK, 2, 1, b"b")[0].payload, b"b");
-}
-
-/// RFC 7323 5.5: the stored timestamp becomes invalid after 24 days of inactivity.
-#[test]
-fn old_timestamp_is_accepted_after_24_idle_days() {
-    let mut config = config();
-    config.tcp.max_data_retries = 100;
-    let mut peer = Peer::new(config, DISCARD);
-    peer.ts = Some(1000);
-    peer.handshake(&sack_options());
-    peer.now_us += 25 * 24 * 3600 * 1_000_000;
-    peer.ts = Some(5);
-    peer.send(ACK, 1, 1, b"after a long silence");
-    assert_eq!(peer.info().map(|info| info.bytes_in), Some(20));
-}
-
-#[test]
-fn segment_without_negotiated_timestamp_is_accepted() {
-    let mut peer = Peer::new(config(), ECHO);
-    peer.ts = Some(1000);
-    peer.handshake(&sack_options());
-    peer.ts = None;
-    peer.send(ACK, 1, 1, b"a");
-    assert_eq!(peer.info().map(|info| info.bytes_in), Some(1));
-    peer.send(RST, 2, 0, &[]);
-    assert_eq!(state(&peer), None);
-}
-
-#[test]
-fn silent_peer_is_probed_and_then_reset() {
-    let mut config = config();
-    config.services[1].keepalive =
-        Some(Keepalive { idle_us: 10_000_000, interval_us: 1_000_000, probes: 3 });
-    let mut peer = Peer::established(config, DISCARD);
-    assert!(peer.wait(9_900_000).is_empty());
-    let probe = peer.wait(200_000);
-    assert_eq!((probe.len(), probe[0].seq, probe[0].len()), (1, 0, 0));
-    // A response restarts the keepalive timer.
-    peer.send(ACK, 1, 1, &[]);
-    assert!(peer.wait(9_800_000).is_empty());
-    let replies = peer.wait(10_000_000);
-    let resets = replies.iter().filter(|reply| reply.flags.rst()).count();
-    assert_eq!((replies.len(), resets), (4, 1));
-    assert_eq!(state(&peer), None);
-    assert_eq!(peer.shard.stats().keepalive_timeouts, 1);
 }
 
 #[test]

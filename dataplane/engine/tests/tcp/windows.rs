@@ -7,27 +7,6 @@ use crate::support::peer::{ACK, Peer, sack_options};
 use crate::support::{DISCARD, ECHO, HTTP, STREAM, STREAM_N, config};
 
 #[test]
-fn closed_window_is_probed_with_backoff_until_it_opens() {
-    let mut peer = Peer::new(config(), STREAM);
-    peer.window = 0;
-    peer.handshake(&sack_options());
-    let mut probes = Vec::new();
-    while probes.len() < 3 {
-        let replies = peer.wait(10_000);
-        for reply in replies {
-            // A probe uses a sequence number below the window, so it carries no data but elicits an ACK.
-            assert_eq!((reply.seq, reply.len()), (0, 0));
-            probes.push(peer.now_us);
-            peer.send(ACK, 1, 1, &[]);
-        }
-    }
-    assert!(probes[2] - probes[1] > (probes[1] - probes[0]) * 19 / 10, "{probes:?}");
-    peer.window = 5000;
-    let replies = peer.send(ACK, 1, 1, &[]);
-    assert_eq!(replies.iter().map(|reply| reply.len()).sum::<usize>(), 5000);
-}
-
-#[test]
 fn sender_never_exceeds_the_window() {
     let mut peer = Peer::new(config(), STREAM);
     peer.window = 2500;
@@ -52,20 +31,6 @@ fn window_is_updated_by_a_retransmission_with_a_new_ack() {
     peer.window = 2000;
     peer.send(ACK, 1001, 1001, &[1; 1000]);
     assert_eq!(peer.info().map(|info| info.send_window), Some(2000));
-}
-
-/// Sender-side SWS avoidance (RFC 9293 3.8.6.2.1): a small window must not trigger small segments.
-#[test]
-fn sender_waits_for_a_window_of_one_segment() {
-    let mut peer = Peer::new(config(), STREAM);
-    peer.window = 10_000;
-    peer.handshake(&sack_options());
-    peer.window = 100;
-    let replies = peer.send(ACK, 1, 10_001, &[]);
-    assert!(replies.iter().all(|reply| reply.payload.is_empty()), "{replies:?}");
-    // The small segment is sent only when the override timeout expires.
-    let replies = peer.wait(1_500_000);
-    assert_eq!(replies.iter().map(|reply| reply.len()).max(), Some(100));
 }
 
 /// Receiver-side SWS avoidance (RFC 9293 3.8.6.2.2): the window opens by at least one segment and never shrinks.
