@@ -29,12 +29,8 @@ mod backup;
 mod change;
 mod client_trust;
 mod commands;
-#[cfg(test)]
-mod fence_tests;
 mod holders;
 mod lan;
-#[cfg(test)]
-mod link_tests;
 mod majority;
 mod partners;
 mod placement;

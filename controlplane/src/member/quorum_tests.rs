@@ -8,8 +8,10 @@ mod placement;
 mod successor;
 mod world;
 
-use contract::{Epoch, GateMode, Incarnation, Role, Transfer};
+use contract::{Epoch, Incarnation, Role, Transfer};
 
+use super::tests::{CONFIRMED, CommandResult, OPEN, SWITCHOVER};
+use crate::config::MemberConfig;
 use crate::events::{Event, SpareReason};
 use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
 use crate::{Manifest, Offer};
@@ -18,6 +20,7 @@ use world::{LONE_START_MS, World, id};
 
 const A: usize = 0;
 const B: usize = 1;
+const C: usize = 2;
 
 #[test]
 fn pair_forms_only_after_register_decides() {
@@ -25,13 +28,12 @@ fn pair_forms_only_after_register_decides() {
     world.start(A, 1);
     world.start(B, 2);
     world.run_ms(500);
-    assert_eq!((world.role(A), world.role(B)), (Role::Spare, Role::Spare));
+    assert_eq!(world.roles(), (Role::Spare, Role::Spare));
     assert!(world.reason(A).contains("to form a pair"), "{}", world.reason(A));
     assert!(world.happened(A, |e| matches!(e, Event::RegisterDelayed { .. })));
     world.register_cut = [false; 3];
     world.run_ms(20);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
-    assert_eq!(world.role(B), Role::Backup);
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
 }
 
 #[test]
@@ -44,8 +46,8 @@ fn takeover_waits_for_the_register() {
     assert!(world.reason(B).contains("to take over"), "{}", world.reason(B));
     world.register_cut[B] = false;
     world.run_ms(2);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
-    let timeline = world.node(B).member.status(world.now_us).takeover.unwrap();
+    assert_eq!(world.role(B), OPEN);
+    let timeline = world.status(B).takeover.unwrap();
     assert!(timeline.epoch_won_us >= timeline.suspected_us + 1_900_000);
 }
 
@@ -55,22 +57,19 @@ fn gate_opens_only_after_removal_is_decided() {
     world.nodes[B] = None;
     world.register_cut[A] = true;
     world.run_ms(2_000);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(A), CONFIRMED);
     assert!(world.node(A).directive.silent, "b may already be serving");
     world.register_cut[A] = false;
     world.run_ms(2);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
     assert!(!world.node(A).directive.silent);
 }
 
 #[test]
 fn isolated_primary_goes_silent_while_an_admission_is_pending() {
-    let mut world = World { size: 3, ..World::default() };
-    world.start(A, 1);
-    world.start(B, 2);
-    world.run_ms(50);
+    let mut world = World::formed_without_c();
     world.register_cut[A] = true;
-    world.start(2, 3);
+    world.start(C, 3);
     world.run_ms(200);
     let is_delayed =
         |event: &Event| matches!(event, Event::RegisterDelayed { what: "to admit a peer", .. });
@@ -84,14 +83,13 @@ fn isolated_primary_goes_silent_while_an_admission_is_pending() {
 #[test]
 fn decided_removal_needs_no_acknowledgment() {
     let mut world = World::formed();
-    let now_us = world.now_us;
-    world.report(A).unconfirmed_since_us[0] = Some(now_us);
+    world.report(A).unconfirmed_since_us[0] = Some(world.now_us);
     let removed = |world: &World| world.happened(A, |e| matches!(e, Event::BackupRemoved { .. }));
     while !removed(&world) {
-        assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
+        assert_eq!(world.role(A), CONFIRMED);
         world.run_ms(1);
     }
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "the gate should open immediately");
+    assert_eq!(world.role(A), OPEN, "the gate should open immediately");
     world.run_ms(5);
     assert!(matches!(world.role(B), Role::Spare | Role::Joining));
 }
@@ -102,11 +100,11 @@ fn only_one_node_serves_in_partition() {
     world.cut = true;
     for _ in 0..300 {
         world.run_ms(1);
-        let serves = |side| world.role(side) == Role::Primary(GateMode::Open);
+        let serves = |side| world.role(side) == OPEN;
         assert!(!(serves(A) && serves(B)));
     }
     let roles = [world.role(A), world.role(B)];
-    assert!(roles.contains(&Role::Primary(GateMode::Open)) && roles.contains(&Role::Spare));
+    assert!(roles.contains(&OPEN) && roles.contains(&Role::Spare));
 }
 
 #[test]
@@ -115,9 +113,9 @@ fn isolated_primary_steps_down_on_newer_view() {
     world.cut = true;
     world.register_cut[A] = true;
     world.run_ms(200);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(A), CONFIRMED);
     assert!(world.node(A).directive.silent);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
     world.cut = false;
     world.run_ms(10);
     assert!(matches!(world.role(A), Role::Spare | Role::Joining));
@@ -148,13 +146,13 @@ fn decided_takeover_completes_even_if_primary_returns() {
     world.register_cut[A] = true;
     world.run_ms(70);
     assert_eq!(world.decided.primary, Some(id(B, 2)));
-    assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Confirmed), Role::Backup));
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
     world.cut = false;
     world.register_cut[A] = false;
     world.responses_lost[B] = false;
     world.run_ms(10);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
-    assert_ne!(world.role(A), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(B), OPEN);
+    assert_ne!(world.role(A), CONFIRMED);
 }
 
 #[test]
@@ -167,21 +165,17 @@ fn gate_stays_closed_while_adding_backup_is_pending() {
     world.report(A).transfer = Transfer::Complete;
     world.report(B).transfer = Transfer::Complete;
     world.run_ms(20);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(B), CONFIRMED);
     world.register_cut[B] = true;
     world.report(B).transfer = Transfer::Settled;
     world.run_ms(20);
     world.nodes[A] = None;
     world.run_ms(500);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Confirmed), "a may be in sync");
+    assert_eq!(world.role(B), CONFIRMED, "a may be in sync");
     assert!(world.node(B).directive.silent, "a may have taken over");
     world.register_cut[B] = false;
     world.run_ms(20);
-    assert_eq!(
-        world.role(B),
-        Role::Primary(GateMode::Open),
-        "a should have been added and then removed"
-    );
+    assert_eq!(world.role(B), OPEN, "a should have been added and then removed");
 }
 
 #[test]
@@ -193,7 +187,7 @@ fn stalled_backup_never_takes_over_after_its_removal() {
     world.run_ms(1);
     world.report(B).stalled_for_us = 0;
     world.run_ms(300);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
     world.nodes[A] = None;
     world.register_cut[B] = false;
     world.run_ms(300);
@@ -208,11 +202,7 @@ fn stalled_backup_takes_over_if_register_accepts() {
     world.run_ms(1);
     world.report(B).stalled_for_us = 0;
     world.run_ms(200);
-    assert_eq!(
-        world.role(B),
-        Role::Primary(GateMode::Open),
-        "the length of the stall should not matter"
-    );
+    assert_eq!(world.role(B), OPEN, "the length of the stall should not matter");
     assert!(!world.node(B).directive.silent);
 }
 
@@ -229,8 +219,7 @@ fn restarted_node_waits_for_possible_state_holder() {
     // A new incarnation of b proves that the old one has ended.
     world.start(B, 8);
     world.run_ms(100);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
-    assert_eq!(world.role(B), Role::Backup);
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
 }
 
 #[test]
@@ -240,7 +229,7 @@ fn assume_ended_unblocks_fresh_start() {
     world.start(A, 7);
     world.nodes[A].as_mut().unwrap().member.assume_ended(Incarnation(2));
     world.run_ms(LONE_START_MS + 10);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
     assert_eq!(world.decided.in_sync.as_slice(), [id(A, 7)]);
 }
 
@@ -252,7 +241,7 @@ fn node_that_served_alone_may_start_alone_again() {
     world.nodes[A] = None;
     world.start(A, 7);
     world.run_ms(LONE_START_MS + 10);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
 }
 
 #[test]
@@ -273,18 +262,16 @@ fn removed_backup_waits_while_primary_may_be_alive() {
 #[test]
 fn spare_starts_fresh_after_all_holders_have_ended() {
     let mut world = World::formed();
-    let now_us = world.now_us;
-    world.report(A).unconfirmed_since_us[0] = Some(now_us);
+    world.report(A).unconfirmed_since_us[0] = Some(world.now_us);
     world.run_ms(60);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "b should have been removed");
+    assert_eq!(world.role(A), OPEN, "b should have been removed");
     world.nodes[A] = None;
     world.run_ms(LONE_START_MS / 2);
     assert_eq!(world.role(B), Role::Spare, "a may still be running");
     world.start(A, 7);
     world.run_ms(100);
     assert!(world.happened(B, |e| matches!(e, Event::FreshStart { .. })));
-    assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
-    assert_eq!(world.role(B), Role::Backup);
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
 }
 
 /// A node that has proposed to serve alone may become primary although it still reports `Starting`.
@@ -294,36 +281,21 @@ fn peer_with_pending_lone_start_blocks_fresh_start() {
     world.start(B, 2);
     world.run_ms(20);
     world.start(A, 1);
-    while world.decided.epoch == Epoch(0) {
-        world.run_ms(1);
-    }
+    world.run_until(|world| world.decided.epoch != Epoch(0));
     assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
     // Node a briefly receives heartbeats from b, which has not learned of the decision yet.
     world.cut = false;
-    while !world.happened(A, |e| matches!(e, Event::PeerDiscovered { .. })) {
-        world.run_ms(1);
-    }
+    world.run_until(|world| world.happened(A, |e| matches!(e, Event::PeerDiscovered { .. })));
     world.cut = true;
     world.run_ms(2 * LONE_START_MS);
     assert_eq!(world.role(A), Role::Spare);
     world.responses_lost[B] = false;
     world.run_ms(10);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
     assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
 }
 
-const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
-
 impl World {
-    fn command(
-        &mut self,
-        side: usize,
-        command: &RoleCommand,
-    ) -> Result<Accepted, RoleCommandError> {
-        let now_us = self.now_us;
-        self.nodes[side].as_mut().expect("node should be running").member.command(now_us, command)
-    }
-
     /// Returns a world in which a has started a switchover to b.
     fn switching_over() -> World {
         let mut world = World::formed();
@@ -355,14 +327,14 @@ fn primary_serves_until_switchover_is_decided() {
     world.register_cut = [true; 3];
     world.run_ms(2_000);
     let a = world.node(A).directive;
-    assert_eq!((a.role, a.quiesce, a.silent), (Role::Primary(GateMode::Confirmed), 0, false));
+    assert_eq!((a.role, a.quiesce, a.silent), (CONFIRMED, 0, false));
     assert!(world.reason(A).contains("to switch over"), "{}", world.reason(A));
     assert_eq!(world.command(A, &SWITCHOVER), Err(RoleCommandError::Busy));
     world.register_cut = [false; 3];
     world.run_ms(10);
     assert_ne!(world.node(A).directive.quiesce, 0);
     world.finish_quiescing();
-    assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
+    assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
     assert_eq!(
         world.decided.in_sync.as_slice(),
         [id(A, 1), id(B, 2)],
@@ -376,18 +348,18 @@ fn primary_serves_until_switchover_is_decided() {
 fn successor_serves_only_after_primary_has_quiesced() {
     let mut world = World::quiescing();
     world.run_ms(50);
-    assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Confirmed), Role::Backup));
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
     world.cut = true;
     world.report(A).quiesced = true;
     world.run_ms(5);
     assert_eq!(
-        (world.role(A), world.role(B)),
+        world.roles(),
         (Role::Backup, Role::Backup),
         "b has not received the heartbeat from a yet"
     );
     world.cut = false;
     world.run_ms(10);
-    assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
+    assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
     assert!(!world.happened(B, |e| matches!(e, Event::TookOver { .. })));
 }
 
@@ -397,23 +369,19 @@ fn switchover_is_reverted_if_primary_cannot_quiesce() {
     world.register_cut[A] = true;
     world.run_ms(150);
     let a = world.node(A).directive;
-    assert_eq!(
-        (a.role, a.quiesce),
-        (Role::Primary(GateMode::Confirmed), 0),
-        "a should keep serving"
-    );
+    assert_eq!((a.role, a.quiesce), (CONFIRMED, 0), "a should keep serving");
     assert!(world.reason(A).contains("to stay primary"), "{}", world.reason(A));
     assert_eq!(world.role(B), Role::Backup);
     world.register_cut[A] = false;
     world.run_ms(10);
     assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1), id(B, 2)]);
     assert!(world.happened(A, |e| matches!(e, Event::SwitchoverFailed { .. })));
-    assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Confirmed), Role::Backup));
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
     // The next switchover succeeds.
     world.command(A, &SWITCHOVER).unwrap();
     world.run_ms(10);
     world.finish_quiescing();
-    assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
+    assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
 }
 
 #[test]
@@ -421,7 +389,7 @@ fn either_node_may_die_before_old_primary_quiesces() {
     let mut world = World::quiescing();
     world.nodes[A] = None;
     world.run_ms(300);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
     assert_eq!(
         world.decided.in_sync.as_slice(),
         [id(B, 2)],
@@ -433,11 +401,11 @@ fn either_node_may_die_before_old_primary_quiesces() {
     world.register_cut[A] = true;
     world.run_ms(100);
     let a = world.node(A).directive;
-    assert_eq!((a.role, a.quiesce), (Role::Primary(GateMode::Confirmed), 0));
+    assert_eq!((a.role, a.quiesce), (CONFIRMED, 0));
     assert!(a.silent, "b may have taken over");
     world.register_cut[A] = false;
     world.run_ms(10);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
     assert!(!world.node(A).directive.silent);
 }
 
@@ -447,7 +415,7 @@ fn either_node_may_die_after_old_primary_quiesces() {
     world.finish_quiescing();
     world.nodes[A] = None;
     world.run_ms(300);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
 
     let mut world = World::quiescing();
     world.nodes[B] = None;
@@ -455,7 +423,7 @@ fn either_node_may_die_after_old_primary_quiesces() {
     assert!(world.happened(A, |e| matches!(e, Event::HandedOver { epoch: Epoch(2), .. })));
     world.run_ms(300);
     assert!(world.happened(A, |e| matches!(e, Event::TookOver { epoch: Epoch(3), .. })));
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
 }
 
 /// The successor holds the state, but missed both its addition to the in-sync set and its promotion.
@@ -472,20 +440,18 @@ fn uninformed_successor_waits_for_primary_to_quiesce() {
     world.run_ms(20);
     world.responses_lost[B] = true;
     world.report(A).transfer = Transfer::Settled;
-    while !world.decided.in_sync.contains(&id(B, 7)) {
-        assert!(world.now_us < 3_000_000);
-        world.run_ms(1);
-    }
+    world.run_until(|world| world.decided.in_sync.contains(&id(B, 7)));
+    assert!(world.now_us <= 3_000_000);
     world.cut = true;
     world.command(A, &SWITCHOVER).unwrap();
     world.run_ms(5);
     assert_eq!((world.decided.primary, world.role(B)), (Some(id(B, 7)), Role::Joining));
     world.responses_lost[B] = false;
     world.run_ms(5);
-    assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Confirmed), Role::Backup));
+    assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
     world.cut = false;
     world.finish_quiescing();
-    assert_eq!((world.role(A), world.role(B)), (Role::Backup, Role::Primary(GateMode::Confirmed)));
+    assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
 }
 
 #[test]
@@ -494,7 +460,7 @@ fn takeover_wins_against_undecided_switchover() {
     (world.register_cut[A], world.cut) = (true, true);
     world.run_ms(300);
     assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)], "b should have taken over");
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
     assert!(world.node(A).directive.silent);
     world.register_cut[A] = false;
     world.run_ms(10);
@@ -514,14 +480,14 @@ fn drained_backup_stays_while_takeover_is_pending() {
     assert_eq!(world.role(B), Role::Backup);
     world.register_cut[B] = false;
     world.run_ms(2);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
 }
 
 #[test]
 fn withdrawn_node_stays_spare_after_removal_is_decided() {
     let mut world = World::quiescing();
     world.finish_quiescing();
-    assert_eq!(world.role(B), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(B), CONFIRMED);
     world.nodes[A] = None;
     world.register_cut[B] = true;
     world.run_ms(200);
@@ -541,9 +507,7 @@ fn late_successor_does_not_serve_from_stale_view() {
     let mut world = World::switching_over();
     world.report(A).quiesced = true;
     world.responses_lost[B] = true;
-    while world.decided.primary != Some(id(B, 2)) {
-        world.run_ms(1);
-    }
+    world.run_until(|world| world.decided.primary == Some(id(B, 2)));
     let switchover_view = world.decided.clone();
     world.cut = true;
     world.run_ms(200);
@@ -556,11 +520,7 @@ fn late_successor_does_not_serve_from_stale_view() {
     assert!(world.happened(B, |e| matches!(e, Event::PeerRestarted { .. })));
     world.nodes[B].as_ref().unwrap().channels.views.send_replace(switchover_view);
     world.run_ms(20);
-    assert_ne!(
-        world.role(B),
-        Role::Primary(GateMode::Open),
-        "b lacks input that clients depend on"
-    );
+    assert_ne!(world.role(B), OPEN, "b lacks input that clients depend on");
     world.responses_lost[B] = false;
     world.run_ms(2);
     assert_eq!(world.role(B), Role::Spare);

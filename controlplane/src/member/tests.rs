@@ -18,24 +18,32 @@ use crate::status::{Gate, MemberStatus};
 
 mod client_trust;
 mod commands;
+mod fence;
 mod lan;
+mod links;
 mod pair;
 mod rejoin;
 mod reload;
 mod switchover;
 
-use pair::{Pair, identity};
+use pair::{ALL, FIRST, LAN, LINKS, NONE, Pair, SECOND, identity};
+
+pub const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
+pub const OPEN: Role = Role::Primary(GateMode::Open);
+pub const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
+const MISMATCH: Mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
+
+pub type CommandResult = Result<Accepted, RoleCommandError>;
 
 #[test]
 fn startup_picks_higher_priority_then_smaller_name() {
     for (priority_b, primary) in [(100, 0), (101, 1)] {
-        let mut pair = Pair::new(Some(identity("a", 1)), None);
         let config = MemberConfig { priority: priority_b, ..MemberConfig::default() };
-        pair.members[1] = Some(Member::new(config, identity("b", 2), 0).unwrap());
+        let mut pair = Pair::with_configs([MemberConfig::default(), config]);
         pair.run_ms(50);
-        assert_eq!(pair.role(primary), Role::Primary(GateMode::Confirmed));
+        assert_eq!(pair.role(primary), CONFIRMED);
         assert_eq!(pair.role(1 - primary), Role::Backup);
-        let directive = pair.directives[primary].unwrap();
+        let directive = pair.directive(primary);
         assert_eq!(directive.epoch, Epoch(1));
         let log = directive.logs[0].unwrap();
         assert_eq!((log.incarnation, log.workers), (Incarnation(2 - primary as u64), 2));
@@ -62,18 +70,18 @@ fn no_lone_start_while_another_host_uses_vip() {
     }
     assert_eq!(pair.role(0), Role::Spare);
     pair.run_ms(MemberConfig::default().lone_start_us / 1000 + 100);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(0), OPEN);
 }
 
 #[test]
 fn vips_are_probed_several_times_before_a_lone_start() {
     let lone_start_us = MemberConfig::default().lone_start_us;
     let mut pair = Pair::new(Some(identity("a", 1)), None);
-    let interval_us = |pair: &Pair| pair.directives[0].unwrap().vip_probe_interval_us;
+    let interval_us = |pair: &Pair| pair.directive(0).vip_probe_interval_us;
     pair.run_ms(1);
     assert!(interval_us(&pair).is_some_and(|interval_us| 3 * interval_us < lone_start_us));
     pair.run_ms(lone_start_us / 1000 + 100);
-    assert_eq!((pair.role(0), interval_us(&pair)), (Role::Primary(GateMode::Open), None));
+    assert_eq!((pair.role(0), interval_us(&pair)), (OPEN, None));
 }
 
 #[test]
@@ -82,13 +90,11 @@ fn lone_node_serves_only_after_lone_start_time() {
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Spare);
     pair.run_ms(10);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
-    assert_eq!(pair.directives[0].unwrap().epoch, Epoch(1));
-    pair.members[1] =
-        Some(Member::new(MemberConfig::default(), identity("b", 2), pair.now_us).unwrap());
+    assert_eq!(pair.role(0), OPEN);
+    assert_eq!(pair.directive(0).epoch, Epoch(1));
+    pair.start(1, identity("b", 2));
     pair.run_ms(5_000);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
-    assert_eq!(pair.role(1), Role::Joining);
+    assert_eq!(pair.roles(), (OPEN, Role::Joining));
     let reason = SpareReason::PeerServing;
     assert!(pair.happened(1, |e| *e == Event::BecameSpare { epoch: Epoch(1), reason }));
 }
@@ -99,18 +105,14 @@ fn config_mismatch_is_refused_with_diff() {
     b.config = Manifest::new("service[web].port = 8080\nshards = 4\n");
     let mut pair = Pair::new(Some(identity("a", 1)), Some(b));
     pair.run_ms(200);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Spare));
+    assert_eq!(pair.roles(), (Role::Spare, Role::Spare));
     let diff = "- service[web].port = 80\n+ service[web].port = 8080\n".to_owned();
     let what = Difference::Config;
     assert!(pair.happened(0, |e| *e == Event::Refused { what, diff: diff.clone() }));
     let diff = "- service[web].port = 8080\n+ service[web].port = 80\n";
-    assert_eq!(pair.members[1].as_ref().unwrap().status(pair.now_us).refusals[0].diff, diff);
+    assert_eq!(pair.status(1).refusals[0].diff, diff);
     pair.run_ms(3_100);
-    assert_eq!(
-        pair.role(0),
-        Role::Primary(GateMode::Open),
-        "the higher-ranked node should serve alone"
-    );
+    assert_eq!(pair.role(0), OPEN, "the higher-ranked node should serve alone");
     assert_eq!(pair.role(1), Role::Spare);
     assert!(pair.happened(0, |e| e.severity() == Severity::Error && e.name() == "lone_start"));
 }
@@ -126,7 +128,7 @@ fn large_content_mismatch_is_refused_with_diff() {
     b.log_version = 2;
     let mut pair = Pair::new(Some(a), Some(b));
     pair.run_ms(1_000);
-    let refusals = pair.members[0].as_ref().unwrap().status(pair.now_us).refusals;
+    let refusals = pair.status(0).refusals;
     assert_eq!(refusals[0].what, "log version (local 1, peer 2)");
     assert_eq!(refusals[1].what, "served files");
     assert_eq!(refusals[1].diff.lines().count(), 2);
@@ -135,13 +137,12 @@ fn large_content_mismatch_is_refused_with_diff() {
 
 #[test]
 fn content_mismatch_does_not_disturb_serving_peer() {
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
-    pair.run_ms(3_100);
+    let mut pair = Pair::serving_alone();
     let mut b = identity("b", 2);
     b.content = Manifest::new("");
-    pair.members[1] = Some(Member::new(MemberConfig::default(), b, pair.now_us).unwrap());
+    pair.start(1, b);
     pair.run_ms(300);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(0), OPEN);
     assert!(pair.happened(1, |e| matches!(e, Event::Refused { what: Difference::Content, .. })));
     assert!(!pair.happened(0, |e| matches!(e, Event::Refused { .. })));
 }
@@ -149,10 +150,9 @@ fn content_mismatch_does_not_disturb_serving_peer() {
 #[test]
 fn pair_does_not_form_on_a_single_path() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
-    pair.cut[Path::Lan.index()] = true;
+    pair.cut = [LAN; 2];
     pair.run_ms(3_200);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
-    assert_eq!(pair.role(1), Role::Spare);
+    assert_eq!(pair.roles(), (OPEN, Role::Spare));
     let (link_up, lan_up) = (true, false);
     let peer = NodeName::new("b").unwrap();
     assert!(pair.happened(0, |e| *e == Event::CannotPair { peer, link_up, lan_up }));
@@ -179,13 +179,13 @@ fn takeover_meets_detection_time_and_records_timeline() {
     pair.members[0] = None;
     pair.reports[1].log_applied = true;
     pair.run_ms(52);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
-    assert_eq!(pair.directives[1].unwrap().epoch, Epoch(2));
+    assert_eq!(pair.role(1), OPEN);
+    assert_eq!(pair.directive(1).epoch, Epoch(2));
     pair.reports[1].serving_since_us = Some(pair.now_us);
     pair.reports[1].first_packet_us = Some(pair.now_us + 40);
     pair.reports[1].last_kick_us = Some(pair.now_us + 60);
     pair.run_ms(2);
-    let status = pair.members[1].as_ref().unwrap().status(pair.now_us);
+    let status = pair.status(1);
     let timeline = status.takeover.unwrap();
     assert!(timeline.is_complete());
     assert!(timeline.last_heartbeat_us + 6_000 >= died_us);
@@ -198,10 +198,9 @@ fn takeover_meets_detection_time_and_records_timeline() {
 #[test]
 fn primary_restart_triggers_immediate_takeover() {
     let mut pair = Pair::formed();
-    pair.members[0] =
-        Some(Member::new(MemberConfig::default(), identity("a", 3), pair.now_us).unwrap());
+    pair.start(0, identity("a", 3));
     pair.run_ms(20);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(1), OPEN);
     pair.run_ms(5_000);
     assert_eq!(pair.role(0), Role::Joining);
 }
@@ -212,11 +211,11 @@ fn gate_opens_after_backup_acknowledges_its_removal() {
     pair.run_ms(100);
     pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
     pair.run_ms(49);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
+    assert_eq!(pair.role(0), CONFIRMED);
     let mut waited = false;
     for _ in 0..10 {
         pair.run_ms(1);
-        let opened = pair.role(0) == Role::Primary(GateMode::Open);
+        let opened = pair.role(0) == OPEN;
         assert!(!opened || matches!(pair.role(1), Role::Spare | Role::Joining));
         waited |= !opened && pair.happened(0, |e| matches!(e, Event::BackupRemoved { .. }));
         if waited && !opened {
@@ -228,19 +227,18 @@ fn gate_opens_after_backup_acknowledges_its_removal() {
         }
     }
     assert!(waited);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(0), OPEN);
     assert!(pair.happened(0, |e| matches!(e, Event::GateOpened { epoch: Epoch(2), .. })));
 }
 
 #[test]
 fn diverged_backup_logs_error_and_primary_serves_alone() {
     let mut pair = Pair::formed();
-    let mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
-    pair.reports[1].digest_mismatch = Some(mismatch);
+    pair.reports[1].digest_mismatch = Some(MISMATCH);
     pair.run_ms(3);
     assert_eq!(pair.role(1), Role::Spare);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
-    assert!(pair.happened(1, |e| *e == Event::Diverged { mismatch }));
+    assert_eq!(pair.role(0), OPEN);
+    assert!(pair.happened(1, |e| *e == Event::Diverged { mismatch: MISMATCH }));
     pair.members[0] = None;
     pair.run_ms(1_000);
     assert_eq!(pair.role(1), Role::Spare);
@@ -249,15 +247,14 @@ fn diverged_backup_logs_error_and_primary_serves_alone() {
 #[test]
 fn fresh_start_ignores_stale_view_of_dead_peer() {
     let mut pair = Pair::formed();
-    let mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
-    pair.reports[1].digest_mismatch = Some(mismatch);
+    pair.reports[1].digest_mismatch = Some(MISMATCH);
     pair.run_ms(1);
     pair.members[0] = None;
     pair.sent.clear();
     pair.reports[1] = Report::default();
     pair.run_ms(MemberConfig::default().lone_start_us / 1000 + 1_000);
     // The fresh start uses epoch 1 again, the same epoch as the peer's last reported view.
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(1), OPEN);
     let starts = pair.events[1].iter().filter(|e| matches!(e, Event::LoneStart { .. }));
     assert_eq!(starts.count(), 1);
 }
@@ -284,32 +281,23 @@ fn stalled_primary_is_silent_until_peer_responds() {
     pair.run_ms(100);
     pair.reports[0].stalled_for_us = 45_000;
     pair.poll_once();
-    assert!(pair.directives[0].unwrap().silent);
+    assert!(pair.directive(0).silent);
     pair.reports[0].stalled_for_us = 0;
     pair.run_ms(4);
-    assert_eq!(
-        pair.directives[0].unwrap(),
-        Directive {
-            epoch: Epoch(1),
-            role: Role::Primary(GateMode::Confirmed),
-            silent: false,
-            logs: [
-                Some(PeerLog {
-                    epoch: Epoch(1),
-                    incarnation: Incarnation(2),
-                    workers: 2,
-                    link: Link::First,
-                    required: true,
-                    carries_state: false,
-                    votes: Votes::steady(true),
-                    forward_secret: false,
-                }),
-                None,
-                None,
-            ],
-            ..Directive::SPARE
-        }
-    );
+    let log = PeerLog {
+        epoch: Epoch(1),
+        incarnation: Incarnation(2),
+        workers: 2,
+        link: Link::First,
+        required: true,
+        carries_state: false,
+        votes: Votes::steady(true),
+        forward_secret: false,
+    };
+    let logs = [Some(log), None, None];
+    let expected =
+        Directive { epoch: Epoch(1), role: CONFIRMED, silent: false, logs, ..Directive::SPARE };
+    assert_eq!(pair.directive(0), expected);
     assert!(pair.happened(0, |e| matches!(e, Event::QuarantineLifted { .. })));
 }
 
@@ -326,7 +314,7 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
     let (path, recorded) = pair.next_from(0);
     let (_, own) = pair.next_from(1);
     pair.run_ms(10);
-    let b = pair.members[1].as_mut().unwrap();
+    let b = pair.member(1);
     assert_eq!(b.receive(now_us, path, &recorded), Err(MessageError::Replayed));
     assert_eq!(b.receive(now_us, path, &own), Err(MessageError::Reflected));
     let mut other = identity("c", 9);
@@ -338,9 +326,9 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
     });
     assert_eq!(b.receive(now_us, Path::Lan, b"garbage"), Err(MessageError::Malformed));
     // Once a new incarnation of the primary is seen, messages from the previous one are rejected.
-    pair.members[0] = Some(Member::new(MemberConfig::default(), identity("a", 7), now_us).unwrap());
+    pair.start_with(0, MemberConfig::default(), identity("a", 7), now_us);
     pair.run_ms(20);
-    let b = pair.members[1].as_mut().unwrap();
+    let b = pair.member(1);
     assert_eq!(
         b.receive(now_us, Path::Link(Link::First), &stale),
         Err(MessageError::StaleIncarnation)
@@ -360,22 +348,20 @@ fn late_datagram_does_not_revive_old_incarnation() {
         late.push(bytes.to_vec());
     });
     // The delayed datagrams are addressed to b's current incarnation. Node a restarts before they arrive.
-    let now_us = pair.now_us;
-    pair.members[0] = Some(Member::new(MemberConfig::default(), identity("a", 7), now_us).unwrap());
+    pair.start(0, identity("a", 7));
     pair.run_ms(50);
     assert_eq!(pair.role(1), Role::Backup);
     for datagram in &late {
         pair.members[1].as_mut().unwrap().receive(pair.now_us, path, datagram).unwrap();
         pair.run_ms(200);
-        assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
-        assert_eq!(pair.role(1), Role::Backup);
+        assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
     }
 }
 
 #[test]
 fn unacknowledged_proposal_does_not_create_primary() {
     let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
-    let state = |pair: &Pair| pair.members[0].as_ref().unwrap().status(pair.now_us).state;
+    let state = |pair: &Pair| pair.status(0).state;
     while state(&pair) != NodeState::Forming {
         pair.run_ms(1);
     }
@@ -383,7 +369,7 @@ fn unacknowledged_proposal_does_not_create_primary() {
     pair.run_ms(500);
     assert_eq!(state(&pair), NodeState::Starting, "a should return to Starting");
     pair.run_ms(3_000);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(0), OPEN);
 }
 
 #[test]
@@ -391,8 +377,7 @@ fn deadline_covers_heartbeats_and_detection_timeout() {
     let mut pair = Pair::formed();
     pair.members[0] = None;
     for _ in 0..200 {
-        let member = pair.members[1].as_mut().unwrap();
-        let deadline_us = member.next_deadline_us();
+        let deadline_us = pair.member(1).next_deadline_us();
         assert!(deadline_us <= pair.now_us + 5_000);
         pair.now_us = pair.now_us.max(deadline_us);
         pair.poll_once();
@@ -417,20 +402,16 @@ fn key_mismatch_prevents_pairing_and_lone_start() {
             Role::Spare,
             "node {node} must not serve while it receives a peer's messages"
         );
-        let status = pair.members[node].as_ref().unwrap().status(pair.now_us);
+        let status = pair.status(node);
         assert!(status.reason.unwrap().contains("key it does not have"));
         assert!(status.counters.unknown_key > 100);
         let logged = pair.events[node].iter();
         let logged = logged.filter(|e| matches!(e, Event::Intrusion { key: Some(_), .. })).count();
         assert_eq!(logged, 1, "expected one event for all rejected datagrams");
     }
-    pair.members[0].as_mut().unwrap().change_keys(KeyRing::single("lab", b"other"));
+    pair.member(0).change_keys(KeyRing::single("lab", b"other"));
     pair.run_ms(50);
-    assert_eq!(
-        pair.role(0),
-        Role::Primary(GateMode::Confirmed),
-        "the nodes should pair once their keys match"
-    );
+    assert_eq!(pair.role(0), CONFIRMED, "the nodes should pair once their keys match");
     assert_eq!(pair.role(1), Role::Backup);
 }
 
@@ -440,12 +421,12 @@ fn rolling_key_rotation_loses_no_heartbeats() {
     let mut pair = Pair::formed();
     for keys in [ring(&[b"secret", b"new"]), ring(&[b"new", b"secret"]), ring(&[b"new"])] {
         for node in [0, 1] {
-            pair.members[node].as_mut().unwrap().change_keys(keys.clone());
+            pair.member(node).change_keys(keys.clone());
             pair.run_ms(100);
         }
     }
     for node in [0, 1] {
-        let status = pair.members[node].as_ref().unwrap().status(pair.now_us);
+        let status = pair.status(node);
         assert!(status.pair_in_sync && status.epoch == 1);
         assert_eq!(status.counters.unknown_key, 0);
         assert_eq!(status.keys, [KeyRing::single("lab", b"new").sealing_id().to_string()]);
@@ -456,13 +437,12 @@ fn rolling_key_rotation_loses_no_heartbeats() {
 
 #[test]
 fn pair_ignores_the_backup_timeout() {
-    let mut pair = Pair::new(None, Some(identity("b", 2)));
     let config = MemberConfig { backup_timeout_us: Some(10_000), ..MemberConfig::default() };
-    pair.members[0] = Some(Member::new(config, identity("a", 1), 0).unwrap());
+    let mut pair = Pair::with_configs([config, MemberConfig::default()]);
     pair.run_ms(50);
     pair.members[1] = None;
     pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
     pair.run_ms(35);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
+    assert_eq!(pair.role(0), CONFIRMED);
     assert!(!pair.happened(0, |event| matches!(event, Event::BackupRemoved { .. })));
 }

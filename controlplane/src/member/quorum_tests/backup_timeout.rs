@@ -1,14 +1,6 @@
 //! Tests that a backup is removed before the detection timeout if packets are waiting for it.
 
-use contract::{GateMode, Role};
-
-use crate::config::MemberConfig;
-
-use super::world::World;
-use super::{A, B};
-
-const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
-const OPEN: Role = Role::Primary(GateMode::Open);
+use super::*;
 
 fn with_waiting_packets(backup_timeout_us: Option<u64>) -> World {
     let config = MemberConfig { backup_timeout_us, ..MemberConfig::default() };
@@ -26,7 +18,7 @@ fn timed_out_backup_is_removed_and_cannot_take_over() {
     world.run_ms(3);
     assert_eq!(world.role(A), OPEN);
     world.run_ms(300);
-    assert_eq!((world.role(A), world.role(B)), (OPEN, Role::Spare));
+    assert_eq!(world.roles(), (OPEN, Role::Spare));
 }
 
 #[test]
@@ -47,6 +39,6 @@ fn primary_without_register_holds_packets_and_goes_silent() {
     let mut world = with_waiting_packets(Some(10_000));
     (world.cut, world.register_cut[A]) = (true, true);
     world.run_ms(300);
-    assert_eq!((world.role(A), world.role(B)), (CONFIRMED, OPEN));
+    assert_eq!(world.roles(), (CONFIRMED, OPEN));
     assert!(world.node(A).directive.silent);
 }

@@ -1,17 +1,12 @@
 //! Tests for the key exchange that gives logs forward secrecy.
 
-use contract::{Address, Epoch, GateMode, Incarnation, KeyRing, LinkSecret, Path, Role};
+use contract::{Address, KeyRing, LinkSecret, Path};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-use crate::events::{Difference, Event};
+use super::world::others;
+use super::*;
+use crate::events::Difference;
 use crate::message::{Body, Datagram, KeyExchange, Message};
-use crate::role_command::RoleCommand;
-
-use super::world::{LONE_START_MS, World, id, others};
-
-const A: usize = 0;
-const B: usize = 1;
-const C: usize = 2;
 
 fn cluster_key() -> KeyRing {
     KeyRing::single("lab", b"secret")
@@ -36,7 +31,7 @@ fn started(settings: &[bool]) -> World {
 fn formed(settings: &[bool]) -> World {
     let mut world = started(settings);
     world.run_ms(50);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(A), CONFIRMED);
     world
 }
 
@@ -135,10 +130,9 @@ fn one_node_with_the_setting_protects_both_directions() {
         assert_protected(&world, A, B);
         assert_protected(&world, B, A);
         (world.report(A).quiesced, world.report(B).log_applied) = (true, true);
-        let (now_us, command) = (world.now_us, RoleCommand::Switchover { to: None });
-        world.nodes[A].as_mut().unwrap().member.command(now_us, &command).unwrap();
+        world.command(A, &SWITCHOVER).unwrap();
         world.run_ms(30);
-        assert_eq!(world.role(B), Role::Primary(GateMode::Confirmed));
+        assert_eq!(world.role(B), CONFIRMED);
         assert_protected(&world, A, B);
         assert_protected(&world, B, A);
     }
@@ -232,7 +226,7 @@ fn peer_that_cannot_exchange_keys_gets_no_log() {
             world.run_ms(1);
             assert!([A, B].iter().all(|side| world.node(*side).directive.logs[0].is_none()));
         }
-        assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+        assert_eq!(world.role(A), OPEN);
         let what = Difference::ForwardSecrecy;
         assert!(
             world.happened(strict, |e| matches!(e, Event::Refused { what: w, .. } if *w == what))

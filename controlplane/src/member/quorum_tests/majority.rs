@@ -1,23 +1,11 @@
 //! Tests for the majority commit rule.
 
-use contract::{Epoch, GateMode, Role, Votes};
+use contract::Votes;
 
-use crate::events::{Event, SpareReason};
-use crate::role_command::RoleCommand;
-
-use super::world::{World, id};
-
-const A: usize = 0;
-const B: usize = 1;
-const C: usize = 2;
-const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
+use super::*;
 
 fn formed() -> World {
     World::formed_with(World { size: 3, by_majority: true, ..World::default() })
-}
-
-fn is_in_sync(world: &World, side: usize) -> bool {
-    world.decided.in_sync.iter().any(|node| node.name == id(side, 1).name)
 }
 
 fn is_frozen(world: &World, side: usize) -> bool {
@@ -48,7 +36,7 @@ fn takeover_waits_for_another_backups_tail() {
     world.run_ms(200);
     for side in [B, C] {
         assert_eq!(world.role(side), Role::Backup);
-        assert!(is_frozen(&world, side) && is_in_sync(&world, side));
+        assert!(is_frozen(&world, side) && world.is_in_sync(side));
         assert!(world.happened(side, |e| matches!(e, Event::Frozen { .. })));
     }
     let tails = |side: usize| world.node(side).directive.majority.tails.into_iter().flatten();
@@ -60,8 +48,8 @@ fn takeover_waits_for_another_backups_tail() {
     assert_eq!(world.role(B), Role::Backup, "an exchange from an earlier view must not count");
     finish_tail_exchange(&mut world, B);
     world.run_ms(50);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
-    assert!(!is_in_sync(&world, C) && world.role(C) != Role::Backup, "c should have to rejoin");
+    assert_eq!(world.role(B), OPEN);
+    assert!(!world.is_in_sync(C) && world.role(C) != Role::Backup, "c should have to rejoin");
     assert!(!is_frozen(&world, C));
 }
 
@@ -80,8 +68,8 @@ fn sole_survivor_of_three_waits_and_logs_it() {
     let dropped_state =
         |event: &Event| matches!(event, Event::BecameSpare { reason: SpareReason::Incomplete, .. });
     assert!(world.happened(B, dropped_state));
-    world.run_ms(2 * super::world::LONE_START_MS);
-    let serves = |side: &usize| matches!(world.role(*side), Role::Primary(_));
+    world.run_ms(2 * LONE_START_MS);
+    let serves = |side: &usize| world.serves(*side);
     assert_eq!([A, B, C].iter().filter(|side| serves(side)).count(), 1);
 }
 
@@ -103,13 +91,13 @@ fn removal_is_proposed_after_remaining_nodes_catch_up() {
     assert_eq!(votes(&world, C), Some(Votes { now: true, next: false }));
     world.responses_lost[A] = false;
     world.run_ms(20);
-    assert!(!is_in_sync(&world, C) && is_in_sync(&world, B));
+    assert!(!world.is_in_sync(C) && world.is_in_sync(B));
     assert_eq!((world.role(A), votes(&world, C)), (CONFIRMED, None));
     assert_eq!(world.node(A).directive.majority.removal, 0);
     // With two nodes, each has the input for all released packets, so no tail exchange is needed.
     world.nodes[A] = None;
     world.run_ms(200);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
 }
 
 #[test]
@@ -127,16 +115,14 @@ fn lost_backups_are_removed_in_one_change() {
     report_removal_ready(&mut world, A);
     world.run_ms(20);
     assert_eq!(world.decided.in_sync.len(), 1);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(A), OPEN);
 }
 
 #[test]
 fn switchover_aborts_if_successor_dies_during_removal() {
     let mut world = formed();
     let command = RoleCommand::Switchover { to: Some(id(B, 2).name) };
-    let now_us = world.now_us;
-    let primary = world.nodes[A].as_mut().unwrap();
-    primary.member.command(now_us, &command).unwrap();
+    world.command(A, &command).unwrap();
     world.nodes[B] = None;
     world.run_ms(200);
     assert!(world.happened(A, |event| matches!(event, Event::SwitchoverFailed { .. })));
@@ -148,7 +134,7 @@ fn switchover_aborts_if_successor_dies_during_removal() {
     assert_eq!(votes(&world, C), Some(Votes::steady(true)), "c should stay in the set");
     report_removal_ready(&mut world, A);
     world.run_ms(20);
-    assert!(!is_in_sync(&world, B) && is_in_sync(&world, C));
+    assert!(!world.is_in_sync(B) && world.is_in_sync(C));
     assert_eq!(world.role(A), CONFIRMED);
 }
 
@@ -162,9 +148,9 @@ fn false_suspicion_costs_a_rejoin() {
     world.run_ms(20);
     report_removal_ready(&mut world, A);
     world.run_ms(20);
-    assert_eq!(world.role(A), Role::Primary(GateMode::Open), "a should keep serving");
+    assert_eq!(world.role(A), OPEN, "a should keep serving");
     for side in [B, C] {
-        assert!(!is_in_sync(&world, side) && !is_frozen(&world, side));
+        assert!(!world.is_in_sync(side) && !is_frozen(&world, side));
         assert!(world.happened(side, |e| matches!(e, Event::BecameSpare { .. })));
         assert!(!world.happened(side, |e| matches!(e, Event::TookOver { .. })));
     }
@@ -173,13 +159,12 @@ fn false_suspicion_costs_a_rejoin() {
 #[test]
 fn drained_backup_keeps_state_until_removed() {
     let mut world = formed();
-    let now_us = world.now_us;
-    world.nodes[B].as_mut().unwrap().member.command(now_us, &RoleCommand::Drain).unwrap();
+    world.command(B, &RoleCommand::Drain).unwrap();
     world.run_ms(100);
     assert_eq!(world.role(B), Role::Backup, "other backups may need the log tail of b");
     report_removal_ready(&mut world, A);
     world.run_ms(20);
-    assert_eq!((world.role(B), is_in_sync(&world, B)), (Role::Spare, false));
+    assert_eq!((world.role(B), world.is_in_sync(B)), (Role::Spare, false));
     assert!(
         world.happened(B, |e| matches!(e, Event::BecameSpare { reason: SpareReason::Drained, .. }))
     );

@@ -1,15 +1,7 @@
 //! Tests for home nodes and the `copies` limit.
 
-use contract::{Role, Transfer};
+use super::*;
 
-use crate::config::MemberConfig;
-use crate::events::Event;
-use crate::role_command::RoleCommand;
-
-use super::world::{LONE_START_MS, World, id};
-use super::{A, B};
-
-const C: usize = 2;
 const WAIT_MS: u64 = 500;
 
 /// Returns an unstarted world for one group of a cluster that has one group per node.
@@ -53,10 +45,6 @@ fn ms_until(world: &mut World, condition: impl Fn(&World) -> bool) -> u64 {
         .expect("condition should be met within 5 s")
 }
 
-fn serves(world: &World, side: usize) -> bool {
-    matches!(world.role(side), Role::Primary(_))
-}
-
 /// Returns the names of the in-sync nodes, starting with the primary.
 fn holders(world: &World) -> String {
     let mut in_sync = world.decided.in_sync.clone();
@@ -64,28 +52,24 @@ fn holders(world: &World) -> String {
     in_sync.iter().map(|node| node.name.as_str()).collect()
 }
 
-fn command(world: &mut World, side: usize, command: &RoleCommand) {
-    world.nodes[side].as_mut().unwrap().member.command(world.now_us, command).unwrap();
-}
-
 fn move_from_b_to_a(world: &mut World) {
-    command(world, B, &RoleCommand::Switchover { to: None });
-    ms_until(world, |world| serves(world, A));
+    world.command(B, &SWITCHOVER).unwrap();
+    ms_until(world, |world| world.serves(A));
 }
 
 #[track_caller]
 fn assert_stays_on_a(world: &mut World) {
     run_ms(world, 3 * WAIT_MS);
-    assert!(serves(world, A) && !world.happened(A, |e| matches!(e, Event::ReturningHome { .. })));
+    assert!(world.serves(A) && !world.happened(A, |e| matches!(e, Event::ReturningHome { .. })));
 }
 
 #[test]
 fn each_group_forms_at_its_home() {
     for (nodes, group) in [(2, 0), (2, 1), (3, 0), (3, 1), (3, 2)] {
         let (world, home) = (started(unstarted(nodes, group, None)), usize::from(group));
-        assert!(serves(&world, home), "group {group} of {nodes}");
+        assert!(world.serves(home), "group {group} of {nodes}");
         assert_eq!(holders(&world).len(), world.size);
-        let status = world.node(A).member.status(world.now_us);
+        let status = world.status(A);
         assert_eq!(status.home, Some(id(home, 1).name.to_string()));
     }
 }
@@ -96,7 +80,7 @@ fn failback_delay_doubles_until_group_is_stable() {
     for (stay_ms, times) in [(0, 1), (50, 2), (32 * WAIT_MS, 1), (50, 2), (50, 4)] {
         run_ms(&mut world, stay_ms);
         move_from_b_to_a(&mut world);
-        let took_ms = ms_until(&mut world, |world| serves(world, B));
+        let took_ms = ms_until(&mut world, |world| world.serves(B));
         assert!((times * WAIT_MS..times * WAIT_MS + 30).contains(&took_ms), "{times}: {took_ms}");
     }
 }
@@ -110,7 +94,7 @@ fn no_failback_if_disabled_or_home_is_drained() {
     assert_stays_on_a(&mut world);
 
     let mut world = started(unstarted(2, 1, None));
-    command(&mut world, B, &RoleCommand::Drain);
+    world.command(B, &RoleCommand::Drain).unwrap();
     assert_stays_on_a(&mut world);
 }
 
@@ -122,14 +106,14 @@ fn failback_delay_restarts_when_home_recovers() {
     assert_stays_on_a(&mut world);
     assert_eq!(world.role(B), Role::Backup);
     world.unplugged[B] = false;
-    assert!(ms_until(&mut world, |world| serves(world, B)) >= WAIT_MS);
+    assert!(ms_until(&mut world, |world| world.serves(B)) >= WAIT_MS);
 }
 
 #[test]
 fn standby_replaces_failed_node_and_only_home_returns() {
     for (dies, meanwhile, finally, standby) in [(B, "ca", "bc", A), (C, "ba", "ba", C)] {
         let mut world = started(unstarted(3, 1, Some(2)));
-        let is_standby = |world: &World, side| world.node(side).member.status(world.now_us).standby;
+        let is_standby = |world: &World, side| world.status(side).standby;
         run_ms(&mut world, WAIT_MS);
         assert_eq!(holders(&world), "bc");
         assert!(is_standby(&world, A) && !is_standby(&world, C));
@@ -141,7 +125,7 @@ fn standby_replaces_failed_node_and_only_home_returns() {
             assert!(holders(&world).len() >= 2, "the number of copies must never drop");
         }
         assert_eq!(holders(&world), finally);
-        assert!(serves(&world, B) && is_standby(&world, standby));
+        assert!(world.serves(B) && is_standby(&world, standby));
     }
 }
 
@@ -164,7 +148,7 @@ fn no_lone_start_while_first_group_differs_from_peer() {
     world.start(B, 2);
     world.report(B).first_group_differs = true;
     world.run_ms(2 * LONE_START_MS);
-    assert!(!serves(&world, B) && world.reason(B).contains("see group 0"));
+    assert!(!world.serves(B) && world.reason(B).contains("see group 0"));
     world.report(B).first_group_differs = false;
-    ms_until(&mut world, |world| serves(world, B));
+    ms_until(&mut world, |world| world.serves(B));
 }

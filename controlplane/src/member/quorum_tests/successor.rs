@@ -1,10 +1,8 @@
 //! Tests switchovers to a successor that the primary cannot follow, due to fewer workers or a different log version.
 
-use contract::{GateMode, Report, Role, Transfer};
+use contract::Report;
 
-use super::world::{World, id};
-use super::{A, B, SWITCHOVER};
-use crate::events::Event;
+use super::*;
 use crate::register::View;
 
 /// Returns a world in which a has proposed b as primary, but the register has not received the proposal yet.
@@ -63,7 +61,7 @@ fn successor_serves_after_old_primary_is_removed() {
         assert!(matches!(world.role(B), Role::Backup | Role::Joining));
         world.register_cut[B] = false;
         world.run_ms(2);
-        assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+        assert_eq!(world.role(B), OPEN);
         assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
         assert!(world.happened(B, |event| matches!(event, Event::SwitchedOver { .. })));
     }
@@ -76,7 +74,7 @@ fn successor_accepts_the_view_of_an_older_primary() {
     world.nodes[A] = None;
     world.decided = world.decided.next(id(B, 2), &[]);
     world.run_ms(2);
-    assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+    assert_eq!(world.role(B), OPEN);
 }
 
 #[test]
@@ -100,7 +98,7 @@ fn restored_successor_keeps_state_until_register_decides() {
         world.run_ms(1);
         world.nodes[A].take_if(|_| primary_dies);
         world.run_ms(20);
-        assert_eq!(world.role(B), Role::Primary(GateMode::Open));
+        assert_eq!(world.role(B), OPEN);
         assert!(world.happened(B, |event| matches!(event, Event::SwitchedOver { .. })));
     }
 }
@@ -111,5 +109,5 @@ fn restored_successor_drops_state_on_fresh_start() {
     world.register_cut[A] = false;
     world.start(A, 7);
     world.run_ms(3_200);
-    assert_eq!((world.role(A), world.role(B)), (Role::Primary(GateMode::Open), Role::Spare));
+    assert_eq!(world.roles(), (OPEN, Role::Spare));
 }

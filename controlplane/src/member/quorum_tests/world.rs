@@ -1,12 +1,12 @@
 //! Test harness: members with an external register, connected by lossless paths that can be cut.
 
-use contract::{Directive, GateMode, Incarnation, LanResponses, Path, PeerIndex, Report, Role};
+use contract::{Directive, LanResponses, Path, PeerIndex, Report};
 
-use crate::config::MemberConfig;
-use crate::events::Event;
+use super::*;
 use crate::identity::{Identity, NodeId, NodeName};
 use crate::member::Member;
 use crate::register::{Change, QuorumChannels, QuorumRegister, View};
+use crate::status::MemberStatus;
 
 const MAX_NODES: usize = 3;
 const NAMES: [&str; MAX_NODES] = ["a", "b", "c"];
@@ -106,9 +106,26 @@ impl World {
         let size = world.size;
         (0..size).for_each(|side| world.start(side, side as u64 + 1));
         world.run_ms(50);
-        assert_eq!(world.role(0), Role::Primary(GateMode::Confirmed));
+        assert_eq!(world.role(0), CONFIRMED);
         (1..size).for_each(|side| assert_eq!(world.role(side), Role::Backup));
         world
+    }
+
+    /// Returns a world of three nodes, of which only a and b have started.
+    pub fn formed_without_c() -> World {
+        let mut world = World { size: 3, ..World::default() };
+        world.start(A, 1);
+        world.start(B, 2);
+        world.run_ms(50);
+        world
+    }
+
+    #[track_caller]
+    pub fn run_until(&mut self, condition: impl Fn(&World) -> bool) {
+        while !condition(self) {
+            assert!(self.now_us < 5_000_000, "condition not met in the first five seconds");
+            self.run_ms(1);
+        }
     }
 
     pub fn run_ms(&mut self, ms: u64) {
@@ -178,6 +195,26 @@ impl World {
         self.node(side).directive.role
     }
 
+    pub fn roles(&self) -> (Role, Role) {
+        (self.role(A), self.role(B))
+    }
+
+    pub fn serves(&self, side: usize) -> bool {
+        matches!(self.role(side), Role::Primary(_))
+    }
+
+    pub fn is_in_sync(&self, side: usize) -> bool {
+        self.decided.in_sync.iter().any(|node| node.name.as_str() == NAMES[side])
+    }
+
+    pub fn status(&self, side: usize) -> MemberStatus {
+        self.node(side).member.status(self.now_us)
+    }
+
+    pub fn command(&mut self, side: usize, command: &RoleCommand) -> CommandResult {
+        self.nodes[side].as_mut().unwrap().member.command(self.now_us, command)
+    }
+
     pub fn report(&mut self, side: usize) -> &mut Report {
         &mut self.nodes[side].as_mut().expect("node should be running").report
     }
@@ -187,6 +224,6 @@ impl World {
     }
 
     pub fn reason(&self, side: usize) -> String {
-        self.node(side).member.status(self.now_us).reason.unwrap_or_default()
+        self.status(side).reason.unwrap_or_default()
     }
 }

@@ -7,7 +7,6 @@ use crate::status::LanState;
 
 const A: usize = 0;
 const B: usize = 1;
-const SERVING: Role = Role::Primary(GateMode::Confirmed);
 
 /// A pair with LAN neighbors that respond to a node's probes if its LAN works in both directions.
 struct World {
@@ -25,6 +24,10 @@ impl World {
     fn formed() -> World {
         let mut pair = Pair::formed();
         pair.run_ms(100);
+        World::new(pair)
+    }
+
+    fn new(pair: Pair) -> World {
         World {
             pair,
             tx: [true; 2],
@@ -47,7 +50,7 @@ impl World {
     fn poll_once(&mut self) {
         for side in [A, B] {
             self.pair.lan_tx_down[side] = !(self.tx[side] && self.rx[1 - side]);
-            let directive = self.pair.directives[side].unwrap();
+            let directive = self.pair.directive(side);
             let works = self.tx[side] && self.rx[side];
             let probes = directive.probe_lan && self.neighbors[side] > 0;
             let since_us = self.unanswered_since_us[side].unwrap_or(self.pair.now_us);
@@ -62,8 +65,7 @@ impl World {
             report.quiesced = directive.quiesce != 0;
             if self.reports_carrier && (self.pair.now_us / 1_000).is_multiple_of(10) {
                 let carrier = self.tx[side] || self.rx[side];
-                let now_us = self.pair.now_us;
-                self.pair.members[side].as_mut().unwrap().note_carrier(now_us, carrier);
+                self.pair.note_carrier(side, carrier);
             }
         }
         self.pair.run_ms(1);
@@ -73,7 +75,7 @@ impl World {
     #[track_caller]
     fn run_until_serving(&mut self, side: usize) -> u64 {
         for ms in 0..20_000 {
-            if self.pair.role(side) == SERVING {
+            if self.pair.role(side) == CONFIRMED {
                 return ms;
             }
             self.poll_once();
@@ -94,7 +96,7 @@ impl World {
     }
 
     fn lan(&self, side: usize) -> LanState {
-        self.pair.members[side].as_ref().unwrap().status(self.pair.now_us).lan
+        self.pair.status(side).lan
     }
 
     /// Returns whether each node's directive enables LAN probing.
@@ -104,8 +106,8 @@ impl World {
 
     #[track_caller]
     fn assert_roles_unchanged(&self) {
-        assert_eq!([self.pair.role(A), self.pair.role(B)], [SERVING, Role::Backup]);
-        assert_eq!(self.pair.directives[A].unwrap().epoch, Epoch(1));
+        assert_eq!(self.pair.roles(), (CONFIRMED, Role::Backup));
+        assert_eq!(self.pair.directive(A).epoch, Epoch(1));
         assert_eq!(self.count(A, "switchover_began"), 0);
     }
 }
@@ -123,16 +125,16 @@ fn unreachable_primary_switches_over_to_reachable_backup() {
         let names: Vec<_> = world.pair.events[A].iter().map(Event::name).collect();
         let expected = ["lan_lost", "leaves_lan", "switchover_began", "handed_over"];
         assert!(names.ends_with(&expected), "{names:?}");
-        let peer = world.pair.members[B].as_ref().unwrap().status(world.pair.now_us);
+        let peer = world.pair.status(B);
         assert_eq!(peer.peers[0].lan_state, LanState::Silent);
         world.run_ms(60_000);
-        assert_eq!(world.pair.role(B), SERVING, "b should remain primary");
+        assert_eq!(world.pair.role(B), CONFIRMED, "b should remain primary");
         world.plug_in(A);
         world.run_ms(200);
         assert_eq!(world.lan(A), LanState::Untested);
         assert_eq!((world.count(A, "lan_lost"), world.count(A, "lan_regained")), (1, 1));
         assert_eq!(world.count(B, "lan_lost"), 0);
-        assert_eq!(world.pair.role(B), SERVING, "the service must not move back automatically");
+        assert_eq!(world.pair.role(B), CONFIRMED, "the service must not move back automatically");
     }
 }
 
@@ -195,7 +197,7 @@ fn no_switchover_without_neighbors_to_probe() {
 fn no_switchover_to_backup_unreachable_on_link() {
     let mut world = World::formed();
     world.unplug(A);
-    world.pair.cut[Path::Link(Link::First).index()] = true;
+    world.pair.cut = [FIRST; 2];
     world.run_ms(1_000);
     assert_eq!(
         world.count(A, "switchover_began"),
@@ -237,29 +239,19 @@ fn manual_switchover_follows_same_lan_rule() {
     world.unplug(A);
     world.run_ms(120);
     assert_eq!(world.lan(B), LanState::Answers);
-    let now_us = world.pair.now_us;
-    let command = RoleCommand::Switchover { to: None };
-    let began = world.pair.members[A].as_mut().unwrap().command(now_us, &command);
+    let began = world.pair.command(A, &SWITCHOVER);
     assert_eq!(began, Ok(Accepted::Began { attempt: 1 }));
     world.run_until_serving(B);
     // A switchover to the node without a LAN is rejected.
-    let now_us = world.pair.now_us;
-    let back = world.pair.members[B].as_mut().unwrap().command(now_us, &command);
+    let back = world.pair.command(B, &SWITCHOVER);
     assert!(matches!(back, Err(RoleCommandError::PeerUnreachable { .. })), "{back:?}");
 }
 
 #[test]
 fn no_probes_or_switchover_if_lan_watch_is_off() {
     let config = MemberConfig { lan_watch: false, ..MemberConfig::default() };
-    let mut pair = Pair::new(None, None);
-    for (side, name) in ["a", "b"].into_iter().enumerate() {
-        let identity = identity(name, 1 + side as u64);
-        pair.members[side] = Some(Member::new(config.clone(), identity, 0).unwrap());
-    }
-    pair.run_ms(50);
-    let unanswered_since_us = [None; 2];
-    let (tx, rx, neighbors) = ([true; 2], [true; 2], [3; 2]);
-    let mut world = World { pair, tx, rx, neighbors, unanswered_since_us, reports_carrier: true };
+    let pair = Pair::with_configs([config.clone(), config]).form();
+    let mut world = World { reports_carrier: true, ..World::new(pair) };
     world.unplug(A);
     for _ in 0..5_000 {
         world.poll_once();
@@ -283,7 +275,7 @@ fn carrier_loss_switches_over_within_detection_timeout() {
         assert!(names.ends_with(&expected), "{names:?}");
         assert!(world.pair.happened(A, |event| event.to_string().contains("no carrier")));
         world.run_ms(60_000);
-        assert_eq!(world.pair.role(B), SERVING, "b should remain primary");
+        assert_eq!(world.pair.role(B), CONFIRMED, "b should remain primary");
         world.plug_in(A);
         world.run_ms(200);
         assert_eq!((world.count(A, "lan_lost"), world.count(A, "lan_regained")), (1, 1));
@@ -306,8 +298,7 @@ fn flapping_carrier_causes_no_switchover() {
 #[test]
 fn spurious_carrier_loss_causes_no_switchover() {
     let mut world = World::formed();
-    let now_us = world.pair.now_us;
-    world.pair.members[A].as_mut().unwrap().note_carrier(now_us, false);
+    world.pair.note_carrier(A, false);
     world.run_ms(5_000);
     world.assert_roles_unchanged();
     assert_eq!(world.count(A, "lan_lost"), 0);
@@ -334,7 +325,7 @@ fn carrier_loss_on_both_nodes_causes_no_switchover() {
         world.run_until_serving(B);
         world.plug_in(A);
         world.run_ms(30_000);
-        assert_eq!(world.pair.role(B), SERVING, "b should remain primary");
+        assert_eq!(world.pair.role(B), CONFIRMED, "b should remain primary");
     }
 }
 
@@ -351,13 +342,11 @@ fn backup_without_carrier_reports_it_and_is_not_promoted() {
 
 #[test]
 fn lone_node_regains_lan_when_carrier_returns() {
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
-    pair.run_ms(3_100);
+    let mut pair = Pair::serving_alone();
     for (carrier, lan) in [(false, LanState::Silent), (true, LanState::Untested)] {
-        let now_us = pair.now_us;
-        pair.members[A].as_mut().unwrap().note_carrier(now_us, carrier);
+        pair.note_carrier(A, carrier);
         pair.run_ms(40);
-        assert_eq!(pair.members[A].as_ref().unwrap().status(pair.now_us).lan, lan);
+        assert_eq!(pair.status(A).lan, lan);
     }
-    assert_eq!(pair.role(A), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(A), OPEN);
 }

@@ -1,17 +1,24 @@
 //! Tests for a restarted node that rejoins by state transfer.
 
 use super::*;
-use crate::role_command::RoleCommand;
 
 /// Returns a pair in which a has died and restarted, while b is serving alone.
 fn with_restarted_node() -> Pair {
     let mut pair = Pair::formed();
     pair.members[0] = None;
     pair.run_ms(200);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
-    pair.members[0] =
-        Some(Member::new(MemberConfig::default(), identity("a", 7), pair.now_us).unwrap());
+    assert_eq!(pair.role(1), OPEN);
+    pair.start(0, identity("a", 7));
     pair.run_ms(100);
+    pair
+}
+
+/// Returns a pair in which b has closed its gate for a, which is not yet in sync.
+fn with_transferred_state() -> Pair {
+    let mut pair = with_restarted_node();
+    pair.reports = [Report { transfer: Transfer::Complete, ..Report::default() }; 2];
+    pair.run_ms(20);
+    assert_eq!(pair.role(1), CONFIRMED);
     pair
 }
 
@@ -19,17 +26,17 @@ fn with_restarted_node() -> Pair {
 fn restarted_node_receives_state_and_becomes_backup() {
     let mut pair = with_restarted_node();
     let (primary, joining) = (pair.log(1).unwrap(), pair.log(0).unwrap());
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(1), OPEN);
     assert!(primary.carries_state && !primary.required);
     assert_eq!(pair.role(0), Role::Joining);
     assert_eq!(primary.epoch, joining.epoch, "both nodes should open the same log");
     // The gate closes only when both nodes report completion.
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(20);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(1), OPEN);
     pair.reports[0].transfer = Transfer::Complete;
     pair.run_ms(20);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
+    assert_eq!(pair.role(1), CONFIRMED);
     assert_eq!(pair.role(0), Role::Joining, "a must first have the log for all released packets");
     pair.reports[1].transfer = Transfer::Settled;
     pair.run_ms(20);
@@ -42,16 +49,13 @@ fn restarted_node_receives_state_and_becomes_backup() {
     // The rejoined backup can take over just like the original one.
     pair.members[1] = None;
     pair.run_ms(200);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
-    assert!(pair.directives[0].unwrap().epoch > joining.epoch);
+    assert_eq!(pair.role(0), OPEN);
+    assert!(pair.directive(0).epoch > joining.epoch);
 }
 
 #[test]
 fn joining_node_never_takes_over() {
-    let mut pair = with_restarted_node();
-    pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
-    pair.run_ms(20);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
+    let mut pair = with_transferred_state();
     pair.members[1] = None;
     pair.run_ms(1_000);
     assert_eq!(pair.role(0), Role::Spare, "a was never added to the in-sync set");
@@ -59,16 +63,14 @@ fn joining_node_never_takes_over() {
 
 #[test]
 fn node_stalled_while_being_added_does_not_take_over() {
-    let mut pair = with_restarted_node();
-    pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
-    pair.run_ms(20);
+    let mut pair = with_transferred_state();
     // Node a's receive queue keeps the heartbeat that adds it to the set, and drops those that remove it.
     let stalled = pair.members[0].take();
     pair.reports[1].transfer = Transfer::Settled;
     pair.run_ms(1);
     let queued = pair.sent.clone();
     pair.run_ms(500);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(1), OPEN);
     (pair.members, pair.sent) = ([stalled, None], queued);
     pair.run_ms(500);
     assert_eq!(pair.role(0), Role::Backup, "a must not take over with a stale state");
@@ -77,19 +79,19 @@ fn node_stalled_while_being_added_does_not_take_over() {
 #[test]
 fn isolated_spare_starts_fresh_then_yields_to_primary() {
     let mut pair = with_restarted_node();
-    let serving = pair.directives[1].unwrap().epoch;
+    let serving = pair.directive(1).epoch;
     pair.reports[0].transfer = Transfer::Failed;
     pair.run_ms(20);
     assert_eq!(pair.role(0), Role::Spare);
     // All paths are down, but the primary is still running.
-    pair.cut = [true; 3];
+    pair.cut = [ALL; 2];
     pair.reports = [Report::default(); 2];
     pair.run_ms(MemberConfig::default().lone_start_us / 1000 - 100);
     assert_eq!(pair.role(0), Role::Spare);
     pair.run_ms(200);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
-    assert!(pair.directives[0].unwrap().epoch < serving);
-    pair.cut = Default::default();
+    assert_eq!(pair.role(0), OPEN);
+    assert!(pair.directive(0).epoch < serving);
+    pair.cut = [NONE; 2];
     pair.run_ms(50);
     let role = pair.role(0);
     assert!(
@@ -102,13 +104,12 @@ fn isolated_spare_starts_fresh_then_yields_to_primary() {
 #[test]
 fn spare_and_restarted_primary_pair_in_later_epoch() {
     let mut pair = with_restarted_node();
-    let before = pair.directives[0].unwrap().epoch;
-    pair.members[0].as_mut().unwrap().command(pair.now_us, &RoleCommand::Drain).unwrap();
+    let before = pair.directive(0).epoch;
+    pair.command(0, &RoleCommand::Drain).unwrap();
     pair.run_ms(20);
-    pair.members[1] =
-        Some(Member::new(MemberConfig::default(), identity("b", 8), pair.now_us).unwrap());
+    pair.start(1, identity("b", 8));
     pair.run_ms(50);
-    pair.members[0].as_mut().unwrap().command(pair.now_us, &RoleCommand::Undrain).unwrap();
+    pair.command(0, &RoleCommand::Undrain).unwrap();
     for _ in 0..50 {
         pair.run_ms(1);
         // A poll loop runs more often than heartbeats arrive.
@@ -116,8 +117,8 @@ fn spare_and_restarted_primary_pair_in_later_epoch() {
         pair.poll_once();
         pair.sent.splice(..0, in_flight);
     }
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Confirmed), Role::Backup));
-    assert_eq!(pair.directives[0].unwrap().epoch, before.next());
+    assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
+    assert_eq!(pair.directive(0).epoch, before.next());
     let reason = SpareReason::Superseded;
     assert!(
         !pair.happened(0, |e| matches!(e, Event::BecameSpare { reason: r, .. } if *r == reason))
@@ -126,13 +127,10 @@ fn spare_and_restarted_primary_pair_in_later_epoch() {
 
 #[test]
 fn gate_opens_again_when_the_joining_node_dies() {
-    let mut pair = with_restarted_node();
-    pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
-    pair.run_ms(20);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Confirmed));
+    let mut pair = with_transferred_state();
     pair.members[0] = None;
     pair.run_ms(200);
-    assert_eq!((pair.role(1), pair.log(1)), (Role::Primary(GateMode::Open), None));
+    assert_eq!((pair.role(1), pair.log(1)), (OPEN, None));
     assert!(pair.happened(1, |e| matches!(e, Event::AdmissionAbandoned { .. })));
 }
 
@@ -142,8 +140,7 @@ fn join_retry_uses_new_epoch_after_backoff() {
     let first = pair.log(1).unwrap().epoch;
     pair.reports[0].transfer = Transfer::Failed;
     pair.run_ms(50);
-    assert_eq!(pair.role(0), Role::Spare);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.roles(), (Role::Spare, OPEN));
     pair.reports[0].transfer = Transfer::Incomplete;
     pair.run_ms(500);
     assert_eq!(pair.role(0), Role::Spare, "the retry should wait for the backoff");
@@ -159,7 +156,7 @@ fn node_with_different_config_is_not_admitted() {
     pair.run_ms(200);
     let config = Manifest::new("shards = 8\n");
     let other = Identity { config, ..identity("a", 7) };
-    pair.members[0] = Some(Member::new(MemberConfig::default(), other, pair.now_us).unwrap());
+    pair.start(0, other);
     pair.run_ms(5_000);
     assert_eq!(pair.role(0), Role::Spare);
     assert_eq!(pair.log(1), None);
@@ -168,14 +165,13 @@ fn node_with_different_config_is_not_admitted() {
 #[test]
 fn flapping_peer_is_admitted_with_growing_backoff() {
     let mut pair = Pair::formed();
-    let mismatch = Mismatch { shard: 3, position: BatchNumber(9), primary: 1, ours: 2 };
     pair.reports[0].transfer = Transfer::Complete;
     for _ in 0..20_000 {
         pair.run_ms(1);
-        let settled = pair.role(0) == Role::Primary(GateMode::Confirmed);
+        let settled = pair.role(0) == CONFIRMED;
         pair.reports[0].transfer = if settled { Transfer::Settled } else { Transfer::Complete };
         pair.reports[1].transfer = Transfer::Complete;
-        pair.reports[1].digest_mismatch = (pair.role(1) == Role::Backup).then_some(mismatch);
+        pair.reports[1].digest_mismatch = (pair.role(1) == Role::Backup).then_some(MISMATCH);
     }
     let admissions = pair.events[0].iter().filter(|e| matches!(e, Event::AdmissionBegan { .. }));
     assert!((3..=5).contains(&admissions.count()), "expected retries after 1, 2, 4 and 8 s");
@@ -183,18 +179,13 @@ fn flapping_peer_is_admitted_with_growing_backoff() {
 
 #[test]
 fn restarted_nodes_form_pair_immediately() {
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
-    pair.run_ms(3_100);
-    let changed = |name, incarnation| {
-        let identity =
-            Identity { config: Manifest::new("shards = 8\n"), ..identity(name, incarnation) };
-        Some(Member::new(MemberConfig::default(), identity, 0).unwrap())
-    };
-    pair.members[1] = changed("b", 2);
+    let mut pair = Pair::serving_alone();
+    let changed = |identity| Identity { config: Manifest::new("shards = 8\n"), ..identity };
+    pair.start_with(1, MemberConfig::default(), changed(identity("b", 2)), 0);
     pair.run_ms(500);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Open), Role::Spare));
+    assert_eq!(pair.roles(), (OPEN, Role::Spare));
     // Restarting a drops its connections, so the nodes need not wait for the lone-start time.
-    pair.members[0] = changed("a", 3);
+    pair.start_with(0, MemberConfig::default(), changed(identity("a", 3)), 0);
     pair.run_ms(100);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Confirmed), Role::Backup));
+    assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
 }

@@ -1,11 +1,8 @@
 //! Tests in which the nodes reload their files one after the other.
 
-use contract::{GateMode, Report, Role, Transfer};
-
-use super::pair::{Pair, identity};
-use crate::events::{Difference, Event};
+use super::*;
 use crate::identity::LegacyManifests;
-use crate::manifest::{Manifest, difference};
+use crate::manifest::difference;
 use crate::member::Offer;
 
 fn offer(config: &str) -> Offer {
@@ -18,7 +15,7 @@ fn offer(config: &str) -> Offer {
 
 fn read(pair: &mut Pair, side: usize, config: &str) {
     let now_us = pair.now_us;
-    pair.members[side].as_mut().unwrap().offer(now_us, offer(config));
+    pair.member(side).offer(now_us, offer(config));
 }
 
 /// Returns the number of the settings in effect on each node.
@@ -33,14 +30,14 @@ fn config_takes_effect_after_both_nodes_reload() {
         read(&mut pair, first, "new\n");
         pair.run_ms(100);
         assert_eq!(settings(&pair), [0, 0]);
-        let view = pair.members[first].as_ref().unwrap().reload_view();
+        let view = pair.member(first).reload_view();
         assert_eq!(view.waits_for.len(), 1);
         read(&mut pair, 1 - first, "new\n");
         pair.run_ms(20);
         assert_eq!(settings(&pair), [offer("new\n").number(); 2]);
         for side in [0, 1] {
             assert!(pair.happened(side, |event| matches!(event, Event::Reloaded)));
-            let status = pair.members[side].as_ref().unwrap().status(pair.now_us);
+            let status = pair.status(side);
             assert_eq!((status.reload, status.pair_in_sync), (None, true));
         }
     }
@@ -53,7 +50,7 @@ fn conflicting_offer_is_shown_as_diff() {
     read(&mut pair, 1, "a = 1\nb = 3\n");
     pair.run_ms(100);
     assert_eq!(settings(&pair), [0, 0]);
-    let view = pair.members[0].as_ref().unwrap().reload_view();
+    let view = pair.member(0).reload_view();
     let [differing] = &view.differs[..] else { panic!("{view:?}") };
     let [(what, ours, Some(theirs))] = &differing.texts[..] else { panic!("{view:?}") };
     assert!(differing.complete && *what == Difference::Config);
@@ -72,8 +69,8 @@ fn new_primary_adopts_its_pending_offer() {
     pair.members[0] = None;
     pair.sent.clear();
     pair.run_ms(500);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
-    assert_eq!(pair.directives[1].unwrap().settings, offer("new\n").number());
+    assert_eq!(pair.role(1), OPEN);
+    assert_eq!(pair.directive(1).settings, offer("new\n").number());
     // Node a restarts with the old file, and joins once it has read the new one.
     pair.members[0] = Pair::new(Some(identity("a", 3)), None).members[0].take();
     pair.run_ms(2_000);
@@ -99,8 +96,7 @@ fn offer_is_not_sent_to_previous_release() {
     read(&mut pair, 0, "new\n");
     // The previous release would reject a heartbeat with an unknown field, and `Pair` panics on rejections.
     pair.run_ms(100);
-    assert!(pair.members[1].as_ref().unwrap().status(pair.now_us).peers[0].link.heard);
-    let heartbeat =
-        pair.members[1].as_ref().unwrap().peers[contract::PeerIndex(0)].heartbeat().unwrap();
+    assert!(pair.status(1).peers[0].link.heard);
+    let heartbeat = pair.member(1).peers[PeerIndex(0)].heartbeat().unwrap();
     assert_eq!(heartbeat.offered, None);
 }

@@ -3,45 +3,26 @@
 use super::*;
 use crate::identity::LegacyManifests;
 
-const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
-
-fn command(
-    pair: &mut Pair,
-    side: usize,
-    command: RoleCommand,
-) -> Result<Accepted, RoleCommandError> {
-    let now_us = pair.now_us;
-    pair.members[side].as_mut().unwrap().command(now_us, &command)
-}
-
-fn status(pair: &Pair, side: usize) -> MemberStatus {
-    pair.members[side].as_ref().unwrap().status(pair.now_us)
-}
-
 #[test]
 fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
     let mut pair = Pair::formed();
-    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(pair.command(0, &SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     pair.run_ms(5);
-    let directive = pair.directives[0].unwrap();
-    assert_eq!((directive.role, directive.quiesce), (Role::Primary(GateMode::Confirmed), 1));
+    let directive = pair.directive(0);
+    assert_eq!((directive.role, directive.quiesce), (CONFIRMED, 1));
     assert_eq!(pair.role(1), Role::Backup, "steps may still be unconfirmed");
     pair.reports[0].quiesced = true;
     pair.run_ms(1);
-    assert_eq!(
-        (pair.role(0), pair.role(1)),
-        (Role::Backup, Role::Backup),
-        "neither node should be serving yet"
-    );
+    assert_eq!(pair.roles(), (Role::Backup, Role::Backup), "neither node should be serving yet");
     pair.reports[0].quiesced = false;
     pair.run_ms(3);
-    let (old, new) = (pair.directives[0].unwrap(), pair.directives[1].unwrap());
-    assert_eq!((old.role, new.role), (Role::Backup, Role::Primary(GateMode::Confirmed)));
+    let (old, new) = (pair.directive(0), pair.directive(1));
+    assert_eq!((old.role, new.role), (Role::Backup, CONFIRMED));
     let logs = [pair.log(0).unwrap(), pair.log(1).unwrap()];
     assert_eq!(logs.map(|log| log.epoch), [Epoch(2); 2], "the new primary should start a new log");
     assert_eq!(logs.map(|log| log.incarnation), [Incarnation(2), Incarnation(1)]);
     assert_eq!((old.forward_to, new.forward_to, old.quiesce), (Some(PeerIndex(0)), None, 0));
-    let (old, new) = (status(&pair, 0), status(&pair, 1));
+    let (old, new) = (pair.status(0), pair.status(1));
     assert!(old.pair_in_sync && new.pair_in_sync);
     let switchover = old.switchover.unwrap();
     assert_eq!((switchover.attempt, switchover.epoch, switchover.failed), (1, Some(2), None));
@@ -49,52 +30,44 @@ fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
     assert!(switchover.handed_over_us >= switchover.quiet_us && switchover.quiet_us.is_some());
     assert!(new.takeover.unwrap().planned);
     pair.run_ms(1_100);
-    assert_eq!(
-        pair.directives[0].unwrap().forward_to,
-        None,
-        "forwarding should stop after one second"
-    );
+    assert_eq!(pair.directive(0).forward_to, None, "forwarding should stop after one second");
     // The old primary is now a full backup and can take over.
     pair.members[1] = None;
     pair.run_ms(200);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(0), OPEN);
 }
 
 #[test]
 fn either_node_may_die_after_register_change() {
     for dead in [0, 1] {
         let mut pair = Pair::formed();
-        assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+        assert!(pair.command(0, &SWITCHOVER).is_ok());
         pair.reports[0].quiesced = true;
-        while pair.directives[0].unwrap().role != Role::Backup {
+        while pair.directive(0).role != Role::Backup {
             pair.run_ms(1);
         }
         pair.members[dead] = None;
         pair.sent.clear();
         pair.run_ms(300);
-        assert_eq!(pair.role(1 - dead), Role::Primary(GateMode::Open), "after node {dead} died");
+        assert_eq!(pair.role(1 - dead), OPEN, "after node {dead} died");
     }
 }
 
 #[test]
 fn switchover_fails_if_backup_does_not_confirm() {
     let mut pair = Pair::formed();
-    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
-    assert_eq!(command(&mut pair, 0, SWITCHOVER), Err(RoleCommandError::Busy));
+    assert!(pair.command(0, &SWITCHOVER).is_ok());
+    assert_eq!(pair.command(0, &SWITCHOVER), Err(RoleCommandError::Busy));
     pair.run_ms(110);
-    let directive = pair.directives[0].unwrap();
-    assert_eq!((directive.role, directive.quiesce), (Role::Primary(GateMode::Confirmed), 0));
+    let directive = pair.directive(0);
+    assert_eq!((directive.role, directive.quiesce), (CONFIRMED, 0));
     assert_eq!(directive.epoch, Epoch(1), "the same log should continue");
-    assert!(status(&pair, 0).switchover.unwrap().failed.is_some());
-    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 2 }));
+    assert!(pair.status(0).switchover.unwrap().failed.is_some());
+    assert_eq!(pair.command(0, &SWITCHOVER), Ok(Accepted::Began { attempt: 2 }));
     pair.run_ms(1);
     pair.members[1] = None;
     pair.run_ms(200);
-    assert_eq!(
-        pair.role(0),
-        Role::Primary(GateMode::Open),
-        "a should serve alone after its successor died"
-    );
+    assert_eq!(pair.role(0), OPEN, "a should serve alone after its successor died");
 }
 
 #[test]
@@ -102,26 +75,19 @@ fn primary_keeps_serving_while_backup_catches_up() {
     let mut pair = Pair::formed();
     pair.reports[1].log_applied = false;
     pair.run_ms(20);
-    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+    assert!(pair.command(0, &SWITCHOVER).is_ok());
     pair.run_ms(500);
-    assert_eq!(
-        pair.directives[0].unwrap().quiesce,
-        0,
-        "traffic must not pause while the backup catches up"
-    );
+    assert_eq!(pair.directive(0).quiesce, 0, "traffic must not pause while the backup catches up");
     pair.reports[1].log_applied = true;
     pair.run_ms(10);
-    assert_eq!(pair.directives[0].unwrap().quiesce, 1);
+    assert_eq!(pair.directive(0).quiesce, 1);
     pair.reports[1].log_applied = false;
     pair.run_ms(200);
-    assert!(
-        command(&mut pair, 0, SWITCHOVER).is_ok(),
-        "the first attempt should have failed by now"
-    );
+    assert!(pair.command(0, &SWITCHOVER).is_ok(), "the first attempt should have failed by now");
     pair.run_ms(1_100);
-    let failed = status(&pair, 0).switchover.unwrap().failed.unwrap();
+    let failed = pair.status(0).switchover.unwrap().failed.unwrap();
     assert!(failed.contains("behind"), "{failed}");
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
+    assert_eq!(pair.role(0), CONFIRMED);
 }
 
 #[test]
@@ -129,63 +95,67 @@ fn invalid_commands_are_rejected_with_reason() {
     let mut pair = Pair::formed();
     let to = |name| RoleCommand::Switchover { to: Some(NodeName::new(name).unwrap()) };
     let primary = Some(NodeName::new("a").unwrap());
-    assert_eq!(command(&mut pair, 1, SWITCHOVER), Err(RoleCommandError::NotPrimary { primary }));
-    assert_eq!(command(&mut pair, 1, to("b")), Err(RoleCommandError::NotPrimary { primary }));
-    assert_eq!(command(&mut pair, 0, to("a")), Ok(Accepted::NothingToDo));
-    assert_eq!(command(&mut pair, 1, to("a")), Ok(Accepted::NothingToDo));
+    assert_eq!(pair.command(1, &SWITCHOVER), Err(RoleCommandError::NotPrimary { primary }));
+    assert_eq!(pair.command(1, &to("b")), Err(RoleCommandError::NotPrimary { primary }));
+    assert_eq!(pair.command(0, &to("a")), Ok(Accepted::NothingToDo));
+    assert_eq!(pair.command(1, &to("a")), Ok(Accepted::NothingToDo));
     let node = NodeName::new("c").unwrap();
-    assert_eq!(command(&mut pair, 0, to("c")), Err(RoleCommandError::UnknownNode { node }));
+    assert_eq!(pair.command(0, &to("c")), Err(RoleCommandError::UnknownNode { node }));
     let peer = NodeName::new("b").unwrap();
-    pair.cut[Path::Lan.index()] = true;
+    pair.cut = [LAN; 2];
     pair.run_ms(200);
-    assert_eq!(pair.role(0), Role::Primary(GateMode::Confirmed));
-    assert_eq!(command(&mut pair, 0, to("b")), Err(RoleCommandError::PeerUnreachable { peer }));
-    pair.cut[Path::Lan.index()] = false;
+    assert_eq!(pair.role(0), CONFIRMED);
+    assert_eq!(pair.command(0, &to("b")), Err(RoleCommandError::PeerUnreachable { peer }));
+    pair.cut = [NONE; 2];
     pair.members[1] = None;
     pair.run_ms(200);
     assert_eq!(
-        command(&mut pair, 0, RoleCommand::Drain),
+        pair.command(0, &RoleCommand::Drain),
         Err(RoleCommandError::PeerUnreachable { peer })
     );
-    assert!(!status(&pair, 0).drained);
+    assert!(!pair.status(0).drained);
 }
 
 #[test]
 fn drained_backup_stays_out_until_undrained() {
     let mut pair = Pair::formed();
-    assert_eq!(command(&mut pair, 1, RoleCommand::Drain), Ok(Accepted::Done));
+    assert_eq!(pair.command(1, &RoleCommand::Drain), Ok(Accepted::Done));
     pair.run_ms(3_000);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Open), Role::Spare));
-    assert!(status(&pair, 1).drained && status(&pair, 0).peers[0].drained);
+    assert_eq!(pair.roles(), (OPEN, Role::Spare));
+    assert!(pair.status(1).drained && pair.status(0).peers[0].drained);
     let peer = NodeName::new("b").unwrap();
-    assert_eq!(command(&mut pair, 0, SWITCHOVER), Err(RoleCommandError::PeerDrained { peer }));
-    assert_eq!(command(&mut pair, 1, RoleCommand::Undrain), Ok(Accepted::Done));
+    assert_eq!(pair.command(0, &SWITCHOVER), Err(RoleCommandError::PeerDrained { peer }));
+    assert_eq!(pair.command(1, &RoleCommand::Undrain), Ok(Accepted::Done));
     pair.run_ms(50);
     assert_eq!(pair.role(1), Role::Joining);
-    assert_eq!(command(&mut pair, 1, RoleCommand::Undrain), Ok(Accepted::NothingToDo));
+    assert_eq!(pair.command(1, &RoleCommand::Undrain), Ok(Accepted::NothingToDo));
+}
+
+fn switching_over_to_fewer_workers() -> Pair {
+    let b = Identity { workers: 1, ..identity("b", 2) };
+    let mut pair = Pair::new(Some(identity("a", 1)), Some(b)).form();
+    assert!(pair.command(0, &SWITCHOVER).is_ok());
+    pair
 }
 
 #[test]
 fn successor_drained_during_switchover_keeps_state() {
-    let (a, b) = (identity("a", 1), Identity { workers: 1, ..identity("b", 2) });
-    let mut pair = Pair::new(Some(a), Some(b));
-    pair.run_ms(50);
-    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+    let mut pair = switching_over_to_fewer_workers();
     pair.run_ms(5);
     pair.reports[0].quiesced = true;
-    assert_eq!(command(&mut pair, 1, RoleCommand::Drain), Ok(Accepted::Done));
+    assert_eq!(pair.command(1, &RoleCommand::Drain), Ok(Accepted::Done));
     pair.run_ms(10);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
-    assert!(!status(&pair, 1).drained, "`drain --wait` must repeat the command");
+    assert_eq!(pair.role(1), OPEN);
+    assert!(!pair.status(1).drained, "`drain --wait` must repeat the command");
 }
 
 #[test]
 fn drained_primary_switches_over_before_leaving() {
     let mut pair = Pair::formed();
-    assert_eq!(command(&mut pair, 0, RoleCommand::Drain), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(pair.command(0, &RoleCommand::Drain), Ok(Accepted::Began { attempt: 1 }));
     pair.reports[0].quiesced = true;
     pair.run_ms(20);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Primary(GateMode::Open)));
+    assert_eq!(pair.roles(), (Role::Spare, OPEN));
     assert!(pair.happened(0, |e| matches!(e, Event::HandedOver { epoch: Epoch(2), .. })));
     let left = |e: &Event| {
         matches!(e, Event::BackupRemoved { removal: Removal::Left, epoch: Epoch(3), .. })
@@ -197,19 +167,16 @@ fn drained_primary_switches_over_before_leaving() {
 
 #[test]
 fn old_primary_rejoins_successor_with_fewer_workers() {
-    let (a, b) = (identity("a", 1), Identity { workers: 1, ..identity("b", 2) });
-    let mut pair = Pair::new(Some(a), Some(b));
-    pair.run_ms(50);
-    assert!(command(&mut pair, 0, SWITCHOVER).is_ok());
+    let mut pair = switching_over_to_fewer_workers();
     pair.reports[0].quiesced = true;
     pair.run_ms(10);
-    assert_eq!(pair.role(1), Role::Primary(GateMode::Open));
+    assert_eq!(pair.role(1), OPEN);
     let reason = SpareReason::HandedOver;
     assert!(
         pair.happened(0, |e| matches!(e, Event::BecameSpare { reason: r, .. } if *r == reason))
     );
     pair.run_ms(50);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Joining, Role::Primary(GateMode::Open)));
+    assert_eq!(pair.roles(), (Role::Joining, OPEN));
 }
 
 /// Returns a pair in which a serves alone, and b has a different log version and snapshot version `snapshots`.
@@ -218,20 +185,19 @@ fn upgraded(snapshots: u16) -> Pair {
 }
 
 fn upgraded_to(b: Identity) -> Pair {
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
-    pair.run_ms(3_100);
-    pair.members[1] = Some(Member::new(MemberConfig::default(), b, pair.now_us).unwrap());
+    let mut pair = Pair::serving_alone();
+    pair.start(1, b);
     pair.run_ms(500);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Primary(GateMode::Open), Role::Spare));
+    assert_eq!(pair.roles(), (OPEN, Role::Spare));
     pair
 }
 
 #[test]
 fn different_log_version_switches_over_by_snapshot() {
     let mut pair = upgraded(1);
-    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(pair.command(0, &SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     pair.run_ms(20);
-    let (old, new) = (pair.directives[0].unwrap(), pair.directives[1].unwrap());
+    let (old, new) = (pair.directive(0), pair.directive(1));
     let logs = [pair.log(0).unwrap(), pair.log(1).unwrap()];
     assert!(logs[0].carries_state && old.quiesce == 1);
     assert_eq!((new.role, logs[1].epoch), (Role::Joining, logs[0].epoch));
@@ -240,8 +206,8 @@ fn different_log_version_switches_over_by_snapshot() {
     assert_eq!(pair.role(1), Role::Joining, "b has not restored the snapshots yet");
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(10);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Primary(GateMode::Open)));
-    assert!(pair.directives[0].unwrap().forward_to.is_some());
+    assert_eq!(pair.roles(), (Role::Spare, OPEN));
+    assert!(pair.directive(0).forward_to.is_some());
     pair.run_ms(2_000);
     assert_eq!(pair.role(0), Role::Spare, "a cannot follow the newer log");
 }
@@ -249,17 +215,17 @@ fn different_log_version_switches_over_by_snapshot() {
 #[test]
 fn restored_successor_keeps_state_while_primary_is_silent() {
     let mut pair = upgraded(1);
-    command(&mut pair, 0, SWITCHOVER).unwrap();
+    pair.command(0, &SWITCHOVER).unwrap();
     pair.run_ms(20);
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(20);
-    pair.cut = [true; 3];
+    pair.cut = [ALL; 2];
     pair.reports[0] = Report { quiesced: true, transfer: Transfer::Complete, ..Report::default() };
     pair.run_ms(1_000);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Joining));
-    pair.cut = [false; 3];
+    assert_eq!(pair.roles(), (Role::Spare, Role::Joining));
+    pair.cut = [NONE; 2];
     pair.run_ms(20);
-    assert_eq!((pair.role(0), pair.role(1)), (Role::Spare, Role::Primary(GateMode::Open)));
+    assert_eq!(pair.roles(), (Role::Spare, OPEN));
 }
 
 #[test]
@@ -277,15 +243,15 @@ fn mixed_releases_compare_older_defaults() {
         matches!(e, Event::Refused { what: Difference::Config | Difference::Content, .. })
     };
     assert!(!pair.happened(1, differs));
-    assert_eq!(command(&mut pair, 0, SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
+    assert_eq!(pair.command(0, &SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     let mut pair = upgraded_to(newer);
-    assert!(pair.happened(1, differs) && command(&mut pair, 0, SWITCHOVER).is_err());
+    assert!(pair.happened(1, differs) && pair.command(0, &SWITCHOVER).is_err());
 }
 
 #[test]
 fn switchover_is_rejected_for_incompatible_snapshots() {
     let mut pair = upgraded(2);
-    let refused = command(&mut pair, 0, SWITCHOVER).unwrap_err();
+    let refused = pair.command(0, &SWITCHOVER).unwrap_err();
     assert!(matches!(&refused, RoleCommandError::PeerIncompatible { .. }), "{refused}");
     assert!(refused.to_string().contains("log version"), "{refused}");
 }

@@ -1,80 +1,22 @@
 //! Tests for a pair with two replication links: which link carries the log, and the effect of one-way, complete and
 //! repeated link failures.
 
-use std::collections::HashSet;
+use super::*;
 
-use contract::{Directive, GateMode, Link, Path, PeerIndex, Report, Role};
-
-use super::Member;
-use crate::config::MemberConfig;
-use crate::events::{Event, Removal};
-use crate::identity::Identity;
-use crate::status::MemberStatus;
-
-const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
-const FIRST: Path = Path::Link(Link::First);
-const SECOND: Path = Path::Link(Link::Second);
 /// Half the detection timeout, plus half a heartbeat interval for the phase offset between the nodes.
 const BOUND_MS: u64 = 28;
 
-struct Pair {
-    now_us: u64,
-    members: [Member; 2],
-    reports: [Report; 2],
-    directives: [Option<Directive>; 2],
-    events: [Vec<Event>; 2],
-    /// The paths that drop datagrams, each with the affected sender.
-    cut: HashSet<(Path, usize)>,
-    sent: Vec<(usize, Path, Vec<u8>)>,
-}
-
-fn member(side: usize, links: u8) -> Member {
-    let names = ["a", "b"];
-    let identity = Identity::sample(names[side], 1 + side as u64, [names[1 - side]]);
-    Member::new(MemberConfig { links, ..MemberConfig::default() }, identity, 0).unwrap()
-}
-
 impl Pair {
-    fn formed() -> Pair {
-        Pair::with_links([2, 2])
+    fn started_with_links(links: [u8; 2]) -> Pair {
+        Pair::with_configs(links.map(|links| MemberConfig { links, ..MemberConfig::default() }))
     }
 
     fn with_links(links: [u8; 2]) -> Pair {
-        let caught_up = Report { log_applied: true, ..Report::default() };
-        let mut pair = Pair {
-            now_us: 0,
-            members: [member(0, links[0]), member(1, links[1])],
-            reports: [caught_up; 2],
-            directives: [None; 2],
-            events: [Vec::new(), Vec::new()],
-            cut: HashSet::new(),
-            sent: Vec::new(),
-        };
+        let mut pair = Pair::started_with_links(links);
         pair.run_ms(200);
-        assert_eq!([pair.role(0), pair.role(1)], [CONFIRMED, Role::Backup]);
-        pair.events = [Vec::new(), Vec::new()];
+        assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
+        pair.events = Default::default();
         pair
-    }
-
-    fn run_ms(&mut self, ms: u64) {
-        (0..ms).for_each(|_| self.poll_once());
-    }
-
-    fn poll_once(&mut self) {
-        self.now_us += 1_000;
-        for (from, path, bytes) in std::mem::take(&mut self.sent) {
-            if !self.cut.contains(&(path, from)) {
-                self.members[1 - from].receive(self.now_us, path, &bytes).unwrap();
-            }
-        }
-        for side in 0..2 {
-            let (member, sent) = (&mut self.members[side], &mut self.sent);
-            let mut emit = |path, _: PeerIndex, bytes: &[u8]| {
-                sent.push((side, path, bytes.to_vec()));
-            };
-            self.directives[side] = Some(member.poll(self.now_us, &self.reports[side], &mut emit));
-            self.events[side].extend(std::iter::from_fn(|| Some(member.next_event()?.1)));
-        }
     }
 
     /// Runs until `until` returns true, and returns the elapsed milliseconds.
@@ -84,17 +26,9 @@ impl Pair {
             if until(self) {
                 return ms;
             }
-            self.poll_once();
+            self.run_ms(1);
         }
         panic!("condition not met within one second");
-    }
-
-    fn cut(&mut self, path: Path) {
-        self.cut.extend([(path, 0), (path, 1)]);
-    }
-
-    fn role(&self, side: usize) -> Role {
-        self.directives[side].unwrap().role
     }
 
     /// Returns the link on which each node sends its log traffic.
@@ -102,14 +36,10 @@ impl Pair {
         self.directives.map(|directive| directive.unwrap().logs[0].unwrap().link)
     }
 
-    fn status(&self, side: usize) -> MemberStatus {
-        self.members[side].status(self.now_us)
-    }
-
     /// Asserts that both nodes kept their roles and logged only link events.
     #[track_caller]
     fn assert_roles_unchanged(&self) {
-        assert_eq!([self.role(0), self.role(1)], [CONFIRMED, Role::Backup]);
+        assert_eq!(self.roles(), (CONFIRMED, Role::Backup));
         let is_link_event = |event: &Event| {
             let (Event::PathDown { path, .. } | Event::PathUp { path, .. }) = event else {
                 return false;
@@ -125,7 +55,7 @@ impl Pair {
 
 #[test]
 fn pair_stays_on_first_link() {
-    let mut pair = Pair::formed();
+    let mut pair = Pair::with_links([2, 2]);
     pair.run_ms(5_000);
     assert_eq!(pair.links(), [Link::First; 2]);
     assert_eq!(pair.events, [Vec::new(), Vec::new()]);
@@ -135,9 +65,9 @@ fn pair_stays_on_first_link() {
 #[test]
 fn link_failover_takes_half_a_timeout_and_logs_once() {
     for moment_ms in 0..10 {
-        let mut pair = Pair::formed();
+        let mut pair = Pair::with_links([2, 2]);
         pair.run_ms(moment_ms);
-        pair.cut(FIRST);
+        pair.cut = [FIRST; 2];
         let after_ms = pair.run_until(|pair| pair.links() == [Link::Second; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
@@ -146,20 +76,20 @@ fn link_failover_takes_half_a_timeout_and_logs_once() {
             let [Event::PathDown { path, other_link_up: true, .. }] = pair.events[side][..] else {
                 panic!("{:?}", pair.events[side]);
             };
-            assert_eq!(path, FIRST);
+            assert_eq!([path], FIRST);
             let status = pair.status(side);
             let (peer, changes) = (&status.peers[0], status.counters.link_changes);
             assert_eq!((peer.active_link, changes), (2, 1));
             assert!(!peer.link.heard && peer.second_link.unwrap().heard);
         }
         // When the first link recovers, the log stays on the second link.
-        pair.cut.clear();
+        pair.cut = [NONE; 2];
         pair.run_ms(1_000);
         pair.assert_roles_unchanged();
         assert_eq!(pair.links(), [Link::Second; 2]);
         assert!(pair.events.iter().all(|events| events.len() == 2), "{:?}", pair.events);
         // The log moves back only when the second link fails.
-        pair.cut(SECOND);
+        pair.cut = [SECOND; 2];
         let after_ms = pair.run_until(|pair| pair.links() == [Link::First; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
@@ -170,8 +100,8 @@ fn link_failover_takes_half_a_timeout_and_logs_once() {
 #[test]
 fn one_way_link_failure_moves_only_affected_sender() {
     for from in 0..2 {
-        let mut pair = Pair::formed();
-        pair.cut.insert((FIRST, from));
+        let mut pair = Pair::with_links([2, 2]);
+        pair.cut[from] = FIRST;
         let after_ms = pair.run_until(|pair| pair.links()[from] == Link::Second);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
@@ -184,10 +114,10 @@ fn one_way_link_failure_moves_only_affected_sender() {
 
 #[test]
 fn one_working_direction_per_link_is_enough() {
-    let mut pair = Pair::formed();
-    pair.cut.insert((FIRST, 0));
+    let mut pair = Pair::with_links([2, 2]);
+    pair.cut[0] = FIRST;
     pair.run_ms(100);
-    pair.cut.insert((SECOND, 1));
+    pair.cut[1] = SECOND;
     pair.run_ms(1_000);
     assert_eq!(pair.links(), [Link::Second, Link::First]);
     pair.assert_roles_unchanged();
@@ -195,10 +125,10 @@ fn one_working_direction_per_link_is_enough() {
 
 #[test]
 fn losing_all_links_removes_backup() {
-    for (links, paths) in [(1, &[FIRST][..]), (2, &[FIRST, SECOND])] {
+    for (links, paths) in [(1, FIRST), (2, LINKS)] {
         let mut pair = Pair::with_links([links; 2]);
-        paths.iter().for_each(|path| pair.cut(*path));
-        let after_ms = pair.run_until(|pair| pair.role(0) == Role::Primary(GateMode::Open));
+        pair.cut = [paths; 2];
+        let after_ms = pair.run_until(|pair| pair.role(0) == OPEN);
         assert!((50..=70).contains(&after_ms), "{after_ms} ms");
         let removed = |event: &Event| {
             matches!(event, Event::BackupRemoved { removal: Removal::LinkSilent, .. })
@@ -211,11 +141,9 @@ fn losing_all_links_removes_backup() {
 
 #[test]
 fn alternating_link_failures_keep_pair_in_sync() {
-    let mut pair = Pair::formed();
+    let mut pair = Pair::with_links([2, 2]);
     for round in 0..40 {
-        let (bad, good) = if round % 2 == 0 { (FIRST, SECOND) } else { (SECOND, FIRST) };
-        pair.cut.retain(|(path, _)| *path != good);
-        pair.cut(bad);
+        pair.cut = if round % 2 == 0 { [FIRST; 2] } else { [SECOND; 2] };
         pair.run_ms(30 + round * 7 % 40);
     }
     let changes = pair.status(0).counters.link_changes;
@@ -225,11 +153,11 @@ fn alternating_link_failures_keep_pair_in_sync() {
 
 #[test]
 fn flapping_link_causes_one_link_change() {
-    let mut pair = Pair::formed();
+    let mut pair = Pair::with_links([2, 2]);
     for _ in 0..40 {
-        pair.cut(FIRST);
+        pair.cut = [FIRST; 2];
         pair.run_ms(40);
-        pair.cut.clear();
+        pair.cut = [NONE; 2];
         pair.run_ms(40);
     }
     pair.assert_roles_unchanged();
@@ -238,17 +166,17 @@ fn flapping_link_causes_one_link_change() {
 
 #[test]
 fn link_is_kept_while_log_is_confirmed() {
-    let mut pair = Pair::formed();
+    let mut pair = Pair::with_links([2, 2]);
     // Heartbeats on the first link are stuck in a long queue, but the log sent on it is still being confirmed.
-    pair.cut(FIRST);
+    pair.cut = [FIRST; 2];
     for _ in 0..40 {
         pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
-        pair.poll_once();
+        pair.run_ms(1);
     }
     assert_eq!(pair.links()[0], Link::First);
     for ms in 0..=BOUND_MS {
         assert!(ms < BOUND_MS, "the link should change once confirmations stop");
-        pair.poll_once();
+        pair.run_ms(1);
         if pair.links()[0] == Link::Second {
             break;
         }
@@ -265,12 +193,9 @@ fn single_link_peer_is_reached_on_first_link() {
 
 #[test]
 fn pair_forms_if_one_link_never_works() {
-    let mut pair = Pair::with_links([2, 2]);
-    pair.cut(FIRST);
-    pair.members = [member(0, 2), member(1, 2)];
-    (pair.now_us, pair.events) = (0, Default::default());
-    pair.sent.clear();
+    let mut pair = Pair::started_with_links([2, 2]);
+    pair.cut = [FIRST; 2];
     pair.run_ms(500);
-    assert_eq!([pair.role(0), pair.role(1)], [CONFIRMED, Role::Backup]);
+    assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
     assert_eq!(pair.links(), [Link::Second; 2]);
 }
