@@ -315,6 +315,9 @@ mod tests {
 
     use super::*;
 
+    const ADDRESS: Address =
+        Address { channel: 0, epoch: Epoch(1), sender: Incarnation(1), receiver: Incarnation(2) };
+
     fn addresses() -> impl Strategy<Value = Address> {
         (any::<u16>(), any::<u64>(), any::<u64>(), any::<u64>()).prop_map(
             |(channel, epoch, sender, receiver)| Address {
@@ -386,8 +389,6 @@ mod tests {
 
     #[test]
     fn bundle_is_split_into_its_frames() {
-        let (sender, receiver) = (Incarnation(1), Incarnation(2));
-        let address = Address { channel: 0, epoch: Epoch(1), sender, receiver };
         for last in [&b"g"[..], b"ghi"] {
             let frames = Frames {
                 sequence: 7,
@@ -395,7 +396,7 @@ mod tests {
                 bundled_bytes: Some(3),
                 parts: &[b"abcd", b"ef", last],
             };
-            let header = encode_frames(&address, None, Some(&frames));
+            let header = encode_frames(&ADDRESS, None, Some(&frames));
             let mut bytes = [&header[..], &frames.parts.concat()].concat();
             let parsed = parse(&bytes).unwrap().data_frames();
             let parsed: Vec<_> = parsed.map(|it| (it.sequence, it.batch_end, it.payload)).collect();
@@ -407,14 +408,8 @@ mod tests {
 
     #[test]
     fn bad_version_and_bad_magic_are_distinguished() {
-        let address = Address {
-            channel: 0,
-            epoch: Epoch(1),
-            sender: Incarnation(1),
-            receiver: Incarnation(2),
-        };
         let data = Data { sequence: 0, batch_end: true, payload: b"x" };
-        let mut bytes = datagram(&address, None, Some(&data));
+        let mut bytes = datagram(&ADDRESS, None, Some(&data));
         bytes[4] = 9;
         assert_eq!(parse(&bytes), Err(FrameError::Version(9)));
         bytes[0] = 0;

@@ -13,7 +13,7 @@ use crate::record::header;
 use crate::seal::SealError;
 use contract::keys::KeyRing;
 
-use pair::{A, B, LinkFaults, Node, Pair, config, sealed, smallest_log};
+use pair::{A, B, LinkFaults, Node, Pair, config, sealed};
 
 /// Sends `batches` batches from A to B, and also from B to A if `both` is set. Checks that every batch is delivered
 /// exactly once, in order, and is confirmed. Returns the elapsed virtual time.
@@ -27,39 +27,29 @@ fn exchange(faults: LinkFaults, seed: u64, batches: usize, both: bool, pops: [us
         }
         pair.tick(pops);
     }
-    while !pair.settled(pops) {
-        pair.tick(pops);
-        assert!(pair.now_us < 60_000_000, "seed {seed}: the exchange did not finish in time");
-    }
-    assert!(
-        pair.nodes[1].applied == sent[0],
-        "seed {seed}: B received different records than A sent"
-    );
-    assert!(
-        pair.nodes[0].applied == sent[1],
-        "seed {seed}: A received different records than B sent"
-    );
-    for node in &pair.nodes {
+    pair.settle(pops);
+    for (i, node) in pair.nodes.iter().enumerate() {
+        assert!(node.applied == sent[1 - i], "seed {seed}: node {i} received different records");
         assert!(!node.session.is_out_of_sync());
         assert_eq!(node.session.unconfirmed_since_us(), None);
     }
     pair.now_us
 }
 
+/// Sends batches from A to B for `ticks` iterations, and checks that B applies them all. Returns A's counters.
+fn transfer(pair: &mut Pair, ticks: usize) -> SessionCounters {
+    pair.nodes[1].applied.clear();
+    let sent = pair.send_batches(ticks, [0, 1_000]);
+    pair.settle([0, 1_000]);
+    assert!(pair.nodes[1].applied == sent, "B received different records than A sent");
+    *pair.nodes[0].session.counters()
+}
+
 #[test]
 fn lossless_link_sends_every_frame_once() {
     let faults = LinkFaults { jitter_us: 0, ..LinkFaults::default() };
     let mut pair = Pair::new(config(), faults, 1);
-    let mut sent = Vec::new();
-    for _ in 0..200 {
-        pair.append_batch(0, &mut sent);
-        pair.tick([0, 1_000]);
-    }
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 1_000]);
-    }
-    assert!(pair.nodes[1].applied == sent);
-    let counters = pair.nodes[0].session.counters();
+    let counters = transfer(&mut pair, 200);
     assert_eq!((counters.frames_retransmitted, counters.timeouts), (0, 0));
     let received = pair.nodes[1].session.counters();
     assert_eq!(received.frames_received, counters.frames_sent);
@@ -70,21 +60,13 @@ fn lossless_link_sends_every_frame_once() {
 #[test]
 fn confirmation_can_arrive_while_a_batch_is_open() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 2);
-    let append = |pair: &mut Pair, body: u8| {
-        let session = &mut pair.nodes[0].session;
-        session.append(0, RecordKind::Input, &[&[body; 100]]).expect("the window has space");
-    };
-    append(&mut pair, 1);
-    pair.nodes[0].session.close_batch();
-    append(&mut pair, 2);
+    pair.nodes[0].log_input(&[1; 100]);
+    pair.nodes[0].append(&[2; 100]).unwrap();
     while pair.nodes[0].session.confirmed() != BatchNumber(1) {
         pair.tick([0, 0]);
     }
-    append(&mut pair, 3);
-    pair.nodes[0].session.close_batch();
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 10]);
-    }
+    pair.nodes[0].log_input(&[3; 100]);
+    pair.settle([0, 10]);
     let bodies: Vec<_> = pair.nodes[1].applied.iter().map(|(_, _, body)| body.clone()).collect();
     assert_eq!(bodies, [vec![1; 100], vec![2; 100], vec![3; 100]]);
 }
@@ -121,16 +103,10 @@ fn gap_report_triggers_retransmission_before_timeout() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 11);
     for i in 0..60_u8 {
         pair.wire.faults.lost = if i == 20 { 100 } else { 0 };
-        pair.nodes[0]
-            .session
-            .append(0, RecordKind::Input, &[&[i; 100]])
-            .expect("the window has space");
-        pair.nodes[0].session.close_batch();
+        pair.nodes[0].log_input(&[i; 100]);
         pair.tick([0, 10]);
     }
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 10]);
-    }
+    pair.settle([0, 10]);
     let counters = pair.nodes[0].session.counters();
     assert_eq!((counters.frames_retransmitted, counters.timeouts), (1, 0));
     assert_eq!(pair.nodes[1].applied.len(), 60);
@@ -140,17 +116,11 @@ fn gap_report_triggers_retransmission_before_timeout() {
 fn fully_lost_burst_is_recovered_with_one_timeout() {
     let mut pair = Pair::new(config(), LinkFaults { lost: 100, ..LinkFaults::default() }, 12);
     for i in 0..30_u8 {
-        pair.nodes[0]
-            .session
-            .append(0, RecordKind::Input, &[&[i; 100]])
-            .expect("the window has space");
-        pair.nodes[0].session.close_batch();
+        pair.nodes[0].log_input(&[i; 100]);
     }
     pair.tick([0, 0]);
     pair.wire.faults.lost = 0;
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 10]);
-    }
+    pair.settle([0, 10]);
     assert_eq!(pair.nodes[0].session.counters().timeouts, 1);
     assert!(pair.now_us < 2 * config().retransmit_min_us + 500, "{} µs", pair.now_us);
 }
@@ -158,22 +128,15 @@ fn fully_lost_burst_is_recovered_with_one_timeout() {
 #[test]
 fn link_failover_retransmits_frames_immediately_once() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 14);
-    let append = |pair: &mut Pair, value| {
-        let session = &mut pair.nodes[0].session;
-        session.append(0, RecordKind::Input, &[&[value; 100]]).expect("the window has space");
-        session.close_batch();
-    };
-    append(&mut pair, 0);
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 10]);
-    }
+    pair.nodes[0].log_input(&[0; 100]);
+    pair.settle([0, 10]);
     pair.wire.faults.lost = 100;
-    (1..=30).for_each(|value| append(&mut pair, value));
+    (1..=30).for_each(|value| pair.nodes[0].log_input(&[value; 100]));
     pair.tick([0, 0]);
     pair.wire.faults.lost = 0;
     pair.nodes[0].session.retransmit_all();
     assert_eq!(pair.nodes[0].session.next_deadline_us(), Some(0));
-    (0..20).for_each(|_| pair.tick([0, 10]));
+    pair.run(20, [0, 10]);
     assert_eq!(pair.nodes[1].applied.len(), 31);
     let counters = pair.nodes[0].session.counters();
     assert_eq!((counters.frames_retransmitted, counters.timeouts), (30, 0));
@@ -183,73 +146,43 @@ fn link_failover_retransmits_frames_immediately_once() {
 #[test]
 fn link_failover_resends_confirmation_immediately() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 15);
-    pair.nodes[0].session.append(0, RecordKind::Kick, &[]).expect("the window has space");
-    pair.nodes[0].session.close_batch();
+    pair.nodes[0].log_kick();
     pair.tick([0, 1]);
     pair.wire.faults.lost = 100;
-    (0..10).for_each(|_| pair.tick([0, 1]));
+    pair.run(10, [0, 1]);
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber::START);
     pair.wire.faults.lost = 0;
     pair.nodes[1].session.retransmit_all();
-    (0..5).for_each(|_| pair.tick([0, 1]));
+    pair.run(5, [0, 1]);
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber(1));
     assert_eq!(pair.nodes[0].session.counters().frames_retransmitted, 0);
 }
 
-/// Returns a pair whose consumer has stalled for long enough to block the sender.
-fn stalled_pair(seed: u64) -> Pair {
-    let mut pair = Pair::new(config(), LinkFaults::default(), seed);
-    let mut sent = Vec::new();
-    for _ in 0..2_000 {
-        pair.append_batch(0, &mut sent);
-        pair.tick([0, 0]);
-    }
-    assert!(!pair.nodes[0].session.all_confirmed());
-    pair
-}
-
 #[test]
 fn new_credit_is_advertised_immediately() {
-    let mut pair = stalled_pair(13);
+    let mut pair = Pair::new(config(), LinkFaults::default(), 13);
+    pair.send_batches(2_000, [0, 0]);
+    assert!(!pair.nodes[0].session.all_confirmed(), "the stalled consumer should block the sender");
     let probes = pair.nodes[0].session.counters().timeouts;
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 1_000]);
-    }
+    pair.settle([0, 1_000]);
     let probes = pair.nodes[0].session.counters().timeouts - probes;
     assert_eq!(probes, 0, "the sender should not have to probe for credit");
 }
 
 #[test]
 fn sender_probes_when_the_credit_update_is_lost() {
-    let config = config();
-    let (mut receiver, mut log) = backup();
-    let mut sender = Session::new(config);
-    sender.open(Epoch(1), A, B, &Protection::Checksum);
-    let empty = smallest_log(&config);
+    let (mut a, mut b) = (primary(), backup());
     // The peer advertises zero credit.
     let zero_credit = Confirm { next: 0, credit: 0, gaps: [].into_iter().collect() };
-    sender.sender.set_limit(0);
-    sender
-        .receive(
-            0,
-            &mut forged(address().reversed(), Some(&zero_credit), None),
-            &mut smallest_log(&config),
-        )
-        .expect("the confirmation is well formed");
-    sender.append(0, RecordKind::Kick, &[]).expect("the window has space");
-    sender.close_batch();
-    let nonces = &mut Nonces::default();
-    sender.poll_transmit(10, true, &empty, NO_LOANS, nonces, &mut |_| {
-        panic!("sent a frame without credit")
-    });
-    let deadline_us = sender.next_deadline_us().expect("the probe timer is running");
-    let mut probes = 0;
-    sender.poll_transmit(deadline_us, true, &empty, NO_LOANS, nonces, &mut |sending| {
-        probes += 1;
-        receiver.receive(deadline_us, &mut sending.to_vec(), &mut log).is_ok()
-    });
-    assert_eq!(probes, 1);
-    assert!(!log.is_empty(), "the probe should be delivered like any other frame");
+    a.session.sender.set_limit(0);
+    a.receive(0, &forged(address().reversed(), Some(&zero_credit), None)).unwrap();
+    a.log_kick();
+    assert!(a.transmit(10, true).is_empty(), "sent a frame without credit");
+    let deadline_us = a.session.next_deadline_us().expect("the probe timer is running");
+    let probes = a.transmit(deadline_us, true);
+    assert_eq!(probes.len(), 1);
+    b.receive(deadline_us, &probes[0]).unwrap();
+    assert!(!b.log.is_empty(), "the probe should be delivered like any other frame");
 }
 
 #[test]
@@ -263,11 +196,7 @@ fn slow_consumer_throttles_the_sender_without_loss() {
 #[test]
 fn stalled_consumer_blocks_the_sender_until_it_resumes() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 9);
-    let mut sent = Vec::new();
-    for _ in 0..20_000 {
-        pair.append_batch(0, &mut sent);
-        pair.tick([0, 0]);
-    }
+    let sent = pair.send_batches(20_000, [0, 0]);
     let [a, b] = &pair.nodes;
     assert!(
         a.session.available_bytes() < config().max_batch_bytes,
@@ -281,29 +210,22 @@ fn stalled_consumer_blocks_the_sender_until_it_resumes() {
     );
     let probes = a.session.counters().frames_retransmitted + a.session.counters().timeouts;
     assert!(probes < 1_000, "too many probes of a full log: {probes} in 200 ms");
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 50]);
-    }
+    pair.settle([0, 50]);
     assert!(pair.nodes[1].applied == sent);
 }
 
 #[test]
 fn duplicate_frame_triggers_a_new_confirmation() {
     let mut pair = Pair::new(config(), LinkFaults { lost: 0, ..LinkFaults::default() }, 2);
-    pair.nodes[0].session.append(0, RecordKind::Kick, &[]).expect("the window has space");
-    pair.nodes[0].session.close_batch();
+    pair.nodes[0].log_kick();
     pair.tick([0, 1]);
     pair.wire.faults.lost = 100;
-    for _ in 0..10 {
-        pair.tick([0, 1]);
-    }
+    pair.run(10, [0, 1]);
     assert_eq!(pair.nodes[1].applied.len(), 1);
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber::START);
     assert_eq!(pair.nodes[0].session.unconfirmed_since_us(), Some(10));
     pair.wire.faults.lost = 0;
-    for _ in 0..1_000 {
-        pair.tick([0, 1]);
-    }
+    pair.run(1_000, [0, 1]);
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber(1));
     assert_eq!(pair.nodes[1].applied.len(), 1, "the record should be delivered only once");
     assert!(pair.nodes[1].session.counters().rejected_duplicate > 0);
@@ -313,18 +235,14 @@ fn duplicate_frame_triggers_a_new_confirmation() {
 fn batch_is_confirmed_only_when_fully_received() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 3);
     let big = vec![7; 3_000];
-    pair.nodes[0].session.append(0, RecordKind::Input, &[&big]).expect("the window has space");
+    pair.nodes[0].append(&big).expect("the window has space");
     // The full frames of the open batch are sent right away, but its last frame is held back.
-    for _ in 0..100 {
-        pair.tick([0, 10]);
-    }
+    pair.run(100, [0, 10]);
     assert!(pair.nodes[1].session.counters().frames_received > 3);
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber::START);
     assert!(pair.nodes[1].log.is_empty());
     assert_eq!(pair.nodes[0].session.close_batch(), Some(BatchNumber(1)));
-    for _ in 0..100 {
-        pair.tick([0, 10]);
-    }
+    pair.run(100, [0, 10]);
     assert_eq!(pair.nodes[0].session.confirmed(), BatchNumber(1));
     assert_eq!(pair.nodes[1].applied, [(1, 0, big)]);
 }
@@ -332,31 +250,17 @@ fn batch_is_confirmed_only_when_fully_received() {
 #[test]
 fn new_epoch_rejects_old_frames_and_drops_partial_batch() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 4);
-    pair.nodes[0]
-        .session
-        .append(0, RecordKind::Input, &[&[1; 2_000]])
-        .expect("the window has space");
-    for _ in 0..20 {
-        pair.tick([0, 10]);
-    }
+    pair.nodes[0].append(&[1; 2_000]).expect("the window has space");
+    pair.run(20, [0, 10]);
     let old = pair.wire.history.clone();
     pair.nodes[0].session.open(Epoch(2), A, B, &sealed());
     pair.nodes[1].session.open(Epoch(2), B, A, &sealed());
     for (to, datagram) in &old {
-        let node = &mut pair.nodes[*to];
-        assert_eq!(
-            node.session.receive(pair.now_us, &mut datagram.clone(), &mut node.log),
-            Err(Rejected::StaleEpoch { carried: 1, ours: 2 })
-        );
+        let result = pair.nodes[*to].receive(pair.now_us, datagram);
+        assert_eq!(result, Err(Rejected::StaleEpoch { carried: 1, ours: 2 }));
     }
-    let mut sent = Vec::new();
-    for _ in 0..50 {
-        pair.append_batch(0, &mut sent);
-        pair.tick([0, 100]);
-    }
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 100]);
-    }
+    let sent = pair.send_batches(50, [0, 100]);
+    pair.settle([0, 100]);
     assert_eq!(sent[0].0, 1, "batch numbers should restart at 1");
     assert!(pair.nodes[1].applied == sent);
 }
@@ -376,22 +280,21 @@ fn address() -> Address {
     Address { channel: 3, epoch: Epoch(1), sender: A, receiver: B }
 }
 
-fn backup() -> (Session, ReceivedLog) {
-    let mut session = Session::new(config());
-    session.open(Epoch(1), B, A, &Protection::Checksum);
-    let log = smallest_log(&config());
-    (session, log)
+fn primary() -> Node {
+    Node::new(config(), A, B, &Protection::Checksum)
+}
+
+fn backup() -> Node {
+    Node::new(config(), B, A, &Protection::Checksum)
 }
 
 #[test]
 fn wrong_address_is_rejected_with_reason_and_counted() {
-    let (mut session, mut log) = backup();
+    let mut b = backup();
     let kick = header(0, RecordKind::Kick, 0);
     let data = Data { sequence: 0, batch_end: true, payload: &kick };
     let mut rejection = |address| {
-        session
-            .receive(0, &mut forged(address, None, Some(&data)), &mut log)
-            .expect_err("the address is wrong")
+        b.receive(0, &forged(address, None, Some(&data))).expect_err("the address is wrong")
     };
     let newer = Address { epoch: Epoch(2), ..address() };
     assert_eq!(rejection(newer), Rejected::FutureEpoch { carried: 2, ours: 1 });
@@ -406,78 +309,75 @@ fn wrong_address_is_rejected_with_reason_and_counted() {
 
     let mut corrupted = forged(address(), None, Some(&data));
     corrupted[40] ^= 1;
-    let result = session.receive(0, &mut corrupted, &mut log);
+    let result = b.receive(0, &corrupted);
     assert!(matches!(result, Err(Rejected::Seal(SealError::Checksum { .. }))));
-    assert!(log.is_empty());
-    let counters = *session.counters();
+    assert!(b.log.is_empty());
+    let counters = *b.session.counters();
     assert_eq!((counters.rejected_future_epoch, counters.rejected_stale_epoch), (1, 1));
     assert_eq!((counters.rejected_channel, counters.rejected_incarnation), (1, 2));
     assert_eq!((counters.rejected_checksum, counters.frames_received), (1, 0));
 
-    session.close();
-    let mut good = forged(address(), None, Some(&data));
-    assert_eq!(session.receive(0, &mut good, &mut log), Err(Rejected::Closed));
+    b.session.close();
+    let good = forged(address(), None, Some(&data));
+    assert_eq!(b.receive(0, &good), Err(Rejected::Closed));
 }
 
 #[test]
 fn out_of_range_frame_fields_are_rejected() {
-    let (mut session, mut log) = backup();
+    let mut b = backup();
     let kick = header(0, RecordKind::Kick, 0);
     for sequence in [64, u64::MAX] {
         let data = Data { sequence, batch_end: true, payload: &kick };
-        let result = session.receive(0, &mut forged(address(), None, Some(&data)), &mut log);
+        let result = b.receive(0, &forged(address(), None, Some(&data)));
         assert_eq!(result, Err(Rejected::BeyondWindow { sequence, end: 64 }));
     }
     let long = Data { sequence: 0, batch_end: true, payload: &[0; 1_000] };
-    let result = session.receive(0, &mut forged(address(), None, Some(&long)), &mut log);
+    let result = b.receive(0, &forged(address(), None, Some(&long)));
     let limit = config().payload_bytes();
     assert_eq!(result, Err(Rejected::FrameTooLong { length: 1_000, limit }));
 
     let gap = frame::Gap { missing: u32::MAX, held: u32::MAX };
     for (next, gaps) in [(1, None), (u64::MAX, Some(gap)), (0, Some(gap))] {
         let confirm = Confirm { next, credit: u32::MAX, gaps: gaps.into_iter().collect() };
-        let result = session.receive(0, &mut forged(address(), Some(&confirm), None), &mut log);
+        let result = b.receive(0, &forged(address(), Some(&confirm), None));
         assert_eq!(result, Err(Rejected::ConfirmsUnsent));
     }
-    assert_eq!(session.confirmed(), BatchNumber::START);
+    assert_eq!(b.session.confirmed(), BatchNumber::START);
 }
 
 #[test]
 fn torn_batch_causes_out_of_sync_until_next_epoch() {
-    let (mut session, mut log) = backup();
+    let mut b = backup();
     let torn = [0, 0, 1, 0, 200, 0, 0, 0, 1];
     let data = Data { sequence: 0, batch_end: true, payload: &torn };
-    let result = session.receive(0, &mut forged(address(), None, Some(&data)), &mut log);
+    let result = b.receive(0, &forged(address(), None, Some(&data)));
     assert!(matches!(result, Err(Rejected::TornBatch(_))));
-    assert!(session.is_out_of_sync());
+    assert!(b.session.is_out_of_sync());
     let kick = header(0, RecordKind::Kick, 0);
     let good = Data { sequence: 0, batch_end: true, payload: &kick };
-    let mut good = forged(address(), None, Some(&good));
-    assert_eq!(session.receive(0, &mut good, &mut log), Err(Rejected::OutOfSync));
-    let nonces = &mut Nonces::default();
-    session.poll_transmit(1_000, true, &log, NO_LOANS, nonces, &mut |_| {
-        panic!("an out-of-sync session sent a confirmation")
-    });
-    assert!(log.is_empty());
+    let good = forged(address(), None, Some(&good));
+    assert_eq!(b.receive(0, &good), Err(Rejected::OutOfSync));
+    assert!(b.transmit(1_000, true).is_empty(), "an out-of-sync session sent a confirmation");
+    assert!(b.log.is_empty());
 
-    session.open(Epoch(2), B, A, &Protection::Checksum);
-    assert!(!session.is_out_of_sync());
+    b.session.open(Epoch(2), B, A, &Protection::Checksum);
+    assert!(!b.session.is_out_of_sync());
     let again = Data { sequence: 0, batch_end: true, payload: &kick };
-    let mut again = forged(Address { epoch: Epoch(2), ..address() }, None, Some(&again));
-    assert_eq!(session.receive(0, &mut again, &mut log), Ok(()));
-    assert!(!log.is_empty());
+    let again = forged(Address { epoch: Epoch(2), ..address() }, None, Some(&again));
+    assert_eq!(b.receive(0, &again), Ok(()));
+    assert!(!b.log.is_empty());
 }
 
 #[test]
 fn oversized_batch_is_rejected() {
-    let (mut session, mut log) = backup();
+    let mut b = backup();
     let payload = [0; 300];
     let result = (0..100).find_map(|sequence| {
         let data = Data { sequence, batch_end: false, payload: &payload };
-        session.receive(0, &mut forged(address(), None, Some(&data)), &mut log).err()
+        b.receive(0, &forged(address(), None, Some(&data))).err()
     });
     assert_eq!(result, Some(Rejected::BatchTooLong { limit: 8_000 }));
-    assert!(session.is_out_of_sync());
+    assert!(b.session.is_out_of_sync());
 }
 
 #[test]
@@ -485,106 +385,58 @@ fn full_window_rejects_records_until_confirmed() {
     let mut pair = Pair::new(config(), LinkFaults::default(), 6);
     let body = [1; 500];
     let mut appended = 0;
-    while pair.nodes[0].session.append(0, RecordKind::Input, &[&body]).is_ok() {
+    while pair.nodes[0].append(&body).is_ok() {
         appended += 1;
     }
     assert!(appended > 30, "the window was full after only {appended} records");
-    assert_eq!(
-        pair.nodes[0].session.append(0, RecordKind::Input, &[&body]),
-        Err(AppendError::Full)
-    );
+    assert_eq!(pair.nodes[0].append(&body), Err(AppendError::Full));
     assert_eq!(pair.nodes[0].session.counters().window_full, 2);
     pair.nodes[0].session.close_batch();
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 100]);
-    }
+    pair.settle([0, 100]);
     assert_eq!(pair.nodes[1].applied.len(), appended);
-    assert!(pair.nodes[0].session.append(0, RecordKind::Input, &[&body]).is_ok());
+    assert!(pair.nodes[0].append(&body).is_ok());
     let long = vec![0; 8_000];
     assert_eq!(
-        pair.nodes[0].session.append(0, RecordKind::Input, &[&long]),
+        pair.nodes[0].append(&long),
         Err(AppendError::TooLong { length: 8_008, limit: 8_000 })
     );
 }
 
 #[test]
 fn frame_refused_by_the_nic_is_offered_again() {
-    let mut sender = Session::new(config());
-    sender.open(Epoch(1), A, B, &Protection::Checksum);
-    let (mut receiver, mut log) = backup();
-    let empty = smallest_log(&config());
-    for i in 0..40_u8 {
-        sender.append(0, RecordKind::Input, &[&[i; 200]]).expect("the window has space");
-        sender.close_batch();
-    }
+    let (mut a, mut b) = (primary(), backup());
+    (0..40).for_each(|i| a.log_input(&[i; 200]));
     let mut delivered = 0;
     let mut now_us = 5;
-    let nonces = &mut Nonces::default();
-    sender.poll_transmit(now_us, false, &empty, NO_LOANS, nonces, &mut |_| false);
-    assert_eq!(
-        sender.unconfirmed_since_us(),
-        Some(5),
-        "a frame blocked by the NIC should count as unconfirmed"
-    );
-    while !sender.all_confirmed() {
+    a.transmit_at_most(0, now_us, false);
+    let since_us = a.session.unconfirmed_since_us();
+    assert_eq!(since_us, Some(5), "a frame blocked by the NIC should count as unconfirmed");
+    while !a.session.all_confirmed() {
         now_us += 10;
-        let mut budget = 1;
-        let mut wire = Vec::new();
-        sender.poll_transmit(now_us, false, &empty, NO_LOANS, nonces, &mut |sending| {
-            if budget == 0 {
-                return false;
-            }
-            budget -= 1;
-            wire.push(sending.to_vec());
-            true
-        });
-        for mut datagram in wire {
-            receiver
-                .receive(now_us, &mut datagram, &mut log)
-                .expect("each frame arrives once and in order");
+        for datagram in a.transmit_at_most(1, now_us, false) {
+            b.receive(now_us, &datagram).expect("each frame arrives once and in order");
             delivered += 1;
         }
-        let mut responses = Vec::new();
-        receiver.poll_transmit(now_us, true, &log, NO_LOANS, nonces, &mut |sending| {
-            responses.push(sending.to_vec());
-            true
-        });
-        for mut response in responses {
-            let mut unused = smallest_log(&config());
-            sender.receive(now_us, &mut response, &mut unused).expect("the confirmation is valid");
+        for response in b.transmit(now_us, true) {
+            a.receive(now_us, &response).expect("the confirmation is valid");
         }
     }
     assert_eq!(delivered, 40);
-    assert_eq!(sender.counters().frames_retransmitted, 0);
+    assert_eq!(a.session.counters().frames_retransmitted, 0);
 }
 
 #[test]
 fn deadline_covers_retransmission_and_delayed_confirmation() {
-    let mut sender = Session::new(config());
-    sender.open(Epoch(1), A, B, &Protection::Checksum);
-    let (mut receiver, mut log) = backup();
-    assert_eq!(sender.next_deadline_us(), None);
-    sender.append(0, RecordKind::Kick, &[]).expect("the window has space");
-    sender.close_batch();
-    assert_eq!(sender.next_deadline_us(), Some(0));
-    let mut datagram = Vec::new();
-    let nonces = &mut Nonces::default();
-    sender.poll_transmit(100, false, &smallest_log(&config()), NO_LOANS, nonces, &mut |sending| {
-        datagram = sending.to_vec();
-        true
-    });
-    assert_eq!(sender.next_deadline_us(), Some(100 + 2 * config().retransmit_min_us));
-    receiver.receive(150, &mut datagram, &mut log).expect("the datagram is valid");
-    assert_eq!(receiver.next_deadline_us(), Some(150 + config().confirm_delay_us));
-    receiver.poll_transmit(160, false, &log, NO_LOANS, nonces, &mut |_| {
-        panic!("confirmed before the delay expired while not idle")
-    });
-    let mut confirms = 0;
-    receiver.poll_transmit(350, false, &log, NO_LOANS, nonces, &mut |_| {
-        confirms += 1;
-        true
-    });
-    assert_eq!((confirms, receiver.next_deadline_us()), (1, None));
+    let (mut a, mut b) = (primary(), backup());
+    assert_eq!(a.session.next_deadline_us(), None);
+    a.log_kick();
+    assert_eq!(a.session.next_deadline_us(), Some(0));
+    let datagram = a.transmit(100, false).pop().unwrap();
+    assert_eq!(a.session.next_deadline_us(), Some(100 + 2 * config().retransmit_min_us));
+    b.receive(150, &datagram).expect("the datagram is valid");
+    assert_eq!(b.session.next_deadline_us(), Some(150 + config().confirm_delay_us));
+    assert!(b.transmit(160, false).is_empty(), "confirmed before the delay expired while not idle");
+    assert_eq!((b.transmit(350, false).len(), b.session.next_deadline_us()), (1, None));
 }
 
 /// Generates frames with a valid checksum and arbitrary fields, ranging from plausible to far out of range.
@@ -616,18 +468,17 @@ proptest! {
     fn forged_frames_never_panic_or_confirm_unsent_data(
         datagrams in prop::collection::vec(forgeries(), 1..120), pops in 0..10_usize
     ) {
-        let (mut session, mut log) = backup();
-        let nonces = &mut Nonces::default();
+        let mut b = backup();
         let mut last = BatchNumber::START;
         for (turn, datagram) in (0_u64..).zip(&datagrams) {
-            let _ = session.append(1, RecordKind::Input, &[&[9; 250]]);
-            session.close_batch();
-            let _ = session.receive(turn * 50, &mut datagram.clone(), &mut log);
-            session.poll_transmit(turn * 50, turn % 2 == 0, &log, NO_LOANS, nonces, &mut |_| true);
-            prop_assert!(session.confirmed() >= last && session.confirmed() < session.position());
-            last = session.confirmed();
+            let _ = b.session.append(1, RecordKind::Input, &[&[9; 250]]);
+            b.session.close_batch();
+            let _ = b.receive(turn * 50, datagram);
+            b.transmit(turn * 50, turn % 2 == 0);
+            prop_assert!((last..b.session.position()).contains(&b.session.confirmed()));
+            last = b.session.confirmed();
             for _ in 0..pops {
-                log.pop_record();
+                b.log.pop_record();
             }
         }
     }
@@ -635,46 +486,28 @@ proptest! {
 
 #[test]
 fn encrypted_session_counts_and_ignores_forged_frames() {
-    let mut pair = Pair::new(config(), LinkFaults::default(), 7);
     let other = Protection::Sealed(KeyRing::single("lab", b"other"));
-    let send = |session: &mut Session, nonces: &mut Nonces| {
-        session.append(0, RecordKind::Kick, &[]).expect("the window has space");
-        session.close_batch();
-        let mut sent = Vec::new();
-        session.poll_transmit(
-            0,
-            true,
-            &smallest_log(&config()),
-            NO_LOANS,
-            nonces,
-            &mut |sending| {
-                sent = sending.to_vec();
-                true
-            },
-        );
-        sent
-    };
-    let mut impostor = Session::new(config());
-    impostor.open(Epoch(1), A, B, &other);
-    let mut foreign = send(&mut impostor, &mut Nonces::default());
-    let Node { session, nonces, .. } = &mut pair.nodes[0];
-    let good = send(session, nonces);
+    let [foreign, good] = [other, sealed()].map(|protection| {
+        let mut sender = Node::new(config(), A, B, &protection);
+        sender.log_kick();
+        sender.transmit(0, true).pop().unwrap()
+    });
     let mut forged = good.clone();
     forged[40] ^= 1;
-    let Node { session, log, .. } = &mut pair.nodes[1];
-    let result = session.receive(1, &mut foreign, log);
+    let mut b = Node::new(config(), B, A, &sealed());
+    let result = b.receive(1, &foreign);
     assert!(matches!(result, Err(Rejected::Seal(SealError::UnknownKey(_)))));
-    let result = session.receive(1, &mut forged, log);
+    let result = b.receive(1, &forged);
     assert_eq!(result, Err(Rejected::Seal(SealError::Unauthentic)));
     assert_eq!(
-        session.last_received_us(),
+        b.session.last_received_us(),
         None,
         "rejected datagrams must not count as peer activity"
     );
-    session.receive(1, &mut good.clone(), log).expect("the peer's datagram is authentic");
-    let result = session.receive(1, &mut good.clone(), log);
+    b.receive(1, &good).expect("the peer's datagram is authentic");
+    let result = b.receive(1, &good);
     assert_eq!(result, Err(Rejected::Seal(SealError::Replayed(0))));
-    let counters = session.counters();
+    let counters = b.session.counters();
     assert_eq!((counters.rejected_unknown_key, counters.rejected_unauthentic), (1, 1));
     assert_eq!((counters.rejected_replayed, counters.frames_received), (1, 1));
 }
@@ -698,9 +531,7 @@ fn key_rotation_causes_no_retransmissions() {
         pair.append_batch(0, &mut sent);
         pair.tick([0, 1_000]);
     }
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 1_000]);
-    }
+    pair.settle([0, 1_000]);
     assert!(pair.nodes[1].applied == sent);
     let counters = pair.nodes[0].session.counters();
     assert_eq!((counters.frames_retransmitted, counters.timeouts), (0, 0));

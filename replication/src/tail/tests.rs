@@ -23,6 +23,12 @@ fn watermark(position: u64, lsn: u64, held: u64) -> Vec<u8> {
     bytes(0, RecordKind::Watermark, &Watermark { position, lsn, held }.to_bytes())
 }
 
+fn begun(bytes: usize, iterations: usize, position: Option<u64>) -> Tail {
+    let mut tail = Tail::new(bytes, iterations);
+    tail.begin(position);
+    tail
+}
+
 fn observe(tail: &mut Tail, record: &[u8]) {
     tail.observe(&Record::parse(record).expect("the record is well formed").0);
 }
@@ -79,8 +85,7 @@ proptest! {
     ) {
         let records = log(&iterations);
         let ahead = &records[..=more.index(records.len())];
-        let mut source = Tail::new(4096, 64);
-        source.begin(Some(0));
+        let mut source = begun(4096, 64, Some(0));
         ahead.iter().for_each(|record| observe(&mut source, record));
         prop_assert_eq!(source.position(), Some(end_position(ahead)));
         // The lagging node has at least the iterations that the source's last watermark reports as held by all.
@@ -90,8 +95,7 @@ proptest! {
         let held = held.map_or(0, |watermark| watermark.held.0) as usize;
         let min_position = end_position(&log(&iterations[..held]));
         for lagging_position in min_position..=end_position(ahead) {
-            let mut target = Tail::new(4096, 64);
-            target.begin(Some(0));
+            let mut target = begun(4096, 64, Some(0));
             (0..lagging_position).for_each(|position| observe(&mut target, &step(position)));
             let (steps, complete) = transfer(&source, &mut target, per_round);
             prop_assert!(complete);
@@ -107,8 +111,7 @@ proptest! {
 
 #[test]
 fn steps_held_by_all_nodes_are_dropped() {
-    let mut tail = Tail::new(4096, 8);
-    tail.begin(Some(0));
+    let mut tail = begun(4096, 8, Some(0));
     for lsn in 1..1000 {
         observe(&mut tail, &step(lsn - 1));
         observe(&mut tail, &watermark(lsn, lsn, lsn.saturating_sub(2)));
@@ -122,14 +125,12 @@ fn steps_held_by_all_nodes_are_dropped() {
 
 #[test]
 fn gap_from_an_undersized_ring_is_detected() {
-    let mut source = Tail::new(100, 4);
-    source.begin(Some(0));
+    let mut source = begun(100, 4, Some(0));
     for lsn in 1..20 {
         observe(&mut source, &step(lsn - 1));
         observe(&mut source, &watermark(lsn, lsn, 0));
     }
-    let mut target = Tail::new(100, 4);
-    target.begin(Some(0));
+    let mut target = begun(100, 4, Some(0));
     observe(&mut target, &step(0));
     let (steps, complete) = transfer(&source, &mut target, 3);
     assert!(steps.is_empty() && !complete, "steps after a gap must not be applied");
@@ -142,12 +143,10 @@ fn gap_from_an_undersized_ring_is_detected() {
 /// A node that has joined learns its log position from the first watermark it receives.
 #[test]
 fn joined_node_learns_position_from_first_watermark() {
-    let mut joined = Tail::new(4096, 8);
-    joined.begin(None);
+    let mut joined = begun(4096, 8, None);
     observe(&mut joined, &step(17));
     assert_eq!((joined.position(), joined.len()), (None, 0));
-    let mut unpositioned = Tail::new(4096, 8);
-    unpositioned.begin(None);
+    let unpositioned = begun(4096, 8, None);
     assert!(
         !transfer(&unpositioned, &mut joined, 5).1,
         "a tail without a position must not complete a transfer"
@@ -155,8 +154,7 @@ fn joined_node_learns_position_from_first_watermark() {
     observe(&mut joined, &watermark(40, 7, 7));
     observe(&mut joined, &step(40));
     assert_eq!(joined.position(), Some(41));
-    let mut other = Tail::new(4096, 8);
-    other.begin(Some(0));
+    let mut other = begun(4096, 8, Some(0));
     (0..40).for_each(|position| observe(&mut other, &step(position)));
     assert_eq!(transfer(&joined, &mut other, 5), (vec![body(40)], true));
     // A watermark that skips ahead, as after missed steps, resets the tail.

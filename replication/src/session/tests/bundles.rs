@@ -2,24 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::pair::{LinkFaults, Pair, config};
 use super::*;
-
-/// Sends batches from A to B for `ticks` iterations, and checks that B applies them all. Returns A's counters.
-fn transfer(pair: &mut Pair, ticks: usize) -> SessionCounters {
-    let mut sent = Vec::new();
-    pair.nodes[1].applied.clear();
-    for _ in 0..ticks {
-        pair.append_batch(0, &mut sent);
-        pair.tick([0, 1_000]);
-    }
-    while !pair.settled([0, 1]) {
-        pair.tick([0, 1_000]);
-        assert!(pair.now_us < 60_000_000, "the transfer did not finish in time");
-    }
-    assert!(pair.nodes[1].applied == sent, "B received different records than A sent");
-    *pair.nodes[0].session.counters()
-}
 
 fn bundling_pair(faults: LinkFaults, seed: u64) -> Pair {
     let mut pair = Pair::new(config(), faults, seed);
@@ -66,8 +49,7 @@ fn only_trials_are_sent_while_the_path_drops_bundles() {
 fn refused_bundle_is_sent_as_single_frames() {
     let mut pair = bundling_pair(LinkFaults::default(), 3);
     let node = &mut pair.nodes[0];
-    node.session.append(0, RecordKind::Input, &[&[0; 1_000]]).expect("the window has space");
-    node.session.close_batch();
+    node.log_input(&[0; 1_000]);
     node.session
         .poll_transmit(0, true, &node.log, NO_LOANS, &mut node.nonces, &mut |it| !it.is_bundle());
     let counters = node.session.counters();
@@ -78,19 +60,17 @@ fn refused_bundle_is_sent_as_single_frames() {
 fn late_confirmation_does_not_count_as_a_lost_bundle() {
     let mut pair = bundling_pair(LinkFaults::default(), 4);
     let [a, b] = &mut pair.nodes;
-    a.session.append(0, RecordKind::Input, &[&[0; 1_000]]).expect("the window has space");
-    a.session.close_batch();
+    a.log_input(&[0; 1_000]);
     let late_us = 1_000_000;
     for now_us in [0, late_us] {
-        a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, &mut a.nonces, &mut |sending| {
+        for datagram in a.transmit(now_us, true) {
             // The retransmissions are rejected as duplicates.
-            let _ = b.session.receive(now_us, &mut sending.to_vec(), &mut b.log);
-            true
-        });
+            let _ = b.receive(now_us, &datagram);
+        }
     }
-    b.session.poll_transmit(late_us, true, &b.log, NO_LOANS, &mut b.nonces, &mut |sending| {
-        a.session.receive(late_us, &mut sending.to_vec(), &mut a.log).is_ok()
-    });
+    for response in b.transmit(late_us, true) {
+        a.receive(late_us, &response).unwrap();
+    }
     let counters = a.session.counters();
     assert_eq!((counters.batches_confirmed, counters.frames_retransmitted), (1, 2));
     assert_eq!((counters.bundles_sent, counters.bundles_lost), (1, 0));
@@ -108,8 +88,7 @@ fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
     let (mut free_us, mut longest_us) = (0, 0);
     for now_us in (0..DURATION_US).step_by(50) {
         while a.session.available_bytes() > 100_000 {
-            a.session.append(0, RecordKind::Input, &[&[0; 60_000]]).expect("it has space");
-            a.session.close_batch();
+            a.log_input(&[0; 60_000]);
         }
         a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, &mut a.nonces, &mut |sending| {
             longest_us = longest_us.max(free_us.max(now_us) - now_us);
@@ -124,10 +103,7 @@ fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
             }
         }
         while b.log.pop_record().is_some() {}
-        b.session.poll_transmit(now_us, true, &b.log, NO_LOANS, &mut b.nonces, &mut |sending| {
-            to_a.push_back((now_us, sending.to_vec()));
-            true
-        });
+        to_a.extend(b.transmit(now_us, true).into_iter().map(|datagram| (now_us, datagram)));
     }
     (longest_us, b.session.counters().bytes_received * 100 / (DURATION_US * bytes_per_us))
 }

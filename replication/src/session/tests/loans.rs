@@ -1,6 +1,5 @@
 //! Tests of lent buffers. The other tests also lend most of their large records.
 
-use super::pair::{LinkFaults, Pair, config};
 use super::*;
 
 #[test]
@@ -13,11 +12,11 @@ fn lent_part_is_read_from_its_buffer_which_is_kept_until_it_is_confirmed() {
     let lent: Vec<u8> = (0..3_000).map(|offset| (offset % 251) as u8).collect();
     loans.push(lent.clone());
     session.close_batch();
-    (0..500).for_each(|_| pair.tick([0, 1]));
+    pair.run(500, [0, 1]);
     assert!(!pair.nodes[0].loans.is_empty());
 
     pair.wire.faults.lost = 0;
-    (0..5_000).for_each(|_| pair.tick([0, 1]));
+    pair.run(5_000, [0, 1]);
     assert_eq!(pair.nodes[1].applied, [(1, 0, [&b"head"[..], &lent, b"tail"].concat())]);
     assert!(pair.nodes[0].loans.is_empty());
 }

@@ -27,10 +27,6 @@ pub fn sealed() -> Protection {
     Protection::Sealed(KeyRing::single("lab", b"secret"))
 }
 
-pub fn smallest_log(config: &SessionConfig) -> ReceivedLog {
-    ReceivedLog::new(2 * (config.max_batch_bytes + 12) + 65_535, config.max_batch_bytes)
-}
-
 /// The probability of each link fault in percent, and the delay jitter, which causes reordering.
 #[derive(Clone, Copy, Default)]
 pub struct LinkFaults {
@@ -45,6 +41,7 @@ pub struct LinkFaults {
 }
 
 /// The simulated link. Datagrams in flight are ordered by arrival time, then by send order.
+#[derive(Default)]
 pub struct Wire {
     pub faults: LinkFaults,
     pub in_flight: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
@@ -53,10 +50,6 @@ pub struct Wire {
 }
 
 impl Wire {
-    pub fn new(faults: LinkFaults) -> Wire {
-        Wire { faults, in_flight: BTreeMap::new(), history: Vec::new(), sent: 0 }
-    }
-
     fn send(&mut self, random: &mut Random, now_us: u64, to: usize, mut datagram: Vec<u8>) {
         let faults = self.faults;
         if self.history.len() < 200 {
@@ -91,35 +84,78 @@ impl Wire {
     }
 }
 
+/// The batch number, shard and body of each record.
+pub type Applied = Vec<(u64, u16, Vec<u8>)>;
+
 pub struct Node {
     pub session: Session,
     pub nonces: Nonces,
     pub loans: Loans<Vec<u8>>,
     pub log: ReceivedLog,
-    pub applied: Vec<(u64, u16, Vec<u8>)>,
+    pub applied: Applied,
+}
+
+impl Node {
+    /// Opens a session in epoch 1, with the smallest possible log.
+    pub fn new(config: SessionConfig, me: Incarnation, peer: Incarnation, by: &Protection) -> Node {
+        let mut session = Session::new(config);
+        session.open(Epoch(1), me, peer, by);
+        let capacity = 2 * (config.max_batch_bytes + 12) + 65_535;
+        let log = ReceivedLog::new(capacity, config.max_batch_bytes);
+        Node { session, nonces: Nonces::default(), loans: Loans::new(8), log, applied: Vec::new() }
+    }
+
+    /// Appends an input record, and leaves its batch open.
+    pub fn append(&mut self, body: &[u8]) -> Result<BatchNumber, AppendError> {
+        self.session.append(0, RecordKind::Input, &[body])
+    }
+
+    /// Appends an input record, and closes its batch.
+    pub fn log_input(&mut self, body: &[u8]) {
+        self.append(body).expect("the window has space");
+        self.session.close_batch();
+    }
+
+    pub fn log_kick(&mut self) {
+        self.session.append(0, RecordKind::Kick, &[]).expect("the window has space");
+        self.session.close_batch();
+    }
+
+    pub fn receive(&mut self, now_us: u64, datagram: &[u8]) -> Result<(), Rejected> {
+        self.session.receive(now_us, &mut datagram.to_vec(), &mut self.log)
+    }
+
+    pub fn transmit(&mut self, now_us: u64, idle: bool) -> Vec<Vec<u8>> {
+        self.transmit_at_most(usize::MAX, now_us, idle)
+    }
+
+    /// Returns the datagrams that are sent through a NIC that accepts only `limit` of them.
+    pub fn transmit_at_most(&mut self, limit: usize, now_us: u64, idle: bool) -> Vec<Vec<u8>> {
+        let Node { session, nonces, loans, log, .. } = self;
+        let mut sent = Vec::new();
+        session.poll_transmit(now_us, idle, log, loans, nonces, &mut |sending| {
+            let accepted = sent.len() < limit;
+            sent.extend(accepted.then(|| sending.to_vec()));
+            accepted
+        });
+        loans.release(session.oldest_loan());
+        sent
+    }
 }
 
 pub struct Pair {
     pub nodes: [Node; 2],
     pub wire: Wire,
     pub random: Random,
+    seed: u64,
     pub now_us: u64,
 }
 
 impl Pair {
     pub fn new(config: SessionConfig, faults: LinkFaults, seed: u64) -> Pair {
-        let node = |local, peer| {
-            let mut session = Session::new(config);
-            session.open(Epoch(1), local, peer, &sealed());
-            let (nonces, log) = (Nonces::default(), smallest_log(&config));
-            Node { session, nonces, loans: Loans::new(8), log, applied: Vec::new() }
-        };
-        Pair {
-            nodes: [node(A, B), node(B, A)],
-            wire: Wire::new(faults),
-            random: Random(seed),
-            now_us: 0,
-        }
+        let nodes = [Node::new(config, A, B, &sealed()), Node::new(config, B, A, &sealed())];
+        let wire = Wire { faults, ..Wire::default() };
+        Pair { nodes, wire, random: Random(seed), seed, now_us: 0 }
     }
 
     /// Advances time by 10 µs and runs one poll loop iteration on both nodes. Node `i` applies up to `pops[i]` records.
@@ -130,30 +166,24 @@ impl Pair {
             if entry.key().0 > self.now_us {
                 break;
             }
-            let (to, mut datagram) = entry.remove();
-            let node = &mut self.nodes[to];
+            let (to, datagram) = entry.remove();
             received[to] += 1;
             // Some tests cause rejections on purpose, and all of them check the outcome at the end.
-            let _ = node.session.receive(self.now_us, &mut datagram, &mut node.log);
+            let _ = self.nodes[to].receive(self.now_us, &datagram);
         }
         for (i, node) in self.nodes.iter_mut().enumerate() {
             for _ in 0..pops[i] {
                 let Some((position, record)) = node.log.pop_record() else { break };
                 node.applied.push((position.0, record.shard, record.body.to_vec()));
             }
-            let (wire, random, now_us) = (&mut self.wire, &mut self.random, self.now_us);
-            let idle = received[i] == 0;
-            let Node { session, nonces, loans, log, .. } = node;
-            session.poll_transmit(now_us, idle, log, loans, nonces, &mut |sending| {
-                wire.send(random, now_us, 1 - i, sending.to_vec());
-                true
-            });
-            loans.release(session.oldest_loan());
+            for datagram in node.transmit(self.now_us, received[i] == 0) {
+                self.wire.send(&mut self.random, self.now_us, 1 - i, datagram);
+            }
         }
     }
 
     /// Appends a random batch at node `from`, as far as the window allows, and adds its records to `all`.
-    pub fn append_batch(&mut self, from: usize, all: &mut Vec<(u64, u16, Vec<u8>)>) {
+    pub fn append_batch(&mut self, from: usize, all: &mut Applied) {
         let Node { session, loans, .. } = &mut self.nodes[from];
         for _ in 0..1 + self.random.index(6) {
             let size = match self.random.index(10) {
@@ -179,7 +209,30 @@ impl Pair {
         session.close_batch();
     }
 
-    pub fn settled(&self, pops: [usize; 2]) -> bool {
+    pub fn run(&mut self, ticks: usize, pops: [usize; 2]) {
+        (0..ticks).for_each(|_| self.tick(pops));
+    }
+
+    /// Sends a random batch from A in each of `ticks` iterations, and returns the records.
+    pub fn send_batches(&mut self, ticks: usize, pops: [usize; 2]) -> Applied {
+        let mut sent = Vec::new();
+        for _ in 0..ticks {
+            self.append_batch(0, &mut sent);
+            self.tick(pops);
+        }
+        sent
+    }
+
+    /// Runs until all batches are confirmed, and applied by the nodes that apply any.
+    #[track_caller]
+    pub fn settle(&mut self, pops: [usize; 2]) {
+        while !self.settled(pops) {
+            self.tick(pops);
+            assert!(self.now_us < 60_000_000, "seed {}: the logs did not settle", self.seed);
+        }
+    }
+
+    fn settled(&self, pops: [usize; 2]) -> bool {
         let confirmed = self.nodes.iter().all(|node| node.session.all_confirmed());
         confirmed && (0..2).all(|i| pops[i] == 0 || self.nodes[i].log.is_empty())
     }
