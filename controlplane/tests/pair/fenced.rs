@@ -1,14 +1,7 @@
 //! Tests for a pair with a fence. All invariants are checked, even during a partition.
 
-use contract::{GateMode, Role};
-
+use super::*;
 use crate::fence::Behavior;
-use crate::world::{Fault, Side, World};
-use crate::{DETECTION_US, assert_solo, formed};
-
-fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
-    crate::for_worlds(count, World::with_fence, schedule);
-}
 
 /// Cuts both paths in both directions, one after the other.
 fn cut_in_turn(world: &mut World) {
@@ -22,9 +15,9 @@ fn cut_in_turn(world: &mut World) {
 
 #[test]
 fn node_with_working_fence_survives_partition() {
-    for_seeds(200, |world| {
+    for_worlds(200, World::with_fence, |world| {
         let (a, b) = formed(world);
-        let winner = if world.random.between(0, 1) == 0 { a } else { b };
+        let winner = world.random.pick(&[a, b]);
         world.fences().behavior[winner.other() as usize] = Behavior::FAILING;
         cut_in_turn(world);
         world.run_us(2 * DETECTION_US);
@@ -35,13 +28,12 @@ fn node_with_working_fence_survives_partition() {
 
 #[test]
 fn nothing_is_released_or_lost_while_both_fences_fail() {
-    for_seeds(100, |world| {
-        let (a, b) = formed(world);
+    for_worlds(100, World::with_fence, |world| {
+        let (a, _) = formed(world);
         world.fences().behavior = [Behavior::FAILING; 2];
         cut_in_turn(world);
         world.run_us(3 * DETECTION_US);
-        assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
-        assert_eq!(world.role(b), Role::Backup);
+        assert_pair(world, a);
         world.inject(Fault::Heal);
         world.run_us(DETECTION_US);
         assert!(matches!(world.role(a), Role::Primary(_)) && !world.silent(a));
@@ -50,7 +42,7 @@ fn nothing_is_released_or_lost_while_both_fences_fail() {
 
 #[test]
 fn slow_backup_fence_loses_nothing_if_lan_recovers() {
-    for_seeds(40, |world| {
+    for_worlds(40, World::with_fence, |world| {
         let (_, b) = formed(world);
         let slow = Behavior { off_after_us: Some(400_000), ..Behavior::WORKING };
         world.fences().behavior = [Behavior::FAILING, slow];
@@ -65,7 +57,7 @@ fn slow_backup_fence_loses_nothing_if_lan_recovers() {
 /// Known limitation: the lower-ranked node's delay must be longer than the other node's fence command takes.
 #[test]
 fn racing_fences_power_off_both_nodes() {
-    for_seeds(4, |world| {
+    for_worlds(4, World::with_fence, |world| {
         formed(world);
         world.fences().behavior =
             [Behavior { off_after_us: Some(200_000), ..Behavior::WORKING }; 2];
@@ -78,13 +70,13 @@ fn racing_fences_power_off_both_nodes() {
 /// Known limitation: a node without the state cannot distinguish a dead primary from an unreachable one.
 #[test]
 fn isolated_spare_fences_primary_and_starts_fresh() {
-    for_seeds(4, |world| {
+    for_worlds(4, World::with_fence, |world| {
         let (a, b) = formed(world);
         world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
         world.run_us(2 * DETECTION_US);
         assert_eq!(world.role(b), Role::Spare);
         world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
-        world.run_us(crate::LONE_START_US + DETECTION_US);
+        world.run_us(LONE_START_US + DETECTION_US);
         assert!(!world.is_running(a));
         assert_solo(world, b);
     });

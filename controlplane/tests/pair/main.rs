@@ -10,7 +10,6 @@ mod etcd;
 mod fence;
 mod fenced;
 mod history;
-mod in_etcd;
 mod quorum;
 mod schedules;
 mod store;
@@ -19,7 +18,14 @@ mod trio;
 mod world;
 
 use contract::{GateMode, Role};
+use controlplane::RoleCommand;
 use world::{Fault, LONE_START_US, Side, World};
+
+const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
+const OPEN: Role = Role::Primary(GateMode::Open);
+const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
+/// The primary and the backup of a newly formed pair, and the reverse.
+const BOTH_ORDERS: [(Side, Side); 2] = [(Side::A, Side::B), (Side::B, Side::A)];
 
 /// Upper bound on failure detection: the detection ceiling, one heartbeat in flight, and one poll interval.
 const DETECTION_US: u64 = 115_000;
@@ -58,53 +64,76 @@ fn formed(world: &mut World) -> (Side, Side) {
     world.run_random_us(0, 400_000);
     world.start(Side::B);
     world.run_us(if world.has_store() { 2_000_000 } else { 60_000 });
-    assert_eq!(
-        world.role(Side::A),
-        Role::Primary(GateMode::Confirmed),
-        "a ranks higher and should be primary"
-    );
-    assert_eq!(world.role(Side::B), Role::Backup);
+    assert_pair(world, Side::A); // Node a ranks higher.
     world.run_random_us(100_000, 200_000);
     (Side::A, Side::B)
 }
 
 #[track_caller]
 fn assert_solo(world: &World, side: Side) {
-    assert_eq!(world.role(side), Role::Primary(GateMode::Open), "{side:?} should serve alone");
+    assert_eq!(world.role(side), OPEN, "{side:?} should serve alone");
     assert!(!world.silent(side));
+}
+
+#[track_caller]
+fn assert_pair(world: &World, primary: Side) {
+    let roles = (world.role(primary), world.role(primary.other()));
+    assert_eq!(roles, (CONFIRMED, Role::Backup), "{primary:?} should be primary with a backup");
+}
+
+/// Repairs all faults, and asserts that the nodes form a pair again, with either as primary.
+#[track_caller]
+fn assert_pair_recovers(world: &mut World) {
+    world.recover();
+    world.run_us(6_000_000);
+    assert_pair(world, if world.role(Side::A) == CONFIRMED { Side::A } else { Side::B });
+}
+
+fn serves_alone(world: &World, side: Side) -> bool {
+    world.is_running(side) && world.role(side) == OPEN
+}
+
+/// Counts the primaries that are not silent.
+fn primaries(world: &World) -> usize {
+    let running = [Side::A, Side::B].into_iter().filter(|side| world.is_running(*side));
+    let roles = running.filter(|side| !world.silent(*side)).map(|side| world.role(side));
+    roles.filter(|role| matches!(role, Role::Primary(_))).count()
+}
+
+fn cut_all_paths(world: &mut World) {
+    world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
+    world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
+}
+
+fn switch_back_and_forth(world: &mut World, rounds: usize, within_us: u64) {
+    for (from, to) in BOTH_ORDERS.repeat(rounds) {
+        world.command(from, SWITCHOVER);
+        world.run_us(within_us);
+        assert_pair(world, to);
+    }
 }
 
 #[test]
 fn pair_survives_lossy_paths() {
     for_seeds(300, |world| {
-        let (a, b) = formed(world);
+        let (a, _) = formed(world);
         world.loss_percent = world.random.between(0, 3);
         world.run_us(2_000_000);
-        assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
-        assert_eq!(world.role(b), Role::Backup);
+        assert_pair(world, a);
     });
 }
 
 #[test]
-fn backup_takes_over_when_the_primary_dies() {
-    for_seeds(500, |world| {
-        let (a, b) = formed(world);
-        world.loss_percent = world.random.between(0, 1);
-        world.inject(Fault::Crash(a));
-        world.run_us(DETECTION_US);
-        assert_solo(world, b);
-    });
-}
-
-#[test]
-fn primary_opens_its_gate_when_the_backup_dies() {
-    for_seeds(500, |world| {
-        let (a, b) = formed(world);
-        world.loss_percent = world.random.between(0, 1);
-        world.inject(Fault::Crash(b));
-        world.run_us(DETECTION_US);
-        assert_solo(world, a);
-    });
+fn surviving_node_serves() {
+    for (dead, survivor) in BOTH_ORDERS {
+        for_seeds(500, |world| {
+            formed(world);
+            world.loss_percent = world.random.between(0, 1);
+            world.inject(Fault::Crash(dead));
+            world.run_us(DETECTION_US);
+            assert_solo(world, survivor);
+        });
+    }
 }
 
 #[test]
@@ -118,7 +147,7 @@ fn time_in_role_restarts_only_when_the_role_changes() {
         assert!(primary_since_us > backup_since_us);
         world.start(a);
         world.run_us(1_200_000);
-        assert_eq!(world.role(b), Role::Primary(GateMode::Confirmed));
+        assert_eq!(world.role(b), CONFIRMED);
         assert_eq!(world.role_since_us(b), primary_since_us);
     });
 }
@@ -127,15 +156,13 @@ fn time_in_role_restarts_only_when_the_role_changes() {
 fn restarted_node_rejoins_and_can_take_over() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
-        let (mut dead, mut survivor) =
-            if world.random.between(0, 1) == 0 { (a, b) } else { (b, a) };
+        let (mut dead, mut survivor) = world.random.pick(&[(a, b), (b, a)]);
         for _ in 0..3 {
             world.inject(Fault::Crash(dead));
             world.run_random_us(500, 300_000);
             world.start(dead);
             world.run_us(1_200_000);
-            assert_eq!(world.role(survivor), Role::Primary(GateMode::Confirmed));
-            assert_eq!(world.role(dead), Role::Backup);
+            assert_pair(world, survivor);
             (dead, survivor) = (survivor, dead);
         }
     });
@@ -158,24 +185,13 @@ fn faults_during_join_preserve_invariants() {
             3 => world.inject(Fault::LanDown { a_to_b: true, b_to_a: false }),
             4 => world.inject(Fault::Crash(a)),
             // Crashing the primary would drop all connections unless the other node is already in sync.
-            _ if world.role(b) == Role::Primary(GateMode::Confirmed)
-                && world.role(a) == Role::Backup =>
-            {
+            _ if world.role(b) == CONFIRMED && world.role(a) == Role::Backup => {
                 world.inject(Fault::Crash(b));
             }
             _ => return,
         }
         world.run_us(length_us);
-        world.inject(Fault::Heal);
-        for side in [a, b] {
-            if !world.is_running(side) {
-                world.start(side);
-            }
-        }
-        world.run_us(6_000_000);
-        let roles = [a, b].map(|side| world.role(side));
-        assert!(roles.contains(&Role::Primary(GateMode::Confirmed)), "{roles:?}");
-        assert!(roles.contains(&Role::Backup), "{roles:?}");
+        assert_pair_recovers(world);
     });
 }
 
@@ -209,67 +225,42 @@ fn paused_backup_never_takes_over() {
 }
 
 #[test]
-fn backup_removed_while_paused_never_takes_over() {
-    for_seeds(500, |world| {
-        let (a, b) = formed(world);
-        world.ring_capacity = 8; // Client frames and the log fill the ring before the peer changes the view.
-        world.inject(Fault::Pause(b, 300_000));
-        world.run_random_us(150_000, 290_000);
-        world.inject(Fault::Crash(a));
-        world.run_us(800_000);
-        assert!(
-            !matches!(world.role(b), Role::Primary(_)),
-            "b must not take over with a stale state"
-        );
-    });
+fn node_excluded_while_paused_never_serves() {
+    for (paused, peer) in BOTH_ORDERS {
+        for_seeds(500, |world| {
+            formed(world);
+            world.ring_capacity = 8; // Client frames and the log fill the ring before the peer changes the view.
+            world.inject(Fault::Pause(paused, 300_000));
+            world.run_random_us(150_000, 290_000);
+            world.inject(Fault::Crash(peer));
+            world.run_us(800_000);
+            let is_old_primary = paused == Side::A;
+            assert!(
+                !matches!(world.role(paused), Role::Primary(_))
+                    || (is_old_primary && world.silent(paused)),
+                "{paused:?} must not serve with a stale state"
+            );
+        });
+    }
 }
 
 #[test]
-fn primary_replaced_while_paused_never_resumes() {
-    for_seeds(500, |world| {
-        let (a, b) = formed(world);
-        world.ring_capacity = 8; // Client frames and the log fill the ring before the peer changes the view.
-        world.inject(Fault::Pause(a, 300_000));
-        world.run_random_us(150_000, 290_000);
-        world.inject(Fault::Crash(b));
-        world.run_us(800_000);
-        assert!(
-            !matches!(world.role(a), Role::Primary(_)) || world.silent(a),
-            "a must not serve with a stale state"
-        );
-    });
-}
-
-#[test]
-fn backup_takes_over_if_primary_dies_in_short_stall() {
-    for_seeds(800, |world| {
-        let (a, b) = formed(world);
-        let pause_us = world.random.between(35_000, 190_000);
-        world.inject(Fault::Pause(b, pause_us));
-        let before_us = world.random.between(0, pause_us);
-        world.run_us(before_us);
-        let removed = world.role(a) == Role::Primary(GateMode::Open);
-        world.inject(Fault::Crash(a));
-        world.run_us(pause_us - before_us + 2 * DETECTION_US);
-        let took_over = world.role(b) == Role::Primary(GateMode::Open);
-        assert_eq!(took_over, !removed, "b should take over unless the primary served alone");
-    });
-}
-
-#[test]
-fn primary_resumes_if_backup_dies_in_short_stall() {
-    for_seeds(800, |world| {
-        let (a, b) = formed(world);
-        let pause_us = world.random.between(35_000, 190_000);
-        world.inject(Fault::Pause(a, pause_us));
-        let before_us = world.random.between(0, pause_us);
-        world.run_us(before_us);
-        let taken_over = world.role(b) == Role::Primary(GateMode::Open);
-        world.inject(Fault::Crash(b));
-        world.run_us(pause_us - before_us + 2 * DETECTION_US);
-        let serves = world.role(a) == Role::Primary(GateMode::Open) && !world.silent(a);
-        assert_eq!(serves, !taken_over, "a should resume unless the backup took over");
-    });
+fn node_serves_if_peer_dies_in_short_stall() {
+    for (paused, peer) in BOTH_ORDERS {
+        for_seeds(800, |world| {
+            formed(world);
+            let pause_us = world.random.between(35_000, 190_000);
+            world.inject(Fault::Pause(paused, pause_us));
+            let before_us = world.random.between(0, pause_us);
+            world.run_us(before_us);
+            let excluded = world.role(peer) == OPEN;
+            world.inject(Fault::Crash(peer));
+            world.run_us(pause_us - before_us + 2 * DETECTION_US);
+            let is_silent_primary = paused == Side::A && world.silent(paused);
+            let serves = world.role(paused) == OPEN && !is_silent_primary;
+            assert_eq!(serves, !excluded, "{paused:?} should serve unless its peer served alone");
+        });
+    }
 }
 
 #[test]
@@ -290,12 +281,11 @@ fn link_loss_makes_the_backup_spare_and_the_primary_solo() {
 #[test]
 fn lan_loss_changes_nothing() {
     for_seeds(500, |world| {
-        let (a, b) = formed(world);
+        let (a, _) = formed(world);
         let directions = world.random.between(1, 3);
         world.inject(Fault::LanDown { a_to_b: directions & 1 != 0, b_to_a: directions & 2 != 0 });
         world.run_us(500_000);
-        assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
-        assert_eq!(world.role(b), Role::Backup);
+        assert_pair(world, a);
     });
 }
 
@@ -323,8 +313,7 @@ fn healed_partition_leaves_one_primary() {
     for_seeds(500, |world| {
         let (a, b) = formed(world);
         world.checks_state = false; // In a partition, a pair cannot stay consistent with the clients of both nodes.
-        world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
-        world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
+        cut_all_paths(world);
         world.run_random_us(10_000, 400_000);
         world.inject(Fault::Heal);
         world.run_us(2 * DETECTION_US);
@@ -350,22 +339,19 @@ fn consecutive_single_faults_preserve_invariants() {
     for_seeds(800, |world| {
         let (a, b) = formed(world);
         for _ in 0..world.random.between(1, 6) {
-            let side = if world.random.between(0, 1) == 0 { a } else { b };
+            let side = world.random.pick(&[a, b]);
             let length_us = world.random.between(1_000, 250_000);
             match world.random.between(0, 4) {
                 0 => world.inject(Fault::Pause(side, length_us)),
                 1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == b }),
                 2 => world.inject(Fault::LanDown { a_to_b: side == a, b_to_a: true }),
                 // A node that serves alone has the only copy of the state, so crashing it would drop all connections.
-                3 if world.role(side) == Role::Primary(GateMode::Open) => return,
+                3 if world.role(side) == OPEN => return,
                 3 => world.inject(Fault::Crash(side)),
                 _ => {}
             }
             world.run_us(length_us);
-            world.inject(Fault::Heal);
-            if !world.is_running(side) {
-                world.start(side);
-            }
+            world.recover();
             world.run_us(300_000);
         }
     });
@@ -373,7 +359,7 @@ fn consecutive_single_faults_preserve_invariants() {
 
 #[test]
 fn simultaneous_restart_forms_new_pair() {
-    for_seeds(300, |world| {
+    let restart = |world: &mut World, within_us| {
         let (a, b) = formed(world);
         world.inject(Fault::Crash(a));
         world.inject(Fault::Crash(b));
@@ -381,8 +367,9 @@ fn simultaneous_restart_forms_new_pair() {
         world.run_random_us(0, 50_000);
         world.start(b);
         world.start(a);
-        world.run_us(100_000);
-        assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
-        assert_eq!(world.role(b), Role::Backup);
-    });
+        world.run_us(within_us);
+        assert_pair(world, a);
+    };
+    for_seeds(300, |world| restart(world, 100_000));
+    for_worlds(30, World::with_witness, |world| restart(world, 2_000_000));
 }

@@ -1,66 +1,32 @@
-//! Tests with a witness, where nothing may be lost even during a partition.
+//! Tests with the register in Raft voters or in etcd, where nothing may be lost even during a partition.
 
-use contract::{GateMode, Role};
-use controlplane::RoleCommand;
-
-use crate::switchover::{SWITCHOVER, assert_pair};
+use super::*;
 use crate::trio::WITNESS;
-use crate::world::{Fault, Side, World};
-use crate::{DETECTION_US, formed};
 
 /// Time for a takeover or removal to be decided: several round trips and disk writes, some of them delayed.
 const DECISION_US: u64 = 60_000;
-
-fn for_seeds(count: u64, schedule: impl Fn(&mut World)) {
-    crate::for_worlds(count, World::with_witness, schedule);
-}
-
-fn serves_alone(world: &World, side: Side) -> bool {
-    world.is_running(side) && world.role(side) == Role::Primary(GateMode::Open)
-}
-
-fn primaries(world: &World) -> usize {
-    let is_primary = |side: &Side| {
-        world.is_running(*side)
-            && matches!(world.role(*side), Role::Primary(_))
-            && !world.silent(*side)
-    };
-    [Side::A, Side::B].iter().filter(|side| is_primary(side)).count()
-}
-
-fn cut_all_paths(world: &mut World) {
-    world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
-    world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
-}
+/// The same for etcd: one possibly delayed request, plus one retry.
+const ETCD_DECISION_US: u64 = 250_000;
 
 #[test]
-fn backup_takes_over_when_the_primary_dies() {
-    for_seeds(40, |world| {
-        let (a, b) = formed(world);
-        world.inject(Fault::Crash(a));
-        world.run_us(DETECTION_US + DECISION_US);
-        assert!(serves_alone(world, b));
-    });
-}
-
-#[test]
-fn primary_opens_its_gate_when_the_backup_dies() {
-    for_seeds(40, |world| {
-        let (a, b) = formed(world);
-        world.inject(Fault::Crash(b));
-        world.run_us(DETECTION_US + DECISION_US);
-        assert!(serves_alone(world, a));
-    });
+fn surviving_node_serves() {
+    for (dead, survivor) in BOTH_ORDERS {
+        for_worlds(40, World::with_witness, |world| {
+            formed(world);
+            world.inject(Fault::Crash(dead));
+            world.run_us(DETECTION_US + DECISION_US);
+            assert!(serves_alone(world, survivor));
+        });
+    }
 }
 
 #[test]
 fn witness_failure_does_not_disturb_pair() {
-    for_seeds(25, |world| {
-        let (a, b) = formed(world);
+    for_worlds(25, World::with_witness, |world| {
+        let (a, _) = formed(world);
         world.trio().crash(WITNESS);
         world.run_us(1_000_000);
-        assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
-        assert_eq!(world.role(b), Role::Backup);
+        assert_pair(world, a);
         // The two nodes form a quorum as long as both are running.
         world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
         world.run_us(3 * DETECTION_US + 1_000_000);
@@ -70,7 +36,7 @@ fn witness_failure_does_not_disturb_pair() {
 
 #[test]
 fn takeover_without_quorum_waits_for_witness() {
-    for_seeds(25, |world| {
+    for_worlds(25, World::with_witness, |world| {
         let (a, b) = formed(world);
         world.trio().crash(WITNESS);
         world.run_random_us(0, 300_000);
@@ -85,7 +51,7 @@ fn takeover_without_quorum_waits_for_witness() {
 
 #[test]
 fn full_partition_leaves_one_primary() {
-    for_seeds(40, |world| {
+    for_worlds(40, World::with_witness, |world| {
         let (a, b) = formed(world);
         cut_all_paths(world);
         // Optionally partition the voters too: isolate one node, or separate the nodes while both still reach the
@@ -109,16 +75,29 @@ fn full_partition_leaves_one_primary() {
     });
 }
 
+/// Runs `fault` several times, often without a repair in between, and checks that the service recovers.
+fn run_concurrent_faults(world: &mut World, fault: impl Fn(&mut World, Side)) {
+    for _ in 0..world.random.between(2, 12) {
+        let side = world.random.pick(&[Side::A, Side::B]);
+        fault(world, side);
+        if world.random.one_in(2) {
+            world.recover();
+        }
+        world.run_random_us(0, 400_000);
+    }
+    world.recover();
+    world.run_us(6_000_000);
+    assert_eq!(primaries(world), 1, "exactly one node should serve after recovery");
+}
+
 #[test]
 fn concurrent_faults_preserve_invariants() {
-    for_seeds(40, |world| {
-        let _roles = formed(world);
+    for_worlds(40, World::with_witness, |world| {
+        formed(world);
         world.loss_percent = world.random.between(0, 3);
         world.trio().loss_percent = world.loss_percent * 3;
-        for _ in 0..world.random.between(2, 12) {
-            let side = if world.random.between(0, 1) == 0 { Side::A } else { Side::B };
-            let (from, to) =
-                (world.random.between(0, 2) as usize, world.random.between(0, 2) as usize);
+        run_concurrent_faults(world, |world, side| {
+            let (from, to) = (world.random.index(3), world.random.index(3));
             let length_us = world.random.between(1_000, 250_000);
             match world.random.between(0, 11) {
                 0 => world.inject(Fault::Pause(side, length_us)),
@@ -136,36 +115,13 @@ fn concurrent_faults_preserve_invariants() {
                 _ => world.inject(Fault::Crash(side)),
             }
             world.run_us(length_us);
-            if world.random.between(0, 1) == 0 {
-                world.recover();
-            }
-            world.run_random_us(0, 400_000);
-        }
-        world.recover();
-        world.run_us(6_000_000);
-        assert_eq!(primaries(world), 1, "exactly one node should serve after recovery");
-    });
-}
-
-#[test]
-fn simultaneous_restart_forms_new_pair() {
-    for_seeds(30, |world| {
-        let (a, b) = formed(world);
-        world.checks_state = false; // Restarting both nodes always loses the connections.
-        world.inject(Fault::Crash(a));
-        world.inject(Fault::Crash(b));
-        world.run_random_us(0, 50_000);
-        world.start(b);
-        world.start(a);
-        world.run_us(2_000_000);
-        assert_eq!(world.role(a), Role::Primary(GateMode::Confirmed));
-        assert_eq!(world.role(b), Role::Backup);
+        });
     });
 }
 
 #[test]
 fn restarted_node_waits_for_its_peer() {
-    for_seeds(25, |world| {
+    for_worlds(25, World::with_witness, |world| {
         let (a, b) = formed(world);
         world.checks_state = false;
         world.inject(Fault::Crash(a));
@@ -181,30 +137,23 @@ fn restarted_node_waits_for_its_peer() {
 
 #[test]
 fn repeated_switchovers_succeed_with_or_without_witness() {
-    for_seeds(40, |world| {
-        let (a, b) = formed(world);
+    for_worlds(40, World::with_witness, |world| {
+        formed(world);
         if world.random.between(0, 1) == 0 {
             world.trio().crash(WITNESS);
         }
-        for _ in 0..2 {
-            world.command(a, SWITCHOVER);
-            world.run_us(1_500_000);
-            assert_pair(world, b);
-            world.command(b, SWITCHOVER);
-            world.run_us(1_500_000);
-            assert_pair(world, a);
-        }
+        switch_back_and_forth(world, 2, 1_500_000);
     });
 }
 
 #[test]
 fn faults_during_switchover_preserve_invariants() {
-    for_seeds(40, |world| {
+    for_worlds(40, World::with_witness, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random.between(0, 3);
         world.command(a, SWITCHOVER);
         world.run_random_us(0, 8_000);
-        let side = if world.random.between(0, 1) == 0 { a } else { b };
+        let side = world.random.pick(&[a, b]);
         let length_us = world.random.between(1_000, 250_000);
         match world.random.between(0, 5) {
             0 => world.inject(Fault::Pause(side, length_us)),
@@ -218,10 +167,91 @@ fn faults_during_switchover_preserve_invariants() {
             _ => world.inject(Fault::Crash(side)),
         }
         world.run_us(length_us);
+        assert_pair_recovers(world);
+    });
+}
+
+#[test]
+fn surviving_node_serves_with_etcd() {
+    for_worlds(60, World::with_etcd, |world| {
+        let (a, b) = formed(world);
+        let (dead, survivor) = world.random.pick(&[(a, b), (b, a)]);
+        world.inject(Fault::Crash(dead));
+        world.run_us(DETECTION_US + ETCD_DECISION_US);
+        assert!(serves_alone(world, survivor));
+    });
+}
+
+#[test]
+fn roles_do_not_change_while_etcd_is_down() {
+    for_worlds(40, World::with_etcd, |world| {
+        let (a, b) = formed(world);
+        world.etcd().is_down = true;
+        world.run_us(1_000_000);
+        assert_pair(world, a);
+        world.inject(Fault::Crash(a));
+        world.run_us(1_000_000);
+        assert_eq!(world.role(b), Role::Backup);
+        world.recover_register();
+        world.run_us(ETCD_DECISION_US);
+        assert!(serves_alone(world, b));
+    });
+}
+
+#[test]
+fn full_partition_leaves_one_primary_with_etcd() {
+    for_worlds(60, World::with_etcd, |world| {
+        let (a, b) = formed(world);
+        cut_all_paths(world);
+        let cut = world.random.between(0, 2) as usize;
+        if cut < 2 {
+            world.etcd().cut[cut] = true;
+        }
+        world.run_us(DETECTION_US + ETCD_DECISION_US);
+        assert!(primaries(world) <= 1);
+        let allowed = |side: Side| cut == 2 || cut != side as usize;
+        assert!([a, b].iter().any(|side| serves_alone(world, *side) && allowed(*side)));
         world.recover();
-        world.run_us(6_000_000);
-        let roles = [a, b].map(|side| world.role(side));
-        let paired = Role::Primary(GateMode::Confirmed);
-        assert!(roles.contains(&paired) && roles.contains(&Role::Backup), "{roles:?}");
+        world.run_us(2_500_000);
+        assert_eq!(primaries(world), 1);
+    });
+}
+
+#[test]
+fn repeated_switchovers_succeed_with_etcd() {
+    for_worlds(40, World::with_etcd, |world| {
+        formed(world);
+        switch_back_and_forth(world, 2, 1_500_000);
+    });
+}
+
+#[test]
+fn concurrent_faults_with_etcd_preserve_invariants() {
+    for_worlds(80, World::with_etcd, |world| {
+        formed(world);
+        world.loss_percent = world.random.between(0, 3);
+        world.etcd().loss_percent = world.loss_percent * 5;
+        world.etcd().max_delay_us = world.random.between(5_000, 400_000);
+        run_concurrent_faults(world, |world, side| {
+            let length_us = world.random.between(1_000, 250_000);
+            match world.random.between(0, 10) {
+                0 => world.inject(Fault::Pause(side, length_us)),
+                1 => world.inject(Fault::LinkDown { a_to_b: true, b_to_a: side == Side::B }),
+                2 => world.inject(Fault::LanDown { a_to_b: side == Side::A, b_to_a: true }),
+                3 => world.etcd().cut[side as usize] = true,
+                4 => world.etcd().is_down = true,
+                5 => {
+                    let until_us = world.now_us + length_us;
+                    world.etcd().stall(until_us);
+                }
+                6 => cut_all_paths(world),
+                7 => world.command(side, SWITCHOVER),
+                8 => world.command(side, RoleCommand::Drain),
+                // A node that serves alone has the only copy of the state, so crashing it would drop all connections.
+                _ if serves_alone(world, side) => {}
+                _ => world.inject(Fault::Crash(side)),
+            }
+            world.run_us(length_us);
+        });
     });
 }

@@ -6,12 +6,11 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use contract::{GateMode, Role};
-use controlplane::{MemberConfig, RoleCommand};
+use controlplane::MemberConfig;
 
+use super::*;
 use crate::fence::Behavior;
-use crate::switchover::SWITCHOVER;
-use crate::world::{Fault, Side, Tally, World};
+use crate::world::Tally;
 
 /// Number of schedules in a regular test run.
 const DEFAULT_SCHEDULES: u64 = 400;
@@ -88,7 +87,7 @@ fn run(make: fn(u64) -> World, base: u64, count: u64) -> Tally {
             let seed = base + number;
             let mut world = make(seed);
             let stop = || next.store(count, Ordering::Relaxed);
-            crate::run_world(seed, &mut world, |world| schedule(seed, world), stop);
+            run_world(seed, &mut world, |world| schedule(seed, world), stop);
             own.add(&world.tally);
             if (number + 1).is_multiple_of(50_000) {
                 eprintln!("{} schedules started, most recently seed {seed}", number + 1);
@@ -160,11 +159,7 @@ fn set_up(world: &mut World) {
     }
     // Crash and restart one node, so that faults hit a join in progress.
     if (3..=7).contains(&kind) {
-        let (dead, survivor) = if world.random.between(0, 1) == 0 {
-            (SIDES[0], SIDES[1])
-        } else {
-            (SIDES[1], SIDES[0])
-        };
+        let (dead, survivor) = world.random.pick(&BOTH_ORDERS);
         world.run_random_us(0, 20_000);
         world.inject(Fault::Crash(dead));
         world.run_until(500_000, |world| serves_alone(world, survivor));
@@ -269,11 +264,7 @@ fn recover(world: &mut World) {
         restart_after_fencing(world);
     }
     SIDES.iter().for_each(|side| world.command(*side, RoleCommand::Undrain));
-    let serves = |world: &World| {
-        let is_primary =
-            |side: &&Side| matches!(world.role(**side), Role::Primary(_)) && !world.silent(**side);
-        SIDES.iter().filter(is_primary).count() == 1
-    };
+    let serves = |world: &World| primaries(world) == 1;
     assert!(world.run_until(10_000_000, serves), "exactly one node should serve after recovery");
 }
 
@@ -290,10 +281,5 @@ fn restart_after_fencing(world: &mut World) {
 }
 
 fn is_pair(world: &World) -> bool {
-    let paired = (Role::Primary(GateMode::Confirmed), Role::Backup);
-    (world.role(Side::A), world.role(Side::B)) == paired
-}
-
-fn serves_alone(world: &World, side: Side) -> bool {
-    world.is_running(side) && world.role(side) == Role::Primary(GateMode::Open)
+    (world.role(Side::A), world.role(Side::B)) == (CONFIRMED, Role::Backup)
 }

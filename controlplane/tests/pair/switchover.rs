@@ -1,37 +1,13 @@
 //! Tests for switchovers and drains, with faults injected at any point.
 
-use contract::{GateMode, Role};
-use controlplane::RoleCommand;
-
-use crate::world::{Fault, Side, World};
-use crate::{assert_solo, for_seeds, for_worlds, formed};
-
-const PAIRED: Role = Role::Primary(GateMode::Confirmed);
-pub const SWITCHOVER: RoleCommand = RoleCommand::Switchover { to: None };
-
-#[track_caller]
-pub fn assert_pair(world: &World, primary: Side) {
-    let roles = (world.role(primary), world.role(primary.other()));
-    assert_eq!(
-        roles,
-        (PAIRED, Role::Backup),
-        "{primary:?} should be primary and the other node backup"
-    );
-}
+use super::*;
 
 #[test]
 fn repeated_switchovers_succeed() {
     for_seeds(150, |world| {
-        let (a, b) = formed(world);
+        formed(world);
         world.loss_percent = world.random.between(0, 3);
-        for _ in 0..3 {
-            world.command(a, SWITCHOVER);
-            world.run_us(60_000);
-            assert_pair(world, b);
-            world.command(b, SWITCHOVER);
-            world.run_us(60_000);
-            assert_pair(world, a);
-        }
+        switch_back_and_forth(world, 3, 60_000);
     });
 }
 
@@ -42,7 +18,7 @@ fn faults_during_switchover_preserve_invariants() {
         world.loss_percent = world.random.between(0, 3);
         world.command(a, SWITCHOVER);
         world.run_random_us(0, 4_000);
-        let side = if world.random.between(0, 1) == 0 { a } else { b };
+        let side = world.random.pick(&[a, b]);
         let length_us = world.random.between(1_000, 250_000);
         match world.random.between(0, 4) {
             0 => world.inject(Fault::Pause(side, length_us)),
@@ -51,13 +27,7 @@ fn faults_during_switchover_preserve_invariants() {
             _ => world.inject(Fault::Crash(side)),
         }
         world.run_us(length_us);
-        world.inject(Fault::Heal);
-        if !world.is_running(side) {
-            world.start(side);
-        }
-        world.run_us(6_000_000);
-        let roles = [a, b].map(|side| world.role(side));
-        assert!(roles.contains(&PAIRED) && roles.contains(&Role::Backup), "{roles:?}");
+        assert_pair_recovers(world);
     });
 }
 
@@ -66,7 +36,7 @@ fn drained_node_leaves_and_rejoins_when_undrained() {
     for_seeds(100, |world| {
         let (a, b) = formed(world);
         world.loss_percent = world.random.between(0, 2);
-        let drained = if world.random.between(0, 1) == 0 { a } else { b };
+        let drained = world.random.pick(&[a, b]);
         world.command(drained, RoleCommand::Drain);
         world.run_us(1_500_000);
         assert_solo(world, drained.other());
@@ -125,15 +95,10 @@ fn primary_survives_peer_failure_in_snapshot_switchover() {
 
 /// Cuts the primary off from its peer and from the register.
 fn isolate_primary(world: &mut World) {
-    world.inject(Fault::LinkDown { a_to_b: true, b_to_a: true });
-    world.inject(Fault::LanDown { a_to_b: true, b_to_a: true });
+    cut_all_paths(world);
     if world.has_store() {
         world.store().isolate(Side::A as usize);
     }
-}
-
-fn serves_alone(world: &World, side: Side) -> bool {
-    world.role(side) == Role::Primary(GateMode::Open)
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::{Node, Payload};
 
 /// Duration of a simulated state transfer.
 const TRANSFER_US: u64 = 20_000;
+const LINK: Path = Path::Link(Link::First);
 
 impl Node {
     pub fn is_holder(&self) -> bool {
@@ -36,10 +37,7 @@ impl Node {
                     self.restored |= complete;
                     let (from, to) = (self.incarnation, Some(from));
                     let count = self.state.count;
-                    out.push((
-                        Path::Link(Link::First),
-                        Payload::Confirm { epoch, from, to, count },
-                    ));
+                    out.push((LINK, Payload::Confirm { epoch, from, to, count }));
                 }
             }
             Payload::Confirm { epoch, from, to, count } => {
@@ -134,7 +132,7 @@ impl Node {
                         self.snapshot_inputs.get_or_insert(state.count);
                     }
                     let log = Payload::Log { epoch, from, to: peer, state, complete };
-                    out.push((Path::Link(Link::First), log));
+                    out.push((LINK, log));
                 }
             }
             GateMode::Confirmed => {
@@ -144,7 +142,7 @@ impl Node {
                 self.released = self.released.max(self.confirmed);
                 let (from, state) = (self.incarnation, self.state);
                 out.push((
-                    Path::Link(Link::First),
+                    LINK,
                     Payload::Log { epoch, from, to: peer, state, complete: carries_state },
                 ));
             }
