@@ -5,8 +5,13 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::hash::Hash;
 
-use controlplane_model::{Action, Cluster, Decision, Faults, InitialState, Kind, Mismatch, Mutant};
+use controlplane_model::{
+    Action, Cluster, Decision, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch,
+    Mutant,
+};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 const FRESH: Faults = Faults {
@@ -107,6 +112,27 @@ const FENCED_MUTANTS: [(Mutant, Faults); 3] = [
     (Mutant::TrustsJoiningHeartbeat, Faults { begin: InitialState::Joining, ..PARTITION }),
 ];
 
+// Bounds and mutants of the majority commit rule.
+const THREE: Majority =
+    Majority { nodes: 3, in_sync: 3, crashes: 0, inputs: 2, epochs: 3, mutant: None };
+const TWO_IN_SYNC: Majority = Majority { in_sync: 2, ..THREE };
+const ONE_IN_SYNC: Majority = Majority { in_sync: 1, ..THREE };
+/// A fourth node joins the cluster.
+const GROWING: Majority = Majority { nodes: 4, inputs: 1, epochs: 2, ..THREE };
+
+const MAJORITY_BOUNDS: [Majority; 5] =
+    [THREE, Majority { crashes: 1, inputs: 1, ..THREE }, TWO_IN_SYNC, ONE_IN_SYNC, GROWING];
+const MAJORITY_MUTANTS: [(MajorityMutant, Majority); 8] = [
+    (MajorityMutant::TakesOverWithoutLogs, THREE),
+    (MajorityMutant::ConfirmsWhileFrozen, THREE),
+    (MajorityMutant::RemovesTooEarly, THREE),
+    (MajorityMutant::RemovesWithOldMajority, THREE),
+    (MajorityMutant::RemovesWithNewMajority, THREE),
+    (MajorityMutant::AdmitsTooEarly, ONE_IN_SYNC),
+    (MajorityMutant::AdmitsWithOldMajority, Majority { epochs: 3, ..GROWING }),
+    (MajorityMutant::AdmitsWithNewMajority, TWO_IN_SYNC),
+];
+
 const LOSS: &str = "no released input is ever lost";
 
 struct Outcome {
@@ -115,18 +141,22 @@ struct Outcome {
 }
 
 /// Explores states until a property is violated or none are left. Prints the state count and the findings.
-fn check(kind: Kind, faults: Faults, mutant: Option<Mutant>) -> Outcome {
-    let cluster = Cluster { kind, faults, mutant };
+fn check<M>(model: M) -> Outcome
+where
+    M: Model + Copy + Debug + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + PartialEq,
+{
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let checker = cluster.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
+    let checker = model.checker().threads(threads).finish_when(HasDiscoveries::AnyFailures);
     let checked = checker.spawn_bfs().join();
     let (states, depth) = (checked.unique_state_count(), checked.max_depth());
-    let properties = cluster.properties().into_iter();
+    let properties = model.properties().into_iter();
     let (violated, reached): (Vec<_>, Vec<_>) = properties
         .map(|property| (property.name, property.expectation))
         .filter(|(name, _)| checked.discovery(name).is_some())
         .partition(|(_, expectation)| *expectation == Expectation::Always);
-    println!("{kind:?} {faults:?} {mutant:?}: {states} states, depth {depth}");
+    println!("{model:?}: {states} states, depth {depth}");
     println!("    {violated:?} {reached:?}");
     Outcome {
         violated: violated.first().map(|(name, _)| *name),
@@ -134,10 +164,13 @@ fn check(kind: Kind, faults: Faults, mutant: Option<Mutant>) -> Outcome {
     }
 }
 
-fn assert_properties_hold(kind: Kind, bounds: &[Faults]) {
+fn check_all(kind: Kind, bounds: &[Faults]) -> impl Iterator<Item = Outcome> {
+    bounds.iter().map(move |&faults| check(Cluster { kind, faults, mutant: None }))
+}
+
+fn assert_properties_hold(outcomes: impl IntoIterator<Item = Outcome>) {
     let mut reached = BTreeSet::new();
-    for faults in bounds {
-        let outcome = check(kind, *faults, None);
+    for outcome in outcomes {
         assert_eq!(outcome.violated, None);
         reached.extend(outcome.reached);
     }
@@ -146,33 +179,31 @@ fn assert_properties_hold(kind: Kind, bounds: &[Faults]) {
 
 fn assert_mutants_detected(kind: Kind, mutants: &[(Mutant, Faults)]) {
     for (mutant, faults) in mutants {
-        assert!(
-            check(kind, *faults, Some(*mutant)).violated.is_some(),
-            "{mutant:?} was not detected"
-        );
+        let outcome = check(Cluster { kind, faults: *faults, mutant: Some(*mutant) });
+        assert!(outcome.violated.is_some(), "{mutant:?} was not detected");
     }
 }
 
 #[test]
 fn quorum_satisfies_all_properties() {
-    assert_properties_hold(Kind::Quorum, &QUORUM_BOUNDS);
+    assert_properties_hold(check_all(Kind::Quorum, &QUORUM_BOUNDS));
 }
 
 #[test]
 fn pair_satisfies_all_properties_while_one_path_works() {
-    assert_properties_hold(Kind::Pair, &PAIR_BOUNDS);
+    assert_properties_hold(check_all(Kind::Pair, &PAIR_BOUNDS));
 }
 
 #[test]
 fn fenced_pair_satisfies_all_properties_in_a_partition() {
-    assert_properties_hold(Kind::Fenced, &FENCED_BOUNDS);
+    assert_properties_hold(check_all(Kind::Fenced, &FENCED_BOUNDS));
 }
 
 /// This is the known limitation of two nodes without a third vote.
 #[test]
 fn partitioned_pair_suffers_split_brain() {
     let cut = Faults { cuts: 4, lan: true, epochs: 3, ..PAIR };
-    assert!(check(Kind::Pair, cut, None).violated.is_some());
+    assert!(check(Cluster { kind: Kind::Pair, faults: cut, mutant: None }).violated.is_some());
 }
 
 #[test]
@@ -206,16 +237,23 @@ fn early_removal_is_safe_only_with_a_binding_register() {
         let removal = cluster.next_state(&healthy, Action::Decide(0, Decision::Remove));
         assert_eq!(removal.is_some(), is_early, "{cluster:?}");
         let only_loss = HasDiscoveries::AnyOf([LOSS].into());
-        match is_safe {
-            true => assert_eq!(check(kind, faults, mutant).violated, None),
-            false => drop(
-                cluster
-                    .checker()
-                    .finish_when(only_loss)
-                    .spawn_bfs()
-                    .join()
-                    .assert_any_discovery(LOSS),
-            ),
+        if is_safe {
+            assert_eq!(check(cluster).violated, None);
+        } else {
+            cluster.checker().finish_when(only_loss).spawn_bfs().join().assert_any_discovery(LOSS);
         }
+    }
+}
+
+#[test]
+fn majority_satisfies_all_properties() {
+    assert_properties_hold(MAJORITY_BOUNDS.map(check));
+}
+
+#[test]
+fn majority_mutants_are_detected() {
+    for (mutant, model) in MAJORITY_MUTANTS {
+        let outcome = check(Majority { mutant: Some(mutant), ..model });
+        assert!(outcome.violated.is_some(), "{mutant:?} was not detected");
     }
 }
