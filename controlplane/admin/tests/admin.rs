@@ -108,21 +108,15 @@ fn row(port: u16, state: TcpState) -> ConnRow {
         remote: ([10, 77, 0, 9], 40_000).into(),
         service: "web".to_owned(),
         stats: ConnStats {
-            recv_queue: 0,
             send_queue: 17,
             rtt_us: Some(120),
             rtt_var_us: Some(10),
             rto_us: 200_000,
             cwnd: 14_600,
             mss: 1_460,
-            retransmissions: 0,
             bytes_in: 1,
             bytes_out: 2,
-            idle_us: None,
-            replay: None,
-            replay_cause: None,
-            standby: None,
-            tls: None,
+            ..ConnStats::default()
         },
         client: None,
         backend: None,
@@ -131,7 +125,7 @@ fn row(port: u16, state: TcpState) -> ConnRow {
 }
 
 /// Starts a server on a temporary socket, runs `test` against it, and stops the server.
-fn with_server(test: impl FnOnce(&Path)) {
+fn with_server(test: impl FnOnce(AdminClient, &Path)) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.sock");
     let socket = AdminSocket::bind(&path).unwrap();
@@ -142,7 +136,7 @@ fn with_server(test: impl FnOnce(&Path)) {
             let _ = stopped.await;
         }))
     });
-    test(&path);
+    test(AdminClient::new(&path), &path);
     stop.send(()).unwrap();
     server.join().unwrap().unwrap();
     assert!(!path.exists(), "the socket file should be removed on shutdown");
@@ -150,8 +144,7 @@ fn with_server(test: impl FnOnce(&Path)) {
 
 #[test]
 fn returns_rows_that_match_the_filter() {
-    with_server(|path| {
-        let client = AdminClient::new(path);
+    with_server(|client, _| {
         let all = client.connections("", 10).unwrap();
         assert_eq!((all.rows.len(), all.matched, all.total), (2, 2, 2));
         assert_eq!(all.rows[0], row(80, TcpState::Established));
@@ -166,8 +159,7 @@ fn returns_rows_that_match_the_filter() {
 
 #[test]
 fn capture_streams_and_stops_when_client_disconnects() {
-    with_server(|path| {
-        let client = AdminClient::new(path);
+    with_server(|client, _| {
         let mut bytes = 0;
         let mut on_chunk = |chunk: &[u8]| {
             bytes += chunk.len();
@@ -205,7 +197,7 @@ fn capture_streams_and_stops_when_client_disconnects() {
 fn client_that_never_reads_does_not_block_shutdown() {
     let mut client = None;
     let started = Instant::now();
-    with_server(|path| {
+    with_server(|_, path| {
         let mut stream = UnixStream::connect(path).unwrap();
         stream.set_nonblocking(true).unwrap();
         let request = b"GET /v1/events HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -228,8 +220,7 @@ fn client_that_never_reads_does_not_block_shutdown() {
 
 #[test]
 fn only_reset_restarts_latency_recording() {
-    with_server(|path| {
-        let client = AdminClient::new(path);
+    with_server(|client, _| {
         assert_eq!(client.latency().unwrap().since_us, 0);
         assert_eq!(client.reset_latency().unwrap().since_us, 1);
         // A GET request must not reset the recording.
@@ -240,8 +231,7 @@ fn only_reset_restarts_latency_recording() {
 
 #[test]
 fn role_commands_are_accepted_or_rejected() {
-    with_server(|path| {
-        let client = AdminClient::new(path);
+    with_server(|client, _| {
         let to = Some(NodeName::new("b").unwrap());
         let started = client.role_command(&RoleCommand::Switchover { to }).unwrap();
         assert_eq!(started, Accepted::Began { attempt: 7 });
@@ -260,8 +250,7 @@ fn role_commands_are_accepted_or_rejected() {
 
 #[test]
 fn key_reload_needs_force_if_it_would_split_the_cluster() {
-    with_server(|path| {
-        let client = AdminClient::new(path);
+    with_server(|client, _| {
         match client.reload_keys(false).unwrap_err() {
             AdminError::Refused { status: 409, message, .. } => {
                 assert!(message.contains("does not have key"), "{message}");
@@ -275,8 +264,7 @@ fn key_reload_needs_force_if_it_would_split_the_cluster() {
 
 #[test]
 fn failed_requests_return_descriptive_errors() {
-    with_server(|path| {
-        let client = AdminClient::new(path);
+    with_server(|client, _| {
         match client.connections("sport = :80 and state open", 10).unwrap_err() {
             AdminError::Refused { status: 400, message, column: Some(23), .. } => {
                 assert!(message.contains("invalid state \"open\""), "{message}");

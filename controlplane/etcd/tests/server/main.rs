@@ -118,11 +118,9 @@ fn clusters_that_share_an_etcd_are_isolated() {
         Node::start(node, setup(&[etcd.port], key))
     });
     for _ in 0..3 {
-        let next = one.next();
-        assert_eq!(one.change(&next), Proposal::Won);
+        assert_eq!(one.change(&one.next()), Proposal::Won);
     }
-    let next = other.next();
-    assert_eq!((other.change(&next), other.epoch(), one.epoch()), (Proposal::Won, 1, 3));
+    assert_eq!((other.change(&other.next()), other.epoch(), one.epoch()), (Proposal::Won, 1, 3));
 }
 
 #[test]
@@ -130,8 +128,7 @@ fn pending_change_survives_an_etcd_restart() {
     let mut etcd = Etcd::start();
     thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
     let mut a = Node::start("a", setup(&[etcd.port], KEY));
-    let next = a.next();
-    assert_eq!(a.change(&next), Proposal::Won);
+    assert_eq!(a.change(&a.next()), Proposal::Won);
     etcd.kill();
     let next = a.next();
     assert_eq!(a.propose(&next), Proposal::Pending);
@@ -197,8 +194,7 @@ fn fails_over_to_the_next_endpoint() {
     let ports = [closed_port, etcd.port];
     thread::create_key(&setup(&ports, KEY)).unwrap();
     let mut a = Node::start("a", setup(&ports, KEY));
-    let next = a.next();
-    assert_eq!(a.change(&next), Proposal::Won);
+    assert_eq!(a.change(&a.next()), Proposal::Won);
     assert!(a.is_healthy());
 }
 
@@ -262,13 +258,11 @@ fn authenticates_and_renews_an_invalidated_token() {
     let outsider = Node::start("s", anonymous);
     wait_until("the request to be refused", || outsider.problem().contains("refused"));
     let mut a = Node::start("a", authenticated);
-    let next = a.next();
-    assert_eq!(a.change(&next), Proposal::Won);
+    assert_eq!(a.change(&a.next()), Proposal::Won);
     // etcd's simple tokens do not survive a restart.
     etcd.kill();
     etcd.restart();
-    let next = a.next();
-    assert_eq!(a.change(&next), Proposal::Won);
+    assert_eq!(a.change(&a.next()), Proposal::Won);
     // On a watch, etcd reports the invalid token with status 200.
     wait_until("the watch to restart with a new token", || a.thread.status().borrow().watching);
 }
@@ -305,8 +299,7 @@ fn mutual_tls_is_enforced_and_certificates_can_be_renewed() {
     assert_eq!(thread::probe(&valid).unwrap().remove(0).exists, Ok(true));
 
     let mut a = Node::start("a", valid);
-    let next = a.next();
-    assert_eq!(a.change(&next), Proposal::Won);
+    assert_eq!(a.change(&a.next()), Proposal::Won);
     wait_until("the watch to start", || a.thread.status().borrow().watching);
     // Overwrite the files with certificates from a different CA.
     etcd.kill();
@@ -315,6 +308,5 @@ fn mutual_tls_is_enforced_and_certificates_can_be_renewed() {
         std::fs::copy(from, to).unwrap();
     }
     etcd.restart();
-    let next = a.next();
-    assert_eq!(a.change(&next), Proposal::Won);
+    assert_eq!(a.change(&a.next()), Proposal::Won);
 }
