@@ -15,13 +15,38 @@ mod typing;
 mod warnings;
 
 use engine::content::Content;
-use engine::settings::{AtLimit, Rate, ServiceLimits};
+use engine::settings::{AtLimit, CommitRule, Rate, ServiceLimits};
 use replication::{Incarnation, Protection};
 
 use super::{
     ConfigError, IngressSettings, NodeConfig, Register,
     testing::{GOOD, read, with},
 };
+
+/// The keys of the second service in [`GOOD`], and of an HTTP service to replace it.
+const STREAM: &str = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
+const HTTP: &str = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
+
+/// Parses [`GOOD`] with `tables` inserted before its first service.
+fn with_tables(tables: &str) -> Result<NodeConfig, ConfigError> {
+    let head = "[[cluster.service]]\nname = \"echo\"";
+    with(head, &format!("{tables}\n{head}"))
+}
+
+fn worker_config(config: &NodeConfig) -> worker::WorkerConfig {
+    config.worker(Incarnation(1), Default::default(), Default::default())
+}
+
+/// Returns the manifest that is compared with a peer that has this log version.
+fn manifest_for(config: &NodeConfig, log_version: u16) -> String {
+    let identity = config.identity(Incarnation(1), &Content::default()).unwrap();
+    identity.manifests_for(Some(log_version))[0].text().to_owned()
+}
+
+#[track_caller]
+fn assert_rejected<T: std::fmt::Debug>(result: Result<T, ConfigError>, parts: &[&str]) {
+    assert_contains(&result.unwrap_err().to_string(), parts);
+}
 
 #[track_caller]
 fn error_with(old: &str, new: &str) -> String {
@@ -73,10 +98,9 @@ fn port_conflict_names_both_services() {
 #[test]
 fn http_needs_a_directory_that_exists() {
     let http = "name = \"web\"\nkind = \"http\"\nport = 80\n";
-    let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
-    let message = error_with(stream, http);
+    let message = error_with(STREAM, http);
     assert_contains(&message, &["cluster.service[1].root", "missing", "directory"]);
-    let message = error_with(stream, &format!("{http}root = \"no/such\"\n"));
+    let message = error_with(STREAM, &format!("{http}root = \"no/such\"\n"));
     assert_contains(&message, &["/etc/holdfast/no/such is not a directory"]);
 }
 
@@ -91,7 +115,7 @@ fn errors_never_quote_the_secret() {
     let message = error_with("00112233445566778899aabbccddeeff0", "not-hex-but-secret");
     assert_contains(&message, &["cluster.secret", "64 hexadecimal digits", "openssl rand -hex 32"]);
     let secret = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
-    assert_contains(&error_with(secret, ""), &["cluster.secret", "is empty"]);
+    assert_rejected(with(secret, ""), &["cluster.secret", "is empty"]);
     assert!(!message.contains("not-hex"), "{message}");
 }
 
@@ -119,8 +143,7 @@ fn dual_stack_lan_is_supported() {
         .replace("\"10.77.0.1/24\"", "[\"10.77.0.1/24\", \"fd77::1/64\"]\ngateway = \"fe80::1\"");
     let config = read(&text).unwrap();
     assert_eq!(config.cluster.vips.len(), 2);
-    let content = std::sync::Arc::new(engine::content::Content::new([]).unwrap());
-    let worker = config.worker(replication::Incarnation(1), content, Default::default());
+    let worker = worker_config(&config);
     let hop = |text: &str| worker.lan.next_hop(text.parse().unwrap()).to_string();
     assert_eq!(hop("fd77::9"), "fd77::9");
     assert_eq!(hop("2001:db8::9"), "fe80::1");
@@ -138,17 +161,15 @@ fn lan_may_be_ipv6_only() {
     let other_text = text.replace("fd77::100", "fd77:0:0::0:100");
     let derived = |text: &str| read(text).unwrap().cluster.vmac;
     assert_eq!(derived(&other_text), derived(&text), "equivalent addresses must give the same MAC");
-    let message = read(&text.replace("name = \"lab\"", "name = \"lab\"\nmtu = 1000"));
-    assert_contains(&message.unwrap_err().to_string(), &["cluster.mtu", "1000", "1280"]);
+    let small_mtu = read(&text.replace("name = \"lab\"", "name = \"lab\"\nmtu =1000"));
+    assert_rejected(small_mtu, &["cluster.mtu", "1000", "1280"]);
 }
 
 #[test]
 fn link_may_be_ipv6() {
     let text = GOOD.replace("10.78.0.1/24", "fd78::1/64").replace("10.78.0.2", "fd78::2");
     let config = read(&text).unwrap();
-    let content = std::sync::Arc::new(engine::content::Content::new([]).unwrap());
-    let link =
-        config.worker(replication::Incarnation(1), content, Default::default()).links.remove(0);
+    let link = worker_config(&config).links.remove(0);
     assert_eq!((link.addresses.len(), link.peers[0]), (1, "fd78::2".parse().unwrap()));
     let message = read(&text.replace("\"fd78::2\"", "\"10.78.0.2\"")).unwrap_err().to_string();
     assert_contains(&message, &["peer.link", "10.78.0.2 is not in the network", "fd78::1/64"]);
@@ -170,14 +191,8 @@ fn each_vip_version_needs_a_node_address() {
 
 #[test]
 fn commit_rule_and_limits_are_validated() {
-    let with = |keys: &str| {
-        let head = "[[cluster.service]]\nname = \"echo\"";
-        with(head, &format!("[cluster.commit]\n{keys}\n{head}"))
-    };
-    let content = || std::sync::Arc::new(engine::content::Content::default());
-    let worker = |config: NodeConfig| {
-        config.worker(replication::Incarnation(1), content(), Default::default()).commit
-    };
+    let with = |keys: &str| with_tables(&format!("[cluster.commit]\n{keys}"));
+    let worker = |config| worker_config(&config).commit;
     assert_eq!(worker(read(GOOD).unwrap()), worker::ConfirmLimits::default());
     let keys = "rule = \"none\"\nconfirm_bytes = 1000\nconfirm_delay_us = 7";
     let expected =
@@ -188,7 +203,7 @@ fn commit_rule_and_limits_are_validated() {
         ("confirm_bytes = 0", "cluster.commit.confirm_bytes"),
         ("confirm_delay_us = 10001", "cluster.commit.confirm_delay_us"),
     ] {
-        assert_contains(&with(keys).unwrap_err().to_string(), &[key]);
+        assert_rejected(with(keys), &[key]);
     }
 }
 
@@ -198,8 +213,8 @@ fn service_may_use_the_early_commit_rule() {
         let config = with("name = \"echo\"", &format!("name = \"echo\"\n{word}"))?;
         Ok::<_, ConfigError>(config.cluster.services[0].commit)
     };
-    assert_eq!(commit("").unwrap(), engine::settings::CommitRule::All);
-    assert_eq!(commit("commit = \"swfr\"").unwrap(), engine::settings::CommitRule::Early);
+    assert_eq!(commit("").unwrap(), CommitRule::All);
+    assert_eq!(commit("commit = \"swfr\"").unwrap(), CommitRule::Early);
     let message = commit("commit = \"none\"").unwrap_err().to_string();
     assert_contains(
         &message,
@@ -224,14 +239,12 @@ fn both_spellings_of_a_commit_rule_give_the_released_manifest() {
         assert_same(cluster(new).unwrap(), cluster(released).unwrap(), line);
     }
     for word in ["early", "swfr"] {
-        let message = cluster(word).unwrap_err().to_string();
-        assert_contains(&message, &[r#"expected "all", "majority", "none""#]);
+        assert_rejected(cluster(word), &[r#"expected "all", "majority", "none""#]);
     }
 }
 
 #[test]
 fn majority_rule_is_set_per_service_or_by_default() {
-    use engine::settings::CommitRule;
     let read = |rule: &str, word: &str| {
         let head = "[[cluster.service]]\nname = \"echo\"";
         let rule = format!("[cluster.commit]\nrule = \"{rule}\"\n");
@@ -254,9 +267,7 @@ fn majority_rule_is_set_per_service_or_by_default() {
         some.manifest().digest(),
         "the commit rule must be in the manifest"
     );
-    let content = std::sync::Arc::new(engine::content::Content::default());
-    let worker =
-        read("quorum", "").worker(replication::Incarnation(1), content, Default::default());
+    let worker = worker_config(&read("quorum", ""));
     assert!(worker.commit.waits, "packets must wait as each service's rule requires");
 }
 
@@ -288,26 +299,22 @@ fn cluster_may_have_more_than_two_nodes() {
     assert_eq!(config.peers.len(), 2);
     let Register::Raft(raft) = &config.register else { panic!("raft") };
     assert_eq!((raft.others.len(), &raft.witness), (2, &None));
-    let content = std::sync::Arc::new(engine::content::Content::default());
-    let identity = config.identity(replication::Incarnation(1), &content).unwrap();
+    let identity = config.identity(Incarnation(1), &Content::default()).unwrap();
     assert_eq!(identity.peers.iter().map(|name| name.as_str()).collect::<Vec<_>>(), ["b", "c"]);
-    let worker = config.worker(replication::Incarnation(1), content, Default::default());
+    let worker = worker_config(&config);
     assert_eq!((worker.lan.peers.len(), worker.links[0].peers.len()), (2, 2));
     assert_eq!(worker.links[0].peers[1], "10.78.0.3".parse().unwrap());
 }
 
 #[test]
 fn more_than_two_nodes_need_voters_and_unique_names() {
-    let error_text = |more: &[u8], register| with_nodes(more, register).unwrap_err().to_string();
-    assert_contains(&error_text(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
-    assert_contains(&error_text(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
-    assert_contains(&error_text(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
-    assert_contains(&error_text(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
+    assert_rejected(with_nodes(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
+    assert_rejected(with_nodes(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
+    assert_rejected(with_nodes(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
+    assert_rejected(with_nodes(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
     let witness = THREE_VOTERS.replace(" }", ", w = \"10.79.0.4:7500\" }");
-    assert_contains(
-        &error_text(&[3], &witness),
-        &["register.voters", "has 4 voters", "three or five"],
-    );
+    let four_voters = with_nodes(&[3], &witness);
+    assert_rejected(four_voters, &["register.voters", "has 4 voters", "three or five"]);
     let unknown = "[[peer]]\nname = \"c\"\nlan = \"10.77.0.3\"\nlink = \"10.78.0.3\"\nlnk = 1\n";
     let message = read(&(GOOD.replace("[peer]", "[[peer]]") + unknown)).unwrap_err().to_string();
     assert_contains(&message, &["`peer[1].lnk`", "`link`"]);
@@ -367,11 +374,7 @@ fn manifest_has_shared_settings_but_not_the_secret() {
 
 #[test]
 fn log_is_encrypted_by_default() {
-    let protection = |config: NodeConfig| {
-        config
-            .worker(replication::Incarnation(1), Default::default(), Default::default())
-            .protection
-    };
+    let protection = |config| worker_config(&config).protection;
     assert!(matches!(protection(read(GOOD).unwrap()), Protection::Sealed(_)));
     let off = with("vip =", "encryption = \"none\"\nvip =").unwrap();
     assert_eq!(protection(off), Protection::Checksum);
@@ -413,17 +416,13 @@ fn only_backlog_and_memory_are_divided_among_shards() {
 
 #[test]
 fn per_source_limits_are_validated() {
-    let section = |keys: &str| {
-        let head = "[[cluster.service]]\nname = \"echo\"";
-        with(head, &format!("[cluster.per_source]\n{keys}\n{head}"))
-    };
+    let section = |keys: &str| with_tables(&format!("[cluster.per_source]\n{keys}"));
     let config = section("ipv4_prefix = 24\nmax_connections = 10\nconnections_per_s = 8").unwrap();
     let sources = config.cluster.engine(0).sources;
     assert_eq!((sources.ipv4_prefix, sources.ipv6_prefix), (24, 64));
     assert_eq!(sources.max_connections, Some(10));
     assert_eq!(sources.rate, Some(Rate { per_second: 8, burst: 8 }));
-    let message = section("ipv4_prefix = 33").unwrap_err().to_string();
-    assert_contains(&message, &["cluster.per_source.ipv4_prefix", "1 to 32"]);
+    assert_rejected(section("ipv4_prefix = 33"), &["cluster.per_source.ipv4_prefix", "1 to 32"]);
     let message = section("connections_burst = 5").unwrap_err().to_string();
     assert_contains(
         &message,
@@ -491,16 +490,13 @@ fn invalid_ingress_settings_are_rejected() {
         ),
         ("vmac = \"03:48:46:00:00:64\"", ["cluster.vmac", "is a multicast address", "flood"]),
     ] {
-        assert_contains(&with_cluster(lines).unwrap_err().to_string(), &words);
+        assert_rejected(with_cluster(lines), &words);
     }
     assert!(with_cluster("ingress = \"flood\"\nvmac = \"03:48:46:00:00:64\"").is_ok());
     let cloud = GOOD
         .replace("name = \"lab\"\n", "name = \"lab\"\ningress = \"flood\"\n")
         .replace("profile = \"af_packet\"", "profile = \"ena\"");
-    assert_contains(
-        &read(&cloud).unwrap_err().to_string(),
-        &["cluster.ingress", "\"ena\"", "switch"],
-    );
+    assert_rejected(read(&cloud), &["cluster.ingress", "\"ena\"", "switch"]);
 }
 
 /// Parses the base configuration with a second link, given its table and the peer's link addresses.
@@ -518,8 +514,7 @@ fn second_link_has_its_own_port_and_addresses() {
     let config = with_links(SECOND, PEER_LINKS).unwrap();
     assert_eq!(config.member().links, 2);
     assert_eq!((config.profiles.links.len(), config.node.links[1].mtu), (2, 8000));
-    let content = std::sync::Arc::default();
-    let links = config.worker(replication::Incarnation(1), content, Default::default()).links;
+    let links = worker_config(&config).links;
     let seen: Vec<_> =
         links.iter().map(|link| (link.addresses[0].address, link.peers[0])).collect();
     let expected = [("10.78.0.1", "10.78.0.2"), ("10.80.0.1", "10.80.0.2")]
@@ -529,56 +524,37 @@ fn second_link_has_its_own_port_and_addresses() {
 
 #[test]
 fn invalid_second_link_is_rejected() {
-    let assert_rejected = |second: &str, peer_links: &str, expected: &[&str]| {
-        let message = with_links(second, peer_links).unwrap_err().to_string();
-        assert_contains(&message, expected);
-    };
-    assert_rejected(
-        SECOND,
-        "\"10.78.0.2\"",
-        &["peer.link", "1 addresses for 2 links", "same order"],
-    );
-    assert_rejected(
-        SECOND,
-        r#"["10.78.0.2", "10.78.0.3"]"#,
-        &["peer.link[1]", "node.link[1].address"],
-    );
-    let same_device = SECOND.replace("link1", "link0");
-    assert_rejected(
-        &same_device,
-        PEER_LINKS,
-        &["node.link[1].device", "is also the first link's device"],
-    );
-    let same_network = SECOND.replace("10.80.0.1", "10.78.0.9");
-    assert_rejected(
-        &same_network,
-        PEER_LINKS,
-        &["node.link[1].address", "overlaps the first link's network"],
-    );
-    let large_mtu = SECOND.replace("8000", "9700");
-    assert_rejected(&large_mtu, PEER_LINKS, &["node.link[1].mtu", "9700 is out of range"]);
+    for (peer_links, words) in [
+        ("\"10.78.0.2\"", &["peer.link", "1 addresses for 2 links", "same order"][..]),
+        (r#"["10.78.0.2", "10.78.0.3"]"#, &["peer.link[1]", "node.link[1].address"]),
+    ] {
+        assert_rejected(with_links(SECOND, peer_links), words);
+    }
+    for (old, new, words) in [
+        ("link1", "link0", ["node.link[1].device", "is also the first link's device"]),
+        ("10.80.0.1", "10.78.0.9", ["node.link[1].address", "overlaps the first link's network"]),
+        ("8000", "9700", ["node.link[1].mtu", "9700 is out of range"]),
+    ] {
+        assert_rejected(with_links(&SECOND.replace(old, new), PEER_LINKS), &words);
+    }
     let three = format!("{SECOND}\n\n[[node.link]]\n{}", SECOND.replace("80", "81"));
-    assert_rejected(&three, PEER_LINKS, &["node.link", "has 3", "expected 1 to 2 links"]);
+    let three_links = with_links(&three, PEER_LINKS);
+    assert_rejected(three_links, &["node.link", "has 3", "expected 1 to 2 links"]);
 }
 
 #[test]
 fn http_defaults_to_idle_timeout_and_hidden_dotfiles() {
-    let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
-    let http = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
-    let config = with(stream, http).unwrap();
+    let config = with(STREAM, HTTP).unwrap();
     let idle = |config: &NodeConfig| config.cluster.services[1].idle_timeout_us;
     assert_eq!(
         (idle(&config), config.cluster.services[0].idle_timeout_us),
         (Some(75_000_000), None)
     );
     assert!(!config.content_roots[0].dotfiles);
-    let other = with(stream, &format!("{http}idle_timeout_s = 0\ndotfiles = true\n")).unwrap();
+    let other = with(STREAM, &format!("{HTTP}idle_timeout_s = 0\ndotfiles = true\n")).unwrap();
     assert_eq!((idle(&other), other.content_roots[0].dotfiles), (None, true));
     assert_contains(other.manifest().text(), &["cluster.dotfiles[0] = \"web\""]);
-    assert_contains(
-        &error_with("port = 19", "port = 19\ndotfiles = true"),
-        &["does not apply", "http"],
-    );
+    assert_rejected(with("port = 19", "port = 19\ndotfiles = true"), &["does not apply", "http"]);
 }
 
 #[test]
@@ -589,18 +565,12 @@ fn byte_order_mark_is_ignored() {
 /// `log-3.manifest` is the manifest that a release with log version 3 produced from the same file.
 #[test]
 fn manifest_for_older_nodes_uses_their_defaults() {
-    let stream = "name = \"stream\"\nkind = \"stream\"\nport = 19\n";
-    let http = "name = \"web\"\nkind = \"http\"\nport = 80\nroot = \"/\"\n";
-    let config = with(stream, http).unwrap();
-    let identity = config.identity(Incarnation(1), &Content::default()).unwrap();
-    let [older, _] = identity.manifests_for(Some(3));
-    assert_eq!(older.text(), include_str!("log-3.manifest"));
-    let [own, _] = identity.manifests_for(Some(4));
-    assert_ne!(own.text(), older.text());
+    let config = with(STREAM, HTTP).unwrap();
+    assert_eq!(manifest_for(&config, 3), include_str!("log-3.manifest"));
+    assert_ne!(manifest_for(&config, 4), manifest_for(&config, 3));
     // Explicit settings are the same in both manifests.
     let given = with("vip =", "tcp = { msl_ms = 7 }\nvip =").unwrap();
-    let identity = given.identity(Incarnation(1), &Content::default()).unwrap();
-    assert_contains(identity.manifests_for(Some(3))[0].text(), &["cluster.tcp.msl_us = 7000\n"]);
+    assert_contains(&manifest_for(&given, 3), &["cluster.tcp.msl_us = 7000\n"]);
 }
 
 /// Parses the base configuration with the `device` lines of `[node.lan]` and `[node.link]` replaced.
@@ -620,16 +590,15 @@ fn lan_and_link_may_be_tagged_vlans() {
 
 #[test]
 fn invalid_vlan_is_rejected() {
-    let assert_rejected = |lan: &str, link: &str, words: &[&str]| {
-        assert_contains(&with_vlans(lan, link).unwrap_err().to_string(), words);
-    };
+    let check =
+        |lan: &str, link: &str, words: &[&str]| assert_rejected(with_vlans(lan, link), words);
     let (lan, link) = ("device = \"lan0\"", "device = \"link0\"");
-    assert_rejected(&format!("{lan}\nvlan = 4095"), link, &["node.lan.vlan", "expected 1 to 4094"]);
-    assert_rejected(lan, &format!("{link}\nvlan = 0"), &["node.link.vlan", "expected 1 to 4094"]);
-    assert_rejected(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "set `vlan = 120`"]);
+    check(&format!("{lan}\nvlan = 4095"), link, &["node.lan.vlan", "expected 1 to 4094"]);
+    check(lan, &format!("{link}\nvlan = 0"), &["node.link.vlan", "expected 1 to 4094"]);
+    check(lan, &format!("{link}\nvlan_id = 5"), &["node.link", "set `vlan = 120`"]);
     let twice = "device = \"lan0.120\"\nvlan = 120";
-    assert_rejected(twice, link, &["node.lan.vlan", "untagged", "write device = \"lan0\""]);
+    check(twice, link, &["node.lan.vlan", "untagged", "write device = \"lan0\""]);
     let one_nic = format!("{lan}\nvlan = 121");
     let words = ["node.link.device", "opened only once", "ip link add link eth0 name eth0.120"];
-    assert_rejected(&format!("{lan}\nvlan = 120"), &one_nic, &words);
+    check(&format!("{lan}\nvlan = 120"), &one_nic, &words);
 }

@@ -8,19 +8,14 @@ use worker::checks::{Bytes, CheckKind, Trust};
 
 use super::super::{
     ConfigError, NodeConfig, checker::Checker, checks, reload::non_reloadable_changes,
-    schema::PoolSection, testing::read,
+    schema::PoolSection,
 };
-use super::{GOOD, assert_contains};
+use super::relays::{backend_table, with_relay};
+use super::{assert_contains, assert_rejected};
 
 /// Parses a configuration with a relay whose pool has the additional `keys`.
 fn checked(keys: &str) -> Result<NodeConfig, ConfigError> {
-    let head = "[[cluster.service]]\nname = \"echo\"";
-    let tables = format!(
-        "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\npool = \"pg\"\n\
-         [[cluster.pool]]\nname = \"pg\"\n{keys}\n\
-         [[cluster.pool.backend]]\nname = \"pg1\"\naddress = \"10.0.5.11:5432\"\n"
-    );
-    read(&GOOD.replacen(head, &format!("{tables}\n{head}"), 1))
+    with_relay("", &format!("{keys}\n{}", backend_table("pg1", "10.0.5.11:5432", "")))
 }
 
 fn kind(keys: &str) -> CheckKind {
@@ -30,12 +25,96 @@ fn kind(keys: &str) -> CheckKind {
 /// Returns the manifest lines for the health check.
 fn lines(keys: &str) -> Vec<String> {
     let manifest = checked(keys).unwrap().manifest();
-    let lines = manifest.text().lines().filter(|line| line.starts_with("cluster.check"));
+    let lines = manifest.text().lines().filter(|line| line.contains("cluster.check"));
     lines.map(str::to_owned).collect()
 }
 
 #[test]
-fn database_checks_require_a_user() {
+fn check_keys_are_validated_per_kind() {
+    let check = |keys: &str| checked(keys).unwrap().cluster.checks.remove(0);
+    assert!(checked("").unwrap().cluster.checks.is_empty());
+    let basic = check("check = \"connect\"");
+    assert_eq!((basic.every_us, basic.timeout_us), (2_000_000, 2_000_000));
+    assert_eq!((basic.rise, basic.fall, basic.resets, basic.port), (2, 3, false, None));
+    let patroni =
+        "check = \"http\"\ncheck_port = 8008\ncheck_path = \"/primary\"\nwhen_down = \"reset\"";
+    let patroni = check(patroni);
+    assert_eq!((patroni.port, patroni.resets, patroni.pool), (Some(8008), true, 0));
+    for (status, expected) in [
+        ("", vec![(200, 399)]),
+        ("check_status = 204", vec![(204, 204)]),
+        ("check_status = \"200-299\"", vec![(200, 299)]),
+        ("check_status = [200, \"300 - 399\", \"503\"]", vec![(200, 200), (300, 399), (503, 503)]),
+    ] {
+        let CheckKind::Http { status, .. } = check(&format!("check = \"http\"\n{status}")).kind
+        else {
+            panic!("expected an HTTP check");
+        };
+        assert_eq!(status, expected);
+    }
+    let redis = "check = \"expect\"\ncheck_send = \"PING\\r\\n\"\ncheck_expect = \"+PONG\"";
+    let (send, expect) = ("PING\r\n".into(), "+PONG".into());
+    assert_eq!(check(redis).kind, CheckKind::Expect { send, expect });
+    for (keys, words) in [
+        ("check = \"ping\"", ["pool[0].check:", "unknown value \"ping\"", "\"connect\", \"http\""]),
+        ("check_path = \"/\"", ["check_path", "no health check", "set check = \"http\""]),
+        ("when_down = \"reset\"", ["when_down", "no health check", "\"connect\" or \"http\""]),
+        ("check = \"expect\"", ["check_expect", "missing", "+PONG"]),
+    ] {
+        assert_rejected(checked(keys), &words);
+    }
+    for (kind, keys, words) in [
+        (
+            "connect",
+            "check_host = \"a\"",
+            ["check_host", "does not apply to check \"connect\"", "\"http\" or \"tls\""],
+        ),
+        (
+            "tls",
+            "check_expect = \"a\"",
+            ["check_expect", "does not apply to check \"tls\"", "check = \"expect\""],
+        ),
+        ("connect", "check_every_ms = 99", ["check_every_ms", "99", "100 to 600000"]),
+        ("connect", "check_timeout_ms = 2001", ["check_timeout_ms", "2001", "50 to 2000"]),
+        ("connect", "check_port = 65536", ["check_port", "65536", "1 to 65535"]),
+        ("connect", "check_fall = 0", ["check_fall", "0 is", "1 to 100"]),
+        ("connect", "when_down = \"drop\"", ["when_down", "\"drop\"", "\"keep\", \"reset\""]),
+        ("http", "check_path = \"health\"", ["check_path", "\"health\"", "\"/health\""]),
+        ("http", "check_path = \"/a b\"", ["check_path", "\"/a b\"", "%20"]),
+        ("http", "check_host = \"a\\r\\nX: y\"", ["check_host", r"\r\n", "db.example.org"]),
+        ("http", "check_method = \"get\"", ["check_method", "\"get\"", "\"GET\""]),
+        ("http", "check_status = \"2xx\"", ["check_status", "\"2xx\"", "200-299"]),
+        ("http", "check_status = \"300-200\"", ["check_status", "300-200", "a list"]),
+        ("http", "check_status = true", ["check_status", "a status such as 200", "range"]),
+        ("tls", "check_host = \"10.0.0.1\"", ["check_host", "10.0.0.1", "without a port"]),
+        ("expect", "check_expect = \"\"", ["check_expect", "0 bytes", "1 to 1024"]),
+        ("mysql", "", ["check_user", "missing", "without a password"]),
+        (
+            "postgres",
+            "check_user = \"a\\u0000\"",
+            ["check_user", "invalid user name", "\"holdfast\""],
+        ),
+        (
+            "redis",
+            "check_user = \"a\"",
+            ["check_user", "does not apply", "\"mysql\" or \"postgres\""],
+        ),
+    ] {
+        assert_rejected(checked(&format!("check = \"{kind}\"\n{keys}")), &words);
+    }
+}
+
+/// Nodes must agree on their checks. Without checks, the manifest must still match the previous release.
+#[test]
+fn nodes_compare_their_checks() {
+    assert_eq!(lines(""), [""; 0]);
+    let http = lines("check = \"http\"\ncheck_path = \"/primary\"");
+    let path = "cluster.check[pg].kind.http.path = \"/primary\"".to_owned();
+    assert!(http.contains(&path), "{http:?}");
+}
+
+#[test]
+fn protocol_checks_are_parsed() {
     assert_eq!(kind("check = \"redis\""), CheckKind::Redis);
     assert_eq!(kind("check = \"smtp\""), CheckKind::Smtp);
     assert_eq!(kind("check = \"ldap\""), CheckKind::Ldap);
@@ -44,19 +123,6 @@ fn database_checks_require_a_user() {
     assert_eq!(mysql, CheckKind::MySql { user: user() });
     let postgres = kind("check = \"postgres\"\ncheck_user = \"holdfast\"");
     assert_eq!(postgres, CheckKind::Postgres { user: user() });
-    for (keys, words) in [
-        ("check = \"mysql\"", ["check_user", "missing", "without a password"]),
-        (
-            "check = \"postgres\"\ncheck_user = \"a\\u0000\"",
-            ["check_user", "invalid user name", "\"holdfast\""],
-        ),
-        (
-            "check = \"redis\"\ncheck_user = \"a\"",
-            ["check_user", "does not apply", "\"mysql\" or \"postgres\""],
-        ),
-    ] {
-        assert_contains(&checked(keys).unwrap_err().to_string(), &words);
-    }
 }
 
 #[test]
@@ -79,8 +145,7 @@ fn https_accepts_any_certificate_without_a_ca_file() {
         ("check_ca_file = \"no.pem\"".to_owned(), ["/etc/holdfast/no.pem", "No such file", "PEM"]),
         ("check_host = \"a/b\"".to_owned(), ["check_host", "a/b", "db.example.org"]),
     ] {
-        let message = checked(&format!("check = \"https\"\n{keys}")).unwrap_err().to_string();
-        assert_contains(&message, &words);
+        assert_rejected(checked(&format!("check = \"https\"\n{keys}")), &words);
     }
 }
 
@@ -88,20 +153,15 @@ fn https_accepts_any_certificate_without_a_ca_file() {
 fn payload_is_a_byte_list_or_utf8_string() {
     let expect = |send: &str| {
         let keys = format!("check = \"expect\"\ncheck_send = {send}\ncheck_expect = \"a\"");
-        match checked(&keys).map(|config| config.cluster.checks[0].kind.clone()) {
-            Ok(CheckKind::Expect { send: Bytes(send), .. }) => Ok(send),
-            Ok(other) => panic!("{other:?}"),
-            Err(error) => Err(error.to_string()),
-        }
+        checked(&keys).map(|mut config| match config.cluster.checks.remove(0).kind {
+            CheckKind::Expect { send: Bytes(send), .. } => send,
+            other => panic!("{other:?}"),
+        })
     };
     assert_eq!(expect("[0x30, 0x80, 255]").unwrap(), [0x30, 0x80, 0xff]);
     assert_eq!(expect(r#""\u0080é""#).unwrap(), "\u{80}é".as_bytes());
-    let message = expect("[256]").unwrap_err();
-    assert_contains(&message, &["check_send", "256", "255"]);
-    assert_contains(
-        &expect("7").unwrap_err(),
-        &["check_send", "a list of bytes such as [0x30, 0x0c]"],
-    );
+    assert_rejected(expect("[256]"), &["check_send", "256", "255"]);
+    assert_rejected(expect("7"), &["check_send", "a list of bytes such as [0x30, 0x0c]"]);
 }
 
 /// Nodes running the previous release compare these lines during an upgrade.
@@ -144,11 +204,11 @@ fn health_checks_are_reloadable() {
         "check = \"http\"\ncheck_port = 8008\nwhen_down = \"reset\"",
         "check = \"redis\"\nwhen_up = \"reset_backups\"",
     ];
-    for (before, after) in
-        all.iter().flat_map(|before| all.iter().map(move |after| (before, after)))
-    {
-        let (before, after) = (checked(before).unwrap(), checked(after).unwrap());
-        assert_eq!(non_reloadable_changes(&before, &after), "");
+    let configs = all.map(|keys| checked(keys).unwrap());
+    for before in &configs {
+        for after in &configs {
+            assert_eq!(non_reloadable_changes(before, after), "");
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests for pools with direct server return.
 
 use super::relays::{backend_table, with_relay};
-use super::{ConfigError, NodeConfig, assert_contains};
+use super::{ConfigError, NodeConfig, assert_rejected};
 
 fn with_direct(service: &str, pool: &str, backends: &str) -> Result<NodeConfig, ConfigError> {
     with_relay(service, &format!("forward = \"direct\"\n{pool}\n{backends}"))
@@ -33,33 +33,21 @@ fn manifest_mentions_direct_only_for_direct_pools() {
 #[test]
 fn invalid_direct_pools_are_rejected() {
     let good = backend_table("pg1", "10.77.0.11:5432", "");
-    let elsewhere = backend_table("pg1", "10.0.5.11:5432", "");
-    for (service, pool, backends, words) in [
-        ("", "", &elsewhere, ["10.0.5.11 is in another network", "forward = true"]),
-        ("", "", &backend_table("pg1", "10.77.0.11:5433", ""), ["has port 5433", "without a port"]),
-        (
-            "",
-            "",
-            &backend_table("pg1", "db.example.org", ""),
-            ["uses a host name", "backend's IP address"],
-        ),
-        ("", "proxy_header = \"v2\"", &good, ["clients' original packets", "remove proxy_header"]),
-        (
-            "",
-            "source = [\"10.77.0.100\"]",
-            &good,
-            ["uses direct return on 10.77.0.100", "the service's vip"],
-        ),
-        (
-            "syn_cookies_above = 9",
-            "",
-            &good,
-            ["reply directly to clients", "set the pool's source"],
-        ),
+    for (address, words) in [
+        ("10.0.5.11:5432", ["10.0.5.11 is in another network", "forward = true"]),
+        ("10.77.0.11:5433", ["has port 5433", "without a port"]),
+        ("db.example.org", ["uses a host name", "backend's IP address"]),
     ] {
-        let error = with_direct(service, pool, backends).unwrap_err().to_string();
-        assert_contains(&error, &words);
+        assert_rejected(with_direct("", "", &backend_table("pg1", address, "")), &words);
     }
-    let error = with_relay("", &format!("forward = \"dsr\"\n{good}")).unwrap_err().to_string();
-    assert_contains(&error, &["\"dsr\"", "true, false or \"direct\""]);
+    for (pool, words) in [
+        ("proxy_header = \"v2\"", ["clients' original packets", "remove proxy_header"]),
+        ("source = [\"10.77.0.100\"]", ["uses direct return on 10.77.0.100", "the service's vip"]),
+    ] {
+        assert_rejected(with_direct("", pool, &good), &words);
+    }
+    let cookies = with_direct("syn_cookies_above = 9", "", &good);
+    assert_rejected(cookies, &["reply directly to clients", "set the pool's source"]);
+    let unknown = with_relay("", &format!("forward = \"dsr\"\n{good}"));
+    assert_rejected(unknown, &["\"dsr\"", "true, false or \"direct\""]);
 }

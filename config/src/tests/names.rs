@@ -2,18 +2,16 @@
 
 use engine::settings::BackendConfig;
 
-use super::{
-    assert_contains,
-    relays::{backend_table, with_relay},
-};
+use super::assert_rejected;
+use super::relays::{backend_table, with_relay};
 
 fn backends(backends: &str) -> Vec<BackendConfig> {
     with_relay("", backends).unwrap().cluster.pools.remove(0).backends
 }
 
 #[track_caller]
-fn assert_rejected(backends: &str, words: &[&str]) {
-    assert_contains(&with_relay("", backends).unwrap_err().to_string(), words);
+fn assert_invalid(address: &str, words: &[&str]) {
+    assert_rejected(with_relay("", &backend_table("pg1", address, "")), words);
 }
 
 #[test]
@@ -35,14 +33,14 @@ fn malformed_address_is_rejected() {
     let invalid =
         ["db:", "db:0", "db:+1", "10.0.5:5432", "10.0.5.300:5432", "a..b:1", ":1", "", ".", "a.."];
     for invalid in invalid {
-        assert_rejected(
-            &backend_table("pg1", invalid, ""),
-            &["invalid backend address", "db.example.org:5432"],
-        );
+        assert_invalid(invalid, &["invalid backend address", "db.example.org:5432"]);
     }
     let same = backend_table("pg1", "db.example.org:1", "")
         + &backend_table("pg2", "db.example.org.:1", "");
-    assert_rejected(&same, &["backend[1].address", "already the address of \"pg1\""]);
+    assert_rejected(
+        with_relay("", &same),
+        &["backend[1].address", "already the address of \"pg1\""],
+    );
 }
 
 #[test]
@@ -56,10 +54,7 @@ fn url_or_bare_ipv6_address_gets_a_suggestion() {
         ("postgres://me:secret@db.example.org:5432/mine", "\"db.example.org:5432\""),
         ("http://", "\"10.0.5.11:80\""),
     ] {
-        assert_rejected(
-            &backend_table("pg1", invalid, ""),
-            &["backend[0].address", "invalid backend address", suggestion],
-        );
+        assert_invalid(invalid, &["backend[0].address", "invalid backend address", suggestion]);
     }
 }
 
@@ -68,54 +63,46 @@ fn localhost_and_loopback_are_rejected() {
     for name in
         ["localhost:5432", "LocalHost.:5432", "db.localhost:5432", "127.0.0.1:5432", "0.1.2.3:5432"]
     {
-        assert_rejected(&backend_table("pg1", name, ""), &["not the address of a remote host"]);
+        assert_invalid(name, &["not the address of a remote host"]);
     }
 }
 
 #[test]
 fn check_needs_a_port() {
     let backends = backend_table("pg1", "10.0.5.11", "");
-    assert_rejected(
-        &format!("check = \"connect\"\n{backends}"),
-        &["backend[0].address", "no port", "check_port"],
-    );
-    assert!(with_relay("", &format!("check = \"connect\"\ncheck_port = 8008\n{backends}")).is_ok());
+    let checked = |keys| with_relay("", &format!("check = \"connect\"\n{keys}{backends}"));
+    assert_rejected(checked(""), &["backend[0].address", "no port", "check_port"]);
+    assert!(checked("check_port = 8008\n").is_ok());
 }
 
 #[test]
 fn host_name_may_expand_to_several_backends() {
+    let host = "web.example.org:80";
+    let web = |keys| backend_table("web", host, keys);
     let more = "servers = 3\nweight = 2\nbackup = true\nmax_connections = 40";
-    let all = backends(
-        &(backend_table("web", "web.example.org:80", more)
-            + &backend_table("old", "10.0.5.9:80", "")),
-    );
+    let all = backends(&(web(more) + &backend_table("old", "10.0.5.9:80", "")));
     let names: Vec<&str> = all.iter().map(|backend| backend.name.as_str()).collect();
     assert_eq!(names, ["web-1", "web-2", "web-3", "old"]);
     assert_eq!(all.iter().map(|backend| backend.place).collect::<Vec<_>>(), [0, 1, 2, 0]);
     for backend in &all[..3] {
         assert_eq!((backend.weight, backend.backup, backend.max_connections), (2, true, Some(40)));
     }
-    let one = backends(&backend_table("web", "web.example.org:80", "servers = 1"));
-    assert_eq!(one, backends(&backend_table("web", "web.example.org:80", "")));
-    let name = "web.example.org:80";
-    for (backends, words) in [
-        (backend_table("web", name, "servers = 0"), ["backend[0].servers", "1 to 64"]),
-        (backend_table("web", name, "servers = 65"), ["backend[0].servers", "1 to 64"]),
-        (
-            backend_table("web", "10.0.5.9:80", "servers = 2"),
-            ["backend[0].address", "a single address"],
-        ),
-        (backend_table(&"w".repeat(31), name, "servers = 2"), ["backend[0].name", "1 to 32"]),
-        (
-            backend_table("web", name, "servers = 2") + &backend_table("web-2", "10.0.5.9:80", ""),
-            ["backend[1].name", "\"web-2\" is already"],
-        ),
-        (
-            backend_table("web", name, "servers = 2") + &backend_table("own", "10.77.0.1:80", ""),
-            ["backend[1].address", "a node's own"],
-        ),
+    let one = backends(&web("servers = 1"));
+    assert_eq!(one, backends(&web("")));
+    for (name, address, keys, words) in [
+        ("web", host, "servers = 0", ["backend[0].servers", "1 to 64"]),
+        ("web", host, "servers = 65", ["backend[0].servers", "1 to 64"]),
+        ("web", "10.0.5.9:80", "servers = 2", ["backend[0].address", "a single address"]),
+        (&"w".repeat(31), host, "servers = 2", ["backend[0].name", "1 to 32"]),
     ] {
-        assert_rejected(&backends, &words);
+        assert_rejected(with_relay("", &backend_table(name, address, keys)), &words);
+    }
+    for (name, address, words) in [
+        ("web-2", "10.0.5.9:80", ["backend[1].name", "\"web-2\" is already"]),
+        ("own", "10.77.0.1:80", ["backend[1].address", "a node's own"]),
+    ] {
+        let tables = web("servers = 2") + &backend_table(name, address, "");
+        assert_rejected(with_relay("", &tables), &words);
     }
 }
 

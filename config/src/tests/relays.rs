@@ -1,51 +1,35 @@
 //! Tests for relays and their pools.
 
-use super::{ConfigError, GOOD, NodeConfig, assert_contains, read, with};
+use super::{ConfigError, GOOD, NodeConfig, assert_contains, assert_rejected, read, with_tables};
 use engine::settings::Balance;
 
 #[test]
 fn relay_names_a_pool_of_backends() {
-    let head = "[[cluster.service]]\nname = \"echo\"";
     let relay = "[[cluster.service]]\nname = \"db\"\nkind = \"relay\"\nport = 5432\n";
     let pool = "[[cluster.pool]]\nname = \"postgres\"\n";
-    let backend = |address: &str| {
-        format!("[[cluster.pool.backend]]\nname = \"pg1\"\naddress = \"{address}\"\n")
-    };
-    let read = |relay: &str, pool: &str| with(head, &format!("{relay}{pool}{head}"));
+    let backend = |address| pool.to_owned() + &backend_table("pg1", address, "");
+    let read = |relay: &str, pool: &str| with_tables(&format!("{relay}{pool}"));
     let named = format!("{relay}pool = \"postgres\"\n");
-    let config = read(&named, &format!("{pool}{}", backend("10.0.5.11:5432"))).unwrap();
+    let config = read(&named, &backend("10.0.5.11:5432")).unwrap();
     let service = &config.cluster.services[0];
     assert_eq!(service.kind, engine::settings::ServiceKind::Relay { pool: 0 });
     assert!(service.keepalive.is_some() && service.idle_timeout_us.is_none());
     assert_eq!(config.cluster.engine(0).pools[0].backends.len(), 1);
+    let early = format!("{named}commit = \"swfr\"\n");
     for (relay, pool, words) in [
-        (relay.to_owned(), String::new(), ["cluster.service[0].pool", "missing"]),
-        (named.clone(), String::new(), ["unknown pool \"postgres\"", "[[cluster.pool]]"]),
-        (named.clone(), pool.to_owned(), ["has 0 backends", "1 to 1024"]),
+        (relay, String::new(), ["cluster.service[0].pool", "missing"]),
+        (&named, String::new(), ["unknown pool \"postgres\"", "[[cluster.pool]]"]),
+        (&named, pool.to_owned(), ["has 0 backends", "1 to 1024"]),
         (
-            named.clone(),
-            pool.to_owned() + &backend("10.77.0.100:1"),
+            &named,
+            backend("10.77.0.100:1"),
             ["is a VIP of this cluster", "the backend's own address"],
         ),
-        (
-            named.clone(),
-            pool.to_owned() + &backend("db 1:5432"),
-            ["\"db 1:5432\"", "10.0.5.11:5432"],
-        ),
-        (
-            named + "commit = \"swfr\"\n",
-            pool.to_owned() + &backend("10.0.5.11:1"),
-            ["commit", "expected \"all\" or \"majority\""],
-        ),
+        (&named, backend("db 1:5432"), ["\"db 1:5432\"", "10.0.5.11:5432"]),
+        (&early, backend("10.0.5.11:1"), ["commit", "expected \"all\" or \"majority\""]),
     ] {
-        assert_contains(&read(&relay, &pool).unwrap_err().to_string(), &words);
+        assert_rejected(read(relay, &pool), &words);
     }
-}
-
-/// Parses [`GOOD`] with `tables` inserted before its first service.
-fn with_tables(tables: &str) -> Result<NodeConfig, ConfigError> {
-    let head = "[[cluster.service]]\nname = \"echo\"";
-    with(head, &format!("{tables}\n{head}"))
 }
 
 /// Parses a configuration with a relay and its pool. `service` and `backends` are appended to their tables.
@@ -62,55 +46,27 @@ pub fn backend_table(name: &str, address: &str, more: &str) -> String {
 
 #[test]
 fn pool_with_invalid_backends_is_rejected() {
-    let good = backend_table("pg1", "10.0.5.11:5432", "");
-    assert!(
-        with_relay("", &(good.clone() + &backend_table("pg2", "10.0.5.12:5432", "weight = 0")))
-            .is_ok()
-    );
-    for (backends, words) in [
-        (
-            backend_table("pg1", "10.0.5.11:0", ""),
-            ["backend[0].address", "10.0.5.11:0", "and a port"],
-        ),
-        (
-            backend_table("pg1", "127.0.0.1:1", ""),
-            ["backend[0].address", "remote host", "service LAN"],
-        ),
-        (
-            backend_table("pg1", "10.77.0.1:1", ""),
-            ["backend[0].address", "a node's own", "machine"],
-        ),
-        (
-            backend_table("pg1", "10.77.0.2:1", ""),
-            ["backend[0].address", "a node's own", "machine"],
-        ),
-        (
-            backend_table("pg1", "[fd77::5]:1", ""),
-            ["backend[0].address", "IP version", "cluster.vip"],
-        ),
-        (
-            backend_table("pg1", "10.0.5.11:1", "weight = 0"),
-            ["pool[0].backend", "weight", "weight = 1"],
-        ),
-        (
-            backend_table("pg1", "10.0.5.11:1", "weight = 257"),
-            ["backend[0].weight", "257", "0 to 256"],
-        ),
-        (
-            backend_table("pg1", "10.0.5.11:1", "weight = -1"),
-            ["backend[0].weight", "-1", "0 to 256"],
-        ),
-        (
-            good.clone() + &backend_table("pg1", "10.0.5.12:1", ""),
-            ["backend[1].name", "\"pg1\"", "a unique name"],
-        ),
-        (
-            good.clone() + &backend_table("pg2", "10.0.5.11:5432", ""),
-            ["backend[1].address", "already the address of \"pg1\"", "higher weight"],
-        ),
+    for (address, keys, words) in [
+        ("10.0.5.11:0", "", ["backend[0].address", "10.0.5.11:0", "and a port"]),
+        ("127.0.0.1:1", "", ["backend[0].address", "remote host", "service LAN"]),
+        ("10.77.0.1:1", "", ["backend[0].address", "a node's own", "machine"]),
+        ("10.77.0.2:1", "", ["backend[0].address", "a node's own", "machine"]),
+        ("[fd77::5]:1", "", ["backend[0].address", "IP version", "cluster.vip"]),
+        ("10.0.5.11:1", "weight = 0", ["pool[0].backend", "weight", "weight = 1"]),
+        ("10.0.5.11:1", "weight = 257", ["backend[0].weight", "257", "0 to 256"]),
+        ("10.0.5.11:1", "weight = -1", ["backend[0].weight", "-1", "0 to 256"]),
     ] {
-        assert_contains(&with_relay("", &backends).unwrap_err().to_string(), &words);
+        assert_rejected(with_relay("", &backend_table("pg1", address, keys)), &words);
     }
+    let first = backend_table("pg1", "10.0.5.11:5432", "");
+    let second = |name, address, keys| {
+        with_relay("", &(first.clone() + &backend_table(name, address, keys)))
+    };
+    assert!(second("pg2", "10.0.5.12:5432", "weight = 0").is_ok());
+    let words = ["backend[1].name", "\"pg1\"", "a unique name"];
+    assert_rejected(second("pg1", "10.0.5.12:1", ""), &words);
+    let words = ["backend[1].address", "already the address of \"pg1\"", "higher weight"];
+    assert_rejected(second("pg2", "10.0.5.11:5432", ""), &words);
 }
 
 #[test]
@@ -201,7 +157,7 @@ fn single_writer_needs_a_check_and_excludes_other_policies() {
         (&format!("{valid}standby = true\nstandby_stateless = true"), "remove standby"),
         (&format!("{valid}when_up = \"reset_backups\""), "use failback"),
     ] {
-        assert_contains(&pool(keys).unwrap_err().to_string(), &[words]);
+        assert_rejected(pool(keys), &[words]);
     }
 }
 
@@ -233,7 +189,7 @@ fn access_lists_and_routes_are_validated() {
             ["route[1]", "already has a route", "remove"],
         ),
     ] {
-        assert_contains(&clients(&service).unwrap_err().to_string(), &words);
+        assert_rejected(clients(&service), &words);
     }
     let only = with_tables(&format!(
         "[[cluster.service]]\nname = \"tls\"\nkind = \"relay\"\nport = 443\n{}\
@@ -241,99 +197,6 @@ fn access_lists_and_routes_are_validated() {
         route("a.org", "pg")
     ));
     assert!(only.unwrap().cluster.services[0].clients.routes_only);
-}
-
-#[test]
-fn check_keys_are_validated_per_kind() {
-    use worker::checks::CheckKind;
-    let checked = |keys: &str| {
-        let backends = backend_table("pg1", "10.0.5.11:5432", "");
-        with_relay("", &format!("{keys}\n{backends}"))
-    };
-    let check = |keys: &str| checked(keys).unwrap().cluster.checks.remove(0);
-    assert!(checked("").unwrap().cluster.checks.is_empty());
-    let basic = check("check = \"connect\"");
-    assert_eq!((basic.every_us, basic.timeout_us), (2_000_000, 2_000_000));
-    assert_eq!((basic.rise, basic.fall, basic.resets, basic.port), (2, 3, false, None));
-    let patroni =
-        "check = \"http\"\ncheck_port = 8008\ncheck_path = \"/primary\"\nwhen_down = \"reset\"";
-    let patroni = check(patroni);
-    assert_eq!((patroni.port, patroni.resets, patroni.pool), (Some(8008), true, 0));
-    for (status, expected) in [
-        ("", vec![(200, 399)]),
-        ("check_status = 204", vec![(204, 204)]),
-        ("check_status = \"200-299\"", vec![(200, 299)]),
-        ("check_status = [200, \"300 - 399\", \"503\"]", vec![(200, 200), (300, 399), (503, 503)]),
-    ] {
-        let CheckKind::Http { status, .. } = check(&format!("check = \"http\"\n{status}")).kind
-        else {
-            panic!("expected an HTTP check");
-        };
-        assert_eq!(status, expected);
-    }
-    let redis = "check = \"expect\"\ncheck_send = \"PING\\r\\n\"\ncheck_expect = \"+PONG\"";
-    let (send, expect) = ("PING\r\n".into(), "+PONG".into());
-    assert_eq!(check(redis).kind, CheckKind::Expect { send, expect });
-    for (keys, words) in [
-        ("check = \"ping\"", ["pool[0].check:", "unknown value \"ping\"", "\"connect\", \"http\""]),
-        ("check_path = \"/\"", ["check_path", "no health check", "set check = \"http\""]),
-        ("when_down = \"reset\"", ["when_down", "no health check", "\"connect\" or \"http\""]),
-        (
-            "check = \"connect\"\ncheck_host = \"a\"",
-            ["check_host", "does not apply to check \"connect\"", "\"http\" or \"tls\""],
-        ),
-        (
-            "check = \"tls\"\ncheck_expect = \"a\"",
-            ["check_expect", "does not apply to check \"tls\"", "check = \"expect\""],
-        ),
-        ("check = \"connect\"\ncheck_every_ms = 99", ["check_every_ms", "99", "100 to 600000"]),
-        (
-            "check = \"connect\"\ncheck_timeout_ms = 2001",
-            ["check_timeout_ms", "2001", "50 to 2000"],
-        ),
-        ("check = \"connect\"\ncheck_port = 65536", ["check_port", "65536", "1 to 65535"]),
-        ("check = \"connect\"\ncheck_fall = 0", ["check_fall", "0 is", "1 to 100"]),
-        (
-            "check = \"connect\"\nwhen_down = \"drop\"",
-            ["when_down", "\"drop\"", "\"keep\", \"reset\""],
-        ),
-        ("check = \"http\"\ncheck_path = \"health\"", ["check_path", "\"health\"", "\"/health\""]),
-        ("check = \"http\"\ncheck_path = \"/a b\"", ["check_path", "\"/a b\"", "%20"]),
-        (
-            "check = \"http\"\ncheck_host = \"a\\r\\nX: y\"",
-            ["check_host", r"\r\n", "db.example.org"],
-        ),
-        ("check = \"http\"\ncheck_method = \"get\"", ["check_method", "\"get\"", "\"GET\""]),
-        ("check = \"http\"\ncheck_status = \"2xx\"", ["check_status", "\"2xx\"", "200-299"]),
-        ("check = \"http\"\ncheck_status = \"300-200\"", ["check_status", "300-200", "a list"]),
-        (
-            "check = \"http\"\ncheck_status = true",
-            ["check_status", "a status such as 200", "range"],
-        ),
-        (
-            "check = \"tls\"\ncheck_host = \"10.0.0.1\"",
-            ["check_host", "10.0.0.1", "without a port"],
-        ),
-        ("check = \"expect\"", ["check_expect", "missing", "+PONG"]),
-        ("check = \"expect\"\ncheck_expect = \"\"", ["check_expect", "0 bytes", "1 to 1024"]),
-    ] {
-        assert_contains(&checked(keys).unwrap_err().to_string(), &words);
-    }
-}
-
-/// Nodes must agree on their checks. Without checks, the manifest must still match the previous release.
-#[test]
-fn nodes_compare_their_checks() {
-    let backends = backend_table("pg1", "10.0.5.11:5432", "");
-    let lines = |keys: &str| {
-        let manifest = with_relay("", &format!("{keys}\n{backends}")).unwrap().manifest();
-        let check_lines = manifest.text().lines().filter(|line| line.contains("cluster.check"));
-        check_lines.map(str::to_owned).collect::<Vec<_>>()
-    };
-    assert_eq!(lines(""), [""; 0]);
-    let http = lines("check = \"http\"\ncheck_path = \"/primary\"");
-    let path = "cluster.check[pg].kind.http.path = \"/primary\"".to_owned();
-    assert!(http.contains(&path), "{http:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use engine::settings::Replay;
 
 use super::relays::{backend_table, with_relay};
-use super::{ConfigError, NodeConfig, assert_contains};
+use super::{ConfigError, NodeConfig, assert_rejected};
 
 fn with_keys(keys: &str) -> Result<NodeConfig, ConfigError> {
     with_relay("", &format!("{keys}\n{}", backend_table("web1", "10.77.0.11:5432", "")))
@@ -53,6 +53,6 @@ fn invalid_replay_settings_are_rejected() {
         ("replay_kib = 8", ["no effect", "add replay = true"]),
         ("replay = true\nreplay_kib = 0", ["replay_kib", "1024"]),
     ] {
-        assert_contains(&with_keys(keys).unwrap_err().to_string(), &words);
+        assert_rejected(with_keys(keys), &words);
     }
 }

@@ -3,7 +3,9 @@
 use engine::settings::StandbySettings;
 
 use super::relays::{backend_table, with_relay};
-use super::{ConfigError, NodeConfig, THREE_VOTERS, assert_contains, read, text_with_nodes};
+use super::{
+    ConfigError, NodeConfig, THREE_VOTERS, assert_rejected, manifest_for, read, text_with_nodes,
+};
 
 fn with_backends(keys: &str, backends: &[(&str, &str)]) -> Result<NodeConfig, ConfigError> {
     let table = |(index, (address, keys)): (usize, &(&str, &str))| {
@@ -55,9 +57,7 @@ fn only_a_stateful_pool_with_the_active_release_rule_gets_a_warning() {
 #[test]
 fn omitted_release_rule_equals_the_default_of_the_previous_release() {
     let manifest = |keys: &str, log_version| {
-        let config = with_backends(&format!("standby = true\n{keys}"), TWO).unwrap();
-        let identity = config.identity(replication::Incarnation(1), &Default::default()).unwrap();
-        identity.manifests_for(Some(log_version))[0].text().to_owned()
+        manifest_for(&with_backends(&format!("standby = true\n{keys}"), TWO).unwrap(), log_version)
     };
     let (active, both) = ("standby_release = \"active\"", "standby_release = \"both\"");
     assert_eq!(manifest("", 6), manifest(active, 7));
@@ -91,7 +91,7 @@ fn settings_that_contradict_a_standby_are_rejected() {
         ),
         ("standby = true\nstandby_stateless = true", &TWO[..1], ["at least two", "add a backend"]),
     ] {
-        assert_contains(&with_backends(keys, backends).unwrap_err().to_string(), &words);
+        assert_rejected(with_backends(keys, backends), &words);
     }
     for backends in [&three[..], named] {
         with_backends("standby = true\nstandby_stateless = true\nbalance = \"least\"", backends)
@@ -117,8 +117,5 @@ fn only_a_stateful_pool_needs_every_group_on_every_node() {
     };
     with(3, "").unwrap();
     with(2, "standby_stateless = true").unwrap();
-    assert_contains(
-        &with(2, "").unwrap_err().to_string(),
-        &["every node must hold every group", "remove copies"],
-    );
+    assert_rejected(with(2, ""), &["every node must hold every group", "remove copies"]);
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use engine::{settings::ProxyHeader, tls::Version};
 
-use super::{ConfigError, GOOD, NodeConfig, assert_contains, read};
+use super::{ConfigError, GOOD, NodeConfig, assert_contains, assert_rejected, manifest_for, read};
 use crate::reload::non_reloadable_changes;
 
 const FENCE: &str = "[register]\nfence = '/sbin/fence'";
@@ -70,9 +70,7 @@ fn settings_are_compared_between_nodes_but_files_are_not() {
 #[test]
 fn older_nodes_are_compared_with_their_default_protocol() {
     let manifest = |keys: &str, log_version| {
-        let config = with("", &format!("{HTTP}\n{keys}"), FENCE).unwrap();
-        let identity = config.identity(replication::Incarnation(1), &Default::default()).unwrap();
-        identity.manifests_for(Some(log_version))[0].text().to_owned()
+        manifest_for(&with("", &format!("{HTTP}\n{keys}"), FENCE).unwrap(), log_version)
     };
     let (old, new) = ("tls_alpn = 'http/1.1'", "tls_alpn = ['http/1.1', 'http/1.0']");
     assert_eq!(manifest("", 6), manifest(old, 6));
@@ -93,7 +91,7 @@ fn settings_that_could_expose_traffic_are_rejected() {
         ("groups = 2", ECHO, &no_commit, ["cluster.commit.rule", "nonce"]),
         ("encryption = 'none'", ECHO, FENCE, ["cluster.encryption", "keys of all sessions"]),
     ] {
-        assert_contains(&with(cluster, service, tables).unwrap_err().to_string(), &words);
+        assert_rejected(with(cluster, service, tables), &words);
     }
     let voters = "voters = { a = '10.0.0.1:7500', b = '10.0.0.2:7500', w = '10.0.0.3:7500' }";
     with("", ECHO, &format!("[register]\nkind = 'raft'\n{voters}")).unwrap();
@@ -118,8 +116,7 @@ fn contradictory_keys_are_rejected() {
         (RELAY, route, "", ["pool \"other\" forwards", "remove forward"]),
     ] {
         let tables = pool("web", pool_keys) + &pool("other", "forward = true") + FENCE;
-        let error = with("", &format!("{service}\n{keys}"), &tables).unwrap_err();
-        assert_contains(&error.to_string(), &words);
+        assert_rejected(with("", &format!("{service}\n{keys}"), &tables), &words);
     }
     with("", &format!("{RELAY}\ntls_alpn = 'h2'"), &(pool("web", "standby = true") + FENCE))
         .unwrap();

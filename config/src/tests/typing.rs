@@ -60,6 +60,8 @@ use Outcome::{Accepted, Either, Rejected};
 
 /// A fragment of [`BASE`], its replacement, and the expected outcome.
 type Case = (&'static str, &'static str, Outcome);
+/// A case in a table whose entries all replace the same fragment.
+type Replacement = (&'static str, Outcome);
 
 const PORT: &str = "port = 5432";
 const BACKEND: &str = "10.77.0.21:5432";
@@ -111,28 +113,6 @@ const TABLES: &[Case] = &[
         "[[cluster.backend]]",
         Rejected(&["`cluster.backend`", "[[cluster.pool.backend]]"]),
     ),
-    (BACKEND_IN_TABLES, "backend = [{ name = \"pg1\", address = \"10.77.0.21:5432\" }]", Accepted),
-    (
-        BACKEND_IN_TABLES,
-        "backend = [\"10.77.0.21:5432\"]",
-        Rejected(&["backend[0]", "backend = [{ name ="]),
-    ),
-    (
-        BACKEND_IN_TABLES,
-        "backend = \"10.77.0.21:5432\"",
-        Rejected(&["backend", "backend = [{ name ="]),
-    ),
-    (
-        BACKEND_IN_TABLES,
-        "backends = [\"10.77.0.21:5432\"]",
-        Rejected(&["backends", "backend = [{ name ="]),
-    ),
-    (
-        BACKEND_IN_TABLES,
-        "servers = [\"10.77.0.21:5432\"]",
-        Rejected(&["servers", "backend = [{ name ="]),
-    ),
-    (BACKEND_IN_TABLES, "", Rejected(&[":13: cluster.pool[0].backend: ", "0 backends"])),
     ("name = \"pg1\"\n", "", Rejected(&[":17: `cluster.pool[0].backend[0].name` is missing"])),
     ("[[cluster.pool]]\nname = \"pg\"\n", "", Rejected(&["cluster"])),
 ];
@@ -147,11 +127,6 @@ const SERVICES: &[Case] = &[
         "bind = \"10.77.0.100:5432\"",
         Rejected(&[":9: unknown key", "`cluster.service[0].bind`", "port = 5432"]),
     ),
-    (
-        "#service",
-        "[[cluster.service]]\nname = \"db2\"\nkind = \"echo\"\nport = 5432",
-        Rejected(&["cluster.service[1]", "\"db\""]),
-    ),
     ("pool = \"pg\"", "pool = \"PG\"", Rejected(&[":10: ", "unknown pool \"PG\"", "\"pg\""])),
     (
         "kind = \"relay\"",
@@ -164,131 +139,107 @@ const SERVICES: &[Case] = &[
         "",
         Rejected(&[":6: `cluster.service[0].kind` is missing", "\"relay\""]),
     ),
-    ("#service", "mode = \"tcp\"", Rejected(&[":11: ", "mode", "kind = \"relay\""])),
-    ("#service", "timeout_client = \"1h\"", Rejected(&["timeout_client", "idle_timeout_s"])),
-    ("#service", "idle_timeout = \"1h\"", Rejected(&["idle_timeout`", "idle_timeout_s = 3600"])),
-    ("#service", "idle_timeout_s = \"1h\"", Accepted),
+];
+
+const BACKEND_LISTS: &[Replacement] = &[
+    ("backend = [{ name = \"pg1\", address = \"10.77.0.21:5432\" }]", Accepted),
+    ("backend = [\"10.77.0.21:5432\"]", Rejected(&["backend[0]", "backend = [{ name ="])),
+    ("backend = \"10.77.0.21:5432\"", Rejected(&["backend", "backend = [{ name ="])),
+    ("backends = [\"10.77.0.21:5432\"]", Rejected(&["backends", "backend = [{ name ="])),
+    ("servers = [\"10.77.0.21:5432\"]", Rejected(&["servers", "backend = [{ name ="])),
+    ("", Rejected(&[":13: cluster.pool[0].backend: ", "0 backends"])),
+];
+
+const SERVICE_KEYS: &[Replacement] = &[
     (
-        "#service",
-        "idle_timeout_s = \"1500ms\"",
-        Rejected(&["1500ms is not a whole number of seconds"]),
+        "[[cluster.service]]\nname = \"db2\"\nkind = \"echo\"\nport = 5432",
+        Rejected(&["cluster.service[1]", "\"db\""]),
     ),
-    ("#service", "maxconn = 100", Rejected(&["maxconn", "max_connections"])),
-    ("#service", "keepalive = true", Rejected(&["keepalive`", "keepalive_s"])),
-    ("#service", "log = true", Rejected(&["log`", "log_connections = true"])),
-    ("#service", "vip = \"10.77.0.100\"", Either(&["vip"])),
-    ("#service", "allow = \"10.0.0.5/8\"", Accepted),
+    ("mode = \"tcp\"", Rejected(&[":11: ", "mode", "kind = \"relay\""])),
+    ("timeout_client = \"1h\"", Rejected(&["timeout_client", "idle_timeout_s"])),
+    ("idle_timeout = \"1h\"", Rejected(&["idle_timeout`", "idle_timeout_s = 3600"])),
+    ("idle_timeout_s = \"1h\"", Accepted),
+    ("idle_timeout_s = \"1500ms\"", Rejected(&["1500ms is not a whole number of seconds"])),
+    ("maxconn = 100", Rejected(&["maxconn", "max_connections"])),
+    ("keepalive = true", Rejected(&["keepalive`", "keepalive_s"])),
+    ("log = true", Rejected(&["log`", "log_connections = true"])),
+    ("vip = \"10.77.0.100\"", Either(&["vip"])),
+    ("allow = \"10.0.0.5/8\"", Accepted),
     (
-        "#service",
         "allow = \"10.0.0.0/8, 192.168.0.0/16\"",
         Rejected(&[":11: ", "allow", "write a list: [\"10.0.0.0/8\", \"192.168.0.0/16\"]"]),
     ),
-    ("#service", "proxy_from = \"0.0.0.0/0\"", Accepted),
-    ("#service", "proxy_from = \"any\"", Rejected(&["invalid network \"any\"", "10.0.0.0/8"])),
+    ("proxy_from = \"0.0.0.0/0\"", Accepted),
+    ("proxy_from = \"any\"", Rejected(&["invalid network \"any\"", "10.0.0.0/8"])),
 ];
 
-const ROUTES: &[Case] = &[
+const ROUTES: &[Replacement] = &[
     (
-        "#service",
         "route = [{ server_name = [], pool = \"pg\" }]",
         Rejected(&["server_name", "missing", "api.example.org"]),
     ),
     (
-        "#service",
         "route = { server_name = \"*\", pool = \"pg\" }",
         Rejected(&[":11: ", "server_name", "pool handles all other clients"]),
     ),
     (
-        "#service",
         "route = { server_name = \"https://a.example.org\", pool = \"pg\" }",
         Rejected(&["server_name", "write only the host name"]),
     ),
-    (
-        "#service",
-        "route = { server_name = \"a.example.org.\", pool = \"pg\" }",
-        Either(&["server_name"]),
-    ),
-    ("#service", "route = { server_name = \"A.Example.org\", pool = \"pg\" }", Accepted),
-    (
-        "#service",
-        "route = { server_name = \"bücher.example\", pool = \"pg\" }",
-        Rejected(&["punycode"]),
-    ),
-    (
-        "#service",
-        "route = { sni = \"a.example.org\", pool = \"pg\" }",
-        Rejected(&["sni", "server_name ="]),
-    ),
+    ("route = { server_name = \"a.example.org.\", pool = \"pg\" }", Either(&["server_name"])),
+    ("route = { server_name = \"A.Example.org\", pool = \"pg\" }", Accepted),
+    ("route = { server_name = \"bücher.example\", pool = \"pg\" }", Rejected(&["punycode"])),
+    ("route = { sni = \"a.example.org\", pool = \"pg\" }", Rejected(&["sni", "server_name ="])),
 ];
 
-const CHECKS: &[Case] = &[
+const CHECKS: &[Replacement] = &[
     (
-        "#pool",
         "check = true",
         Rejected(&[":15: cluster.pool[0].check: unknown value \"true\"", "\"connect\""]),
     ),
-    ("#pool", "check = \"tcp\"", Either(&["\"tcp\"", "\"connect\""])),
-    ("#pool", "check = \"httpchk\"", Rejected(&["\"httpchk\"", "\"http\""])),
-    ("#pool", "check = \"pgsql\"", Either(&["\"pgsql\"", "\"connect\""])),
-    ("#pool", "check = \"redis\"", Either(&["\"redis\"", "\"expect\""])),
-    ("#pool", "check = \"https\"\ncheck_path = \"/readyz\"", Either(&["check"])),
+    ("check = \"tcp\"", Either(&["\"tcp\"", "\"connect\""])),
+    ("check = \"httpchk\"", Rejected(&["\"httpchk\"", "\"http\""])),
+    ("check = \"pgsql\"", Either(&["\"pgsql\"", "\"connect\""])),
+    ("check = \"redis\"", Either(&["\"redis\"", "\"expect\""])),
+    ("check = \"https\"\ncheck_path = \"/readyz\"", Either(&["check"])),
+    ("check = \"connect\"\ncheck_every = \"2s\"", Rejected(&[":16: ", "check_every_ms = 2000"])),
+    ("check = \"connect\"\ncheck_every_ms = \"2s\"", Accepted),
+    ("check = \"connect\"\ncheck_every_ms = 2", Rejected(&[":16: ", "100 to 600000 milliseconds"])),
+    ("check = \"http\"\ncheck_port = \"8008\"", Accepted),
+    ("check = \"http\"\ncheck_path = \"primary\"", Rejected(&["check_path", "\"/"])),
+    ("check = \"http\"\ncheck_path = \"GET /primary\"", Rejected(&["check_path", "\"/"])),
     (
-        "#pool",
-        "check = \"connect\"\ncheck_every = \"2s\"",
-        Rejected(&[":16: ", "check_every_ms = 2000"]),
-    ),
-    ("#pool", "check = \"connect\"\ncheck_every_ms = \"2s\"", Accepted),
-    (
-        "#pool",
-        "check = \"connect\"\ncheck_every_ms = 2",
-        Rejected(&[":16: ", "100 to 600000 milliseconds"]),
-    ),
-    ("#pool", "check = \"http\"\ncheck_port = \"8008\"", Accepted),
-    ("#pool", "check = \"http\"\ncheck_path = \"primary\"", Rejected(&["check_path", "\"/"])),
-    ("#pool", "check = \"http\"\ncheck_path = \"GET /primary\"", Rejected(&["check_path", "\"/"])),
-    (
-        "#pool",
         "check = \"http\"\ncheck_path = \"https://10.77.0.21/ready\"",
         Rejected(&["check_path", "\"/"]),
     ),
-    ("#pool", "check_path = \"/primary\"", Rejected(&["check_path", "set check = \"http\""])),
+    ("check_path = \"/primary\"", Rejected(&["check_path", "set check = \"http\""])),
+    ("check = \"http\"\ncheck_status = \"2xx\"", Rejected(&["check_status", "\"200-299\""])),
     (
-        "#pool",
-        "check = \"http\"\ncheck_status = \"2xx\"",
-        Rejected(&["check_status", "\"200-299\""]),
-    ),
-    (
-        "#pool",
         "check = \"http\"\ncheck_status = \"200,204\"",
         Rejected(&["write a list: [\"200\", \"204\"]"]),
     ),
-    ("#pool", "check = \"expect\"\ncheck_expect = 220", Either(&["check_expect"])),
-    ("#pool", "check = \"expect\"\ncheck_expect = \"^220\"", Accepted),
-    ("#pool", "check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = \"\\x30\\x0c\"", Accepted),
+    ("check = \"expect\"\ncheck_expect = 220", Either(&["check_expect"])),
+    ("check = \"expect\"\ncheck_expect = \"^220\"", Accepted),
+    ("check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = \"\\x30\\x0c\"", Accepted),
+    ("check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = [0x30, 12]", Either(&["check_send"])),
     (
-        "#pool",
-        "check = \"expect\"\ncheck_expect = \"x\"\ncheck_send = [0x30, 12]",
-        Either(&["check_send"]),
-    ),
-    (
-        "#pool",
         "check = \"connect\"\nwhen_down = \"shutdown-sessions\"",
         Rejected(&["when_down", "\"reset\""]),
     ),
 ];
 
-const POOLS: &[Case] = &[
-    ("#pool", "connect_timeout_ms = \"500\"", Accepted),
-    ("#pool", "connect_timeout_ms = 5", Rejected(&["100 to 600000 milliseconds"])),
-    ("#pool", "connect_timeout = \"5s\"", Rejected(&["connect_timeout_ms = 5000"])),
-    ("#pool", "connect_timeout = 5", Rejected(&["connect_timeout_ms"])),
-    ("#pool", "balance = \"roundrobin\"", Accepted),
-    ("#pool", "balance = \"leastconn\"", Rejected(&["\"leastconn\"", "\"least\""])),
-    ("#pool", "balance = \"first\"", Rejected(&["\"first\"", "\"round_robin\""])),
-    ("#pool", "proxy_header = true", Rejected(&["proxy_header", "\"none\", \"v1\", \"v2\""])),
-    ("#pool", "proxy_header = \"send-proxy\"", Rejected(&["proxy_header", "\"v1\""])),
-    ("#pool", "source = \"10.77.0.100\"", Accepted),
-    ("#pool", "source = \"10.77.0.100:600-1023\"", Rejected(&["source", "cluster.vip"])),
+const POOLS: &[Replacement] = &[
+    ("connect_timeout_ms = \"500\"", Accepted),
+    ("connect_timeout_ms = 5", Rejected(&["100 to 600000 milliseconds"])),
+    ("connect_timeout = \"5s\"", Rejected(&["connect_timeout_ms = 5000"])),
+    ("connect_timeout = 5", Rejected(&["connect_timeout_ms"])),
+    ("balance = \"roundrobin\"", Accepted),
+    ("balance = \"leastconn\"", Rejected(&["\"leastconn\"", "\"least\""])),
+    ("balance = \"first\"", Rejected(&["\"first\"", "\"round_robin\""])),
+    ("proxy_header = true", Rejected(&["proxy_header", "\"none\", \"v1\", \"v2\""])),
+    ("proxy_header = \"send-proxy\"", Rejected(&["proxy_header", "\"v1\""])),
+    ("source = \"10.77.0.100\"", Accepted),
+    ("source = \"10.77.0.100:600-1023\"", Rejected(&["source", "cluster.vip"])),
 ];
 
 const BACKENDS: &[Case] = &[
@@ -343,9 +294,19 @@ fn is_jargon(message: &str) -> bool {
 
 #[test]
 fn every_case_is_accepted_or_has_a_helpful_error() {
-    let cases = [SYNTAX, TABLES, SERVICES, ROUTES, CHECKS, POOLS, BACKENDS, NODES];
+    let cases = [SYNTAX, TABLES, SERVICES, BACKENDS, NODES].into_iter().flatten();
+    let mut cases: Vec<_> = cases.map(|(old, new, outcome)| (*old, new, outcome)).collect();
+    for (old, table) in [
+        (BACKEND_IN_TABLES, BACKEND_LISTS),
+        ("#service", SERVICE_KEYS),
+        ("#service", ROUTES),
+        ("#pool", CHECKS),
+        ("#pool", POOLS),
+    ] {
+        cases.extend(table.iter().map(|(new, outcome)| (old, new, outcome)));
+    }
     let mut failures = Vec::new();
-    for (old, new, outcome) in cases.into_iter().flatten() {
+    for (old, new, outcome) in cases {
         let result = read(&base_with(old, new)).map_err(|error| error.to_string());
         let passes = match (&result, outcome) {
             (Ok(_), Accepted | Either(_)) => true,
@@ -372,7 +333,7 @@ fn every_case_is_accepted_or_has_a_helpful_error() {
 
 #[test]
 fn lenient_forms_equal_strict_forms() {
-    let manifest = |text: &str| read(text).unwrap().manifest().text().to_owned();
+    let manifest = |old, new| read(&base_with(old, new)).unwrap().manifest().text().to_owned();
     for (old, strict, lenient) in [
         (PORT, PORT, "port = \"5432\""),
         ("#service", "idle_timeout_s = 5400", "idle_timeout_s = \"1h 30min\""),
@@ -384,11 +345,7 @@ fn lenient_forms_equal_strict_forms() {
         ("#pool", "balance = \"round_robin\"", "balance = \"Round-Robin\""),
         ("[[cluster.pool]]", "[[cluster.pool]]", "[cluster.pool]"),
     ] {
-        assert_eq!(
-            manifest(&base_with(old, lenient)),
-            manifest(&base_with(old, strict)),
-            "{lenient}"
-        );
+        assert_eq!(manifest(old, lenient), manifest(old, strict), "{lenient}");
     }
 }
 
