@@ -244,6 +244,14 @@ mod tests {
 
     use super::*;
 
+    fn pool(name: &str) -> PoolStatus {
+        PoolStatus { name: name.into(), ..PoolStatus::default() }
+    }
+
+    fn backend(name: &str) -> BackendStatus {
+        BackendStatus { name: name.into(), ..BackendStatus::default() }
+    }
+
     fn parse(line: &str) -> BackendsArgs {
         let command = BackendsArgs::augment_args(clap::Command::new("backends"));
         let words = std::iter::once("backends").chain(line.split_whitespace());
@@ -276,9 +284,8 @@ mod tests {
 
     #[test]
     fn lists_backends_and_refused_clients() {
-        let mut pool = PoolStatus { name: "db".into(), ..PoolStatus::default() };
+        let mut pool = pool("db");
         pool.backends.push(BackendStatus {
-            name: "pg1".into(),
             address: "10.0.5.11:5432".into(),
             weight: 1,
             backup: true,
@@ -287,17 +294,11 @@ mod tests {
             failed: 3,
             bytes_to: 2048,
             bytes_from: 5,
-            health: None,
-            stale: None,
-            writer: false,
+            ..backend("pg1")
         });
         let (state, reason) = ("down".into(), Some("HTTP 503".into()));
         let health = Some(BackendHealth { state, reason, for_us: Some(3_000_000) });
-        pool.backends.push(BackendStatus {
-            name: "pg2".into(),
-            health,
-            ..BackendStatus::default()
-        });
+        pool.backends.push(BackendStatus { health, ..backend("pg2") });
         let counts = [("no_backend", 7000), ("no_port", 0), ("opened", 9), ("no_such_thing", 3)];
         pool.counters.extend(counts.map(|(name, count)| (name.to_owned(), count)));
         let text = render(&[pool]);
@@ -318,12 +319,7 @@ mod tests {
         let counts = ReplayCounts { covered: 4000, replayed: 3, uncovered: 2, diverged: 1 };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
         let replay_causes = [("ETag".to_owned(), 1), ("POST".to_owned(), 2)].into();
-        let text = render(&[PoolStatus {
-            name: "web".into(),
-            counters,
-            replay_causes,
-            ..PoolStatus::default()
-        }]);
+        let text = render(&[PoolStatus { counters, replay_causes, ..pool("web") }]);
         let totals = "\nreplay of web: 4,000 covered, 3 replayed, 2 uncovered, 1 diverged; causes: 1 ETag, 2 POST\n";
         assert!(text.contains(totals) && text.contains("clients of web: 1 reset"), "{text}");
         assert_eq!(text.matches("clients of").count(), 1, "{text}");
@@ -336,18 +332,8 @@ mod tests {
             unprotected: 2,
             causes: [("body".to_owned(), 3)].into(),
         };
-        let backend = BackendStatus {
-            name: "b".into(),
-            stale: Some("body".into()),
-            ..BackendStatus::default()
-        };
-        let (name, backends) = ("disk".into(), vec![backend]);
-        let text = render(&[PoolStatus {
-            name,
-            backends,
-            standby: Some(standby),
-            ..PoolStatus::default()
-        }]);
+        let backends = vec![BackendStatus { stale: Some("body".into()), ..backend("b") }];
+        let text = render(&[PoolStatus { backends, standby: Some(standby), ..pool("disk") }]);
         for part in
             ["stale: body", "disk: 1 protected, 2 unprotected; causes: 3 body\n", "enable disk/b\n"]
         {
@@ -360,8 +346,7 @@ mod tests {
         let counts =
             PoolCounts { queue_timeouts: 1, no_route: 2, proxy_refused: 3, ..Default::default() };
         let counters = counts.iter().map(|(name, count)| (name.to_owned(), count)).collect();
-        let pool = PoolStatus { name: "db".into(), counters, ..PoolStatus::default() };
-        let text = render(&[pool]);
+        let text = render(&[PoolStatus { counters, ..pool("db") }]);
         for part in ["2 refused: no route", "3 refused: a proxy in", "1 refused: all backends"] {
             assert!(text.contains(&format!("\nclients of db: {part}")), "{part}: {text}");
         }

@@ -196,11 +196,7 @@ mod tests {
                 retransmissions: 5,
                 bytes_in: 6,
                 bytes_out: 7,
-                idle_us: None,
-                replay: None,
-                replay_cause: None,
-                standby: None,
-                tls: None,
+                ..ConnStats::default()
             },
             client: None,
             backend: None,
@@ -217,19 +213,13 @@ mod tests {
             stats: ConnStats {
                 recv_queue: 3,
                 send_queue: 4,
-                rtt_us: None,
-                rtt_var_us: None,
                 rto_us: 1_000_000,
                 cwnd: 14_600,
                 mss: 1460,
-                retransmissions: 0,
                 bytes_in: 8,
                 bytes_out: 9,
                 idle_us: Some(1),
-                replay: None,
-                replay_cause: None,
-                standby: None,
-                tls: None,
+                ..ConnStats::default()
             },
         };
         ConnRow { backend: Some(Box::new(backend)), ..row() }

@@ -147,30 +147,28 @@ const VMBUS_NETWORK: &str = "{f8615163-df3e-46c5-913f-f2d2f965ed0e}";
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     /// Creates a device in a mock `/sys`, with its attribute files, kernel driver and interface directory.
-    fn device(sys: &Path, at: &str, files: &[(&str, &str)], driver: &str, interface: &str) {
-        let directory = sys.join("bus").join(at);
-        fs::create_dir_all(directory.join(interface)).unwrap();
+    fn device(sys: &Machine, at: &str, files: &[(&str, &str)], driver: &str, interface: &str) {
+        sys.mkdir(&format!("bus/{at}/{interface}"));
         for (name, text) in files {
-            fs::write(directory.join(name), format!("{text}\n")).unwrap();
+            sys.write(&format!("bus/{at}/{name}"), &format!("{text}\n"));
         }
         if !driver.is_empty() {
-            symlink(format!("../../../bus/pci/drivers/{driver}"), directory.join("driver"))
-                .unwrap();
+            sys.bind(&format!("bus/{at}"), driver);
         }
     }
 
     #[test]
     fn each_nic_is_listed_with_its_profile() {
-        let sys = tempfile::tempdir().unwrap();
-        assert_eq!(nics(sys.path()), []);
+        let sys = Machine::empty();
+        assert_eq!(nics(&sys.path("/")), []);
         let pci = |address: &str, [class, vendor, model]: [&str; 3], driver, interface| {
             let files = [("class", class), ("vendor", vendor), ("device", model)];
-            device(sys.path(), &format!("pci/devices/{address}"), &files, driver, interface);
+            device(&sys, &format!("pci/devices/{address}"), &files, driver, interface);
         };
         pci("0000:00:01.0", ["0x060100", "0x8086", "0x100e"], "", "");
         pci("0000:00:03.0", ["0x020000", "0x1af4", "0x1041"], "virtio-pci", "virtio2/net/eth0");
@@ -178,10 +176,10 @@ mod tests {
         pci("0000:3b:00.0", ["0x020000", "0x8086", "0x10fb"], "vfio-pci", "");
         pci("0000:3b:00.1", ["0x020000", "0x8086", "0x10fb"], "", "");
         let class = [("class_id", VMBUS_NETWORK)];
-        device(sys.path(), "vmbus/devices/7ad3", &class, "hv_netvsc", "net/eth1");
+        device(&sys, "vmbus/devices/7ad3", &class, "hv_netvsc", "net/eth1");
 
         let profiles = hw_profiles::builtin();
-        let nics = nics(sys.path());
+        let nics = nics(&sys.path("/"));
         let text = list(&profiles, &nics);
         let lines: Vec<String> = text
             .lines()

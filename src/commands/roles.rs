@@ -270,32 +270,17 @@ impl WaitArgs {
 
 #[cfg(test)]
 mod tests {
-    use controlplane::status::{LanState, PathStatus};
 
     use controlplane::RoleCommandError;
 
     use super::*;
+    use crate::commands::status::testing;
     use crate::run::supervisor::tests::member;
 
     /// Returns the status of a primary whose peer was last seen `ago_s` seconds ago.
     fn with_peer(drained: bool, reachable: bool, ago_s: u64) -> MemberStatus {
-        let last_heard_us_ago = Some(ago_s * 1_000_000);
-        let path = PathStatus { heard: reachable, last_heard_us_ago, timeout_us: 50_000 };
-        let peer = PeerStatus {
-            name: "b".into(),
-            incarnation: None,
-            state: None,
-            in_sync: false,
-            drained,
-            versions: None,
-            keys: Vec::new(),
-            link: path,
-            second_link: None,
-            active_link: 1,
-            lan: path,
-            client_trust_differs: false,
-            lan_state: LanState::Untested,
-        };
+        let peer = testing::peer(reachable, Some(ago_s * 1_000_000));
+        let peer = PeerStatus { in_sync: false, drained, ..peer };
         MemberStatus { peers: vec![peer], ..member("primary", None) }
     }
 
@@ -333,31 +318,18 @@ mod tests {
     #[test]
     fn waits_for_restarting_peer_but_not_for_dead_peer() {
         let peer = NodeName::new("b").unwrap();
-        let awaits = |reason: RoleCommandError, peer: &MemberStatus, waited_s| {
-            awaits_restart(&reason.into(), peer, Duration::from_secs(waited_s))
-        };
-        let unresponsive = || RoleCommandError::PeerUnreachable { peer };
-        assert!(
-            !awaits(unresponsive(), &with_peer(false, false, 0), 0),
-            "the peer stopped responding without being drained"
-        );
-        assert!(
-            awaits(unresponsive(), &with_peer(true, false, 1), 1),
-            "the peer was drained and has exited"
-        );
-        assert!(
-            !awaits(unresponsive(), &with_peer(true, false, 60), 0),
-            "the peer has been down for too long"
-        );
-        assert!(
-            awaits(unresponsive(), &with_peer(false, true, 0), 7),
-            "the peer is back on one path"
-        );
-        let drained = || RoleCommandError::PeerDrained { peer };
-        assert!(awaits(drained(), &with_peer(true, true, 0), 0), "the peer is about to exit");
-        assert!(
-            !awaits(drained(), &with_peer(true, true, 0), 6),
-            "the peer is drained for maintenance"
-        );
+        let unreachable = RoleCommandError::PeerUnreachable { peer }.into();
+        let drained = RoleCommandError::PeerDrained { peer }.into();
+        for (case, reason, member, waited_s, expected) in [
+            ("unresponsive but not drained", &unreachable, with_peer(false, false, 0), 0, false),
+            ("drained and exited", &unreachable, with_peer(true, false, 1), 1, true),
+            ("down for too long", &unreachable, with_peer(true, false, 60), 0, false),
+            ("back on one path", &unreachable, with_peer(false, true, 0), 7, true),
+            ("about to exit", &drained, with_peer(true, true, 0), 0, true),
+            ("drained for maintenance", &drained, with_peer(true, true, 0), 6, false),
+        ] {
+            let waited = Duration::from_secs(waited_s);
+            assert_eq!(awaits_restart(reason, &member, waited), expected, "{case}");
+        }
     }
 }

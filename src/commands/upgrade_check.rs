@@ -130,24 +130,16 @@ mod tests {
 
     #[test]
     fn version_differences_determine_the_method() {
-        assert_eq!(upgrade_method(&RUNNING, &RUNNING), UpgradeMethod::Log);
-        assert_eq!(
-            upgrade_method(&RUNNING, &Versions { snapshot: 7, ..RUNNING }),
-            UpgradeMethod::None
-        );
-        assert_eq!(
-            upgrade_method(&RUNNING, &Versions { log: 2, ..RUNNING }),
-            UpgradeMethod::Snapshot
-        );
-        assert_eq!(
-            upgrade_method(&RUNNING, &Versions { log: 2, snapshot: 7, ..RUNNING }),
-            UpgradeMethod::None
-        );
-        assert_eq!(upgrade_method(&RUNNING, &Versions { link: 2, ..RUNNING }), UpgradeMethod::None);
-        assert_eq!(
-            upgrade_method(&RUNNING, &Versions { control: 2, ..RUNNING }),
-            UpgradeMethod::None
-        );
+        for (other, method) in [
+            (RUNNING, UpgradeMethod::Log),
+            (Versions { snapshot: 7, ..RUNNING }, UpgradeMethod::None),
+            (Versions { log: 2, ..RUNNING }, UpgradeMethod::Snapshot),
+            (Versions { log: 2, snapshot: 7, ..RUNNING }, UpgradeMethod::None),
+            (Versions { link: 2, ..RUNNING }, UpgradeMethod::None),
+            (Versions { control: 2, ..RUNNING }, UpgradeMethod::None),
+        ] {
+            assert_eq!(upgrade_method(&RUNNING, &other), method, "{other:?}");
+        }
     }
 
     #[test]

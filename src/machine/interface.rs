@@ -80,9 +80,9 @@ pub fn offloads_to_disable(features: &Features, gro: bool) -> Vec<&'static str> 
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     /// Mock tools for three interfaces: `eth1` is down with GRO enabled, `eth1.120` is its VLAN, and `eth2` is up.
     fn tools(program: &str, args: &[&str]) -> Result<String, String> {
@@ -112,10 +112,9 @@ mod tests {
 
     #[test]
     fn only_incorrect_settings_are_changed() {
-        let system = System::with_tools(Path::new("/nowhere"), tools);
         let mut outcome = Outcome::default();
-        prepare("eth1", 9000, false, &system, &mut outcome);
-        prepare("eth2", 1500, false, &system, &mut outcome);
+        prepare("eth1", 9000, false, &Machine::with_tools(tools).system, &mut outcome);
+        prepare("eth2", 1500, false, &Machine::with_tools(tools).system, &mut outcome);
         let expected = [
             "set the MTU of interface eth1 to 9000",
             "brought interface eth1 up",
@@ -127,24 +126,22 @@ mod tests {
 
     #[test]
     fn vlan_trunk_is_prepared_too() {
-        let system = System::with_tools(Path::new("/nowhere"), tools);
         let mut outcome = Outcome::default();
-        prepare("eth1.120", 1500, false, &system, &mut outcome);
+        prepare("eth1.120", 1500, false, &Machine::with_tools(tools).system, &mut outcome);
         assert_eq!(outcome.done, ["brought interface eth1 up", "disabled gro on eth1"]);
     }
 
     #[test]
     fn gro_is_limited_to_buffer_size() {
-        let system = System::with_tools(Path::new("/nowhere"), tools);
         let mut outcome = Outcome::default();
-        prepare("eth2", 1500, true, &system, &mut outcome);
+        prepare("eth2", 1500, true, &Machine::with_tools(tools).system, &mut outcome);
         assert_eq!(outcome.done, ["set gro_max_size of interface eth2 to 65000"]);
     }
 
     #[test]
     fn missing_tool_is_a_warning() {
         let mut outcome = Outcome::default();
-        prepare("eth1", 1500, false, &System::under(Path::new("/nowhere")), &mut outcome);
+        prepare("eth1", 1500, false, &Machine::empty().system, &mut outcome);
         assert_eq!(outcome.warnings.len(), 2, "{outcome:?}");
         assert!(outcome.warnings[1].starts_with("ethtool is not installed: uploads"));
     }

@@ -8,6 +8,8 @@ pub mod pages;
 pub mod persist;
 mod softirq;
 pub mod system;
+#[cfg(test)]
+pub mod testing;
 pub mod usage;
 
 use std::path::Path;

@@ -244,46 +244,39 @@ impl<'a> Nic<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        fs,
-        os::unix::fs::symlink,
-        path::{Path, PathBuf},
-        process::Command,
-    };
+    use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
     use super::*;
+    use crate::machine::{system::Tools, testing::Machine};
 
     const ADDRESS: &str = "0000:00:03.0";
     const DEVICE: &str = "sys/bus/pci/devices/0000:00:03.0";
 
     /// Creates a mock machine with a virtio NIC that is bound to its kernel driver and has the interface eth1.
-    fn machine(iommu: bool) -> tempfile::TempDir {
-        let root = tempfile::tempdir().unwrap();
-        let device = root.path().join(DEVICE);
-        fs::create_dir_all(device.join("virtio1/net/eth1")).unwrap();
-        fs::write(device.join("driver_override"), "(null)\n").unwrap();
+    fn machine(iommu: bool, tools: Tools) -> Machine {
+        let machine = Machine::with_tools(tools);
+        machine.mkdir(&format!("{DEVICE}/virtio1/net/eth1"));
+        machine.write(&format!("{DEVICE}/driver_override"), "(null)\n");
         if iommu {
-            fs::create_dir(device.join("iommu_group")).unwrap();
+            machine.mkdir(&format!("{DEVICE}/iommu_group"));
         }
         for driver in ["virtio-pci", "vfio-pci", "uio_pci_generic"] {
-            fs::create_dir_all(root.path().join("sys/bus/pci/drivers").join(driver)).unwrap();
+            machine.mkdir(&format!("sys/bus/pci/drivers/{driver}"));
         }
-        symlink("../../drivers/virtio-pci", device.join("driver")).unwrap();
-        let interface = root.path().join("sys/class/net/eth1");
-        fs::create_dir_all(&interface).unwrap();
-        fs::write(interface.join("address"), "52:54:00:00:00:01\n").unwrap();
-        root
+        machine.bind(DEVICE, "virtio-pci");
+        machine.write("sys/class/net/eth1/address", "52:54:00:00:00:01\n");
+        machine
     }
 
     /// Simulates the kernel for one NIC: unbinds it, then binds it to `driver_override`.
-    fn start_kernel(root: &Path) -> thread::JoinHandle<()> {
-        let pipe = |path: &str| -> PathBuf {
-            let path = root.join("sys/bus/pci").join(path);
+    fn start_kernel(machine: &Machine) -> thread::JoinHandle<()> {
+        let pipe = |path: &str| {
+            let path = machine.path("sys/bus/pci").join(path);
             assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
             path
         };
         let (unbind, probe) = (pipe("drivers/virtio-pci/unbind"), pipe("drivers_probe"));
-        let device = root.join(DEVICE);
+        let device = machine.path(DEVICE);
         thread::spawn(move || {
             assert_eq!(fs::read_to_string(unbind).unwrap(), ADDRESS);
             fs::remove_file(device.join("driver")).unwrap();
@@ -310,10 +303,9 @@ mod tests {
     fn driver_choice_depends_on_iommu() {
         let profile = hw_profiles::load("virtio", None).unwrap();
         for (iommu, driver) in [(true, "vfio-pci"), (false, "uio_pci_generic")] {
-            let root = machine(iommu);
-            let kernel = start_kernel(root.path());
-            let system = System::with_tools(root.path(), no_addresses);
-            let nic = Nic::find("00:03.0", &profile, &system).unwrap();
+            let machine = machine(iommu, no_addresses);
+            let kernel = start_kernel(&machine);
+            let nic = Nic::find("00:03.0", &profile, &machine.system).unwrap();
             let done = nic.bind_for_dpdk().unwrap().unwrap();
             assert_eq!(done, format!("bound {ADDRESS} (previously virtio-pci) to {driver}"));
             kernel.join().unwrap();
@@ -325,9 +317,8 @@ mod tests {
     #[test]
     fn nic_used_by_host_requires_take() {
         let profile = hw_profiles::load("virtio", None).unwrap();
-        let root = machine(true);
-        let system = System::with_tools(root.path(), default_route);
-        let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
+        let machine = machine(true, default_route);
+        let nic = Nic::find(ADDRESS, &profile, &machine.system).unwrap();
         let refusal = nic.bind_for_dpdk().unwrap_err();
         let expected = "refusing to unbind 0000:00:03.0 from the kernel driver virtio-pci: the \
             host's default route uses eth1";
@@ -335,8 +326,8 @@ mod tests {
         assert!(refusal.fix.contains("--take 0000:00:03.0"), "{}", refusal.fix);
         assert_eq!(nic.driver().as_deref(), Some("virtio-pci"));
 
-        persist::take(&nic, &system).unwrap();
-        let kernel = start_kernel(root.path());
+        persist::take(&nic, &machine.system).unwrap();
+        let kernel = start_kernel(&machine);
         assert!(nic.bind_for_dpdk().unwrap().is_some());
         kernel.join().unwrap();
     }
@@ -344,103 +335,77 @@ mod tests {
     #[test]
     fn take_does_not_apply_to_replacement_nic() {
         let profile = hw_profiles::load("virtio", None).unwrap();
-        let root = machine(true);
-        let system = System::with_tools(root.path(), default_route);
-        let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
-        persist::take(&nic, &system).unwrap();
+        let machine = machine(true, default_route);
+        let nic = Nic::find(ADDRESS, &profile, &machine.system).unwrap();
+        persist::take(&nic, &machine.system).unwrap();
         assert!(nic.used_by_host().is_none());
-        fs::write(root.path().join("sys/class/net/eth1/address"), "52:54:00:00:00:02\n").unwrap();
+        machine.write("sys/class/net/eth1/address", "52:54:00:00:00:02\n");
         assert!(nic.used_by_host().is_some());
     }
 
     #[test]
     fn bifurcated_nic_used_by_host_is_refused() {
         let profile = hw_profiles::load("mlx5", None).unwrap();
-        let root = machine(true);
-        let driver = root.path().join(DEVICE).join("driver");
-        fs::remove_file(&driver).unwrap();
-        symlink("../../drivers/mlx5_core", &driver).unwrap();
-        let system = System::with_tools(root.path(), default_route);
-        let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
+        let machine = machine(true, default_route);
+        machine.bind(DEVICE, "mlx5_core");
+        let nic = Nic::find(ADDRESS, &profile, &machine.system).unwrap();
         let refusal = nic.bind_for_dpdk().unwrap_err();
         let expected =
             "cannot share 0000:00:03.0 with the host: the host's default route uses eth1";
         assert_eq!(refusal.message, expected);
-        let dev_port = root.path().join("sys/class/net/eth1/dev_port");
-        fs::write(&dev_port, "1\n").unwrap();
+        let dev_port = "sys/class/net/eth1/dev_port";
+        machine.write(dev_port, "1\n");
         assert_eq!(nic.bind_for_dpdk().unwrap(), None, "the node uses only the NIC's first port");
-        fs::write(&dev_port, "0\n").unwrap();
-        persist::take(&nic, &system).unwrap();
+        machine.write(dev_port, "0\n");
+        persist::take(&nic, &machine.system).unwrap();
         assert_eq!(nic.bind_for_dpdk().unwrap(), None);
     }
 
     #[test]
     fn missing_module_suggests_af_packet() {
         let profile = hw_profiles::load("gve", None).unwrap();
-        let root = machine(false);
-        let modules = root.path().join("lib/modules/6.1.0");
-        fs::create_dir_all(&modules).unwrap();
-        fs::create_dir_all(root.path().join("proc/sys/kernel")).unwrap();
-        fs::write(root.path().join("proc/sys/kernel/osrelease"), "6.1.0\n").unwrap();
-        let list = modules.join("modules.dep");
-        fs::write(&list, "kernel/drivers/uio/uio_pci_generic.ko: kernel/drivers/uio/uio.ko\n")
-            .unwrap();
-        let system = System::with_tools(root.path(), no_addresses);
-        let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
-        let refusal = nic.bind_for_dpdk().unwrap_err();
-        assert!(
-            refusal
-                .message
-                .contains("the kernel module igb_uio, which this kernel does not provide")
-        );
-        assert!(
-            refusal.fix.contains("profile = \"af_packet\", device = \"eth1\""),
-            "{}",
-            refusal.fix
-        );
-        fs::write(&list, "updates/dkms/igb_uio.ko.xz: kernel/drivers/uio/uio.ko\n").unwrap();
+        let machine = machine(false, no_addresses);
+        machine.write("proc/sys/kernel/osrelease", "6.1.0\n");
+        let list = "lib/modules/6.1.0/modules.dep";
+        machine.write(list, "kernel/drivers/uio/uio_pci_generic.ko: kernel/drivers/uio/uio.ko\n");
+        let nic = Nic::find(ADDRESS, &profile, &machine.system).unwrap();
+        let Refusal { message, fix } = nic.bind_for_dpdk().unwrap_err();
+        assert!(message.contains("the kernel module igb_uio, which this kernel does not provide"));
+        assert!(fix.contains("profile = \"af_packet\", device = \"eth1\""), "{fix}");
+        machine.write(list, "updates/dkms/igb_uio.ko.xz: kernel/drivers/uio/uio.ko\n");
         assert!(nic.unsupported_reason().is_none());
-        fs::create_dir_all(root.path().join("sys/kernel/security")).unwrap();
-        let lockdown = root.path().join("sys/kernel/security/lockdown");
-        fs::write(&lockdown, "none [integrity] confidentiality\n").unwrap();
-        assert!(
-            nic.unsupported_reason()
-                .unwrap()
-                .message
-                .ends_with("which cannot be used with Secure Boot")
-        );
-        fs::write(&lockdown, "[none] integrity confidentiality\n").unwrap();
+        let lockdown = "sys/kernel/security/lockdown";
+        machine.write(lockdown, "none [integrity] confidentiality\n");
+        let refusal = nic.unsupported_reason().unwrap();
+        assert!(refusal.message.ends_with("which cannot be used with Secure Boot"));
+        machine.write(lockdown, "[none] integrity confidentiality\n");
         assert!(nic.unsupported_reason().is_none());
     }
 
     #[test]
     fn cloud_interface_is_detected_by_pci_id() {
-        let root = machine(false);
-        let system = System::with_tools(root.path(), no_addresses);
+        let machine = machine(false, no_addresses);
         for (vendor, expected) in [("0x1af4", false), ("0x1d0f", true)] {
             for (file, text) in [("class", "0x020000"), ("vendor", vendor), ("device", "0xec20")] {
-                fs::write(root.path().join(DEVICE).join(file), text).unwrap();
+                fs::write(machine.path(DEVICE).join(file), text).unwrap();
             }
-            assert_eq!(is_cloud_nic("eth1", &system), expected, "{vendor}");
+            assert_eq!(is_cloud_nic("eth1", &machine.system), expected, "{vendor}");
         }
-        assert!(!is_cloud_nic("eth7", &system));
+        assert!(!is_cloud_nic("eth7", &machine.system));
     }
 
     #[test]
     fn nic_with_usable_driver_is_not_rebound() {
-        let root = machine(true);
-        let system = System::with_tools(root.path(), no_addresses);
-        let driver = root.path().join(DEVICE).join("driver");
+        let machine = machine(true, no_addresses);
         for (profile, bound, ready) in [
             ("virtio", "uio_pci_generic", true),
             ("virtio", "virtio-pci", false),
             ("mlx5", "mlx5_core", true),
             ("mlx5", "vfio-pci", false),
         ] {
-            fs::remove_file(&driver).unwrap();
-            symlink(Path::new("../../drivers").join(bound), &driver).unwrap();
+            machine.bind(DEVICE, bound);
             let profile = hw_profiles::load(profile, None).unwrap();
-            let nic = Nic::find(ADDRESS, &profile, &system).unwrap();
+            let nic = Nic::find(ADDRESS, &profile, &machine.system).unwrap();
             assert_eq!(nic.is_ready(), ready, "{} bound to {bound}", profile.name);
         }
     }

@@ -83,35 +83,27 @@ pub fn reserve(config: &NodeConfig, system: &System, outcome: &mut Outcome) -> O
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
-    use config::testing;
+    use crate::machine::testing::Machine;
 
     #[test]
     fn missing_pages_are_added_to_existing_reservation() {
-        let root = tempfile::tempdir().unwrap();
-        let pool = root.path().join("sys/kernel/mm/hugepages/hugepages-2048kB");
-        fs::create_dir_all(&pool).unwrap();
-        fs::create_dir_all(root.path().join("proc")).unwrap();
-        fs::write(root.path().join("proc/mounts"), "none /dev/hugepages hugetlbfs rw 0 0\n")
-            .unwrap();
-        fs::write(pool.join("nr_hugepages"), "100\n").unwrap();
-        fs::write(pool.join("free_hugepages"), "30\n").unwrap();
-        let system = System::under(root.path());
-        let config = testing::config_with_profile("ixgbe");
+        let machine = Machine::empty();
+        machine.hugepages(100, 30);
+        let config = machine.config("ixgbe");
         let mut outcome = Outcome::default();
         let target = 100 + needed_mib(&config) / 2 - 30;
-        assert_eq!(reserve(&config, &system, &mut outcome), Some(target));
-        assert_eq!(system.number(COUNT), Some(target));
+        assert_eq!(reserve(&config, &machine.system, &mut outcome), Some(target));
+        assert_eq!(machine.system.number(COUNT), Some(target));
         assert_eq!(outcome.done, [format!("reserved {target} hugepages of 2 MiB")]);
 
-        fs::write(pool.join("free_hugepages"), "4000\n").unwrap();
-        assert_eq!(reserve(&config, &system, &mut outcome), None);
-        let af_packet = testing::config_with_profile("af_packet");
-        fs::write(pool.join("free_hugepages"), "0\n").unwrap();
+        machine.hugepages(target, 4000);
+        assert_eq!(reserve(&config, &machine.system, &mut outcome), None);
+        let af_packet = machine.config("af_packet");
+        machine.hugepages(target, 0);
         assert_eq!(
-            reserve(&af_packet, &system, &mut outcome),
+            reserve(&af_packet, &machine.system, &mut outcome),
             None,
             "af_packet does not need hugepages"
         );

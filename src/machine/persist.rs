@@ -60,30 +60,26 @@ fn add_line(path: &str, line: &str, system: &System) -> Result<bool, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     #[test]
     fn module_is_appended_to_existing_list() {
-        let root = tempfile::tempdir().unwrap();
-        let system = System::under(root.path());
-        assert!(module("vfio-pci", &system).unwrap().is_some());
-        assert!(module("uio_pci_generic", &system).unwrap().is_some());
-        assert_eq!(module("vfio-pci", &system), Ok(None));
-        assert_eq!(system.read(MODULES).unwrap(), "vfio-pci\nuio_pci_generic");
+        let machine = Machine::empty();
+        assert!(module("vfio-pci", &machine.system).unwrap().is_some());
+        assert!(module("uio_pci_generic", &machine.system).unwrap().is_some());
+        assert_eq!(module("vfio-pci", &machine.system), Ok(None));
+        assert_eq!(machine.system.read(MODULES).unwrap(), "vfio-pci\nuio_pci_generic");
     }
 
     #[test]
     fn pages_persist_only_if_default_size_is_2_mib() {
-        let root = tempfile::tempdir().unwrap();
-        let system = System::under(root.path());
-        fs::create_dir(root.path().join("proc")).unwrap();
+        let machine = Machine::empty();
         for (size, expected) in [("1048576 kB", None), ("2048 kB", Some("vm.nr_hugepages=600"))] {
-            fs::write(root.path().join("proc/meminfo"), format!("Hugepagesize:   {size}\n"))
-                .unwrap();
-            pages(600, &system).unwrap();
-            assert_eq!(system.read(PAGES).as_deref(), expected);
+            machine.write("proc/meminfo", &format!("Hugepagesize:   {size}\n"));
+            pages(600, &machine.system).unwrap();
+            assert_eq!(machine.system.read(PAGES).as_deref(), expected);
         }
     }
 }

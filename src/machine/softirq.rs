@@ -63,15 +63,15 @@ pub fn match_priority(cores: &[u16], system: &System, outcome: &mut Outcome) {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     #[test]
     fn selects_lower_priority_ksoftirqd_on_worker_cores() {
         const KERNEL: u32 = 0x0420_8040;
         const USER: u32 = 0x0040_0100;
-        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::empty();
         for (pid, name, flags, nice) in [
             (14, "ksoftirqd/0", KERNEL, 0),
             (21, "ksoftirqd/1", KERNEL, 0),
@@ -80,16 +80,13 @@ mod tests {
             (35, "ksoftirqd/11", KERNEL, 0),
             (900, "ksoftirqd/1", USER, 0),
         ] {
-            let directory = root.path().join(format!("proc/{pid}"));
             let stat = format!(
                 "{pid} ({name}) S 2 0 0 0 -1 {flags} 0 0 0 0 2 1429 0 0 20 {nice} 1 0 14\n"
             );
-            fs::create_dir_all(&directory).unwrap();
-            fs::write(directory.join("stat"), stat).unwrap();
+            machine.write(&format!("proc/{pid}/stat"), &stat);
         }
-        let system = System::under(root.path());
         let expected = Ksoftirqd { pid: Pid::from_raw(21).unwrap(), core: 1, nice: 0 };
-        assert_eq!(outranked(&[1, 2], -20, &system), [expected]);
-        assert_eq!(outranked(&[1, 2], 0, &system), []);
+        assert_eq!(outranked(&[1, 2], -20, &machine.system), [expected]);
+        assert_eq!(outranked(&[1, 2], 0, &machine.system), []);
     }
 }

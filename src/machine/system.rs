@@ -15,7 +15,7 @@ pub struct System {
 }
 
 /// Runs a program with arguments, and returns its output or an error message.
-type Tools = fn(&str, &[&str]) -> Result<String, String>;
+pub type Tools = fn(&str, &[&str]) -> Result<String, String>;
 
 impl Default for System {
     fn default() -> Self {
@@ -24,11 +24,6 @@ impl Default for System {
 }
 
 impl System {
-    #[cfg(test)]
-    pub fn under(root: &Path) -> Self {
-        Self::with_tools(root, |program, _| Err(format!("{program} is not installed")))
-    }
-
     #[cfg(test)]
     pub fn with_tools(root: &Path, tools: Tools) -> Self {
         Self { root: root.into(), tools }

@@ -116,9 +116,9 @@ fn reason(
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::Path};
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     const ADDRESSES: &str = r#"[
         {"ifname":"eth0","addr_info":[{"local":"192.0.2.2"},{"local":"fe80::1"}]},
@@ -153,41 +153,39 @@ mod tests {
 
     #[test]
     fn stacked_devices_count_as_use() {
-        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::with_tools(ip);
         for upper in ["eth3/upper_bond0", "bond0/upper_br0", "br0/upper_eth3"] {
-            fs::create_dir_all(root.path().join("sys/class/net").join(upper)).unwrap();
+            machine.mkdir(&format!("sys/class/net/{upper}"));
         }
-        let system = System::with_tools(root.path(), ip);
-        let reason = in_use_reason(&["eth3".to_owned()], &system).unwrap().message;
+        let reason = in_use_reason(&["eth3".to_owned()], &machine.system).unwrap().message;
         assert_eq!(reason, "the host's default route uses br0");
     }
 
     #[test]
     fn same_name_in_other_namespace_is_not_visible() {
-        let root = tempfile::tempdir().unwrap();
-        let directory = root.path().join("sys/class/net/eth1");
-        fs::create_dir_all(&directory).unwrap();
-        let system = System::with_tools(root.path(), ip);
-        let reason = || find_use(&["eth1".to_owned()], &system).unwrap();
-        fs::write(directory.join("address"), "52:54:00:00:00:01\n").unwrap();
+        let machine = Machine::with_tools(ip);
+        let reason = || find_use(&["eth1".to_owned()], &machine.system).unwrap();
+        machine.write("sys/class/net/eth1/address", "52:54:00:00:00:01\n");
         assert_eq!(reason(), None);
-        fs::write(directory.join("address"), "52:54:00:00:00:02\n").unwrap();
+        machine.write("sys/class/net/eth1/address", "52:54:00:00:00:02\n");
         assert!(reason().unwrap().contains("not visible"));
     }
 
     #[test]
     fn invisible_interface_counts_as_in_use() {
-        let system = System::with_tools(Path::new("/nowhere"), ip);
+        let machine = Machine::with_tools(ip);
         for interfaces in [&[][..], &["eth7".to_owned()]] {
-            assert!(in_use_reason(interfaces, &system).unwrap().message.contains("not visible"));
+            let refusal = in_use_reason(interfaces, &machine.system).unwrap();
+            assert!(refusal.message.contains("not visible"));
         }
     }
 
     #[test]
     fn failed_or_unparsable_query_counts_as_in_use() {
         let check = |tools: fn(&str, &[&str]) -> Result<String, String>, cause: &str| {
-            let system = System::with_tools(Path::new("/nowhere"), tools);
-            let Refusal { message, fix } = in_use_reason(&["eth1".to_owned()], &system).unwrap();
+            let machine = Machine::with_tools(tools);
+            let Refusal { message, fix } =
+                in_use_reason(&["eth1".to_owned()], &machine.system).unwrap();
             assert!(message.contains(cause) && fix.contains("iproute2"), "{message}; {fix}");
         };
         check(|_, _| Err("ip is not installed".into()), "ip is not installed");

@@ -176,6 +176,8 @@ mod tests {
 
     use super::*;
 
+    const ORIGIN: Origin = Origin { worker: 0, group: None };
+
     #[test]
     fn no_backend_events_are_recorded_with_pool_name() {
         let (member, members) = crossbeam::channel::unbounded();
@@ -183,12 +185,8 @@ mod tests {
         let history = Arc::new(EventLog::default());
         let pools = |_| ["web", "db"].map(|name| PoolSettings::new(name, &[])).into();
         let thread = start(1, members, workers, Arc::clone(&history), None, pools).unwrap();
-        worker
-            .send((Origin { worker: 0, group: None }, 7, Event::NoBackend { pool: 1, clients: 1 }))
-            .unwrap();
-        worker
-            .send((Origin { worker: 0, group: None }, 8, Event::NoBackend { pool: 1, clients: 20 }))
-            .unwrap();
+        worker.send((ORIGIN, 7, Event::NoBackend { pool: 1, clients: 1 })).unwrap();
+        worker.send((ORIGIN, 8, Event::NoBackend { pool: 1, clients: 20 })).unwrap();
         drop((worker, member));
         thread.join().unwrap();
         let events = history.after(0, 10);
@@ -212,7 +210,7 @@ mod tests {
             Event::BackendUp { pool, backend },
             Event::BackendsUnreachable { pool },
         ] {
-            worker_event(Origin { worker: 0, group: None }, 7, event, &pools, &history);
+            worker_event(ORIGIN, 7, event, &pools, &history);
         }
         let events = history.after(0, 10);
         let listed: Vec<_> = events.iter().map(|event| (&*event.severity, &*event.name)).collect();

@@ -169,36 +169,19 @@ pub mod tests {
         collections::VecDeque,
     };
 
-    use serde_json::{Value, json};
+    use controlplane::status::MemberCounters;
+    use serde_json::json;
 
     use super::*;
 
     /// Returns the status of a node in the given state.
     pub fn member(state: &str, reason: Option<&str>) -> MemberStatus {
-        let mut status = json!({
+        let status = json!({
             "node": "a", "incarnation": "1", "since_us": 0, "silent": false, "epoch": 1, "in_sync": [],
             "pair_in_sync": state == "backup", "peers": [], "drained": false, "refusals": [],
             "gate": null, "primary": null, "takeover": null, "switchover": null,
+            "standing": state, "reason": reason, "counters": MemberCounters::default(),
         });
-        status["standing"] = state.into();
-        status["reason"] = reason.into();
-        let counters = [
-            "heartbeats_sent",
-            "messages_received",
-            "malformed",
-            "other_version",
-            "unknown_key",
-            "unauthentic",
-            "strangers",
-            "replayed",
-            "former_run",
-            "own_reflected",
-            "own_stalls",
-            "longest_stall_us",
-            "events_dropped",
-        ];
-        status["counters"] =
-            counters.map(|name| (name.to_owned(), Value::from(0))).into_iter().collect();
         serde_json::from_value(status).unwrap()
     }
 

@@ -133,22 +133,20 @@ fn join(numbers: &[u16]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     #[test]
     fn offline_core_skips_remaining_checks() {
-        let root = tempfile::tempdir().unwrap();
-        let directory = root.path().join("sys/devices/system/cpu");
-        fs::create_dir_all(&directory).unwrap();
+        let machine = Machine::empty();
         let config = config::testing::with("cores = [0]", "cores = [2]").unwrap();
         for (online, expected) in
             [("0-1", &[Severity::Error][..]), ("0-2", &[Severity::Ok, Severity::Note])]
         {
-            fs::write(directory.join("online"), online).unwrap();
+            machine.write("sys/devices/system/cpu/online", online);
             let mut report = Report::default();
-            cores(Some(&config), &System::under(root.path()), &mut report);
+            cores(Some(&config), &machine.system, &mut report);
             let found: Vec<Severity> =
                 report.findings.iter().map(|finding| finding.severity).collect();
             assert_eq!(found, expected, "{online}");
@@ -157,20 +155,15 @@ mod tests {
 
     #[test]
     fn allowed_cores_are_read_from_cpuset() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
-        write("proc/self/status", "Cpus_allowed_list:\t0-1\n");
-        write("proc/self/cgroup", "0::/system.slice/holdfast.service\n");
-        let system = System::under(root.path());
-        assert_eq!(allowed(&system), None, "no cpuset limit is set");
-        write("sys/fs/cgroup/system.slice/holdfast.service/cpuset.cpus.effective", "0-3\n");
-        assert_eq!(allowed(&system), Some(vec![0, 1, 2, 3]), "isolated cores are included");
-        write("proc/self/cgroup", "4:cpuset:/a\n2:cpu:/b\n");
-        write("sys/fs/cgroup/cpuset/a/cpuset.effective_cpus", "2\n");
-        assert_eq!(allowed(&system), Some(vec![2]));
+        let machine = Machine::empty();
+        machine.write("proc/self/status", "Cpus_allowed_list:\t0-1\n");
+        machine.write("proc/self/cgroup", "0::/system.slice/holdfast.service\n");
+        assert_eq!(allowed(&machine.system), None, "no cpuset limit is set");
+        let cpuset = "sys/fs/cgroup/system.slice/holdfast.service/cpuset.cpus.effective";
+        machine.write(cpuset, "0-3\n");
+        assert_eq!(allowed(&machine.system), Some(vec![0, 1, 2, 3]), "isolated cores are included");
+        machine.write("proc/self/cgroup", "4:cpuset:/a\n2:cpu:/b\n");
+        machine.write("sys/fs/cgroup/cpuset/a/cpuset.effective_cpus", "2\n");
+        assert_eq!(allowed(&machine.system), Some(vec![2]));
     }
 }

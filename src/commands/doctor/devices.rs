@@ -270,132 +270,111 @@ fn numa(
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::symlink, path::Path};
+    use std::fs;
 
     use super::*;
     use crate::commands::doctor::finding::Severity;
-    use config::testing;
+    use crate::machine::testing::Machine;
 
-    fn interface(root: &Path, name: &str, flags: &str, mtu: u32) {
-        let directory = root.join("sys/class/net").join(name);
-        fs::create_dir_all(&directory).unwrap();
-        fs::write(directory.join("flags"), flags).unwrap();
-        fs::write(directory.join("mtu"), mtu.to_string()).unwrap();
-        fs::write(directory.join("carrier"), "1").unwrap();
+    fn interface(machine: &Machine, name: &str, flags: &str) {
+        for (file, text) in [("flags", flags), ("mtu", "1500"), ("carrier", "1")] {
+            machine.write(&format!("sys/class/net/{name}/{file}"), text);
+        }
     }
 
-    /// Returns the configuration of a node that is not running.
-    fn config(root: &Path, profile: &str) -> NodeConfig {
-        let mut config = testing::config_with_profile(profile);
-        config.admin_socket = root.join("node.sock");
-        config
-    }
-
-    fn check(root: &Path, profile: &str) -> Report {
+    fn check(machine: &Machine, profile: &str) -> Report {
         let mut report = Report::default();
-        ports(&config(root, profile), &System::under(root), &mut report);
+        ports(&machine.config(profile), &machine.system, &mut report);
         report
     }
 
-    fn errors(report: &Report) -> Vec<&str> {
-        let is_error = |finding: &&super::super::Finding| finding.severity == Severity::Error;
-        report.findings.iter().filter(is_error).map(|finding| finding.message.as_str()).collect()
+    fn messages(report: &Report, severity: Severity) -> Vec<&str> {
+        let findings = report.findings.iter().filter(|finding| finding.severity == severity);
+        findings.map(|finding| finding.message.as_str()).collect()
     }
 
     #[test]
     fn interfaces_must_exist() {
-        let root = tempfile::tempdir().unwrap();
-        interface(root.path(), "lan0", "0x1002", 1500);
-        interface(root.path(), "link0", "0x1003", 1500);
-        let report = check(root.path(), "af_packet");
-        assert_eq!(errors(&report), [""; 0]);
-        let notes: Vec<&str> = report
-            .findings
-            .iter()
-            .filter(|finding| finding.severity == Severity::Note)
-            .map(|finding| finding.message.as_str())
-            .collect();
+        let machine = Machine::empty();
+        interface(&machine, "lan0", "0x1002");
+        interface(&machine, "link0", "0x1003");
+        let report = check(&machine, "af_packet");
+        assert_eq!(messages(&report, Severity::Error), [""; 0]);
         assert_eq!(
-            notes,
+            messages(&report, Severity::Note),
             [
                 "interface lan0 is down; the node will bring it up at startup",
                 "interface link0 has MTU 1500, but 9000 is required; the node will raise the MTU at startup"
             ]
         );
-        fs::remove_dir_all(root.path().join("sys/class/net/lan0")).unwrap();
-        let report = check(root.path(), "af_packet");
-        assert!(errors(&report)[0].contains("lan0 does not exist; available interfaces: link0"));
+        fs::remove_dir_all(machine.path("sys/class/net/lan0")).unwrap();
+        let report = check(&machine, "af_packet");
+        let errors = messages(&report, Severity::Error);
+        assert!(errors[0].contains("lan0 does not exist; available interfaces: link0"));
     }
 
     #[test]
     fn waits_for_late_carrier() {
-        let root = tempfile::tempdir().unwrap();
-        interface(root.path(), "lan0", "0x1003", 1500);
-        let carrier = root.path().join("sys/class/net/lan0/carrier");
+        let machine = Machine::empty();
+        interface(&machine, "lan0", "0x1003");
+        let carrier = machine.path("sys/class/net/lan0/carrier");
         fs::write(&carrier, "0").unwrap();
-        let system = System::under(root.path());
         thread::scope(|scope| {
             scope.spawn(|| {
                 thread::sleep(Duration::from_millis(100));
                 fs::write(&carrier, "1").unwrap();
             });
-            assert!(has_carrier("/sys/class/net/lan0", &system));
+            assert!(has_carrier("/sys/class/net/lan0", &machine.system));
         });
     }
 
     #[test]
     fn e810_requires_ddp_package() {
-        let root = tempfile::tempdir().unwrap();
-        let directory = root.path().join("lib/firmware/intel/ice/ddp");
-        fs::create_dir_all(&directory).unwrap();
+        let machine = Machine::empty();
+        machine.mkdir("lib/firmware/intel/ice/ddp");
         let mut report = Report::default();
-        ddp("lan", &System::under(root.path()), &mut report);
-        fs::write(directory.join("ice-1.3.30.0.pkg"), "").unwrap();
-        ddp("lan", &System::under(root.path()), &mut report);
+        ddp("lan", &machine.system, &mut report);
+        machine.write("lib/firmware/intel/ice/ddp/ice-1.3.30.0.pkg", "");
+        ddp("lan", &machine.system, &mut report);
         let severities = report.findings.iter().map(|finding| finding.severity);
         assert!(severities.eq([Severity::Error, Severity::Ok]));
     }
 
     /// Creates a NIC that is bound to its kernel driver and has one interface.
-    fn nic(root: &Path, address: &str) {
-        let device = root.join("sys/bus/pci/devices").join(address);
-        fs::create_dir_all(device.join("virtio2/net/lan0")).unwrap();
-        fs::write(device.join("class"), "0x020000").unwrap();
-        symlink("../../../../bus/pci/drivers/virtio-pci", device.join("driver")).unwrap();
+    fn nic(machine: &Machine, address: &str) {
+        let device = format!("sys/bus/pci/devices/{address}");
+        machine.mkdir(&format!("{device}/virtio2/net/lan0"));
+        machine.write(&format!("{device}/class"), "0x020000");
+        machine.bind(&device, "virtio-pci");
     }
 
     #[test]
     fn suggests_pci_address_for_interface_name() {
-        let root = tempfile::tempdir().unwrap();
-        let fix = |root| check(root, "virtio").findings[0].fix.clone().unwrap();
-        let bridge = root.path().join("sys/bus/pci/devices/0000:00:1f.0");
-        fs::create_dir_all(&bridge).unwrap();
-        fs::write(bridge.join("class"), "0x060100").unwrap();
-        assert!(fix(root.path()).starts_with("no PCI NIC found"));
-        nic(root.path(), "0000:3b:00.0");
-        assert_eq!(fix(root.path()), "lan0 is an interface name; set device = \"0000:3b:00.0\"");
-        fs::remove_dir_all(root.path().join("sys/bus/pci/devices/0000:3b:00.0/virtio2")).unwrap();
-        let address = root.path().join("sys/bus/pci/devices/0000:3b:00.0");
-        assert!(
-            fix(root.path()).starts_with("no port is free"),
-            "the NIC is bound to a kernel driver"
-        );
+        let machine = Machine::empty();
+        let fix = || check(&machine, "virtio").findings[0].fix.clone().unwrap();
+        machine.write("sys/bus/pci/devices/0000:00:1f.0/class", "0x060100");
+        assert!(fix().starts_with("no PCI NIC found"));
+        nic(&machine, "0000:3b:00.0");
+        assert_eq!(fix(), "lan0 is an interface name; set device = \"0000:3b:00.0\"");
+        fs::remove_dir_all(machine.path("sys/bus/pci/devices/0000:3b:00.0/virtio2")).unwrap();
+        let address = machine.path("sys/bus/pci/devices/0000:3b:00.0");
+        assert!(fix().starts_with("no port is free"), "the NIC is bound to a kernel driver");
         fs::remove_file(address.join("driver")).unwrap();
         for (file, id) in [("vendor", "0x1af4"), ("device", "0x1041")] {
             fs::write(address.join(file), id).unwrap();
         }
-        assert_eq!(fix(root.path()), "set device to the address of a free NIC: 0000:3b:00.0");
+        assert_eq!(fix(), "set device to the address of a free NIC: 0000:3b:00.0");
     }
 
     #[test]
     fn unavailable_nic_is_reported() {
-        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::empty();
         // The test configuration uses this device name.
-        nic(root.path(), "lan0");
-        let config = config(root.path(), "virtio");
+        nic(&machine, "lan0");
+        let config = machine.config("virtio");
         let finding = |tools| {
             let mut report = Report::default();
-            ports(&config, &System::with_tools(root.path(), tools), &mut report);
+            ports(&config, &System::with_tools(&machine.path("/"), tools), &mut report);
             report.findings.remove(0)
         };
         let in_use =
@@ -407,7 +386,7 @@ mod tests {
             free.message,
             "lan0 requires the kernel module uio_pci_generic, which is not loaded"
         );
-        fs::create_dir_all(root.path().join("sys/bus/pci/drivers/uio_pci_generic")).unwrap();
+        machine.mkdir("sys/bus/pci/drivers/uio_pci_generic");
         let free = finding(|_, _| Ok(r#"[{"ifname":"lan0","addr_info":[]}]"#.into()));
         assert_eq!(free.severity, Severity::Note);
         assert!(free.message.ends_with("will bind it to uio_pci_generic at startup"), "{free:?}");

@@ -87,48 +87,37 @@ fn restrict_to_owner(path: &Path) -> Result<Option<String>, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
 
     use super::*;
     use crate::commands::doctor::finding::Severity;
-    use config::testing;
+    use crate::machine::testing::Machine;
 
     /// Creates a mock machine with NICs lan0 and link0, both bound to vfio-pci, and no free hugepages.
-    fn machine() -> tempfile::TempDir {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
-        for name in ["lan0", "link0"] {
-            let nic = root.path().join("sys/bus/pci/devices").join(name);
-            fs::create_dir_all(nic.join("iommu_group")).unwrap();
-            symlink("../../drivers/vfio-pci", nic.join("driver")).unwrap();
+    fn machine() -> Machine {
+        let machine = Machine::empty();
+        for nic in ["sys/bus/pci/devices/lan0", "sys/bus/pci/devices/link0"] {
+            machine.mkdir(&format!("{nic}/iommu_group"));
+            machine.bind(nic, "vfio-pci");
         }
-        write("sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", "0");
-        write("sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages", "0");
-        write("proc/meminfo", "Hugepagesize:       2048 kB\n");
-        write("proc/mounts", "none /dev/hugepages hugetlbfs rw 0 0\n");
-        write("node.toml", "");
-        root
+        machine.hugepages(0, 0);
+        machine.write("proc/meminfo", "Hugepagesize:       2048 kB\n");
+        machine.write("node.toml", "");
+        machine
     }
 
-    fn run(root: &Path, take: &[&str]) -> (anyhow::Result<Vec<String>>, Report) {
-        let mut config = testing::config_with_profile("ixgbe");
-        config.admin_socket = root.join("node.sock");
+    fn run(machine: &Machine, take: &[&str]) -> (anyhow::Result<Vec<String>>, Report) {
         let take: Vec<String> = take.iter().map(|name| (*name).to_owned()).collect();
         let mut report = Report::default();
-        let file = root.join("node.toml");
-        let done = fix(&file, &config, &take, &System::under(root), &mut report);
+        let file = machine.path("node.toml");
+        let done = fix(&file, &machine.config("ixgbe"), &take, &machine.system, &mut report);
         (done, report)
     }
 
     #[test]
     fn prerequisites_persist_across_reboots() {
-        let root = machine();
-        fs::set_permissions(root.path().join("node.toml"), Permissions::from_mode(0o644)).unwrap();
-        let (done, report) = run(root.path(), &[]);
+        let machine = machine();
+        fs::set_permissions(machine.path("node.toml"), Permissions::from_mode(0o644)).unwrap();
+        let (done, report) = run(&machine, &[]);
         let done = done.unwrap();
         assert_eq!(
             done.len(),
@@ -136,20 +125,20 @@ mod tests {
             "expected hugepages, hugepages at boot, module and file mode: {done:?}"
         );
         assert_eq!(report.count(Severity::Error), 0);
-        let read = |path: &str| fs::read_to_string(root.path().join(path)).unwrap();
+        let read = |path: &str| fs::read_to_string(machine.path(path)).unwrap();
         assert_eq!(read("etc/modules-load.d/holdfast.conf"), "vfio-pci\n");
         let count = read("sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages");
         assert_eq!(read("etc/sysctl.d/80-holdfast.conf"), format!("vm.nr_hugepages={count}\n"));
-        let mode = root.path().join("node.toml").metadata().unwrap().permissions().mode();
+        let mode = machine.path("node.toml").metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
     #[test]
     fn take_accepts_only_configured_nics() {
-        let root = machine();
-        let (done, _) = run(root.path(), &["eth7"]);
+        let machine = machine();
+        let (done, _) = run(&machine, &["eth7"]);
         let error = done.unwrap_err().to_string();
         assert!(error.ends_with("DPDK-driven NICs: lan0, link0"), "{error}");
-        assert!(run(root.path(), &["lan0"]).0.is_ok());
+        assert!(run(&machine, &["lan0"]).0.is_ok());
     }
 }

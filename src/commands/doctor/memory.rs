@@ -77,59 +77,52 @@ pub fn hugepages(config: Option<&NodeConfig>, system: &System, report: &mut Repo
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
     use crate::commands::doctor::finding::Severity;
-    use config::testing;
+    use crate::machine::testing::Machine;
 
-    fn machine(free_pages: u64, mounted: bool) -> (tempfile::TempDir, System) {
-        let root = tempfile::tempdir().unwrap();
-        let pool = root.path().join("sys/kernel/mm/hugepages/hugepages-2048kB");
-        fs::create_dir_all(&pool).unwrap();
-        fs::create_dir_all(root.path().join("proc")).unwrap();
-        fs::write(pool.join("nr_hugepages"), "1024\n").unwrap();
-        fs::write(pool.join("free_hugepages"), format!("{free_pages}\n")).unwrap();
-        let mount = if mounted { "none /dev/hugepages hugetlbfs rw 0 0\n" } else { "" };
-        fs::write(root.path().join("proc/mounts"), mount).unwrap();
-        let system = System::under(root.path());
-        (root, system)
+    fn errors(machine: &Machine, profile: &str) -> usize {
+        let mut report = Report::default();
+        hugepages(Some(&machine.config(profile)), &machine.system, &mut report);
+        report.count(Severity::Error)
     }
 
-    fn errors(profile: &str, free_pages: u64, mounted: bool) -> usize {
-        let (_root, system) = machine(free_pages, mounted);
-        let config = testing::config_with_profile(profile);
-        let mut report = Report::default();
-        hugepages(Some(&config), &system, &mut report);
-        report.count(Severity::Error)
+    fn machine(free_pages: u64, mounted: bool) -> Machine {
+        let machine = Machine::empty();
+        machine.hugepages(1024, free_pages);
+        if !mounted {
+            machine.write("proc/mounts", "");
+        }
+        machine
     }
 
     #[test]
     fn pages_used_by_running_node_are_not_missing() {
-        let (root, system) = machine(10, true);
-        let mut config = testing::config_with_profile("ixgbe");
-        config.admin_socket = root.path().join("a.sock");
-        let _node = std::os::unix::net::UnixListener::bind(&config.admin_socket).unwrap();
-        let mut report = Report::default();
-        hugepages(Some(&config), &system, &mut report);
-        assert_eq!(report.count(Severity::Error), 0, "{report:?}");
+        let machine = machine(10, true);
+        let _node = std::os::unix::net::UnixListener::bind(machine.path("node.sock")).unwrap();
+        assert_eq!(errors(&machine, "ixgbe"), 0);
     }
 
     #[test]
     fn physical_nic_requires_hugepages() {
-        assert_eq!(errors("ixgbe", 1024, true), 0);
-        assert_eq!(errors("ixgbe", 10, true), 1);
-        assert_eq!(errors("ixgbe", 1024, false), 0, "the node mounts hugetlbfs at startup");
+        assert_eq!(errors(&machine(1024, true), "ixgbe"), 0);
+        assert_eq!(errors(&machine(10, true), "ixgbe"), 1);
+        assert_eq!(
+            errors(&machine(1024, false), "ixgbe"),
+            0,
+            "the node mounts hugetlbfs at startup"
+        );
     }
 
     #[test]
     fn too_little_memory_is_a_warning() {
-        let (root, system) = machine(0, false);
-        let config = testing::config_with_profile("af_packet");
+        let machine = machine(0, false);
+        let config = machine.config("af_packet");
         let mut report = Report::default();
         for available in ["MemAvailable:  8388608 kB\n", "MemAvailable:    65536 kB\n"] {
-            fs::write(root.path().join("proc/meminfo"), available).unwrap();
-            super::available(&config, &system, &mut report);
+            machine.write("proc/meminfo", available);
+            super::available(&config, &machine.system, &mut report);
         }
         assert_eq!(report.count(Severity::Ok), 1);
         assert_eq!(report.count(Severity::Warning), 1);
@@ -137,6 +130,6 @@ mod tests {
 
     #[test]
     fn kernel_interface_needs_no_hugepages() {
-        assert_eq!(errors("af_packet", 0, false), 0);
+        assert_eq!(errors(&machine(0, false), "af_packet"), 0);
     }
 }

@@ -169,19 +169,18 @@ fn has_route_ipv6(routes: &str, device: &str, address: Ipv6Addr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::machine::testing::Machine;
     use config::testing::{GOOD, read};
 
     #[test]
     fn kernel_ipv6_on_ipv6_port_is_reported() {
-        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::empty();
         for device in ["lan0", "link0"] {
-            let directory = root.path().join("proc/sys/net/ipv6/conf").join(device);
-            std::fs::create_dir_all(&directory).unwrap();
-            std::fs::write(directory.join("disable_ipv6"), "0\n").unwrap();
+            machine.write(&format!("proc/sys/net/ipv6/conf/{device}/disable_ipv6"), "0\n");
         }
         let fixes = |text: &str| {
             let mut report = Report::default();
-            addresses(&read(text).unwrap(), &System::under(root.path()), &mut report);
+            addresses(&read(text).unwrap(), &machine.system, &mut report);
             report.findings.into_iter().filter_map(|finding| finding.fix).collect::<Vec<_>>()
         };
         let fix = |device| persist_sysctl(&format!("net.ipv6.conf.{device}.disable_ipv6=1"));
@@ -193,16 +192,15 @@ mod tests {
             .replace("10.77.0.1/24", "fd77::1/64")
             .replace("10.77.0.2", "fd77::2");
         assert_eq!(fixes(&both), [fix("lan0"), fix("link0")]);
-        let settings = root.path().join("proc/sys/net/ipv6/conf/lan0/disable_ipv6");
-        std::fs::write(settings, "1\n").unwrap();
+        machine.write("proc/sys/net/ipv6/conf/lan0/disable_ipv6", "1\n");
         assert_eq!(fixes(&both), [fix("link0")]);
     }
 
     #[test]
     fn unroutable_peers_are_reported_in_one_line() {
-        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::empty();
         let mut report = Report::default();
-        peer(&read(GOOD).unwrap(), &System::under(root.path()), &mut report);
+        peer(&read(GOOD).unwrap(), &machine.system, &mut report);
         let [finding] = &report.findings[..] else { panic!("{report:?}") };
         assert!(finding.message.contains("10.77.0.2 (LAN), 10.78.0.2 (link) "), "{finding:?}");
     }

@@ -133,14 +133,13 @@ struct LinkIndices {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
+    use crate::machine::testing::Machine;
 
     #[test]
     fn offloads_of_a_peer_in_another_namespace_are_reported() {
-        let root = tempfile::tempdir().unwrap();
-        let system = System::with_tools(root.path(), |_, args| {
+        let machine = Machine::with_tools(|_, args| {
             let text = match args {
                 ["netns", "exec", "lan", "ip", "-j", "link", "show"] => {
                     r#"[{"ifindex":1,"ifname":"lo"},{"ifindex":5,"link_index":4,"ifname":"lan-a"}]"#
@@ -154,13 +153,13 @@ mod tests {
             };
             Ok(text.to_owned())
         });
-        fs::create_dir_all(system.path("/run/netns/lan")).unwrap();
-        system.write_durably("/sys/class/net/lan0/iflink", "5").unwrap();
-        system.write_durably("/sys/class/net/lan0/ifindex", "3").unwrap();
-        assert!(veth_peer("lan0", &system).is_none(), "both indices must match");
-        system.write("/sys/class/net/lan0/ifindex", "4").unwrap();
+        machine.mkdir("/run/netns/lan");
+        machine.write("/sys/class/net/lan0/iflink", "5");
+        machine.write("/sys/class/net/lan0/ifindex", "3");
+        assert!(veth_peer("lan0", &machine.system).is_none(), "both indices must match");
+        machine.write("/sys/class/net/lan0/ifindex", "4");
         let mut report = Report::default();
-        check_peer(&veth_peer("lan0", &system).unwrap(), &system, &mut report);
+        check_peer(&veth_peer("lan0", &machine.system).unwrap(), &machine.system, &mut report);
         let fix = report.findings.remove(0).fix.unwrap();
         assert!(fix.starts_with("ip netns exec lan ethtool -K lan-a tso off gro off  "), "{fix}");
     }

@@ -139,28 +139,24 @@ pub fn admin_socket(config: &NodeConfig, report: &mut Report) {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::super::finding::Severity;
     use super::*;
-    use config::testing;
+    use crate::machine::testing::Machine;
 
     #[test]
     fn nic_without_an_iommu_needs_more_capabilities() {
-        let root = tempfile::tempdir().unwrap();
-        let system = System::under(root.path());
-        let nic = root.path().join("sys/bus/pci/devices/lan0");
-        fs::create_dir_all(&nic).unwrap();
-        fs::create_dir_all(root.path().join("proc/self")).unwrap();
-        fs::write(root.path().join("proc/self/status"), "CapEff:\t0000000000007000\n").unwrap();
-        let config = testing::config_with_profile("ixgbe");
+        let machine = Machine::empty();
+        machine.mkdir("sys/bus/pci/devices/lan0");
+        machine.write("proc/self/status", "CapEff:\t0000000000007000\n");
+        let config = machine.config("ixgbe");
         let check = || {
             let mut report = Report::default();
-            permissions(Some(&config), &system, &mut report);
+            permissions(Some(&config), &machine.system, &mut report);
             report.findings.remove(0).message
         };
         assert_eq!(check(), "missing capabilities: cap_sys_admin, cap_dac_read_search");
-        fs::create_dir(nic.join("iommu_group")).unwrap();
+        machine.mkdir("sys/bus/pci/devices/lan0/iommu_group");
         assert_eq!(check(), "sufficient to open ports and lock memory");
     }
 

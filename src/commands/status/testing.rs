@@ -1,7 +1,7 @@
 //! Sample statuses for tests of the code that displays them.
 
 use admin::{ConnectionCounts, LinkStatus, MemoryStatus, StateTransferStatus, Status};
-use controlplane::status::MemberCounters;
+use controlplane::status::{MemberCounters, PathStatus, PeerStatus};
 use serde_json::json;
 
 /// Returns the status of a primary with one backup, one service and one backend.
@@ -42,6 +42,13 @@ pub fn primary() -> Status {
         }],
     });
     serde_json::from_value(status).expect("the sample status should be complete")
+}
+
+/// Returns the status of peer "b", whose link and LAN paths are in the same state.
+pub fn peer(heard: bool, last_heard_us_ago: Option<u64>) -> PeerStatus {
+    let path = PathStatus { heard, last_heard_us_ago, timeout_us: 50_000 };
+    let peer = primary().member.peers.remove(0);
+    PeerStatus { incarnation: None, state: None, versions: None, link: path, lan: path, ..peer }
 }
 
 /// Returns the status of a node that is primary of group 1 and backup of group 0, which owns the VIP.

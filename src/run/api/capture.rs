@@ -348,15 +348,8 @@ mod tests {
 
     #[test]
     fn filter_not_applicable_to_packets_is_rejected() {
-        assert!(
-            parse_condition("state established")
-                .unwrap_err()
-                .contains("cannot filter packets by state")
-        );
-        assert!(
-            parse_condition("sport = 80 or service wbe")
-                .unwrap_err()
-                .contains("expected one of web")
-        );
+        let error = |filter| parse_condition(filter).unwrap_err();
+        assert!(error("state established").contains("cannot filter packets by state"));
+        assert!(error("sport = 80 or service wbe").contains("expected one of web"));
     }
 }

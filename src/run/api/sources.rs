@@ -538,27 +538,13 @@ fn add<'a>(sums: &mut Counters, prefix: &str, counters: impl Iterator<Item = (&'
 
 #[cfg(test)]
 mod tests {
-    use controlplane::status::{LanState, PathStatus};
 
     use super::*;
+    use crate::commands::status::testing;
 
     fn peer(keys: &[&str], reachable: bool) -> PeerStatus {
-        let path = PathStatus { heard: reachable, last_heard_us_ago: None, timeout_us: 50_000 };
-        PeerStatus {
-            name: "b".into(),
-            incarnation: None,
-            state: None,
-            in_sync: true,
-            drained: false,
-            versions: None,
-            keys: keys.iter().map(ToString::to_string).collect(),
-            link: path,
-            second_link: None,
-            active_link: 1,
-            lan: path,
-            client_trust_differs: false,
-            lan_state: LanState::Untested,
-        }
+        let keys = keys.iter().map(ToString::to_string).collect();
+        PeerStatus { keys, ..testing::peer(reachable, None) }
     }
 
     #[test]

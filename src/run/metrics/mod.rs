@@ -191,42 +191,17 @@ async fn run_query<T: Send + 'static>(
 
 #[cfg(test)]
 mod tests {
-    use std::{io, net::TcpListener as Port, sync::mpsc};
-
-    use tracing_subscriber::fmt::MakeWriter;
+    use std::{fs, net::TcpListener as Port};
 
     use super::*;
-
-    /// A writer that forwards one log line per write to a channel.
-    #[derive(Clone)]
-    struct Log(mpsc::Sender<String>);
-
-    impl io::Write for Log {
-        fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-            let _reader_has_ended = self.0.send(String::from_utf8_lossy(line).into_owned());
-            Ok(line.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    impl MakeWriter<'_> for Log {
-        type Writer = Log;
-
-        fn make_writer(&self) -> Log {
-            self.clone()
-        }
-    }
 
     #[test]
     fn bind_is_retried_and_each_change_is_logged_once() {
         const RETRY_INTERVAL: Duration = Duration::from_millis(1);
         let taken = Port::bind("127.0.0.1:0").unwrap();
         let listen = taken.local_addr().unwrap();
-        let (log, lines) = mpsc::channel();
-        let subscriber = tracing_subscriber::fmt().with_writer(Log(log)).finish();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
         let _guard = tracing::subscriber::set_default(subscriber);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let bound = runtime.block_on(async {
@@ -240,7 +215,8 @@ mod tests {
                 .expect("binding should be retried")
         });
         assert_eq!(bound.unwrap().local_addr().unwrap(), listen);
-        let lines: Vec<String> = lines.try_iter().collect();
+        let log = fs::read_to_string(log).unwrap();
+        let lines: Vec<_> = log.lines().collect();
         assert_eq!(lines.len(), 2, "{lines:?}");
         assert!(lines[0].contains("metrics_failed") && lines[0].contains("another program"));
         assert!(lines[1].contains("http://127.0.0.1"), "{lines:?}");

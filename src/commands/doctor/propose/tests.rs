@@ -1,7 +1,8 @@
-use std::{fs, os::unix::fs::symlink, path::Path};
+use std::path::Path;
 
 use super::*;
 use crate::commands::doctor::devices;
+use crate::machine::testing::Machine;
 use config::{parse, testing};
 
 const EXAMPLE: &str = include_str!("../../../../scripts/package.d/node.toml");
@@ -11,12 +12,10 @@ const X710: &str = "8086:1572";
 const GVE: &str = "1ae0:0042";
 const ODD_NAME: &str = "e\"'\\\u{1b}#";
 
-/// A mock machine with the given cores, a kernel with `uio_pci_generic`, and no IOMMU.
-struct Machine(tempfile::TempDir);
-
 impl Machine {
-    fn new(cores: &str) -> Self {
-        let machine = Self(tempfile::tempdir().unwrap());
+    /// Creates a machine with the given cores, a kernel with `uio_pci_generic`, and no IOMMU.
+    fn with_cores(cores: &str) -> Self {
+        let machine = Self::with_tools(default_route_via_eth0);
         machine.write("sys/devices/system/cpu/online", cores);
         machine.write("proc/sys/kernel/osrelease", "6.1.0");
         machine.write(
@@ -24,16 +23,6 @@ impl Machine {
             "kernel/drivers/uio/uio_pci_generic.ko:\nkernel/drivers/vfio/pci/vfio-pci.ko:\n",
         );
         machine
-    }
-
-    fn root(&self) -> &Path {
-        self.0.path()
-    }
-
-    fn write(&self, path: &str, text: &str) {
-        let path = self.root().join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
     }
 
     /// Adds an interface. `carrier` is "1", "0", or empty if the interface is down.
@@ -49,20 +38,30 @@ impl Machine {
         self.write(&format!("{directory}/class"), "0x020000\n");
         self.write(&format!("{directory}/vendor"), &format!("0x{vendor}\n"));
         self.write(&format!("{directory}/device"), &format!("0x{device}\n"));
-        symlink(format!("../../drivers/{driver}"), self.root().join(&directory).join("driver"))
-            .unwrap();
+        self.bind(&directory, driver);
         if !name.is_empty() {
-            fs::create_dir_all(self.root().join(format!("{directory}/net/{name}"))).unwrap();
-            fs::create_dir_all(self.root().join(format!("sys/class/net/{name}/device"))).unwrap();
+            self.mkdir(&format!("{directory}/net/{name}"));
+            self.mkdir(&format!("sys/class/net/{name}/device"));
             self.interface(name, carrier, "INTERFACE=eth\n");
+        }
+    }
+
+    /// Adds an I350 with the interfaces eth0 to eth2, which may share an IOMMU group.
+    fn three_port_nic(&self, has_group: bool) {
+        for function in 0..3 {
+            let address = format!("0000:01:00.{function}");
+            self.nic(&address, I350, "igb", &format!("eth{function}"), "1");
+            let group = format!("sys/bus/pci/devices/{address}/iommu_group/devices");
+            for other in (0..3).filter(|_| has_group) {
+                self.mkdir(&format!("{group}/0000:01:00.{other}"));
+            }
         }
     }
 
     /// Returns the messages of all findings, and the suggested settings.
     fn check(&self) -> (Vec<String>, Option<String>) {
         let mut report = Report::default();
-        let lines =
-            suggest_config(&System::with_tools(self.root(), default_route_via_eth0), &mut report);
+        let lines = suggest_config(&self.system, &mut report);
         (report.findings.into_iter().map(|finding| finding.message).collect(), lines)
     }
 }
@@ -91,7 +90,7 @@ const RESERVED: &str = "eth0 is reserved for the host: the host's default route 
 
 #[test]
 fn vm_suggestion_offers_dpdk_and_af_packet() {
-    let machine = Machine::new("0-3");
+    let machine = Machine::with_cores("0-3");
     machine.nic("0000:00:03.0", VIRTIO, "virtio-pci", "eth0", "1");
     machine.nic("0000:00:04.0", VIRTIO, "virtio-pci", "eth1", "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
@@ -118,7 +117,7 @@ address = "10.78.0.1/24"                         # 10.78.0.2/24 on the other mac
 
 #[test]
 fn ports_are_sorted_by_carrier_and_get_own_profiles() {
-    let machine = Machine::new("0-7");
+    let machine = Machine::with_cores("0-7");
     machine.write("sys/devices/system/cpu/isolated", "6-7\n");
     machine.nic("0000:01:00.0", I350, "igb", "eth0", "1");
     machine.nic("0000:01:00.1", I350, "igb", "eno2", "0");
@@ -126,7 +125,7 @@ fn ports_are_sorted_by_carrier_and_get_own_profiles() {
     machine.nic("0000:01:00.3", I350, "igb", "eno4", "1");
     machine.nic("0000:3b:00.0", X710, "i40e", "ens1f0", "1");
     machine.nic("0000:3b:00.1", X710, "i40e", "ens1f1", "1");
-    fs::create_dir_all(machine.root().join("sys/class/net/ens1f1/upper_br0")).unwrap();
+    machine.mkdir("sys/class/net/ens1f1/upper_br0");
     let (messages, lines) = machine.check();
     let expected = [
         RESERVED,
@@ -144,11 +143,11 @@ fn nics_unusable_by_dpdk_fall_back_to_af_packet() {
     let shared = |machine: &Machine| {
         let config = paste(&machine.check().1.unwrap());
         assert_eq!(config.profiles.lan.name, "af_packet");
-        let is_google = machine.root().join("sys/bus/pci/devices/0000:00:04.0").exists();
+        let is_google = machine.path("sys/bus/pci/devices/0000:00:04.0").exists();
         assert_eq!(config.node.claim.is_some(), is_google);
         (config.node.lan.device, config.node.links[0].device.clone())
     };
-    let google = Machine::new("0-1");
+    let google = Machine::with_cores("0-1");
     let names = ("eth1".to_owned(), "eth2".to_owned());
     for (address, name) in
         [("0000:00:04.0", "eth0"), ("0000:00:05.0", "eth1"), ("0000:00:06.0", "eth2")]
@@ -159,26 +158,18 @@ fn nics_unusable_by_dpdk_fall_back_to_af_packet() {
 
     // A busy-polling driver needs a second core, and an IOMMU group can only be bound as a whole.
     for (cores, group) in [("0", false), ("0-3", true)] {
-        let machine = Machine::new(cores);
-        for function in 0..3 {
-            let address = format!("0000:01:00.{function}");
-            machine.nic(&address, I350, "igb", &format!("eth{function}"), "1");
-            for other in (0..3).filter(|_| group) {
-                let directory =
-                    format!("sys/bus/pci/devices/{address}/iommu_group/devices/0000:01:00.{other}");
-                fs::create_dir_all(machine.root().join(directory)).unwrap();
-            }
-        }
+        let machine = Machine::with_cores(cores);
+        machine.three_port_nic(group);
         assert_eq!(shared(&machine), names);
     }
 }
 
 #[test]
 fn only_wired_interfaces_count_as_ports() {
-    let notebook = Machine::new("0-7");
+    let notebook = Machine::with_cores("0-7");
     notebook.nic("0000:00:1f.6", "8086:15fb", "e1000e", "eth0", "1");
     for (name, event) in [("wlp2s0", "DEVTYPE=wlan\n"), ("enx0", "INTERFACE=enx0\n")] {
-        fs::create_dir_all(notebook.root().join(format!("sys/class/net/{name}/device"))).unwrap();
+        notebook.mkdir(&format!("sys/class/net/{name}/device"));
         notebook.interface(name, "1", event);
     }
     notebook.interface("docker0", "1", "DEVTYPE=bridge\n");
@@ -191,7 +182,7 @@ fn only_wired_interfaces_count_as_ports() {
 
 #[test]
 fn interface_names_are_escaped() {
-    let machine = Machine::new("0-1");
+    let machine = Machine::with_cores("0-1");
     machine.nic("0000:00:04.0", "10ec:8168", "r8169", ODD_NAME, "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     let (messages, lines) = machine.check();
@@ -201,7 +192,7 @@ fn interface_names_are_escaped() {
 
 #[test]
 fn nic_already_bound_for_dpdk_is_free() {
-    let machine = Machine::new("0-1");
+    let machine = Machine::with_cores("0-1");
     machine.nic("0000:00:04.0", VIRTIO, "uio_pci_generic", "", "");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
     let (messages, lines) = machine.check();
@@ -211,16 +202,15 @@ fn nic_already_bound_for_dpdk_is_free() {
 
 #[test]
 fn free_devices_are_suggested_for_missing_ones() {
-    let machine = Machine::new("0-1");
+    let machine = Machine::with_cores("0-1");
     machine.nic("0000:00:03.0", VIRTIO, "virtio-pci", "eth0", "1");
     machine.nic("0000:00:04.0", VIRTIO, "virtio-pci", "lan0", "1");
     machine.nic("0000:00:05.0", VIRTIO, "virtio-pci", "eth2", "1");
-    let system = System::with_tools(machine.root(), default_route_via_eth0);
     for (profile, expected) in
         [("af_packet", &["eth2"][..]), ("virtio", &["0000:00:04.0", "0000:00:05.0"])]
     {
         let config = testing::config_with_profile(profile);
-        assert_eq!(devices(&config.profiles.lan, &config, &system), expected);
+        assert_eq!(devices(&config.profiles.lan, &config, &machine.system), expected);
     }
 }
 
@@ -229,22 +219,20 @@ fn errors(machine: &Machine, profile: &str, lan: &str, link: &str) -> Vec<(Strin
     let text = testing::GOOD.replace("mtu = 9000", "mtu = 1460").replace("af_packet", profile);
     let text = text.replace("lan0", lan).replace("link0", link);
     let text = text.replace("name = \"lab\"", "name = \"lab\"\nmtu = 1460");
-    let system = System::with_tools(machine.root(), default_route_via_eth0);
     let mut report = Report::default();
-    devices::ports(&testing::read(&text).unwrap(), &system, &mut report);
+    devices::ports(&testing::read(&text).unwrap(), &machine.system, &mut report);
     let findings = report.findings.into_iter();
     findings.filter_map(|finding| Some((finding.message, finding.fix?))).collect()
 }
 
 #[test]
 fn hyper_v_adapters_get_binding_instructions() {
-    let azure = Machine::new("0-3");
+    let azure = Machine::with_cores("0-3");
     for (id, name) in [("3a01", "eth0"), ("3a02", "eth1"), ("3a03", "eth2")] {
         let directory = format!("sys/bus/vmbus/devices/{id}");
         azure.write(&format!("{directory}/class_id"), "{f8615163-df3e-46c5-913f-f2d2f965ed0e}\n");
-        fs::create_dir_all(azure.root().join(format!("{directory}/net/{name}"))).unwrap();
-        symlink("../../drivers/hv_netvsc", azure.root().join(format!("{directory}/driver")))
-            .unwrap();
+        azure.mkdir(&format!("{directory}/net/{name}"));
+        azure.bind(&directory, "hv_netvsc");
     }
     let [by_name, not_bound] = &errors(&azure, "netvsc", "eth1", "3a03")[..] else { panic!() };
     assert_eq!(by_name.1, "set device = \"3a02\"");
@@ -256,15 +244,8 @@ fn hyper_v_adapters_get_binding_instructions() {
 
 #[test]
 fn nic_in_shared_iommu_group_is_rejected() {
-    let server = Machine::new("0-3");
-    for function in 0..3 {
-        let address = format!("0000:01:00.{function}");
-        server.nic(&address, I350, "igb", &format!("eth{function}"), "1");
-        let group = format!("sys/bus/pci/devices/{address}/iommu_group/devices");
-        for other in 0..3 {
-            fs::create_dir_all(server.root().join(format!("{group}/0000:01:00.{other}"))).unwrap();
-        }
-    }
+    let server = Machine::with_cores("0-3");
+    server.three_port_nic(true);
     let messages = errors(&server, "igb", "0000:01:00.1", "0000:01:00.2");
     assert_eq!(messages.len(), 2, "{messages:?}");
     assert!(messages[0].0.contains("without also binding 0000:01:00.0:"), "{messages:?}");
