@@ -42,11 +42,10 @@ fn common(target: SocketAddr) -> String {
 
 #[test]
 fn rpc_writes_every_output_format() {
-    let target = servers::serve(servers::echo);
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
     let (hlog, svg, html) = (file("r.hlog"), file("r.svg"), file("r.html"));
-    let common = common(target);
+    let common = common(servers::serve(servers::echo));
     let (code, result) = result(&format!(
         "rpc {common} -n 4 --pipeline 2 --request 1000 --duration 0.3 --label first \
          --hlog {hlog} --plot {svg} --html {html}"
@@ -64,8 +63,7 @@ fn rpc_writes_every_output_format() {
 
 #[test]
 fn rate_is_maintained_and_count_is_exact() {
-    let target = servers::serve(servers::echo);
-    let common = common(target);
+    let common = common(servers::serve(servers::echo));
     let (code, result) = result(&format!("rpc {common} -n 3 --rate 500 --count 100"));
     assert_eq!((code, &result["requests"]), (Some(0), &100.into()), "{result}");
     let duration_us = result["duration_us"].as_u64().unwrap();
@@ -116,8 +114,7 @@ fn bulk_counts_transferred_bytes() {
 
 #[test]
 fn crr_and_idle_run_to_completion() {
-    let target = servers::serve(servers::echo);
-    let common = common(target);
+    let common = common(servers::serve(servers::echo));
     let (code, crr_result) = result(&format!("crr {common} -n 2 --count 50"));
     assert_eq!((code, &crr_result["requests"]), (Some(0), &50.into()), "{crr_result}");
     let (code, idle_result) = result(&format!("idle {common} -n 20 --touch-rate 100 --hold 0.2"));
@@ -127,13 +124,7 @@ fn crr_and_idle_run_to_completion() {
 
 #[test]
 fn corruption_is_detected_and_partial_results_are_reported() {
-    let target = servers::serve(|stream| {
-        servers::echo_changed(stream, |at, bytes| {
-            if (at..at + bytes.len() as u64).contains(&64_000) {
-                bytes[0] ^= 1;
-            }
-        });
-    });
+    let target = servers::serve(|stream| servers::echo_corrupted(stream, 64_000));
     let common = common(target);
     let (code, result) = result(&format!("rpc {common} --request 64 --duration 20"));
     assert_eq!((code, &result["requests"]), (Some(1), &1000.into()));

@@ -26,6 +26,7 @@ fn start(arguments: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_holdfast-probe"))
         .args(arguments)
         .arg("--json")
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -46,10 +47,10 @@ fn run(command: &str, target: impl ToString, arguments: &[&str]) -> (i32, Value)
 }
 
 #[track_caller]
-fn assert_success(result: &(i32, Value)) {
-    let (code, report) = result;
-    assert_eq!((*code, &report["ok"]), (0, &Value::Bool(true)), "{report}");
+fn expect_success((code, report): (i32, Value)) -> Value {
+    assert_eq!((code, &report["ok"]), (0, &Value::Bool(true)), "{report}");
     assert_eq!((&report["resets"], &report["errors"]), (&0.into(), &0.into()), "{report}");
+    report
 }
 
 #[track_caller]
@@ -75,9 +76,7 @@ fn text(path: &Path) -> &str {
 #[test]
 fn echo_measures_every_message() {
     let arguments = ["-n", "5", "--size", "100", "--interval", "10", "--duration", "0.5"];
-    let result = run("echo", serve(echo), &arguments);
-    assert_success(&result);
-    let report = &result.1;
+    let report = expect_success(run("echo", serve(echo), &arguments));
     let messages = report["latency_us"]["count"].as_u64().unwrap();
     assert!(messages >= 5, "{report}");
     assert_eq!(report["bytes"].as_u64().unwrap(), messages * 100);
@@ -94,9 +93,8 @@ fn echo_pause_affects_every_delayed_message() {
         });
     };
     let before = std::time::SystemTime::now();
-    let result = run("echo", serve(pausing), &["--interval", "20", "--duration", "1.5"]);
-    assert_success(&result);
-    let report = &result.1;
+    let report =
+        expect_success(run("echo", serve(pausing), &["--interval", "20", "--duration", "1.5"]));
     assert!(report["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
     assert!(report["latency_us"]["max"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
     assert!(
@@ -110,13 +108,7 @@ fn echo_pause_affects_every_delayed_message() {
 
 #[test]
 fn corrupted_echo_is_reported_with_its_position() {
-    let corrupting = |stream| {
-        echo_changed(stream, |at, bytes| {
-            if (at..at + bytes.len() as u64).contains(&200) {
-                bytes[usize::try_from(200 - at).unwrap()] ^= 1;
-            }
-        });
-    };
+    let corrupting = |stream| echo_corrupted(stream, 200);
     let result = run("echo", serve(corrupting), &["--duration", "1"]);
     assert_failure(&result, "wrong byte at position 200");
 }
@@ -155,37 +147,32 @@ fn unresponsive_server_is_reported_as_unfinished() {
 #[test]
 fn download_verifies_all_bytes_and_the_fin() {
     let correct = serve(|stream| stream_n(stream, |_, _| {}));
-    let result = run("download", correct, &["--bytes", "20000000", "-n", "2"]);
-    assert_success(&result);
-    assert_eq!(result.1["bytes"], 40_000_000);
+    let report = expect_success(run("download", correct, &["--bytes", "20000000", "-n", "2"]));
+    assert_eq!(report["bytes"], 40_000_000);
 
-    let corrupting = serve(|stream| {
-        stream_n(stream, |end, chunk| {
-            if end == 100_000 {
-                chunk[7] ^= 0x80;
-            }
-        });
-    });
+    let with_second_chunk = |change: fn(&mut Vec<u8>)| {
+        serve(move |stream| {
+            stream_n(stream, |end, chunk| {
+                if end == 100_000 {
+                    change(chunk);
+                }
+            });
+        })
+    };
+    let corrupting = with_second_chunk(|chunk| chunk[7] ^= 0x80);
     let result = run("download", corrupting, &["--bytes", "1000000"]);
     assert_failure(&result, "wrong byte at position 50007");
-
-    let short = serve(|stream| {
-        stream_n(stream, |end, chunk| {
-            if end == 100_000 {
-                chunk.clear();
-            }
-        });
-    });
+    let short = with_second_chunk(Vec::clear);
     assert_failure(&run("download", short, &["--bytes", "100000"]), "FIN after 50000 bytes");
 }
 
 #[test]
 fn endless_download_stops_at_the_time_limit() {
-    let result = run("download", serve(stream_endless), &["--endless", "--duration", "1"]);
-    assert_success(&result);
-    assert!(result.1["bytes"].as_u64().unwrap() > 100_000);
+    let report =
+        expect_success(run("download", serve(stream_endless), &["--endless", "--duration", "1"]));
+    assert!(report["bytes"].as_u64().unwrap() > 100_000);
     assert!(
-        result.1["duration_us"].as_u64().unwrap() < 10_000_000,
+        report["duration_us"].as_u64().unwrap() < 10_000_000,
         "run should end without using the grace period"
     );
 }
@@ -194,25 +181,22 @@ fn endless_download_stops_at_the_time_limit() {
 fn upload_detects_a_receiver_pause() {
     let target =
         serve_with_receive_buffer(65_536, |stream| discard_with_pause(stream, 8_000_000, PAUSE));
-    let result = run("upload", target, &["--bytes", "16000000"]);
-    assert_success(&result);
-    assert_eq!(result.1["bytes"], 16_000_000);
-    assert!(result.1["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{}", result.1);
+    let report = expect_success(run("upload", target, &["--bytes", "16000000"]));
+    assert_eq!(report["bytes"], 16_000_000);
+    assert!(report["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
 }
 
 #[test]
 fn unbounded_upload_stops_at_the_time_limit() {
     let target = serve(|stream| discard_with_pause(stream, u64::MAX, PAUSE));
-    let result = run("upload", target, &["--duration", "1"]);
-    assert_success(&result);
-    assert!(result.1["bytes"].as_u64().unwrap() > 0);
+    let report = expect_success(run("upload", target, &["--duration", "1"]));
+    assert!(report["bytes"].as_u64().unwrap() > 0);
 }
 
 #[test]
 fn upload_echo_receives_the_full_echo() {
-    let result = run("upload-echo", serve(echo), &["--bytes", "10000000"]);
-    assert_success(&result);
-    assert_eq!(result.1["bytes"], 10_000_000);
+    let report = expect_success(run("upload-echo", serve(echo), &["--bytes", "10000000"]));
+    assert_eq!(report["bytes"], 10_000_000);
 }
 
 #[test]
@@ -222,10 +206,9 @@ fn bulk_transfers_respect_the_rate_limit() {
     for (command, target) in
         [("download", stream), ("upload", discard), ("upload-echo", serve(echo))]
     {
-        let result = run(command, target, &["--bytes", "1000000", "--rate", "40"]);
-        assert_success(&result);
+        let report = expect_success(run(command, target, &["--bytes", "1000000", "--rate", "40"]));
         // The transfer takes 200 ms at this rate, minus an initial burst of up to 20 ms.
-        assert!(result.1["duration_us"].as_u64().unwrap() >= 170_000, "{command}: {}", result.1);
+        assert!(report["duration_us"].as_u64().unwrap() >= 170_000, "{command}: {report}");
     }
 }
 
@@ -246,9 +229,8 @@ fn halfclose_reads_only_after_the_hold() {
     let child = start(&["halfclose", "--target", &target, "--hold-until-file", text(&go)]);
     wait_for("the server to receive the FIN", || received.load(Ordering::SeqCst) == 256 << 10);
     std::fs::write(&go, "").unwrap();
-    let result = finish(child);
-    assert_success(&result);
-    assert_eq!(result.1["bytes"], 256 << 10);
+    let report = expect_success(finish(child));
+    assert_eq!(report["bytes"], 256 << 10);
 }
 
 #[test]
@@ -260,9 +242,8 @@ fn idle_connections_exchange_a_second_message() {
     let child = start(&[&["idle", "--target", &target, "-n", "200"][..], &files].concat());
     wait_for("the ready file", || ready.exists());
     std::fs::write(&go, "").unwrap();
-    let result = finish(child);
-    assert_success(&result);
-    assert_eq!((&result.1["alive"], &result.1["bytes"]), (&200.into(), &(200 * 128).into()));
+    let report = expect_success(finish(child));
+    assert_eq!((&report["alive"], &report["bytes"]), (&200.into(), &(200 * 128).into()));
 }
 
 #[test]
@@ -285,30 +266,22 @@ fn lost_idle_connection_is_counted() {
 
 #[test]
 fn connect_measures_each_new_connection() {
-    let result = run("connect", serve(echo), &["-n", "20", "--interval", "5"]);
-    assert_success(&result);
-    assert_eq!(result.1["latency_us"]["count"], 20);
+    let report = expect_success(run("connect", serve(echo), &["-n", "20", "--interval", "5"]));
+    assert_eq!(report["latency_us"]["count"], 20);
 }
 
 #[test]
 fn meter_measures_piped_input() {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_holdfast-probe"))
-        .args(["meter", "--json"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut child = start(&["meter"]);
     let mut pipe = child.stdin.take().unwrap();
     for _ in 0..2 {
         std::io::Write::write_all(&mut pipe, &[0; 1000]).unwrap();
         thread::sleep(PAUSE);
     }
     drop(pipe);
-    let result = finish(child);
-    assert_success(&result);
-    assert_eq!(result.1["bytes"], 2000);
-    assert!(result.1["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{}", result.1);
+    let report = expect_success(finish(child));
+    assert_eq!(report["bytes"], 2000);
+    assert!(report["longest_gap_us"].as_u64().unwrap() >= MIN_STALL_US, "{report}");
 }
 
 #[test]
@@ -330,5 +303,5 @@ fn probe_is_also_a_subcommand_of_holdfast_perf() {
         .args(["probe", "connect", "--json", "--target", &serve(echo).to_string()])
         .stdout(Stdio::piped())
         .spawn();
-    assert_success(&finish(child.unwrap()));
+    expect_success(finish(child.unwrap()));
 }

@@ -38,10 +38,7 @@ fn serve_on(
 pub fn echo_changed(mut stream: TcpStream, change: impl Fn(u64, &mut [u8])) {
     let mut buffer = [0; 16384];
     let mut at = 0;
-    while let Ok(len) = stream.read(&mut buffer) {
-        if len == 0 {
-            return;
-        }
+    while let Ok(len @ 1..) = stream.read(&mut buffer) {
         change(at, &mut buffer[..len]);
         if stream.write_all(&buffer[..len]).is_err() {
             return;
@@ -55,14 +52,20 @@ pub fn echo(stream: TcpStream) {
     echo_changed(stream, |_, _| {});
 }
 
+/// Echoes all data, but flips a bit of the byte at `position`.
+pub fn echo_corrupted(stream: TcpStream, position: u64) {
+    echo_changed(stream, |at, bytes| {
+        if let Some(byte) = position.checked_sub(at).and_then(|at| bytes.get_mut(at as usize)) {
+            *byte ^= 1;
+        }
+    });
+}
+
 /// Discards all data, pausing once after `at` bytes have been received.
 pub fn discard_with_pause(mut stream: TcpStream, at: u64, pause: Duration) {
     let mut buffer = [0; 65536];
     let (mut total, mut paused) = (0, false);
-    while let Ok(len) = stream.read(&mut buffer) {
-        if len == 0 {
-            return;
-        }
+    while let Ok(len @ 1..) = stream.read(&mut buffer) {
         total += len as u64;
         if total >= at && !paused {
             paused = true;

@@ -35,10 +35,11 @@ const MAX_POLLS: usize = 100_000;
 struct Server {
     wire: Wire,
     shard: Shard,
-    out: Vec<Vec<u8>>,
 }
 
-impl Egress for Server {
+struct ToClient<'a>(&'a Wire);
+
+impl Egress for ToClient<'_> {
     const WANTS_PAYLOAD: bool = true;
 
     fn emit(&mut self, packet: &Outgoing<'_>) {
@@ -46,11 +47,9 @@ impl Egress for Server {
             true => ethernet::ETHERTYPE_IPV4,
             false => ethernet::ETHERTYPE_IPV6,
         };
-        let link = ethernet::Header { destination: CLIENT_MAC, source: SERVER_MAC, ethertype };
         let mut header = packet.header.to_vec();
         checksum::finish_tcp(&mut header, packet.ip_header_len.into(), packet.payload);
-        let payload = packet.payload.concat();
-        self.out.push([&link.to_bytes(), header.as_slice(), &payload].concat());
+        self.0.deliver(frame(ethertype, &[header, packet.payload.concat()].concat()));
     }
 }
 
@@ -67,7 +66,7 @@ impl Server {
             it.isn_key = [3; 16];
         });
         let shard = Shard::with_settings(0, config.build().unwrap(), Arc::new(Content::default()));
-        Server { wire, shard, out: Vec::new() }
+        Server { wire, shard }
     }
 
     /// Processes the pending frames and sends the responses.
@@ -79,7 +78,7 @@ impl Server {
             if header.ethertype == ethernet::ETHERTYPE_ARP {
                 let query = arp::Packet::parse(packet).unwrap();
                 assert_eq!((query.target_ip, header.destination), (SERVER, Mac::BROADCAST));
-                self.wire.deliver(arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC)));
+                self.wire.deliver(arp_reply(&query));
             } else if let Some(ndp::Message::Solicitation(solicitation)) = parse_ndp(packet) {
                 assert_eq!(solicitation.target, SERVER_V6);
                 self.wire.deliver(advertisement());
@@ -89,22 +88,18 @@ impl Server {
             }
         }
         let now = Instant::from_micros(5_000_000 + now_ns / 1000);
-        let empty = Shard::with_settings(
-            0,
-            SettingsBuilder::default().build().unwrap(),
-            Arc::new(Content::default()),
-        );
-        let mut shard = std::mem::replace(&mut self.shard, empty);
-        shard.step(now, &segments, self);
-        self.shard = shard;
-        self.out.drain(..).for_each(|frame| self.wire.deliver(frame));
+        self.shard.step(now, &segments, &mut ToClient(&self.wire));
     }
 }
 
-fn arp_frame(source: Mac, destination: Mac, packet: &arp::Packet) -> Vec<u8> {
-    let ethertype = ethernet::ETHERTYPE_ARP;
-    let link = ethernet::Header { destination, source, ethertype };
-    [link.to_bytes().as_slice(), &packet.to_bytes()].concat()
+/// Builds a frame from the server to the client.
+fn frame(ethertype: u16, packet: &[u8]) -> Vec<u8> {
+    let link = ethernet::Header { destination: CLIENT_MAC, source: SERVER_MAC, ethertype };
+    [&link.to_bytes(), packet].concat()
+}
+
+fn arp_reply(query: &arp::Packet) -> Vec<u8> {
+    frame(ethernet::ETHERTYPE_ARP, &query.reply(SERVER_MAC).to_bytes())
 }
 
 fn parse_ndp(packet: &[u8]) -> Option<ndp::Message> {
@@ -115,9 +110,7 @@ fn parse_ndp(packet: &[u8]) -> Option<ndp::Message> {
 fn advertisement() -> Vec<u8> {
     let (target, target_mac) = (SERVER_V6, Some(SERVER_MAC));
     let response = ndp::Advertisement { target, target_mac, solicited: true, replaces: true };
-    let ethertype = ethernet::ETHERTYPE_IPV6;
-    let link = ethernet::Header { destination: CLIENT_MAC, source: SERVER_MAC, ethertype };
-    [&link.to_bytes()[..], &response.to_bytes("fd77::2".parse().unwrap())].concat()
+    frame(ethernet::ETHERTYPE_IPV6, &response.to_bytes("fd77::2".parse().unwrap()))
 }
 
 fn args(extra_args: &str) -> BackendArgs {
@@ -135,6 +128,23 @@ fn args_with(address: &str, extra_args: &str) -> BackendArgs {
     }
 }
 
+fn generator(
+    args: &BackendArgs,
+    target: SocketAddr,
+    connections: u32,
+) -> (Generator<MemoryNic>, Wire) {
+    let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
+    let plan = Plan::new(args, target, connections).unwrap();
+    let idle = Idle {
+        strategy: IdleStrategy::Spin,
+        spin_polls: 0,
+        yield_polls: 0,
+        sleep_us: 1,
+        coalesce_us: 0,
+    };
+    (plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned()), wire)
+}
+
 struct World {
     generator: Generator<MemoryNic>,
     server: Server,
@@ -144,8 +154,7 @@ struct World {
 impl World {
     fn new(port: u16, connections: u32, extra_args: &str) -> World {
         let query = arp::Packet::request(CLIENT_MAC, Ipv4Addr::new(10, 0, 0, 2), SERVER);
-        let response = arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC));
-        World::with(&args(extra_args), (SERVER, port).into(), connections, response)
+        World::with(&args(extra_args), (SERVER, port).into(), connections, arp_reply(&query))
     }
 
     fn over_ipv6(port: u16, connections: u32, extra_args: &str) -> World {
@@ -155,16 +164,7 @@ impl World {
 
     /// Creates the test setup. `response` is the frame that gives the generator the server's MAC address.
     fn with(args: &BackendArgs, target: SocketAddr, connections: u32, response: Vec<u8>) -> World {
-        let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
-        let plan = Plan::new(args, target, connections).unwrap();
-        let idle = Idle {
-            strategy: IdleStrategy::Spin,
-            spin_polls: 0,
-            yield_polls: 0,
-            sleep_us: 1,
-            coalesce_us: 0,
-        };
-        let mut generator = plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned());
+        let (mut generator, wire) = generator(args, target, connections);
         let server = Server::new(wire);
         assert!(
             !generator.resolve_next_hop(Duration::ZERO),
@@ -237,12 +237,8 @@ fn connections_from_all_sources_exchange_and_close() {
 }
 
 #[test]
-fn pattern_is_echoed_intact() {
+fn pattern_is_echoed_intact_over_ipv4_and_ipv6() {
     check_pattern_echo(World::new(ECHO, 1, ""));
-}
-
-#[test]
-fn pattern_is_echoed_intact_over_ipv6() {
     check_pattern_echo(World::over_ipv6(ECHO, 1, ""));
 }
 
@@ -305,19 +301,9 @@ fn connections_of_an_earlier_run_are_reset() {
     let mut world = World::new(STREAM, 1, "");
     world.generator.open(0).unwrap();
     world.run(|_, notice| notice.events.intersects(Events::READABLE));
-    let (nic, wire) = MemoryNic::new(CLIENT_MAC, 1500);
-    let plan = Plan::new(&args(""), (SERVER, ECHO).into(), 1).unwrap();
-    let idle = Idle {
-        strategy: IdleStrategy::Spin,
-        spin_polls: 0,
-        yield_polls: 0,
-        sleep_us: 1,
-        coalesce_us: 0,
-    };
-    world.generator = plan.generator(nic, IdleBackoff::new(idle), "memory".to_owned());
-    world.server.wire = wire;
+    (world.generator, world.server.wire) = generator(&args(""), (SERVER, ECHO).into(), 1);
     let query = arp::Packet::request(CLIENT_MAC, Ipv4Addr::new(10, 0, 0, 2), SERVER);
-    world.server.wire.deliver(arp_frame(SERVER_MAC, CLIENT_MAC, &query.reply(SERVER_MAC)));
+    world.server.wire.deliver(arp_reply(&query));
     for round in 0..10 {
         world.generator.poll(0, &mut world.notices).unwrap();
         // Advance the time so that the server's timers fire.

@@ -82,7 +82,7 @@ struct Connection {
 }
 
 /// The simulated transport.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Mock {
     behavior: Behavior,
     now_ns: u64,
@@ -94,14 +94,7 @@ pub struct Mock {
 
 impl Mock {
     pub fn new(behavior: Behavior) -> Mock {
-        Mock {
-            behavior,
-            now_ns: 0,
-            connections: Vec::new(),
-            generations: 0,
-            queue: BinaryHeap::new(),
-            sequence: 0,
-        }
+        Mock { behavior, ..Mock::default() }
     }
 
     fn schedule(&mut self, at_ns: u64, index: Index, event: MockEvent) {
@@ -250,20 +243,15 @@ pub struct MockStream<'a> {
 }
 
 impl Stream for MockStream<'_> {
-    fn read(&mut self, mut sink: impl FnMut(&[u8])) -> usize {
+    fn read(&mut self, sink: impl FnMut(&[u8])) -> usize {
         let max_read = self.mock.behavior.max_read;
         let connection = self.mock.get(self.index).unwrap();
-        let mut bytes: Vec<u8> = connection.inbox.drain(..).collect();
-        let total = bytes.len();
-        while !bytes.is_empty() {
-            let rest = bytes.split_off(max_read.min(bytes.len()));
-            sink(&bytes);
-            bytes = rest;
-        }
-        if total > 0 && self.mock.behavior.server == Server::Stream {
+        let bytes: Vec<u8> = connection.inbox.drain(..).collect();
+        bytes.chunks(max_read).for_each(sink);
+        if !bytes.is_empty() && self.mock.behavior.server == Server::Stream {
             self.mock.send_pattern(self.index);
         }
-        total
+        bytes.len()
     }
 
     fn write(&mut self, bytes: &[u8]) -> usize {

@@ -28,8 +28,20 @@ fn rpc(connections: u32, pace: Pace) -> Config {
     Config { connections, pipeline: 1, pace, count: None, verifies: false }
 }
 
+fn echo(connections: u32, pace: Pace) -> impl Workload {
+    Rpc::new(rpc(connections, pace), Exchange::echo(64))
+}
+
 fn run(behavior: Behavior, load: impl Workload, plan: Plan) -> (Outcome, Recorded) {
     run_marked(behavior, load, plan, &mut NoFault)
+}
+
+/// Like [`run`], but asserts that the run completes without errors.
+#[track_caller]
+fn run_clean(behavior: Behavior, load: impl Workload, plan: Plan) -> (Outcome, Recorded) {
+    let (outcome, recorded) = run(behavior, load, plan);
+    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    (outcome, recorded)
 }
 
 fn run_marked(
@@ -57,9 +69,8 @@ fn is_about(value: u64, expected: u64) -> bool {
 
 #[test]
 fn closed_loop_keeps_one_request_in_flight_per_connection() {
-    let load = Rpc::new(rpc(4, Pace::Closed), Exchange::echo(64));
-    let (outcome, recorded) = run(Behavior::default(), load, plan(Some(SECOND)));
-    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, recorded) =
+        run_clean(Behavior::default(), echo(4, Pace::Closed), plan(Some(SECOND)));
     assert_eq!((outcome.counts.opened, outcome.counts.open), (4, 4));
     assert!((3990..=4000).contains(&recorded.requests), "{}", recorded.requests);
     assert!(is_about(recorded.latency.min(), MS) && is_about(recorded.latency.max(), MS));
@@ -71,8 +82,7 @@ fn partial_reads_and_writes_are_reassembled() {
     let behavior = Behavior { max_write: 7, max_read: 5, ..Behavior::default() };
     let config = Config { pipeline: 3, count: Some(100), ..rpc(2, Pace::Closed) };
     let load = Rpc::new(config, Exchange::echo(50));
-    let (outcome, recorded) = run(behavior, load, plan(None));
-    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (_, recorded) = run_clean(behavior, load, plan(None));
     assert_eq!((recorded.requests, recorded.bytes_up, recorded.bytes_down), (100, 5000, 5000));
 }
 
@@ -80,25 +90,21 @@ fn partial_reads_and_writes_are_reassembled() {
 fn server_pause_delays_every_request_scheduled_during_it() {
     let pause_ns = Some((SECOND, SECOND + 500 * MS));
     let behavior = || Behavior { pause_ns, ..Behavior::default() };
-    let load = Rpc::new(rpc(10, Pace::Open(1000.0)), Exchange::echo(64));
-    let (outcome, recorded) = run(behavior(), load, plan(Some(2 * SECOND)));
-    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (_, recorded) = run_clean(behavior(), echo(10, Pace::Open(1000.0)), plan(Some(2 * SECOND)));
     assert_eq!(recorded.latency.len(), 2000);
     // The 500 requests scheduled during the pause waited 0 to 500 ms, and some later requests queued behind them.
     let late = recorded.latency.count_between(100 * MS, 600 * MS);
     assert!((400..=460).contains(&late), "{late} requests took more than 100 ms");
 
     // In a closed loop, the same pause delays only one request per connection.
-    let load = Rpc::new(rpc(10, Pace::Closed), Exchange::echo(64));
-    let (_, recorded) = run(behavior(), load, plan(Some(2 * SECOND)));
+    let (_, recorded) = run(behavior(), echo(10, Pace::Closed), plan(Some(2 * SECOND)));
     assert_eq!(recorded.latency.count_between(100 * MS, 600 * MS), 10);
 }
 
 #[test]
 fn unsustainable_rate_is_reported_and_affects_latency() {
     let behavior = Behavior { round_trip_ns: 10 * MS, ..Behavior::default() };
-    let load = Rpc::new(rpc(1, Pace::Open(200.0)), Exchange::echo(64));
-    let (outcome, recorded) = run(behavior, load, plan(Some(2 * SECOND)));
+    let (outcome, recorded) = run(behavior, echo(1, Pace::Open(200.0)), plan(Some(2 * SECOND)));
     assert!(outcome.tally.is_empty());
     assert!(outcome.warnings[0].contains("did not keep up"), "{:?}", outcome.warnings);
     assert!((198..=201).contains(&recorded.requests));
@@ -110,8 +116,7 @@ fn unsustainable_rate_is_reported_and_affects_latency() {
 fn request_count_ends_open_and_closed_loop_runs() {
     for pace in [Pace::Closed, Pace::Open(5000.0)] {
         let load = Rpc::new(Config { count: Some(777), ..rpc(5, pace) }, Exchange::echo(10));
-        let (outcome, recorded) = run(Behavior::default(), load, plan(None));
-        assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+        let (_, recorded) = run_clean(Behavior::default(), load, plan(None));
         assert_eq!(recorded.requests, 777);
     }
 }
@@ -119,8 +124,7 @@ fn request_count_ends_open_and_closed_loop_runs() {
 #[test]
 fn corrupted_byte_fails_only_its_own_connection() {
     let behavior = Behavior { corrupt: Some((1, 130)), ..Behavior::default() };
-    let load = Rpc::new(rpc(3, Pace::Closed), Exchange::echo(64));
-    let (outcome, recorded) = run(behavior, load, plan(Some(SECOND)));
+    let (outcome, recorded) = run(behavior, echo(3, Pace::Closed), plan(Some(SECOND)));
     let expected = ("wrong byte (first: connection 1, position 130)".to_owned(), 1);
     assert_eq!(error_counts(&outcome), [expected]);
     assert_eq!((outcome.counts.opened, outcome.counts.open), (3, 2));
@@ -138,8 +142,7 @@ fn lost_connections_are_counted_and_the_last_ends_the_run() {
     ] {
         let lost = Some((0, 300 * MS, loss));
         let behavior = || Behavior { lost, ..Behavior::default() };
-        let load = Rpc::new(rpc(2, Pace::Open(100.0)), Exchange::echo(64));
-        let (outcome, _) = run(behavior(), load, plan(Some(SECOND)));
+        let (outcome, _) = run(behavior(), echo(2, Pace::Open(100.0)), plan(Some(SECOND)));
         assert!(outcome.stop_reason.is_none(), "{outcome:?}");
         let reported = error_counts(&outcome);
         assert!(
@@ -147,8 +150,7 @@ fn lost_connections_are_counted_and_the_last_ends_the_run() {
             "{reported:?}"
         );
 
-        let load = Rpc::new(rpc(1, Pace::Closed), Exchange::echo(64));
-        let (outcome, recorded) = run(behavior(), load, plan(Some(SECOND)));
+        let (outcome, recorded) = run(behavior(), echo(1, Pace::Closed), plan(Some(SECOND)));
         assert!(matches!(outcome.stop_reason, Some(StopReason::NoConnection)), "{outcome:?}");
         assert!((290..310).contains(&recorded.requests));
         // Opening the connection took one millisecond.
@@ -160,8 +162,7 @@ fn lost_connections_are_counted_and_the_last_ends_the_run() {
 fn unresponsive_target_ends_the_run_with_partial_results() {
     let pause_ns = Some((SECOND, 1_000_000 * SECOND));
     let behavior = || Behavior { pause_ns, ..Behavior::default() };
-    let load = Rpc::new(rpc(2, Pace::Closed), Exchange::echo(64));
-    let (outcome, recorded) = run(behavior(), load, plan(Some(3600 * SECOND)));
+    let (outcome, recorded) = run(behavior(), echo(2, Pace::Closed), plan(Some(3600 * SECOND)));
     assert!(matches!(outcome.stop_reason, Some(StopReason::Timeout)), "{outcome:?}");
     assert!((1990..2000).contains(&recorded.requests));
     assert!((5..7).contains(&(outcome.measured_ns / SECOND)));
@@ -170,8 +171,7 @@ fn unresponsive_target_ends_the_run_with_partial_results() {
 
     // This time, the target does not even respond to the SYN.
     let behavior = Behavior { pause_ns: Some((0, u64::MAX)), ..Behavior::default() };
-    let load = Rpc::new(rpc(20, Pace::Closed), Exchange::echo(64));
-    let (outcome, _) = run(behavior, load, plan(Some(SECOND)));
+    let (outcome, _) = run(behavior, echo(20, Pace::Closed), plan(Some(SECOND)));
     assert!(matches!(outcome.stop_reason, Some(StopReason::NoConnection)), "{outcome:?}");
     assert_eq!(error_counts(&outcome), [("handshake timed out".to_owned(), 20)]);
 }
@@ -179,8 +179,7 @@ fn unresponsive_target_ends_the_run_with_partial_results() {
 #[test]
 fn port_exhaustion_is_reported_with_connection_counts() {
     let behavior = Behavior { ports: 30, ..Behavior::default() };
-    let load = Rpc::new(rpc(40, Pace::Closed), Exchange::echo(64));
-    let (outcome, _) = run(behavior, load, plan(Some(SECOND)));
+    let (outcome, _) = run(behavior, echo(40, Pace::Closed), plan(Some(SECOND)));
     assert!(
         matches!(outcome.stop_reason, Some(StopReason::Exhausted(Failure::NoPorts))),
         "{outcome:?}"
@@ -190,9 +189,8 @@ fn port_exhaustion_is_reported_with_connection_counts() {
 
 #[test]
 fn ramp_up_completes_before_the_measurement() {
-    let load = Rpc::new(rpc(100, Pace::Closed), Exchange::echo(64));
     let plan = Plan { ramp_ns: 2 * SECOND, ..plan(Some(SECOND)) };
-    let (outcome, recorded) = run(Behavior::default(), load, plan);
+    let (outcome, recorded) = run(Behavior::default(), echo(100, Pace::Closed), plan);
     assert_eq!(outcome.counts.open, 100);
     assert!(is_about(outcome.measured_ns, SECOND), "{}", outcome.measured_ns);
     assert!((99_000..=100_000).contains(&recorded.requests));
@@ -209,9 +207,8 @@ fn idle_connections_are_checked_for_liveness() {
     // The liveness check is excluded from the measurement.
     assert_eq!((recorded.requests, recorded.latency.len()), (300, 300));
     let silent = Config { verifies: true, ..rpc(5, Pace::Silent) };
-    let (outcome, _) =
-        run(Behavior::default(), Rpc::new(silent, Exchange::echo(64)), plan(Some(60 * SECOND)));
-    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let load = Rpc::new(silent, Exchange::echo(64));
+    let (outcome, _) = run_clean(Behavior::default(), load, plan(Some(60 * SECOND)));
     assert_eq!(outcome.verified, Some(5));
 }
 
@@ -229,9 +226,9 @@ impl Control for MarkOnce {
 fn stalls_are_measured_per_connection_after_the_mark() {
     let pause_ns = Some((SECOND, SECOND + 300 * MS));
     let behavior = Behavior { pause_ns, ..Behavior::default() };
-    let load = Rpc::new(rpc(50, Pace::Closed), Exchange::echo(64));
     let mut control = MarkOnce(Some("kill".into()));
-    let (outcome, recorded) = run_marked(behavior, load, plan(Some(2 * SECOND)), &mut control);
+    let (outcome, recorded) =
+        run_marked(behavior, echo(50, Pace::Closed), plan(Some(2 * SECOND)), &mut control);
     assert_eq!(outcome.stalls.len(), 50);
     for stall_us in [outcome.stalls.min(), outcome.stalls.max()] {
         assert!((300_000..=302_000).contains(&stall_us), "{stall_us}");
@@ -243,9 +240,9 @@ fn stalls_are_measured_per_connection_after_the_mark() {
 #[test]
 fn pause_that_ends_within_the_timeline_step_of_the_mark_is_measured() {
     let behavior = Behavior { pause_ns: Some((10 * MS, 50 * MS)), ..Behavior::default() };
-    let load = Rpc::new(rpc(4, Pace::Closed), Exchange::echo(64));
     let mut control = MarkOnce(Some("kill".into()));
-    let (outcome, _) = run_marked(behavior, load, plan(Some(SECOND)), &mut control);
+    let (outcome, _) =
+        run_marked(behavior, echo(4, Pace::Closed), plan(Some(SECOND)), &mut control);
     assert!((40_000..=42_000).contains(&outcome.stalls.max()), "{}", outcome.stalls.max());
 }
 
@@ -255,8 +252,7 @@ fn cycle_latency_is_measured_from_the_scheduled_start() {
     let pause_ns = Some((SECOND, SECOND + 500 * MS));
     let behavior = Behavior { pause_ns, max_write: 20, ..Behavior::default() };
     let load = Crr::new(config, Exchange::echo(64));
-    let (outcome, recorded) = run(behavior, load, plan(Some(2 * SECOND)));
-    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (_, recorded) = run_clean(behavior, load, plan(Some(2 * SECOND)));
     // Eight concurrent cycles of three round trips each are enough to catch up with the schedule eventually.
     assert!((1900..=2000).contains(&recorded.requests), "{}", recorded.requests);
     assert!(recorded.latency.count_between(100 * MS, 600 * MS) > 350);
@@ -267,8 +263,7 @@ fn cycle_latency_is_measured_from_the_scheduled_start() {
 fn cycles_can_end_with_rst_and_stop_on_port_exhaustion() {
     let config = crr::Config { concurrent: 4, rate: None, count: Some(100), resets: true };
     let load = Crr::new(config, Exchange::echo(64));
-    let (outcome, recorded) = run(Behavior::default(), load, plan(None));
-    assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+    let (outcome, recorded) = run_clean(Behavior::default(), load, plan(None));
     assert_eq!((recorded.requests, outcome.requested, outcome.counts.open), (100, 100, 0));
     assert!(is_about(recorded.latency.max(), 2 * MS));
 
@@ -290,8 +285,7 @@ fn bulk_transfers_every_byte_in_each_direction() {
     ] {
         let behavior = Behavior { server, max_write: 5000, max_read: 777, ..Behavior::default() };
         let load = Bulk::new(direction, 2, Some(1_000_000));
-        let (outcome, recorded) = run(behavior, load, plan(None));
-        assert!(outcome.stop_reason.is_none() && outcome.tally.is_empty(), "{outcome:?}");
+        let (_, recorded) = run_clean(behavior, load, plan(None));
         // The stream service keeps sending until the connection is reset.
         let bytes = (recorded.bytes_up, recorded.bytes_down);
         let max = if server == Server::Stream { 2_020_014 } else { 2_000_000 };

@@ -28,12 +28,8 @@ fn writes_every_requested_file() {
     let directory = Directory::new();
     let one = directory.save("one.json", &[fixtures::run("solo", 10)]);
     let two = directory.save("two.json", &[fixtures::run("pair", 12)]);
-    let (html, svg, png, log) = (
-        directory.path("r.html"),
-        directory.path("p.svg"),
-        directory.path("p.png"),
-        directory.path("l.hlog"),
-    );
+    let [html, svg, png, log] =
+        ["r.html", "p.svg", "p.png", "l.hlog"].map(|name| directory.path(name));
     let mut args = args(vec![one, two]);
     (args.html, args.plot, args.hlog) = (Some(html.clone()), Some(svg.clone()), Some(log.clone()));
     run(&args).unwrap();
