@@ -2,7 +2,7 @@
 
 use engine::wire::tcp::Options;
 
-use crate::support::peer::{ACK, Peer, basic_options, sack_options};
+use crate::support::peer::{ACK, Peer, basic_options, payload, sack_options};
 use crate::support::{DISCARD, config};
 
 /// Returns a connection that has used up its quick ACKs, and the peer's next sequence number.
@@ -29,20 +29,14 @@ fn first_segments_are_acked_immediately() {
 #[test]
 fn segments_in_one_step_share_one_ack() {
     let (mut peer, seq) = past_quick_acks(&sack_options());
-    let burst: Vec<Vec<u8>> = (0..6)
-        .map(|i| peer.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default()))
-        .collect();
-    let replies = peer.deliver(&burst);
+    let replies = peer.burst(seq, 6);
     assert_eq!((replies.len(), replies[0].ack), (1, seq + 6_000));
 }
 
 #[test]
 fn bulk_transfer_tail_gets_a_delayed_ack() {
     let (mut peer, seq) = past_quick_acks(&sack_options());
-    let burst: Vec<Vec<u8>> = (0..16)
-        .map(|i| peer.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default()))
-        .collect();
-    let replies = peer.deliver(&burst);
+    let replies = peer.burst(seq, 16);
     assert_eq!((replies.len(), replies[0].ack), (1, seq + 13_000));
     assert!(peer.wait(3_000).is_empty());
     let replies = peer.wait(3_000);
@@ -52,10 +46,7 @@ fn bulk_transfer_tail_gets_a_delayed_ack() {
 #[test]
 fn non_sack_peer_gets_dup_ack_per_out_of_order_segment() {
     let (mut peer, seq) = past_quick_acks(&basic_options());
-    let burst: Vec<Vec<u8>> = (1..4)
-        .map(|i| peer.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default()))
-        .collect();
-    let replies = peer.deliver(&burst);
+    let replies = peer.burst(seq + 1000, 3);
     assert_eq!(replies.iter().map(|reply| reply.ack).collect::<Vec<_>>(), [seq; 3]);
     assert!(replies.iter().all(|reply| reply.options.sack.is_empty()));
 }
@@ -76,7 +67,7 @@ fn overlapping_segments_deliver_each_byte_once() {
     peer.send(ACK, 4, 1, b"defg");
     peer.send(ACK, 3, 1, b"cd");
     let replies = peer.send(ACK, 1, 1, b"abcdef");
-    let bytes: Vec<u8> = replies.iter().flat_map(|reply| reply.payload.clone()).collect();
+    let bytes = payload(&replies);
     assert_eq!(bytes, b"abcdefg");
 }
 

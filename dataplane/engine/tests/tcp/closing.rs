@@ -3,12 +3,8 @@
 use engine::tcp::State;
 use engine::wire::tcp::Options;
 
-use crate::support::peer::{ACK, FIN_ACK, Peer, SYN_ACK, sack_options};
+use crate::support::peer::{ACK, FIN_ACK, Peer, SYN_ACK, payload, sack_options};
 use crate::support::{DISCARD, DISCARD_INDEX, ECHO, HTTP, STREAM_N, config};
-
-fn state(peer: &Peer) -> Option<State> {
-    peer.info().map(|info| info.state)
-}
 
 #[test]
 fn peer_closes_first() {
@@ -16,9 +12,9 @@ fn peer_closes_first() {
     let replies = peer.send(FIN_ACK, 1, 1, &[]);
     assert_eq!(replies.len(), 1, "the ACK should be piggybacked on our FIN: {replies:?}");
     assert_eq!((replies[0].flags.fin(), replies[0].ack), (true, 2));
-    assert_eq!(state(&peer), Some(State::LastAck));
+    assert_eq!(peer.state(), Some(State::LastAck));
     assert!(peer.send(ACK, 2, 2, &[]).is_empty());
-    assert_eq!(state(&peer), None);
+    assert_eq!(peer.state(), None);
     assert_eq!(peer.shard.stats().closed, 1);
 }
 
@@ -37,7 +33,7 @@ fn data_is_sent_after_peer_half_close() {
         fin = replies.iter().any(|reply| reply.flags.fin());
     }
     assert_eq!(received, 100_000);
-    assert_eq!(state(&peer), Some(State::LastAck));
+    assert_eq!(peer.state(), Some(State::LastAck));
 }
 
 /// The peer keeps sending after we have half-closed the connection.
@@ -46,7 +42,7 @@ fn data_is_accepted_after_our_fin() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(ACK, 4, 12, &[]);
-    assert_eq!(state(&peer), Some(State::FinWait2));
+    assert_eq!(peer.state(), Some(State::FinWait2));
     let mut seq = 4;
     for _ in 0..50 {
         let replies = peer.send(ACK, seq, 12, &[7; 1000]);
@@ -55,18 +51,18 @@ fn data_is_accepted_after_our_fin() {
     }
     assert_eq!(peer.info().map(|info| info.bytes_in), Some(50_003));
     peer.send(FIN_ACK, seq, 12, &[]);
-    assert_eq!(state(&peer), Some(State::TimeWait));
+    assert_eq!(peer.state(), Some(State::TimeWait));
 }
 
 #[test]
 fn out_of_order_fin_waits_for_preceding_data() {
     let mut peer = Peer::established(config(), ECHO);
     peer.send(FIN_ACK, 4, 1, b"def");
-    assert_eq!(state(&peer), Some(State::Established));
+    assert_eq!(peer.state(), Some(State::Established));
     let replies = peer.send(ACK, 1, 1, b"abc");
-    let bytes: Vec<u8> = replies.iter().flat_map(|reply| reply.payload.clone()).collect();
+    let bytes = payload(&replies);
     assert_eq!((bytes.as_slice(), replies[0].ack), (&b"abcdef"[..], 8));
-    assert_eq!(state(&peer), Some(State::LastAck));
+    assert_eq!(peer.state(), Some(State::LastAck));
 }
 
 #[test]
@@ -88,7 +84,7 @@ fn time_wait_slots_are_recycled_for_new_connections() {
         peer.handshake(&sack_options());
         peer.send(ACK, 1, 1, b"10\n");
         peer.send(FIN_ACK, 4, 12, &[]);
-        assert_eq!(state(&peer), Some(State::TimeWait));
+        assert_eq!(peer.state(), Some(State::TimeWait));
     }
     assert_eq!(peer.shard.memory().connections, 2);
     assert_eq!(peer.shard.stats().time_wait_recycled, 8);
@@ -100,7 +96,7 @@ fn service_abort_resets_the_connection() {
     let replies = peer.send(ACK, 1, 1, b"no number\n");
     assert_eq!(replies.len(), 1);
     assert!(replies[0].flags.rst());
-    assert_eq!((replies[0].seq, state(&peer)), (1, None));
+    assert_eq!((replies[0].seq, peer.state()), (1, None));
 }
 
 #[test]
@@ -111,7 +107,7 @@ fn active_opener_closes_after_peer_fin() {
     let replies = peer.send(FIN_ACK, 1, 1, &[]);
     assert!(replies[0].flags.fin());
     peer.send(ACK, 2, 2, &[]);
-    assert_eq!(state(&peer), None);
+    assert_eq!(peer.state(), None);
 }
 
 /// Each response is a header in a buffer block plus one byte of a file, so the total exceeds the parts per packet.
@@ -122,7 +118,7 @@ fn fin_follows_all_data_of_a_fragmented_queue() {
     let line = "GET /file.bin HTTP/1.1\r\nHost: h\r\nRange: bytes=0-0\r\n";
     let requests = [format!("{line}\r\n").repeat(7), format!("{line}Connection: close\r\n\r\n")];
     let replies = peer.send(ACK, 1, 1, requests.concat().as_bytes());
-    let bytes: Vec<u8> = replies.iter().flat_map(|reply| reply.payload.clone()).collect();
+    let bytes = payload(&replies);
     assert_eq!(String::from_utf8_lossy(&bytes).matches("HTTP/1.1 206 ").count(), 8);
     assert!(bytes.len() < 8000, "all responses should be small enough for one packet");
     let (last, others) = replies.split_last().expect("at least one reply was sent");

@@ -11,7 +11,9 @@ use engine::time::Instant;
 
 use crate::support::link::Quality;
 use crate::support::pair::Pair;
-use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, parse, shard};
+use crate::support::{
+    DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, parse, parse_all, shard,
+};
 
 /// The environment variable that marks the child process.
 const ROLE: &str = "ENGINE_DETERMINISM_REPLICA";
@@ -32,12 +34,7 @@ fn take_prefixed<'a>(input: &mut &'a [u8]) -> &'a [u8] {
 
 /// Generates random traffic for all services over a link that drops, reorders and duplicates packets.
 fn traffic(seed: u64, us: u64) -> Pair {
-    let quality = Quality {
-        delay_us: 1_500,
-        loss_permille: 20,
-        reorder_permille: 50,
-        duplicate_permille: 20,
-    };
+    let quality = Quality::erratic(1_500, 20);
     let mut pair = Pair::new(config(), quality, seed);
     for round in 0..4_u16 {
         for (port, index) in
@@ -68,11 +65,10 @@ fn apply_log() {
             take_prefixed(&mut input).try_into().expect("the timestamp has 8 bytes"),
         );
         let mut body = take_prefixed(&mut input);
-        let mut packets = Vec::new();
+        let mut segments = Vec::new();
         while !body.is_empty() {
-            packets.push(take_prefixed(&mut body));
+            segments.push(parse(take_prefixed(&mut body)));
         }
-        let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
         replica.step(Instant::from_micros(now), &segments, &mut egress);
         digests += &format!("digest {:016x} {:016x}\n", replica.full_digest(), replica.digest());
     }
@@ -94,8 +90,7 @@ fn equal_log_gives_equal_states_in_another_process() {
         let mut body = Vec::new();
         packets.iter().for_each(|packet| put_prefixed(&mut body, packet));
         put_prefixed(&mut log, &body);
-        let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
-        first.step(Instant::from_micros(*now_us), &segments, &mut egress);
+        first.step(Instant::from_micros(*now_us), &parse_all(packets), &mut egress);
         let (full, running) = (first.full_digest(), first.digest());
         expected.push(format!("digest {full:016x} {running:016x}"));
     }

@@ -1,20 +1,14 @@
 //! Direct server return: forwarded connections whose backends also hold the VIP and reply directly to clients.
 
 use std::net::Ipv6Addr;
-use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::egress::{Egress, Outgoing};
-use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
-use engine::seq::SeqNumber;
-use engine::settings::{
-    PoolMode, PoolSettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder,
-};
-use engine::shard::{Arrival, ForwardChange, NO_SLOT, Shard};
-use engine::time::Instant;
-use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
-use engine::wire::tcp::{Flags, Options};
-use engine::wire::{Checksums, checksum};
+use engine::guard::Verdict;
+use engine::settings::{PoolMode, PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::shard::ForwardChange;
+
+use crate::forwarding::{Harness, ack_for, syn_on};
+use crate::support::parse;
 
 fn v4(last: u8) -> Addr {
     Addr::from_ipv4_octets([10, 0, 0, last])
@@ -27,9 +21,7 @@ fn v6(last: u16) -> Addr {
 /// Returns a configuration with a service on .100, which backends .1 and .2 also hold. Only the appliance has .101.
 fn config(addr: impl Fn(u8) -> Addr) -> SettingsBuilder {
     let backends = [1, 2].map(|last| Endpoint::new(addr(last), 80));
-    let pool = PoolSettings::new("web", &backends).with(|it| {
-        it.mode = PoolMode::Direct;
-    });
+    let pool = PoolSettings::new("web", &backends).with(|it| it.mode = PoolMode::Direct);
     let mut service = ServiceSettings::new("web", 80, ServiceKind::Relay { pool: 0 });
     service.vips = vec![addr(100)];
     SettingsBuilder::default().with(|it| {
@@ -40,78 +32,16 @@ fn config(addr: impl Fn(u8) -> Addr) -> SettingsBuilder {
     })
 }
 
-/// Records each sent packet, with its checksum filled in, and its next hop.
-#[derive(Default)]
-struct Sent(Vec<(Addr, Vec<u8>)>);
-
-impl Egress for Sent {
-    const WANTS_PAYLOAD: bool = true;
-
-    fn emit(&mut self, packet: &Outgoing<'_>) {
-        let mut header = packet.header.to_vec();
-        checksum::finish_tcp(&mut header, packet.ip_header_len.into(), packet.payload);
-        self.0.push((packet.remote, [&header[..], &packet.payload.concat()].concat()));
-    }
-}
-
-struct Harness {
-    shard: Shard,
-    config: Arc<Settings>,
-    now_us: u64,
-}
-
-impl Harness {
-    fn new(config: SettingsBuilder) -> Harness {
-        let config = config.build().unwrap();
-        let shard = Shard::with_settings(0, Arc::clone(&config), Arc::default());
-        Harness { shard, config, now_us: 1_000_000 }
-    }
-
-    fn step(&mut self, packet: &[u8]) -> Vec<(Addr, Vec<u8>)> {
-        self.now_us += 1000;
-        let mut sent = Sent::default();
-        let arrival = [Arrival { packet, slot: NO_SLOT }].into_iter();
-        let now = Instant::from_micros(self.now_us);
-        self.shard.step_packets(now, arrival, &mut sent).expect("the packet is valid");
-        self.shard.check().expect("the shard's invariants hold");
-        sent.0
-    }
-
-    fn id(&self, packet: &[u8]) -> Option<u32> {
-        let segment = Segment::parse(packet, Checksums::Verify).expect("the packet is a valid SYN");
-        self.shard.forwarded_of(&segment).map(|origin| origin.id)
-    }
-
-    fn apply_change(&mut self, id: u32, change: ForwardChange) {
-        let now = Instant::from_micros(self.now_us);
-        self.shard.take_forward_changes(now, [(id, change)].into_iter());
-        self.shard.check().expect("the shard's invariants hold");
-    }
-}
-
-fn packet(flow: Flow, seq: u32, ack: SeqNumber, flags: Flags) -> Vec<u8> {
-    let options = Options {
-        mss: flags.syn().then_some(8960),
-        window_scale: flags.syn().then_some(9),
-        ..Options::default()
-    };
-    let header = SegmentHeader { flow, seq: SeqNumber(seq), ack, flags, window: 500, options };
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let len = header.emit(0, &mut bytes);
-    checksum::finish_tcp(&mut bytes[..len], ip_header_len(flow.local.addr), &[]);
-    bytes[..len].to_vec()
-}
-
 fn syn(addr: impl Fn(u8) -> Addr, port: u16) -> Vec<u8> {
     let flow = Flow { local: Endpoint::new(addr(200), port), remote: Endpoint::new(addr(100), 80) };
-    packet(flow, 7, SeqNumber(0), Flags::SYN)
+    syn_on(flow)
 }
 
 /// The backend replies directly to the client, so it must see the SYN exactly as the client sent it.
 #[test]
 fn syn_is_forwarded_to_a_backend_unmodified() {
     fn check_forwarding(addr: impl Fn(u8) -> Addr + Copy) {
-        let mut harness = Harness::new(config(addr));
+        let mut harness = Harness::of_shard(0, config(addr));
         let mut backends = Vec::new();
         for port in 4000..4010 {
             let packet = syn(addr, port);
@@ -135,27 +65,23 @@ fn syn_is_forwarded_to_a_backend_unmodified() {
 
 #[test]
 fn refused_client_gets_another_backend_then_is_removed() {
-    let mut harness = Harness::new(config(v4));
+    let mut harness = Harness::of_shard(0, config(v4));
     let packet = syn(v4, 4000);
     let first = harness.step(&packet)[0].0;
-    let id = harness.id(&packet).expect("the connection is forwarded");
+    let id = harness.id_of(&packet).expect("the connection is forwarded");
     harness.apply_change(id, ForwardChange::Refused);
     let second = harness.step(&packet)[0].0;
     assert_ne!(first, second);
     harness.apply_change(id, ForwardChange::Ended);
-    assert_eq!((harness.id(&packet), harness.shard.forwarded_count()), (None, 0));
+    assert_eq!((harness.id_of(&packet), harness.shard.forwarded_count()), (None, 0));
 }
 
 #[test]
 fn snapshot_preserves_direct_return_connections() {
-    let mut harness = Harness::new(config(v4));
+    let mut harness = Harness::of_shard(0, config(v4));
     (4000..4020).for_each(|port| drop(harness.step(&syn(v4, port))));
     harness.apply_change(7, ForwardChange::Ended);
-    let mut bytes = Vec::new();
-    harness.shard.save(&mut bytes);
-    let restored = Shard::restore_with(Arc::clone(&harness.config), Arc::default(), &bytes);
-    let (config, now_us) = (Arc::clone(&harness.config), harness.now_us);
-    let mut other = Harness { shard: restored.expect("the snapshot is valid"), config, now_us };
+    let mut other = harness.restored();
     for port in 4000..4030 {
         assert_eq!(harness.step(&syn(v4, port)), other.step(&syn(v4, port)));
         assert_eq!(harness.shard.digest(), other.shard.digest());
@@ -168,23 +94,15 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
     let mut config = config(v4);
     config.services[0].cookies_above = 0;
     config.pools[0].sources = vec![v4(101)];
-    let mut harness = Harness::new(config);
-    let mut guard = Guard::with_settings(&harness.config, 64);
-    let (mut response, now) = ([0; MAX_ANSWER_LEN], Instant::from_micros(harness.now_us));
-    let first = syn(v4, 4000);
-    let segment = Segment::parse(&first, Checksums::Verify).unwrap();
-    let verdict = guard.screen(&harness.shard, now, &segment, &mut response);
-    let Verdict::Answer(len) = verdict else { panic!("{verdict:?}") };
-    let cookie =
-        Segment::parse(&response[..len], Checksums::Verify).expect("the cookie is a valid SYN-ACK");
-    let cookie_ack = packet(cookie.flow, cookie.ack.0, cookie.seq + 1, Flags::ACK);
-    let sent = harness.step(&cookie_ack);
+    let mut harness = Harness::of_shard(0, config);
+    let (verdict, cookie) = harness.screen(&mut harness.guard(), &syn(v4, 4000));
+    assert!(matches!(verdict, Verdict::Answer(_)), "{verdict:?}");
+    let sent = harness.step(&ack_for(&cookie));
     let to_backend = sent
         .iter()
         .find(|(to, _)| [v4(1), v4(2)].contains(to))
         .expect("a SYN was sent to a backend");
-    let parsed =
-        Segment::parse(&to_backend.1, Checksums::Verify).expect("the packet is a valid SYN");
+    let parsed = parse(&to_backend.1);
     assert_eq!(
         (parsed.flow.remote.addr, parsed.flow.local),
         (v4(101), Endpoint::new(to_backend.0, 80))
@@ -197,7 +115,7 @@ fn valid_cookie_in_flood_is_relayed_from_another_source() {
 fn syn_is_dropped_while_all_backends_are_full() {
     let mut config = config(v4);
     config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(1));
-    let mut harness = Harness::new(config);
+    let mut harness = Harness::of_shard(0, config);
     (4000..4002).for_each(|port| assert_eq!(harness.step(&syn(v4, port)).len(), 1));
     assert_eq!(harness.step(&syn(v4, 4002)), []);
     let refusals =
@@ -217,7 +135,7 @@ fn all_clients_are_forwarded_without_a_source_address() {
     let mut config = config(v4);
     config.services[0].backlog = 2;
     config.services[0].cookies_above = 2;
-    let mut harness = Harness::new(config);
+    let mut harness = Harness::of_shard(0, config);
     for port in 4000..4010 {
         let packet = syn(v4, port);
         assert_eq!(harness.step(&packet)[0].1, packet);

@@ -2,12 +2,14 @@
 
 use engine::service::ByteStream;
 use engine::service::external::Events;
-use engine::settings::{ServiceKind, ServiceSettings};
+use engine::settings::SettingsBuilder;
 use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
-use engine::wire::segment::Segment;
 
-use super::support::{DISCARD, ECHO, Recorder, STREAM_N, client, config, parse, server, shard};
+use crate::support::{
+    DISCARD, ECHO, Recorder, STREAM_N, app_config, client, config, copy_of, parse_all, read_all,
+    server, shard,
+};
 
 /// An upper bound on the number of steps, well above what any of these tests needs.
 const MAX_STEPS: usize = 10_000;
@@ -21,16 +23,15 @@ struct Program {
     report_count: Vec<Ready>,
 }
 
+fn client_config() -> SettingsBuilder {
+    app_config(1).with(|it| it.isn_key = [7; 16])
+}
+
 impl Program {
     fn new() -> Program {
-        let external = ServiceSettings::new("load", 1, ServiceKind::External);
-        let client = config().with(|it| {
-            it.services = vec![external];
-            it.isn_key = [7; 16];
-        });
         Program {
             now_us: 1_000_000,
-            client: shard(client),
+            client: shard(client_config()),
             server: shard(config()),
             to_client: Vec::new(),
             report_count: Vec::new(),
@@ -52,16 +53,14 @@ impl Program {
         self.now_us += 10;
         let mut out = Recorder::default();
         let arrived = std::mem::take(&mut self.to_client);
-        let segments: Vec<Segment<'_>> = arrived.iter().map(|packet| parse(packet)).collect();
-        self.client.take_in(Instant::from_micros(self.now_us), &segments, &mut out);
+        self.client.take_in(Instant::from_micros(self.now_us), &parse_all(&arrived), &mut out);
         while let Some(ready) = self.client.next_ready() {
             self.report_count.push(ready);
             act(&mut self.client, ready);
         }
         self.client.flush(&mut out);
-        let segments: Vec<Segment<'_>> = out.packets.iter().map(|packet| parse(packet)).collect();
         let mut back = Recorder::default();
-        self.server.step(self.now(), &segments, &mut back);
+        self.server.step(self.now(), &parse_all(&out.packets), &mut back);
         self.to_client = back.packets;
     }
 
@@ -94,11 +93,7 @@ fn write(shard: &mut Shard, id: ConnectionId, bytes: &[u8]) -> usize {
 }
 
 fn read(shard: &mut Shard, id: ConnectionId) -> Vec<u8> {
-    let mut stream = shard.stream(id).expect("the connection must exist");
-    let mut bytes = vec![0; stream.readable()];
-    let len = stream.peek(0, &mut bytes);
-    stream.consume(len);
-    bytes
+    read_all(&mut shard.stream(id).expect("the connection must exist"))
 }
 
 #[test]
@@ -226,15 +221,13 @@ fn take_in_plus_flush_equals_step() {
     for round in 0..20_u64 {
         let mut sent = Recorder::default();
         let now = Instant::from_micros(2_000_000 + round * 10);
-        let segments: Vec<Segment<'_>> =
-            packets.iter().map(|packet: &Vec<u8>| parse(packet)).collect();
-        whole.client.take_in(now, &segments, &mut sent);
+        whole.client.take_in(now, &parse_all(&packets), &mut sent);
         while whole.client.next_ready().is_some() {}
         if let Some(mut stream) = whole.client.stream(id) {
             stream.write(b"all the same");
         }
         whole.client.flush(&mut sent);
-        let segments: Vec<Segment<'_>> = sent.packets.iter().map(|packet| parse(packet)).collect();
+        let segments = parse_all(&sent.packets);
         let (mut step_output, mut flush_output) = (Recorder::default(), Recorder::default());
         whole.server.step(now, &segments, &mut step_output);
         halves.take_in(now, &segments, &mut flush_output);
@@ -253,18 +246,8 @@ fn snapshot_preserves_unreported_events() {
     program.run(|program| !program.to_client.is_empty(), |_, _| {});
     let mut out = Recorder::default();
     let arrived = std::mem::take(&mut program.to_client);
-    let segments: Vec<Segment<'_>> = arrived.iter().map(|packet| parse(packet)).collect();
-    program.client.take_in(program.now(), &segments, &mut out);
-    let mut bytes = Vec::new();
-    program.client.save(&mut bytes);
-    let external = ServiceSettings::new("load", 1, ServiceKind::External);
-    let config = config().with(|it| {
-        it.services = vec![external];
-        it.isn_key = [7; 16];
-    });
-    let content = super::support::content();
-    let mut copy = Shard::restore_with(config.build().unwrap(), content, &bytes)
-        .expect("the snapshot must be valid");
+    program.client.take_in(program.now(), &parse_all(&arrived), &mut out);
+    let mut copy = copy_of(&program.client, &client_config());
     let ready = copy.next_ready().expect("the open event must still be pending");
     assert_eq!((ready.id, ready.end), (id, None));
     assert!(ready.events.has(Events::OPENED));

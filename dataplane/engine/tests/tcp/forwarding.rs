@@ -1,23 +1,20 @@
 //! Tests of how a shard handles the SYNs and reported events of forwarded connections.
 
 use std::net::Ipv6Addr;
-use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint, Flow};
-use engine::content::Content;
-use engine::egress::{Egress, Outgoing};
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::hash::{Division, flow_hash};
 use engine::seq::SeqNumber;
 use engine::settings::{
-    AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings,
-    SettingsBuilder,
+    AtLimit, PoolMode, PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder,
 };
-use engine::shard::{Arrival, ForwardChange, NO_SLOT, Origin, ServerChange, ServerOrder, Shard};
+use engine::shard::{Arrival, ForwardChange, NO_SLOT, ServerChange, ServerOrder, Shard};
 use engine::time::Instant;
-use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
+use engine::wire::segment::{Segment, SegmentHeader};
 use engine::wire::tcp::{Flags, Options};
-use engine::wire::{Checksums, checksum, ipv4};
+
+use crate::support::{Recorder, build_packet, content, copy_of, parse, reload, restore, saved};
 
 const SHARDS: u16 = 4;
 const SHARD: u16 = 2;
@@ -39,31 +36,28 @@ fn config(endpoints: u8) -> SettingsBuilder {
     })
 }
 
-/// An egress that records the emitted packets with their checksums filled in.
-#[derive(Default)]
-struct Sent(Vec<Vec<u8>>);
-
-impl Egress for Sent {
-    const WANTS_PAYLOAD: bool = true;
-
-    fn emit(&mut self, packet: &Outgoing<'_>) {
-        let mut header = packet.header.to_vec();
-        checksum::finish_tcp(&mut header, packet.ip_header_len.into(), packet.payload);
-        self.0.push([&header[..], &packet.payload.concat()].concat());
-    }
-}
-
-struct Harness {
-    shard: Shard,
-    config: Arc<Settings>,
+pub struct Harness {
+    pub shard: Shard,
+    config: SettingsBuilder,
     now_us: u64,
 }
 
 impl Harness {
     fn new(config: SettingsBuilder) -> Harness {
-        let config = config.build().unwrap();
-        let shard = Shard::with_settings(SHARD, Arc::clone(&config), Arc::default());
+        Harness::of_shard(SHARD, config)
+    }
+
+    pub fn of_shard(index: u16, config: SettingsBuilder) -> Harness {
+        let shard = Shard::with_settings(index, config.clone().build().unwrap(), content());
         Harness { shard, config, now_us: 1_000_000 }
+    }
+
+    pub fn restored(&self) -> Harness {
+        Harness { shard: copy_of(&self.shard, &self.config), config: self.config.clone(), ..*self }
+    }
+
+    pub fn guard(&self) -> Guard {
+        Guard::with_settings(&self.config.clone().build().unwrap(), 64)
     }
 
     fn now(&mut self) -> Instant {
@@ -71,39 +65,41 @@ impl Harness {
         Instant::from_micros(self.now_us)
     }
 
+    /// Delivers a packet to the shard, and returns the emitted packets with their next hops.
+    pub fn step(&mut self, packet: &[u8]) -> Vec<(Addr, Vec<u8>)> {
+        let (now, mut sent) = (self.now(), Recorder::default());
+        let arrival = [Arrival { packet, slot: NO_SLOT }].into_iter();
+        self.shard.step_packets(now, arrival, &mut sent).expect("the packet must be valid");
+        self.shard.check().expect("the shard invariants must hold");
+        sent.next_hops.into_iter().zip(sent.packets).collect()
+    }
+
     /// Delivers a client's SYN to the shard, and returns the flow, flags and options of the emitted packet, if any.
     fn syn(&mut self, port: u16) -> Option<(Flow, Flags, Options)> {
-        let packet = syn(port);
-        let (now, mut sent) = (self.now(), Sent::default());
-        let arrival = Arrival { packet: &packet, slot: NO_SLOT };
-        self.shard
-            .step_packets(now, [arrival].into_iter(), &mut sent)
-            .expect("the packet must be valid");
-        self.shard.check().expect("the shard invariants must hold");
-        let packet = sent.0.pop()?;
-        assert!(sent.0.is_empty());
-        let parsed =
-            Segment::parse(&packet, Checksums::Verify).expect("the emitted packet must be valid");
+        let sent = self.step(&syn(port));
+        assert!(sent.len() <= 1);
+        let parsed = parse(&sent.first()?.1);
         Some((parsed.flow, parsed.flags, parsed.options))
     }
 
-    fn apply_change(&mut self, id: u32, change: ForwardChange) {
+    pub fn apply_change(&mut self, id: u32, change: ForwardChange) {
         let now = self.now();
         self.shard.take_forward_changes(now, [(id, change)].into_iter());
         self.shard.check().expect("the shard invariants must hold");
     }
 
-    fn id(&self, port: u16) -> Option<Origin> {
-        let packet = syn(port);
-        self.shard.forwarded_of(
-            &Segment::parse(&packet, Checksums::Verify).expect("the SYN must be valid"),
-        )
+    pub fn id_of(&self, syn: &[u8]) -> Option<u32> {
+        self.shard.forwarded_of(&parse(syn)).map(|origin| origin.id)
+    }
+
+    fn id(&self, port: u16) -> u32 {
+        self.id_of(&syn(port)).expect("the connection must be forwarded")
     }
 
     fn command(&mut self, backend: u16, change: ServerChange) {
         let now = self.now();
         let command = ServerOrder { pool: 0, server: backend, change, ends: true };
-        self.shard.take_order(now, &command, &mut Sent::default());
+        self.shard.take_order(now, &command, &mut Recorder::default());
         self.shard.check().expect("the shard invariants must hold");
     }
 
@@ -114,11 +110,10 @@ impl Harness {
     }
 
     /// Returns the guard's verdict on a client segment, and the guard's response, if any.
-    fn screen(&mut self, guard: &mut Guard, packet: &[u8]) -> (Verdict, Vec<u8>) {
-        let segment = Segment::parse(packet, Checksums::Verify).expect("the segment must be valid");
+    pub fn screen(&mut self, guard: &mut Guard, packet: &[u8]) -> (Verdict, Vec<u8>) {
         let mut response = [0; MAX_ANSWER_LEN];
         let now = self.now();
-        let verdict = guard.screen(&self.shard, now, &segment, &mut response);
+        let verdict = guard.screen(&self.shard, now, &parse(packet), &mut response);
         guard.stepped();
         let len = if let Verdict::Answer(len) = verdict { len } else { 0 };
         (verdict, response[..len].to_vec())
@@ -130,21 +125,10 @@ impl Harness {
 }
 
 /// Builds the client's ACK for a SYN-ACK.
-fn ack_for(packet: &[u8]) -> Vec<u8> {
-    let parsed = Segment::parse(packet, Checksums::Verify).expect("the SYN-ACK must be valid");
-    let Flow { local, remote } = parsed.flow;
-    let header = SegmentHeader {
-        flow: Flow { local, remote },
-        seq: parsed.ack,
-        ack: parsed.seq + 1,
-        flags: Flags::ACK,
-        window: 500,
-        options: Options::default(),
-    };
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let len = header.emit(0, &mut bytes);
-    checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[]);
-    bytes[..len].to_vec()
+pub fn ack_for(packet: &[u8]) -> Vec<u8> {
+    let Segment { flow, seq, ack, .. } = parse(packet);
+    let (flags, options) = (Flags::ACK, Options::default());
+    build_packet(&SegmentHeader { flow, seq: ack, ack: seq + 1, flags, window: 500, options }, &[])
 }
 
 /// Builds a client SYN whose flow hashes to the shard under test.
@@ -154,6 +138,10 @@ fn syn(number: u16) -> Vec<u8> {
     let is_ours =
         |port: &u16| Division::default().shard_of(flow_hash(&flow(*port)), SHARDS) == SHARD;
     let port = (1024..).filter(is_ours).nth(number.into()).expect("a port must hash to the shard");
+    syn_on(flow(port))
+}
+
+pub fn syn_on(flow: Flow) -> Vec<u8> {
     let options = Options {
         mss: Some(8960),
         window_scale: Some(9),
@@ -161,12 +149,7 @@ fn syn(number: u16) -> Vec<u8> {
         ..Options::default()
     };
     let (seq, ack) = (SeqNumber(7), SeqNumber(0));
-    let header =
-        SegmentHeader { flow: flow(port), seq, ack, flags: Flags::SYN, window: 500, options };
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let len = header.emit(0, &mut bytes);
-    checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[]);
-    bytes[..len].to_vec()
+    build_packet(&SegmentHeader { flow, seq, ack, flags: Flags::SYN, window: 500, options }, &[])
 }
 
 #[test]
@@ -195,13 +178,13 @@ fn refused_connection_tries_next_backend() {
     let mut backends = Vec::new();
     for left in (0..3).rev() {
         backends.push(harness.syn(0).expect("the SYN must be forwarded").0.local.addr);
-        let id = harness.id(0).expect("the connection must be forwarded").id;
+        let id = harness.id(0);
         assert_eq!(harness.shard.prospects(id).expect("the connection must exist").1, left > 0);
         harness.apply_change(id, ForwardChange::Refused);
     }
     backends.sort_unstable();
     assert_eq!(backends, [addr(1), addr(2), addr(3)]);
-    assert_eq!((harness.id(0), harness.connections()), (None, vec![0; 3]));
+    assert_eq!((harness.id_of(&syn(0)), harness.connections()), (None, vec![0; 3]));
 }
 
 /// The backend sees the PROXY header as client data that precedes the client's first byte.
@@ -210,15 +193,9 @@ fn syn_seq_leaves_space_for_proxy_header() {
     let mut config = config(1);
     config.pools[0].proxy_header = ProxyHeader::V2;
     let mut harness = Harness::new(config);
-    let packet = syn(0);
-    let (now, mut sent) = (harness.now(), Sent::default());
-    let arrival = Arrival { packet: &packet, slot: NO_SLOT };
-    harness
-        .shard
-        .step_packets(now, [arrival].into_iter(), &mut sent)
-        .expect("the packet must be valid");
-    let parsed = Segment::parse(&sent.0[0], Checksums::Verify).expect("the SYN must be valid");
-    let id = harness.id(0).expect("the connection must be forwarded").id;
+    let sent = harness.step(&syn(0));
+    let parsed = parse(&sent[0].1);
+    let id = harness.id(0);
     let connection = harness.shard.forwarded(id).expect("the connection must exist");
     let (header, first_byte) = (connection.header(), connection.introduced_at());
     assert_eq!((header.len(), first_byte), (28, Some(SeqNumber(8))));
@@ -234,10 +211,7 @@ fn syn_seq_leaves_space_for_proxy_header() {
 fn port_in_use_retries_same_backend_from_new_port() {
     let mut harness = Harness::new(config(3));
     let before = harness.syn(0).expect("the SYN must be forwarded").0;
-    harness.apply_change(
-        harness.id(0).expect("the connection must be forwarded").id,
-        ForwardChange::PortInUse,
-    );
+    harness.apply_change(harness.id(0), ForwardChange::PortInUse);
     let after = harness.syn(0).expect("the SYN must be forwarded").0;
     assert_eq!(before.local, after.local);
     assert_ne!(before.remote, after.remote);
@@ -248,37 +222,17 @@ fn snapshot_preserves_connections_and_ids() {
     let mut harness = Harness::new(config(2));
     (0..20).for_each(|number| drop(harness.syn(number)));
     for number in [3, 17, 4] {
-        harness.apply_change(
-            harness.id(number).expect("the connection must be forwarded").id,
-            ForwardChange::Ended,
-        );
+        harness.apply_change(harness.id(number), ForwardChange::Ended);
     }
-    let mut bytes = Vec::new();
-    harness.shard.save(&mut bytes);
-    let restored =
-        Shard::restore_with(Arc::clone(&harness.config), Arc::<Content>::default(), &bytes);
-    let mut other = Harness {
-        shard: restored.expect("the snapshot must be valid"),
-        config: Arc::clone(&harness.config),
-        ..harness
-    };
-    let mut again = Vec::new();
-    other.shard.save(&mut again);
-    assert_eq!(bytes, again);
-    let mut first = Harness {
-        shard: Shard::restore_with(Arc::clone(&other.config), Arc::default(), &bytes)
-            .expect("the snapshot must be valid"),
-        config: Arc::clone(&other.config),
-        now_us: other.now_us,
-    };
+    let bytes = saved(&harness.shard);
+    let (mut first, mut other) = (harness.restored(), harness.restored());
+    assert_eq!(bytes, saved(&other.shard));
     for number in 20..30 {
         assert_eq!(first.syn(number), other.syn(number));
         assert_eq!(first.shard.digest(), other.shard.digest());
     }
     for len in (0..bytes.len()).step_by(97) {
-        assert!(
-            Shard::restore_with(Arc::clone(&other.config), Arc::default(), &bytes[..len]).is_err()
-        );
+        assert!(restore(&other.config, &bytes[..len]).is_err());
     }
 }
 
@@ -294,21 +248,13 @@ fn reload_remaps_backend_indices() {
     new.pools.insert(0, PoolSettings::new("other", &[Endpoint::new(addr(9), 9)]));
     new.services[0].kind = ServiceKind::Relay { pool: 1 };
     let now = harness.now();
-    harness
-        .shard
-        .apply_settings(now, &new.clone().build().unwrap(), &Arc::default(), &mut Sent::default())
-        .expect("the reload must succeed");
+    reload(&mut harness.shard, now, &new, &mut Recorder::default());
     harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(harness.connections(), [0, 3, 3]);
     let after: Vec<_> =
         (0..9).map(|number| harness.syn(number).expect("the SYN must be forwarded").0).collect();
     assert_eq!(before, after);
-    (0..9).for_each(|number| {
-        harness.apply_change(
-            harness.id(number).expect("the connection must be forwarded").id,
-            ForwardChange::Ended,
-        )
-    });
+    (0..9).for_each(|number| harness.apply_change(harness.id(number), ForwardChange::Ended));
     assert_eq!(harness.connections(), [0, 0, 0]);
 }
 
@@ -355,22 +301,14 @@ fn client_is_relayed_when_all_backends_are_full() {
     let mut harness = Harness::new(config);
     assert_eq!(harness.syn(0).expect("the SYN must be forwarded").1, Flags::SYN);
     assert_eq!(harness.syn(1).expect("the SYN must be forwarded").1, Flags::SYN);
-    let now = harness.now();
-    let mut sent = Sent::default();
-    let packet = syn(2);
-    let arrival = |packet| [Arrival { packet, slot: NO_SLOT }].into_iter();
-    harness.shard.step_packets(now, arrival(&packet), &mut sent).expect("the packet must be valid");
-    let packet = ack_for(&sent.0[0]);
-    harness
-        .shard
-        .step_packets(now, arrival(&packet), &mut Sent::default())
-        .expect("the packet must be valid");
+    let sent = harness.step(&syn(2));
+    harness.step(&ack_for(&sent[0].1));
     let queued = |harness: &Harness| harness.shard.pools().next().map(|counts| counts.queued);
     assert_eq!((queued(&harness), harness.connections()), (Some(1), vec![1, 1]));
     // The freed capacity goes to the queued client.
     harness.apply_change(0, ForwardChange::Ended);
     let now = harness.now();
-    harness.shard.step(now, &[], &mut Sent::default());
+    harness.shard.step(now, &[], &mut Recorder::default());
     harness.shard.check().expect("the shard invariants must hold");
     assert_eq!(harness.connections(), [1, 1]);
     assert_eq!(harness.shard.forwarded_count(), 1);
@@ -394,7 +332,7 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
     let mut config = config(2);
     config.services[0].cookies_above = 3;
     let mut harness = Harness::new(config);
-    let mut guard = Guard::with_settings(&harness.config, 64);
+    let mut guard = harness.guard();
     for number in 0..3 {
         assert_eq!(harness.screen(&mut guard, &syn(number)).0, Verdict::Log);
         assert_eq!(harness.syn(number).expect("the SYN must be forwarded").1, Flags::SYN);
@@ -405,10 +343,7 @@ fn client_with_valid_cookie_is_relayed_during_flood() {
     assert_eq!(harness.screen(&mut guard, &syn(1)).0, Verdict::Log);
     let cookie_ack = ack_for(&cookie);
     assert_eq!(harness.screen(&mut guard, &cookie_ack).0, Verdict::Log);
-    let (now, mut sent) = (harness.now(), Sent::default());
-    let arrival = [Arrival { packet: &cookie_ack, slot: NO_SLOT }].into_iter();
-    harness.shard.step_packets(now, arrival, &mut sent).expect("the packet must be valid");
-    harness.shard.check().expect("the shard invariants must hold");
+    harness.step(&cookie_ack);
     assert_eq!((harness.shard.forwarded_count(), harness.shard.stats().cookies_accepted), (3, 1));
     assert_eq!(harness.connections().iter().sum::<u32>(), 4);
 }
@@ -443,11 +378,7 @@ fn command_terminates_backend_connections() {
 /// Nodes running the previous release must be able to read such a snapshot.
 #[test]
 fn snapshot_without_forwarded_connections_uses_old_format() {
-    let snapshot = |harness: &Harness| {
-        let mut bytes = Vec::new();
-        harness.shard.save(&mut bytes);
-        bytes
-    };
+    let snapshot = |harness: &Harness| saved(&harness.shard);
     let mut harness = Harness::new(config(1));
     let before = snapshot(&harness);
     let mut relayed = config(1);

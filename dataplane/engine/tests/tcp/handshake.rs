@@ -2,7 +2,7 @@
 
 use engine::wire::tcp::Options;
 
-use crate::support::peer::{ACK, Peer, SYN, SYN_ACK, basic_options, sack_options};
+use crate::support::peer::{ACK, Peer, SYN, SYN_ACK, basic_options, payload, sack_options};
 use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM_N, config};
 
 #[test]
@@ -44,7 +44,7 @@ fn window_of_a_syn_ack_is_not_scaled() {
 fn requested_stream_sends_the_pattern_and_closes() {
     let mut peer = Peer::established(config(), STREAM_N);
     let replies = peer.send(ACK, 1, 1, b"2500\n");
-    let bytes: Vec<u8> = replies.iter().flat_map(|reply| reply.payload.clone()).collect();
+    let bytes = payload(&replies);
     let expected: Vec<u8> = (0..2500).map(crate::support::pattern).collect();
     assert_eq!(bytes, expected);
     assert!(replies.last().is_some_and(|reply| reply.flags.fin()));

@@ -11,8 +11,8 @@ use engine::time::Instant;
 
 use crate::support::link::{Link, Quality};
 use crate::support::{
-    CLIENT, CLIENT_V6, ECHO, FILE_LEN, HTTP, Recorder, SERVER, SERVER_V6, STREAM, STREAM_N, config,
-    parse, pattern, shard,
+    CLIENT, CLIENT_V6, ECHO, FILE_LEN, HTTP, Recorder, SERVER, SERVER_V6, STREAM, STREAM_N, body,
+    config, parse_all, pattern, shard,
 };
 
 /// The client's network device, which holds the received packets and the packets to send.
@@ -120,13 +120,10 @@ impl Harness {
             let deadline = self.server.next_deadline().map(Instant::as_micros);
             let next = [smol, deadline, self.link.next_arrival_us()].into_iter().flatten().min();
             self.now_us = next.unwrap_or(end).max(self.now_us + 1);
-            let mut to_server = Vec::new();
-            for (up, packet) in self.link.arrivals(self.now_us) {
-                if up { to_server.push(packet) } else { self.wire.arrived.push_back(packet) }
-            }
-            let segments: Vec<_> = to_server.iter().map(|packet| parse(packet)).collect();
+            let [to_client, to_server] = self.link.arrivals(self.now_us);
+            self.wire.arrived.extend(to_client);
             let mut out = Recorder::default();
-            self.server.step(Instant::from_micros(self.now_us), &segments, &mut out);
+            self.server.step(Instant::from_micros(self.now_us), &parse_all(&to_server), &mut out);
             for packet in out.packets {
                 self.link.send(self.now_us, false, packet);
             }
@@ -134,17 +131,12 @@ impl Harness {
         false
     }
 
-    /// Reads all available data and compares each byte with the value that `expected` returns for its offset.
-    fn read(socket: &mut tcp::Socket<'static>, received: &mut u64, expected: impl Fn(u64) -> u8) {
+    /// Reads all available data and compares it with the stream pattern.
+    fn read(socket: &mut tcp::Socket<'static>, received: &mut u64) {
         while socket.can_recv() {
             let result = socket.recv(|bytes| {
-                for (i, byte) in bytes.iter().enumerate() {
-                    assert_eq!(
-                        *byte,
-                        expected(*received + i as u64),
-                        "byte {}",
-                        *received + i as u64
-                    );
+                for (at, byte) in (*received..).zip(&*bytes) {
+                    assert_eq!(*byte, pattern(at), "byte {at}");
                 }
                 (bytes.len(), bytes.len())
             });
@@ -156,17 +148,9 @@ impl Harness {
 /// Returns each link quality twice, once for IPv4 and once for IPv6.
 fn link_variants() -> impl Iterator<Item = (Quality, bool)> {
     let both = |quality| [(quality, false), (quality, true)];
-    qualities().into_iter().flat_map(both)
-}
-
-fn qualities() -> [Quality; 3] {
-    let mixed = Quality {
-        delay_us: 2_000,
-        loss_permille: 20,
-        reorder_permille: 50,
-        duplicate_permille: 20,
-    };
-    [Quality::perfect(1_000), Quality::lossy(2_000, 30), mixed]
+    let qualities =
+        [Quality::perfect(1_000), Quality::lossy(2_000, 30), Quality::erratic(2_000, 20)];
+    qualities.into_iter().flat_map(both)
 }
 
 #[test]
@@ -175,7 +159,7 @@ fn download_matches_pattern() {
         let mut harness = Harness::new(STREAM, link, seed);
         let mut received = 0;
         let done = harness.run(120_000_000, |socket| {
-            Harness::read(socket, &mut received, pattern);
+            Harness::read(socket, &mut received);
             received >= 1 << 20
         });
         assert!(done, "{received}");
@@ -196,7 +180,7 @@ fn echoes_half_a_megabyte_and_closes() {
                     socket.close();
                 }
             }
-            Harness::read(socket, &mut received, pattern);
+            Harness::read(socket, &mut received);
             // Wait for the complete echo and the server's FIN.
             received == TOTAL && !socket.may_recv()
         });
@@ -217,7 +201,7 @@ fn requested_stream_ends_with_fin() {
                 socket.send_slice(b"300000\n").expect("send must succeed");
                 requested = true;
             }
-            Harness::read(socket, &mut received, pattern);
+            Harness::read(socket, &mut received);
             received == 300_000 && !socket.may_recv()
         });
         assert!(done, "{received}");
@@ -245,17 +229,8 @@ fn file_served_by_reference_arrives_intact() {
             requested && !socket.may_recv()
         });
         assert!(done, "{}", response.len());
-        let body = response
-            .windows(4)
-            .position(|bytes| bytes == b"\r\n\r\n")
-            .expect("the response head must be complete")
-            + 4;
-        assert!(
-            response.starts_with(b"HTTP/1.1 200"),
-            "{}",
-            String::from_utf8_lossy(&response[..body])
-        );
+        let body = body(&response);
         let expected: Vec<u8> = (7..7 + FILE_LEN).map(pattern).collect();
-        assert!(response[body..] == expected, "{} bytes", response.len() - body);
+        assert!(body == expected, "{} bytes", body.len());
     }
 }

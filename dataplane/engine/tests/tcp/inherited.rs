@@ -1,18 +1,14 @@
 //! Tests of takeover under the early commit rule (SWFR). The old primary released payload before it was replicated, so
 //! peers may have received and acknowledged data that the new primary has not produced yet.
 
-use engine::egress::CountingEgress;
 use engine::settings::{CommitRule, Ecn, SettingsBuilder};
-use engine::shard::Shard;
 use engine::tcp::State;
 use engine::time::Instant;
 
 use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, FIN_ACK, Peer, RST, RST_ACK, SYN, sack_options};
-use crate::support::{
-    DISCARD_INDEX, ECHO, HTTP, STREAM, STREAM_N, config, content, parse, pattern, shard,
-};
+use crate::support::{DISCARD_INDEX, ECHO, HTTP, STREAM, STREAM_N, config, copy_of, pattern};
 
 fn early_commit() -> SettingsBuilder {
     let mut config = config();
@@ -117,9 +113,7 @@ fn ack_of_unsent_data_is_rejected_in_other_cases() {
 fn snapshot_preserves_how_far_peer_is_ahead() {
     let mut peer = after_takeover(early_commit(), ECHO);
     peer.send(ACK, 1, 7, b"abc");
-    let mut bytes = Vec::new();
-    peer.shard.save(&mut bytes);
-    let restored = Shard::restore_with(early_commit().build().unwrap(), content(), &bytes).unwrap();
+    let restored = copy_of(&peer.shard, &early_commit());
     assert_eq!(restored.full_digest(), peer.shard.full_digest());
     peer.shard = restored;
     let replies = peer.send(ACK, 4, 7, b"defgh");
@@ -140,7 +134,7 @@ fn peer_closing_while_ahead_gets_rest_and_fin() {
     let last = replies.last().expect("the shard must respond");
     assert_eq!((replies[0].seq, replies[0].payload.as_slice()), (4, &b"def"[..]));
     assert!(last.flags.contains(FIN_ACK));
-    assert_eq!(peer.info().map(|info| info.state), Some(State::LastAck));
+    assert_eq!(peer.state(), Some(State::LastAck));
 }
 
 /// RFC 9110 15.5.9 allows a server to simply close. An error response would use the same sequence numbers at which
@@ -154,17 +148,6 @@ fn request_head_timeout_closes_without_response() {
     assert!(!closing.is_empty() && replies.iter().all(|reply| reply.len() == 0), "{replies:?}");
 }
 
-/// Returns a replica that lacks the steps of the last `lost_us`, although their packets reached the client.
-fn lagging_replica(pair: &Pair, lost_us: u64) -> Shard {
-    let mut replica = shard(early_commit());
-    let until_us = pair.now_us - lost_us;
-    for (now_us, packets) in pair.log.iter().filter(|(at_us, _)| *at_us < until_us) {
-        let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
-        replica.step(Instant::from_micros(*now_us), &segments, &mut CountingEgress::default());
-    }
-    replica
-}
-
 #[test]
 fn download_continues_from_lagging_replica() {
     for seed in 0..8 {
@@ -172,7 +155,8 @@ fn download_continues_from_lagging_replica() {
         let local = pair.connect(STREAM, DISCARD_INDEX);
         pair.run(150_000 + 3_301 * seed);
         let lost_us = 5_000 + 4_000 * seed;
-        let replica = lagging_replica(&pair, lost_us);
+        // The replica lacks the last steps, although their packets reached the client.
+        let replica = pair.replica_at(early_commit(), pair.now_us - lost_us);
         assert_ne!(replica.full_digest(), pair.server.full_digest());
         pair.server = replica;
         pair.now_us += 60_000;

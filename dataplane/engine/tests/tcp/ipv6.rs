@@ -1,9 +1,8 @@
 //! Tests of IPv6-specific behavior, and that all other behavior matches IPv4.
 
 use engine::addr::Endpoint;
-use engine::egress::CountingEgress;
 use engine::settings::{ConfigError, SettingsError};
-use engine::shard::{ConnectError, Shard};
+use engine::shard::ConnectError;
 use engine::time::Instant;
 use engine::wire::ipv6;
 
@@ -11,7 +10,7 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, Peer, sack_options};
 use crate::support::{
-    CLIENT, DISCARD, DISCARD_INDEX, ECHO, Recorder, SERVER, SERVER_V6, STREAM, config, content,
+    CLIENT, DISCARD, DISCARD_INDEX, ECHO, Recorder, SERVER, SERVER_V6, STREAM, config, copy_of,
     parse, shard,
 };
 
@@ -82,12 +81,7 @@ fn ipv6_requires_mtu_of_1280() {
 
 /// Returns a pair with a download, an upload and an echo connection on a link that drops and reorders packets.
 fn busy(seed: u64) -> Pair {
-    let quality = Quality {
-        delay_us: 2_000,
-        loss_permille: 20,
-        reorder_permille: 50,
-        duplicate_permille: 20,
-    };
+    let quality = Quality::erratic(2_000, 20);
     let mut pair = Pair::new(config(), quality, seed).over_ipv6();
     pair.connect(STREAM, DISCARD_INDEX);
     pair.connect(DISCARD, 2);
@@ -100,18 +94,8 @@ fn replica_and_snapshot_match_and_resume_after_kick() {
     for seed in 0..8 {
         let mut pair = busy(seed);
         pair.run(100_000 + 7_919 * seed);
-        let mut replica = shard(config());
-        let mut egress = CountingEgress::default();
-        for (now_us, packets) in &pair.log {
-            let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
-            replica.step(Instant::from_micros(*now_us), &segments, &mut egress);
-        }
-        assert_eq!(replica.digest(), pair.server.digest());
-        assert_eq!(replica.full_digest(), pair.server.full_digest());
-        let mut bytes = Vec::new();
-        pair.server.save(&mut bytes);
-        let mut restored = Shard::restore_with(config().build().unwrap(), content(), &bytes)
-            .expect("a saved shard must be restorable");
+        let mut replica = pair.replica(config());
+        let mut restored = copy_of(&pair.server, &config());
         let now = Instant::from_micros(pair.now_us + 50_000);
         let [mut first, mut second] = [Recorder::default(), Recorder::default()];
         crate::support::kick(&mut replica, now, &mut first);

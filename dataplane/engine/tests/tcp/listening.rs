@@ -10,7 +10,7 @@ use engine::time::Instant;
 use engine::wire::tcp::Options;
 
 use crate::support::peer::{ACK, FIN_ACK, Peer, RST, RST_ACK, SYN};
-use crate::support::{CLIENT, SERVER, SERVER_V6, config, content, parse};
+use crate::support::{CLIENT, SERVER, SERVER_V6, config, parse, reload};
 
 const SECOND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 101);
 const SECOND_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x65);
@@ -75,13 +75,7 @@ fn connections_survive_service_address_change() {
     (moved.services[0].vips, moved.services[1].vips) =
         (moved.services[1].vips.clone(), moved.services[0].vips.clone());
     let now = Instant::from_micros(peer.now_us);
-    let done = peer.shard.apply_settings(
-        now,
-        &moved.clone().build().unwrap(),
-        &content(),
-        &mut CountingEgress::default(),
-    );
-    assert_eq!(done, Ok(()));
+    reload(&mut peer.shard, now, &moved, &mut CountingEgress::default());
     let echoed = peer.send(ACK, 1, 1, b"still orders");
     assert!(echoed.iter().any(|reply| reply.payload == b"still orders"), "{echoed:?}");
     assert_eq!(peer.info().expect("the connection must exist").service_name, "orders");

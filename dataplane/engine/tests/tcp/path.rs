@@ -65,12 +65,13 @@ fn icmp_too_big_lowers_mss_and_retransmits_immediately() {
 
 #[test]
 fn black_hole_is_avoided_with_smaller_segments() {
-    let mut pair = narrow();
-    let local = pair.connect(STREAM, DISCARD_INDEX);
-    pair.run(5_000_000);
-    let info = pair.server_info(local).expect("the connection must exist");
-    assert_eq!((info.mss, pair.server.stats().black_holes), (MSS_1280, 1));
-    assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
+    for (mut pair, mss) in [(narrow(), MSS_1280), (narrow().over_ipv6(), MSS_1280 - 20)] {
+        let local = pair.connect(STREAM, DISCARD_INDEX);
+        pair.run(5_000_000);
+        let info = pair.server_info(local).expect("the connection must exist");
+        assert_eq!((info.mss, pair.server.stats().black_holes), (mss, 1));
+        assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
+    }
 }
 
 #[test]
@@ -169,14 +170,4 @@ fn ipv6_too_big_counts_header_and_ignores_mtu_below_1280() {
             "RFC 8201 4"
         );
     }
-}
-
-#[test]
-fn ipv6_black_hole_is_avoided_with_minimum_mtu() {
-    let mut pair = narrow().over_ipv6();
-    let local = pair.connect(STREAM, DISCARD_INDEX);
-    pair.run(5_000_000);
-    let info = pair.server_info(local).expect("the connection must exist");
-    assert_eq!((info.mss, pair.server.stats().black_holes), (MSS_1280 - 20, 1));
-    assert!(pair.client_info(local).is_some_and(|info| info.bytes_in > 1_000_000), "{info:?}");
 }

@@ -11,7 +11,7 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, FIN_ACK, Peer};
 use crate::support::{
-    DISCARD, DISCARD_INDEX, ECHO, HTTP, Random, Recorder, STREAM, config, kick, parse, shard,
+    DISCARD, DISCARD_INDEX, ECHO, HTTP, Random, Recorder, STREAM, config, kick, parse_all, shard,
 };
 
 const STREAM_INDEX: u16 = 2;
@@ -36,7 +36,7 @@ impl ShardTrio {
 
     fn step(&mut self, now_us: u64, packets: &[Vec<u8>]) {
         let now = Instant::from_micros(now_us);
-        let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
+        let segments = parse_all(packets);
         let mut out = [(); 3].map(|()| Recorder::default());
         self.fast.step(now, &segments, &mut out[0]);
         self.slow.step(now, &segments, &mut out[2]);

@@ -8,9 +8,11 @@ use engine::service::ByteStream;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, ReloadError, Shard};
 use engine::time::Instant;
-use engine::wire::segment::Segment;
 
-use crate::support::{DISCARD, ECHO, HTTP, Recorder, client, config, parse, server, shard};
+use crate::support::{
+    DISCARD, ECHO, HTTP, Recorder, app_config, body, client, config, parse_all, read_all, saved,
+    server, shard,
+};
 
 const NEW_PORT: u16 = 77;
 const OLD: u8 = b'o';
@@ -40,11 +42,7 @@ struct World {
 
 impl World {
     fn new(config: SettingsBuilder) -> World {
-        let app = ServiceSettings::new("program", 1, ServiceKind::External);
-        let clients = config.clone().with(|it| {
-            it.services = vec![app];
-            it.isn_key = [7; 16];
-        });
+        let clients = app_config(1).with(|it| it.isn_key = [7; 16]);
         let server = || Shard::with_settings(0, config.clone().build().unwrap(), files(OLD));
         World {
             now_us: 1_000_000,
@@ -67,21 +65,19 @@ impl World {
         self.now_us += 10;
         let (now, mut out) = (self.now(), Recorder::default());
         let arrived = std::mem::take(&mut self.to_clients);
-        let segments: Vec<Segment<'_>> = arrived.iter().map(|packet| parse(packet)).collect();
+        let segments = parse_all(&arrived);
         self.clients.take_in(now, &segments, &mut out);
         while let Some(ready) = self.clients.next_ready() {
             if ready.end.is_some() {
                 self.ended.push(ready.id);
             }
             let Some(mut stream) = self.clients.stream(ready.id) else { continue };
-            let mut bytes = vec![0; stream.readable()];
-            let len = stream.peek(0, &mut bytes);
-            stream.consume(len);
+            let bytes = read_all(&mut stream);
             let known = self.received.iter_mut().find(|(id, _)| *id == ready.id);
             known.expect("the connection must belong to a known client").1.extend(bytes);
         }
         self.clients.flush(&mut out);
-        let segments: Vec<Segment<'_>> = out.packets.iter().map(|packet| parse(packet)).collect();
+        let segments = parse_all(&out.packets);
         let mut back = Recorder::default();
         self.server.step(now, &segments, &mut back);
         self.backup.step(now, &segments, &mut CountingEgress::default());
@@ -137,40 +133,22 @@ impl World {
 
     fn reload(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
         let (now, mut out) = (self.now(), Recorder::default());
-        self.server
-            .apply_settings(now, &config.clone().build().unwrap(), files, &mut out)
-            .expect("the reload must succeed");
-        let done = self.backup.apply_settings(
-            now,
-            &config.clone().build().unwrap(),
-            files,
-            &mut CountingEgress::default(),
-        );
-        assert_eq!(done, Ok(()));
+        let config = config.clone().build().unwrap();
+        self.server.apply_settings(now, &config, files, &mut out).unwrap();
+        self.backup.apply_settings(now, &config, files, &mut CountingEgress::default()).unwrap();
         self.to_clients.extend(out.packets);
         self.compare();
     }
 
     /// Replaces the backup with a newly joined node that has only the current files.
     fn replace_backup(&mut self, config: &SettingsBuilder, files: &Arc<Content>) {
-        let mut bytes = Vec::new();
-        self.server.save(&mut bytes);
+        let bytes = saved(&self.server);
         let config = config.clone().build().unwrap();
         self.backup = Shard::restore_with(config, Arc::clone(files), &bytes)
             .expect("the snapshot must be valid");
-        let mut again = Vec::new();
-        self.backup.save(&mut again);
+        let again = saved(&self.backup);
         assert!(bytes == again, "the restored shard must produce an identical snapshot");
     }
-}
-
-fn body(response: &[u8]) -> &[u8] {
-    let end = response
-        .windows(4)
-        .position(|four| four == b"\r\n\r\n")
-        .expect("the response head must be complete");
-    assert!(response.starts_with(b"HTTP/1.1 200 "), "{}", response[..end].escape_ascii());
-    &response[end + 4..]
 }
 
 #[test]
@@ -292,13 +270,8 @@ fn invalid_reload_is_rejected_without_effect() {
     let mut world = World::new(config());
     let before = world.server.digest();
     let mut reload_error = |new: &SettingsBuilder| {
-        let now = world.now();
-        let error = world.server.apply_settings(
-            now,
-            &new.clone().build().unwrap(),
-            &files(NEW),
-            &mut Recorder::default(),
-        );
+        let (now, new) = (world.now(), new.clone().build().unwrap());
+        let error = world.server.apply_settings(now, &new, &files(NEW), &mut Recorder::default());
         assert_eq!(world.server.digest(), before);
         error.unwrap_err()
     };

@@ -4,12 +4,8 @@ use engine::seq::SeqNumber;
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
-use crate::support::peer::{ACK, Peer, RST, SYN, basic_options, sack_options};
+use crate::support::peer::{ACK, Peer, SYN, basic_options, sack_options};
 use crate::support::{DISCARD, ECHO, STREAM, config};
-
-fn state(peer: &Peer) -> Option<State> {
-    peer.info().map(|info| info.state)
-}
 
 #[test]
 fn idle_connection_is_closed_after_service_timeout() {
@@ -19,14 +15,14 @@ fn idle_connection_is_closed_after_service_timeout() {
     peer.wait(4_000_000);
     peer.send(ACK, 1, 1, b"x");
     peer.wait(4_900_000);
-    assert_eq!(state(&peer), Some(State::Established));
+    assert_eq!(peer.state(), Some(State::Established));
     let replies = peer.wait(200_000);
     assert!(replies.iter().any(|reply| reply.flags.fin()));
     assert!(
         peer.wait(10_000_000).iter().any(|reply| reply.flags.rst()),
         "an unacknowledged FIN must lead to a RST"
     );
-    assert_eq!(state(&peer), None);
+    assert_eq!(peer.state(), None);
 }
 
 /// RFC 4987 3.3.
@@ -44,7 +40,7 @@ fn full_backlog_evicts_oldest_half_open_connection() {
     assert_eq!(peer.shard.stats().half_open_recycled, 7);
     // The newest connection completes its handshake, which frees one backlog entry.
     peer.send(ACK, 1, 1, &[]);
-    assert_eq!((state(&peer), peer.shard.memory().half_open), (Some(State::Established), 2));
+    assert_eq!((peer.state(), peer.shard.memory().half_open), (Some(State::Established), 2));
     peer.local.port = 50_005;
     peer.send_with(SYN, 0, 0, &[], basic_options());
     assert_eq!(peer.shard.stats().half_open_recycled, 7);
@@ -70,11 +66,7 @@ fn exhausted_pool_drops_data_and_accepts_retransmission() {
     config.pool_blocks = 16;
     let mut peer = Peer::established(config, ECHO);
     peer.window = 0;
-    let mut seq = 1;
-    for _ in 0..60 {
-        let replies = peer.send(ACK, seq, 1, &[1; 1000]);
-        seq = replies.iter().map(|reply| reply.ack).max().unwrap_or(seq).max(seq);
-    }
+    let mut seq = peer.fill(60);
     assert!(peer.shard.stats().pool_exhausted > 0);
     assert!(peer.shard.memory().pool_used <= 16);
     // The peer gradually reads the echoed data, so the transfer makes progress again.
@@ -119,12 +111,7 @@ fn connections(count: u16, pool_blocks: u32) -> (Peer, Vec<(u16, SeqNumber)>) {
 /// Sends with a zero receive window until the service accepts no more data. Returns the sequence number reached.
 fn fill(peer: &mut Peer, connection: (u16, SeqNumber)) -> i64 {
     switch_to(peer, connection, 0);
-    let mut seq = 1;
-    for _ in 0..300 {
-        let replies = peer.send(ACK, seq, 1, &[1; 1000]);
-        seq = replies.iter().map(|reply| reply.ack).max().unwrap_or(seq).max(seq);
-    }
-    seq
+    peer.fill(300)
 }
 
 #[test]
@@ -283,11 +270,7 @@ fn memory_of_a_service_is_bounded() {
     let mut peer = Peer::established(config, ECHO);
     // A peer that does not read forces the echo service to buffer the data it cannot send.
     peer.window = 0;
-    let mut seq = 1;
-    for _ in 0..100 {
-        let replies = peer.send(ACK, seq, 1, &[1; 1000]);
-        seq = replies.iter().map(|reply| reply.ack).max().unwrap_or(seq).max(seq);
-    }
+    let seq = peer.fill(100);
     let held = peer.shard.blocks_of(0);
     assert!((20..=32).contains(&held), "{held}");
     assert_eq!(held, peer.shard.memory().pool_used);

@@ -5,7 +5,7 @@ use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, ReconfigureError, Shard};
 use engine::time::Instant;
 
-use super::support::{Recorder, client, config, parse, server, shard};
+use crate::support::{Recorder, client, config, parse, parse_all, server, shard};
 
 fn external(port: u16) -> ServiceSettings {
     ServiceSettings::new("program", port, ServiceKind::External)
@@ -26,10 +26,9 @@ fn connected(ours: SettingsBuilder) -> (Shard, ConnectionId) {
     for _ in 0..2 {
         let mut back = Recorder::default();
         let sent = std::mem::take(&mut out.packets);
-        let segments: Vec<_> = sent.iter().map(|packet| parse(packet)).collect();
+        let segments = parse_all(&sent);
         peer.step(now, &segments, &mut back);
-        let segments: Vec<_> = back.packets.iter().map(|packet| parse(packet)).collect();
-        local_shard.step(now, &segments, &mut out);
+        local_shard.step(now, &parse_all(&back.packets), &mut out);
     }
     (local_shard, id)
 }

@@ -9,7 +9,9 @@ use proptest::prelude::*;
 use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::Peer;
-use crate::support::{DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, content};
+use crate::support::{
+    DISCARD, DISCARD_INDEX, ECHO, STREAM, STREAM_N, config, content, restore, saved,
+};
 
 fn small() -> SettingsBuilder {
     config().with(|it| {
@@ -17,12 +19,6 @@ fn small() -> SettingsBuilder {
         it.tx_segments = 256;
         it.max_connections = 12;
     })
-}
-
-fn saved(shard: &Shard) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    shard.save(&mut bytes);
-    bytes
 }
 
 /// Restores a shard in batches of `batch_size` connections.
@@ -34,12 +30,7 @@ fn restored(config: SettingsBuilder, bytes: &[u8], batch_size: u32) -> Shard {
 }
 
 fn busy(seed: u64) -> Pair {
-    let quality = Quality {
-        delay_us: 2_000,
-        loss_permille: 30,
-        reorder_permille: 50,
-        duplicate_permille: 20,
-    };
+    let quality = Quality::erratic(2_000, 30);
     let mut pair = Pair::new(small(), quality, seed);
     for _ in 0..3 {
         pair.connect(STREAM, DISCARD_INDEX);
@@ -83,11 +74,11 @@ proptest! {
         pair.run(60_000);
         let mut bytes = saved(&pair.server);
         let short = &bytes[..len.min(bytes.len() - 1)];
-        prop_assert!(Shard::restore_with(small().build().unwrap(), content(), short).is_err());
+        prop_assert!(restore(&small(), short).is_err());
         let at = at % bytes.len();
         bytes[at] = value;
         // The corruption may go undetected. In that case the shard must keep running with its invariants intact.
-        if let Ok(shard) = Shard::restore_with(small().build().unwrap(), content(), &bytes) {
+        if let Ok(shard) = restore(&small(), &bytes) {
             pair.server = shard;
             for _ in 0..10 {
                 pair.run(100_000);
@@ -106,7 +97,7 @@ fn timer_of_missing_connection_is_rejected() {
     let id = &mut bytes[last..last + 4];
     assert_eq!(id, 0_u32.to_le_bytes(), "the only timer must belong to the only connection");
     id.copy_from_slice(&7_u32.to_le_bytes());
-    assert!(Shard::restore_with(small().build().unwrap(), content(), &bytes).is_err());
+    assert!(restore(&small(), &bytes).is_err());
 }
 
 #[test]
@@ -115,7 +106,7 @@ fn clock_near_the_end_of_its_range_is_rejected() {
     let (mut bytes, now) = (saved(&shard), shard.now().as_micros().to_le_bytes());
     let at = bytes.windows(8).position(|field| field == now).expect("the snapshot has the time");
     bytes[at..at + 8].copy_from_slice(&(u64::MAX - 1).to_le_bytes());
-    let result = Shard::restore_with(small().build().unwrap(), content(), &bytes);
+    let result = restore(&small(), &bytes);
     assert!(matches!(result, Err(SnapshotError::Invalid { what: "time", .. })));
 }
 
@@ -133,7 +124,7 @@ fn sections_of_a_later_release_are_skipped() {
     }
     assert_eq!(saved(&restored(small(), &extended, 1)), original);
     extended.pop();
-    let truncated = Shard::restore_with(small().build().unwrap(), content(), &extended);
+    let truncated = restore(&small(), &extended);
     assert!(matches!(truncated, Err(SnapshotError::Truncated { what: "section", .. })));
 }
 
@@ -141,8 +132,7 @@ fn sections_of_a_later_release_are_skipped() {
 fn version_mismatch_is_reported_in_error_message() {
     let mut bytes = saved(&busy(1).server);
     bytes[0] ^= 0xff;
-    let error = Shard::restore_with(small().build().unwrap(), content(), &bytes)
-        .expect_err("an unknown version must be rejected");
+    let error = restore(&small(), &bytes).expect_err("an unknown version must be rejected");
     assert!(error.to_string().contains("version"), "{error}");
 }
 

@@ -3,7 +3,6 @@
 use engine::egress::CountingEgress;
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
-use engine::shard::Shard;
 use engine::tcp::State;
 use engine::time::Instant;
 
@@ -11,26 +10,13 @@ use crate::support::link::Quality;
 use crate::support::pair::Pair;
 use crate::support::peer::{ACK, FIN_ACK, Peer, Reply, SYN, SYN_ACK, sack_options};
 use crate::support::{
-    DISCARD, DISCARD_INDEX, ECHO, Recorder, STREAM, STREAM_N, config, content, parse, shard,
+    DISCARD, DISCARD_INDEX, ECHO, Recorder, STREAM, STREAM_N, config, copy_of, parse,
 };
-
-/// Builds a replica of the server by applying its log.
-fn replica(pair: &Pair) -> Shard {
-    let mut replica = shard(config());
-    let mut egress = CountingEgress::default();
-    for (now_us, packets) in &pair.log {
-        let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
-        replica.step(Instant::from_micros(*now_us), &segments, &mut egress);
-    }
-    assert_eq!(replica.digest(), pair.server.digest());
-    assert_eq!(replica.full_digest(), pair.server.full_digest());
-    replica
-}
 
 /// Simulates a server failure. All packets to and from the server are lost for `pause_us`, and then a replica takes
 /// over.
 fn take_over(pair: &mut Pair, pause_us: u64) {
-    pair.server = replica(pair);
+    pair.server = pair.replica(config());
     let end = pair.now_us + pause_us;
     pair.link.drop_in_flight(false);
     while pair.now_us < end {
@@ -237,10 +223,7 @@ fn connection_with_new_input_is_kicked_early_and_only_once() {
 fn kick_in_progress_continues_in_a_restored_shard() {
     let mut many = ManyConnections::new();
     for batch in 0..20 {
-        let mut bytes = Vec::new();
-        many.peer.shard.save(&mut bytes);
-        let mut copy = Shard::restore_with(large_config().build().unwrap(), content(), &bytes)
-            .expect("the shard's own snapshot should restore");
+        let mut copy = copy_of(&many.peer.shard, &large_config());
         many.kick();
         copy.kick(Instant::from_micros(many.peer.now_us), &mut CountingEgress::default());
         assert_eq!(copy.kicks_next(), many.peer.shard.kicks_next());
@@ -263,7 +246,7 @@ fn kick_retransmits_syn_ack_and_fin_but_skips_time_wait() {
     let mut peer = Peer::established(config(), STREAM_N);
     peer.send(ACK, 1, 1, b"10\n");
     peer.send(FIN_ACK, 4, 12, &[]);
-    assert_eq!(peer.info().map(|info| info.state), Some(State::TimeWait));
+    assert_eq!(peer.state(), Some(State::TimeWait));
     assert!(peer.kick().is_empty());
 }
 

@@ -69,11 +69,7 @@ fn receiver_does_not_advertise_small_window_increments() {
     config.services[0].send_buffer_bytes = 4096;
     let mut peer = Peer::established(config, ECHO);
     peer.window = 8000;
-    let mut seq = 1;
-    for _ in 0..20 {
-        let replies = peer.send(ACK, seq, 1, &[1; 1000]);
-        seq = replies.iter().map(|reply| reply.ack).max().unwrap_or(seq).max(seq);
-    }
+    let seq = peer.fill(20);
     let edge = |peer: &Peer| seq + i64::from(peer.info().map_or(0, |info| info.recv_window));
     let (start, mut before) = (edge(&peer), edge(&peer));
     for step in 1..=40 {
@@ -93,10 +89,7 @@ fn data_beyond_the_window_is_trimmed() {
     config.services[0].send_buffer_bytes = 4096;
     let mut peer = Peer::established(config, ECHO);
     peer.window = 0;
-    let big: Vec<Vec<u8>> = (0..12)
-        .map(|i| peer.packet(ACK, 1 + i * 1000, 1, &[0; 1000], Options::default()))
-        .collect();
-    let replies = peer.deliver(&big);
+    let replies = peer.burst(1, 12);
     let ack = replies.iter().map(|reply| reply.ack).max();
     assert!(ack.is_some_and(|ack| ack <= 1 + 8192), "{ack:?}");
 }

@@ -1,28 +1,19 @@
 //! Tests that a step does a bounded amount of work whatever a peer sends, and that later steps do the rest. The tests
 //! count effects, such as responses, wherever the work has any.
 
-use std::sync::{Arc, LazyLock};
-
-use engine::content::Content;
 use engine::settings::{SettingsBuilder, TcpConfig};
-use engine::shard::Shard;
 use engine::wire::tcp::Options;
 
 use crate::support::peer::{ACK, FIN_ACK, Peer, Reply, sack_options};
-use crate::support::{ECHO, HTTP, client, config, content};
-
-static CONTENT: LazyLock<Arc<Content>> = LazyLock::new(content);
+use crate::support::{ECHO, HTTP, client, config, copy_of};
 
 /// The budgets of both halves of a step, and the cost of one indivisible piece of work in each.
 pub const MAX_STEP_WORK: u64 = 2_100_000;
 
 /// Runs one step and checks its work. A copy that is restored from a snapshot must reach the same state.
 pub fn step(peer: &mut Peer, config: &SettingsBuilder, packets: &[Vec<u8>]) -> Vec<Reply> {
-    let (mut snapshot, before) = (Vec::new(), peer.shard.work_done());
-    peer.shard.save(&mut snapshot);
-    let copy =
-        Shard::restore_with(config.clone().build().unwrap(), Arc::clone(&CONTENT), &snapshot);
-    let mut copy = Peer { shard: copy.expect("the snapshot must be valid"), ..*peer };
+    let before = peer.shard.work_done();
+    let mut copy = Peer { shard: copy_of(&peer.shard, config), ..*peer };
     let replies = peer.deliver(packets);
     assert!(copy.deliver(packets) == replies && copy.shard.digest() == peer.shard.digest());
     let work = peer.shard.work_done() - before;

@@ -8,13 +8,15 @@ use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
 use engine::hash::{Division, flow_hash};
 use engine::ledger::Ledger;
 use engine::service::ByteStream;
-use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::settings::SettingsBuilder;
 use engine::shard::{ConnectionId, ServerChange, ServerOrder, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
 
 use crate::relay::net::{BACK, FRONT, backend_addr};
-use crate::support::{CLIENT, Recorder, SERVER, config, content, parse, shard};
+use crate::support::{
+    CLIENT, Recorder, SERVER, app_config, content, parse, reload, restore, saved, shard,
+};
 
 pub const SHARDS: u16 = 4;
 
@@ -38,17 +40,13 @@ impl Rig {
         let group = group.with(|it| it.shards = SHARDS).build().unwrap();
         let new =
             |index| [(); 2].map(|()| Shard::with_settings(index, Arc::clone(&group), content()));
-        let services = vec![ServiceSettings::new("program", BACK, ServiceKind::External)];
         let mut rig = Rig {
             config: SettingsBuilder::clone(&group),
             unconfirmed: None,
             is_guarded: false,
             shards: (0..SHARDS).map(new).collect(),
             guards: (0..SHARDS).map(|_| Guard::with_settings(&group, 1)).collect(),
-            endpoints: shard(config().with(|it| {
-                it.services = services;
-                it.max_connections = 1024;
-            })),
+            endpoints: shard(app_config(BACK).with(|it| it.max_connections = 1024)),
             to_endpoints: Vec::new(),
             clients: 0,
             now: Instant::from_micros(1_000_000),
@@ -62,12 +60,9 @@ impl Rig {
         let ledger = Arc::new(Ledger::new(&self.config.clone().build().unwrap()));
         for pair in &mut self.shards {
             assert_eq!(pair[0].full_digest(), pair[1].full_digest());
-            let mut bytes = Vec::new();
-            pair[1].save(&mut bytes);
+            let bytes = saved(&pair[1]);
             for shard in &mut *pair {
-                let restored =
-                    Shard::restore_with(self.config.clone().build().unwrap(), content(), &bytes);
-                *shard = restored.expect("the snapshot must be valid");
+                *shard = restore(&self.config, &bytes).expect("the snapshot must be valid");
                 shard.share_limits();
             }
             // Joining again must not count the connections twice.
@@ -91,12 +86,7 @@ impl Rig {
     pub fn reload(&mut self) {
         let config = self.config.clone();
         for index in 0..SHARDS.into() {
-            self.input(index, |shard, now, out| {
-                assert_eq!(
-                    shard.apply_settings(now, &config.clone().build().unwrap(), &content(), out),
-                    Ok(())
-                )
-            });
+            self.input(index, |shard, now, out| reload(shard, now, &config, out));
             self.settle();
         }
     }

@@ -4,7 +4,6 @@ use engine::shard::{End, ServerChange};
 
 use super::MB;
 use super::net::{BACK, Exchange, Net, relay_config};
-use crate::support::link::Quality;
 
 /// Returns the number of connections opened to each backend.
 fn opened(net: &Net) -> Vec<u64> {
@@ -12,18 +11,14 @@ fn opened(net: &Net) -> Vec<u64> {
 }
 
 fn run_exchanges(net: &mut Net, count: usize) {
-    for _ in 0..count {
-        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
-    }
+    net.begin_many(count, Exchange::new(1000, 1000));
     assert!(net.run_until(10_000_000, Net::all_complete));
 }
 
 #[test]
 fn drained_backend_keeps_its_connections_and_gets_no_new_ones() {
-    let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 1);
-    for _ in 0..2 {
-        net.begin(Exchange { up: MB, down: MB, client_waits: true, ..Exchange::default() });
-    }
+    let mut net = Net::perfect(relay_config(2));
+    net.begin_many(2, Exchange { client_waits: true, ..Exchange::new(MB, MB) });
     net.run(5_000);
     assert_eq!(opened(&net), [1, 1]);
     net.set_weight(0, 0, false);
@@ -40,9 +35,8 @@ fn drained_backend_keeps_its_connections_and_gets_no_new_ones() {
 
 #[test]
 fn disabling_backend_resets_both_legs() {
-    let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 2);
-    let exchanges: Vec<usize> =
-        (0..4).map(|_| net.begin(Exchange { up: MB, down: MB, ..Exchange::default() })).collect();
+    let mut net = Net::perfect(relay_config(2));
+    let exchanges: Vec<usize> = (0..4).map(|_| net.begin(Exchange::new(MB, MB))).collect();
     net.run(5_000);
     net.set_weight(1, 0, true);
     net.run(60_000_000);
@@ -56,7 +50,7 @@ fn disabling_backend_resets_both_legs() {
 
 #[test]
 fn backend_that_is_down_gets_no_clients_until_it_is_up() {
-    let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 3);
+    let mut net = Net::perfect(relay_config(2));
     net.change(0, ServerChange::Down, false);
     run_exchanges(&mut net, 4);
     assert_eq!(opened(&net), [0, 4]);
@@ -68,7 +62,7 @@ fn backend_that_is_down_gets_no_clients_until_it_is_up() {
     assert_eq!(opened(&net), [3, 9]);
     net.change(0, ServerChange::Down, false);
     net.change(1, ServerChange::Down, false);
-    let refused = net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
+    let refused = net.begin(Exchange::new(1000, 1000));
     net.run(1_000_000);
     assert_eq!(net.clients[refused].received, 0);
     assert_eq!(net.relay.pools().map(|pool| pool.no_backend).sum::<u64>(), 1);
@@ -82,7 +76,7 @@ fn recovered_backend_can_reset_backup_connections() {
         let mut config = relay_config(3);
         config.pools[0].backends[1].backup = true;
         config.pools[0].backends[2].weight = 0;
-        let mut net = Net::new(config, Quality::perfect(1_000), 3);
+        let mut net = Net::perfect(config);
         net.change(0, ServerChange::Down, false);
         let waits =
             Exchange { up: 10, client_waits: true, backend_waits: true, ..Exchange::default() };
@@ -110,7 +104,7 @@ fn backend_without_port_uses_client_destination_port() {
     let mut config = relay_config(1);
     config.services[0].port = BACK;
     config.pools[0].backends[0].endpoint.port = 0;
-    let mut net = Net::new(config, Quality::perfect(1_000), 3);
+    let mut net = Net::perfect(config);
     net.front_port = BACK;
     run_exchanges(&mut net, 3);
     assert_eq!(opened(&net), [3]);

@@ -11,7 +11,7 @@ mod snapshots;
 mod teardown;
 
 use engine::hash::{Division, flow_hash};
-use engine::settings::{ProxyHeader, ServiceKind, ServiceSettings};
+use engine::settings::{ProxyHeader, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::End;
 
 use crate::support::link::Quality;
@@ -33,8 +33,8 @@ fn finish(net: &mut Net, limit_us: u64) {
 
 #[test]
 fn data_is_relayed_and_both_legs_close() {
-    let mut net = Net::new(relay_config(1), Quality::perfect(1_000), 1);
-    net.begin(Exchange { up: 64, down: 64, ..Exchange::default() });
+    let mut net = Net::perfect(relay_config(1));
+    net.begin(Exchange::new(64, 64));
     finish(&mut net, 1_000_000);
     // Expect three round trips of 2 ms: two handshakes and the data exchange.
     assert!(net.now_us < 1_010_000, "{} us", net.now_us - 1_000_000);
@@ -45,7 +45,7 @@ fn data_is_relayed_and_both_legs_close() {
 fn ten_megabytes_in_each_direction_survive_bad_link() {
     let mut net = Net::new(relay_config(1), bad_link(), 7);
     net.check_every = 16;
-    net.begin(Exchange { up: 10 * MB, down: 10 * MB, ..Exchange::default() });
+    net.begin(Exchange::new(10 * MB, 10 * MB));
     finish(&mut net, 300_000_000);
     let counters = net.relay.stats();
     assert_eq!((counters.bytes_in, counters.established), (20 * MB + 8, 2));
@@ -59,7 +59,7 @@ fn transfers_survive_repeated_takeovers() {
         let quality = Quality { delay_us: 5_000, ..bad_link() };
         let mut net = Net::new(relay_config(2), quality, seed);
         net.check_every = 64;
-        net.begin(Exchange { up: 10 * MB, down: 10 * MB, ..Exchange::default() });
+        net.begin(Exchange::new(10 * MB, 10 * MB));
         net.begin(Exchange { up: MB, client_waits: true, ..Exchange::default() });
         net.begin(Exchange { down: MB, backend_waits: true, ..Exchange::default() });
         for kill in 0..4 {
@@ -83,8 +83,8 @@ fn takeover_at_any_step_of_open_or_close_is_survived() {
         // The connect timeout is shorter than the takeover, whose duration must not count against the backend.
         let mut config = relay_config(1);
         config.pools[0].connect_timeout_us = 20_000;
-        let mut net = Net::new(config, Quality::perfect(1_000), 1);
-        net.begin(Exchange { up: 100, down: 100, ..Exchange::default() });
+        let mut net = Net::perfect(config);
+        net.begin(Exchange::new(100, 100));
         net.run(step * 500 + 1);
         net.kill(55_000);
         assert!(
@@ -101,7 +101,7 @@ fn clients_and_backends_may_differ_in_their_ip_version() {
     config.pools[0].sources = vec![SERVER_V6.into(), SERVER.into()];
     let mut net = Net::new(config, bad_link(), 1);
     net.addresses = (CLIENT_V6.into(), SERVER_V6.into());
-    net.begin(Exchange { up: MB, down: MB, ..Exchange::default() });
+    net.begin(Exchange::new(MB, MB));
     finish(&mut net, 10_000_000);
     net.assert_empty();
 }
@@ -109,8 +109,8 @@ fn clients_and_backends_may_differ_in_their_ip_version() {
 /// Existing relays continue when a pool is changed or added.
 #[test]
 fn pools_may_change_while_connections_use_them() {
-    let mut net = Net::new(relay_config(3), Quality::perfect(1_000), 1);
-    net.begin(Exchange { up: MB, down: MB, ..Exchange::default() });
+    let mut net = Net::perfect(relay_config(3));
+    net.begin(Exchange::new(MB, MB));
     net.run(8_000);
     let mut config = relay_config(1);
     config.pools.push(relay_config(2).pools.remove(0));
@@ -135,9 +135,7 @@ fn clients_with_a_cookie_are_relayed() {
         config.services[0].cookies_above = 0;
         let mut net = Net::new(config, quality, 4);
         net.enable_guard();
-        for _ in 0..5 {
-            net.begin(Exchange { up: 100_000, down: 100_000, ..Exchange::default() });
-        }
+        net.begin_many(5, Exchange::new(100_000, 100_000));
         net.run(3_500);
         assert_eq!(net.relay.stats().active_opens > 0, net.relay.stats().cookies_accepted > 0);
         finish(&mut net, 100_000_000);
@@ -146,18 +144,19 @@ fn clients_with_a_cookie_are_relayed() {
     }
 }
 
+fn sharded(shards: u16) -> SettingsBuilder {
+    relay_config(1).with(|it| (it.shards, it.max_connections) = (shards, 512))
+}
+
 /// With 1024 shards, each shard has 64 source ports, some of which may be below 1024.
 #[test]
 fn a_thousand_connections_share_64_ports() {
-    let config = relay_config(1).with(|it| {
-        it.shards = 1024;
-        it.max_connections = 512;
-    });
+    let config = sharded(1024);
     let mut net = Net::new(config, Quality::perfect(200), 3);
     net.check_every = 8;
     let mut ports = std::collections::HashMap::new();
     for _ in 0..1000 {
-        net.begin(Exchange { up: 10, down: 10, client_waits: true, ..Exchange::default() });
+        net.begin(Exchange { client_waits: true, ..Exchange::new(10, 10) });
         net.run(1_000);
         for info in net.relay.connections(0) {
             if info.flow.remote.port == net::BACK {
@@ -173,7 +172,7 @@ fn a_thousand_connections_share_64_ports() {
     }
     finish(&mut net, 10_000_000);
     assert!((60..=64).contains(&ports.len()), "{} ports", ports.len());
-    let counts = net.relay.pools().next().expect("the pool must exist");
+    let counts = net.counts();
     assert_eq!((counts.opened, counts.no_port), (1000, 0));
     net.assert_empty();
 }
@@ -183,18 +182,15 @@ fn a_thousand_connections_share_64_ports() {
 fn ports_in_time_wait_are_reused() {
     // On the bad link, some backends miss our final ACK and still have the old connection.
     for (quality, pause_us) in [(Quality::perfect(200), 1_000), (bad_link(), 12_000)] {
-        let config = relay_config(1).with(|it| {
-            it.shards = 1024;
-            it.max_connections = 512;
-        });
+        let config = sharded(1024);
         let mut net = Net::new(config, quality, 3);
         net.check_every = 8;
         for _ in 0..1000 {
-            net.begin(Exchange { up: 10, down: 10, backend_waits: true, ..Exchange::default() });
+            net.begin(Exchange { backend_waits: true, ..Exchange::new(10, 10) });
             net.run(pause_us);
         }
         finish(&mut net, 100_000_000);
-        let counts = net.relay.pools().next().expect("the pool must exist");
+        let counts = net.counts();
         assert_eq!((counts.opened, counts.no_port), (1000, 0));
         net.assert_empty();
     }
@@ -210,9 +206,7 @@ fn many_relays_work_with_little_memory() {
         });
         let mut net = Net::new(config, quality, 2);
         net.check_every = 8;
-        for _ in 0..25 {
-            net.begin(Exchange { up: MB / 4, down: MB / 4, ..Exchange::default() });
-        }
+        net.begin_many(25, Exchange::new(MB / 4, MB / 4));
         finish(&mut net, 600_000_000);
         assert!(net.relay.stats().pool_exhausted > 0);
         net.assert_empty();
@@ -221,18 +215,13 @@ fn many_relays_work_with_little_memory() {
 
 #[test]
 fn client_is_reset_when_no_port_is_free() {
-    let config = relay_config(1).with(|it| {
-        it.shards = 4096;
-        it.max_connections = 512;
-    });
+    let config = sharded(4096);
     let mut net = Net::new(config, Quality::perfect(200), 3);
     let never_closes = Exchange { client_waits: true, backend_waits: true, ..Exchange::default() };
-    for _ in 0..20 {
-        net.begin(never_closes);
-    }
+    net.begin_many(20, never_closes);
     net.run(100_000);
     let refused = net.clients.iter().filter(|side| side.end == Some(End::Reset)).count() as u64;
-    let counts = net.relay.pools().next().expect("the pool must exist");
+    let counts = net.counts();
     assert!((4..=5).contains(&refused), "{refused} of 20 clients were rejected with 16 ports");
     assert_eq!((counts.no_port, counts.opened), (refused, 20));
 }
@@ -267,10 +256,8 @@ fn slow_reader_applies_backpressure_to_writer() {
 #[test]
 fn client_is_admitted_only_if_both_legs_fit() {
     let config = relay_config(1).with(|it| it.max_connections = 9);
-    let mut net = Net::new(config, Quality::perfect(1_000), 1);
-    for _ in 0..20 {
-        net.begin(Exchange { up: 10, down: 10, client_waits: true, ..Exchange::default() });
-    }
+    let mut net = Net::perfect(config);
+    net.begin_many(20, Exchange { client_waits: true, ..Exchange::new(10, 10) });
     finish(&mut net, 100_000_000);
     assert_eq!(net.relay.pools().next().map(|counts| counts.no_port), Some(0));
     net.assert_empty();
@@ -281,13 +268,10 @@ fn backends_receive_client_address_in_proxy_header() {
     let mut config = relay_config(2);
     config.pools[0].proxy_header = ProxyHeader::V2;
     let mut net = Net::new(config, bad_link(), 5);
-    for _ in 0..4 {
-        net.begin(Exchange { up: 10_000, down: 10_000, ..Exchange::default() });
-    }
+    net.begin_many(4, Exchange::new(10_000, 10_000));
     finish(&mut net, 60_000_000);
     for exchange in 0..4 {
-        let client_addr =
-            net.backend_side(exchange).expect("the client must have reached a backend").client_addr;
+        let client_addr = net.accepted(exchange).client_addr;
         assert_eq!(client_addr, Some(CLIENT.octets()));
     }
     net.assert_empty();
@@ -297,15 +281,13 @@ fn backends_receive_client_address_in_proxy_header() {
 fn backup_backend_is_used_only_when_others_fail() {
     let mut config = relay_config(3);
     config.pools[0].backends[1].backup = true;
-    let mut net = Net::new(config, Quality::perfect(1_000), 5);
+    let mut net = Net::perfect(config);
     let served_by = |net: &Net, backend: usize| net.backends[backend].sides.len();
-    for _ in 0..4 {
-        net.begin(Exchange { up: 10, down: 10, ..Exchange::default() });
-    }
+    net.begin_many(4, Exchange::new(10, 10));
     finish(&mut net, 10_000_000);
     assert_eq!([0, 1, 2].map(|backend| served_by(&net, backend)), [2, 0, 2]);
     (net.backends[0].reachable, net.backends[2].reachable) = (false, false);
-    net.begin(Exchange { up: 10, down: 10, ..Exchange::default() });
+    net.begin(Exchange::new(10, 10));
     finish(&mut net, 60_000_000);
     assert_eq!(served_by(&net, 1), 1);
 }

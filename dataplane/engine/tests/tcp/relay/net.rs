@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use engine::addr::{Addr, Endpoint};
 use engine::egress::CountingEgress;
 use engine::guard::{Guard, MAX_ANSWER_LEN, Verdict};
+use engine::pool::PoolCounts;
 use engine::service::ByteStream;
 use engine::settings::{Keepalive, PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
 use engine::shard::{ConnectionId, End, Ready, ServerChange, ServerOrder, Shard};
@@ -14,7 +15,10 @@ use engine::wire::Checksums;
 use engine::wire::segment::Segment;
 
 use crate::support::link::{Link, Quality};
-use crate::support::{CLIENT, Recorder, SERVER, config, content, parse, pattern, shard};
+use crate::support::{
+    CLIENT, Recorder, SERVER, app_config, config, parse, parse_all, pattern, reload, restore,
+    saved, shard,
+};
 
 /// The port on which the relay listens.
 pub const FRONT: u16 = 443;
@@ -43,6 +47,12 @@ pub struct Exchange {
     pub backend_aborts_after: Option<u64>,
     /// Data that the client sends before the header: a PROXY header for the relay, or a TLS record.
     pub preamble: &'static [u8],
+}
+
+impl Exchange {
+    pub fn new(up: u64, down: u64) -> Exchange {
+        Exchange { up, down, ..Exchange::default() }
+    }
 }
 
 /// The state of one application's end of a connection.
@@ -113,13 +123,9 @@ pub fn relay_config(count: u8) -> SettingsBuilder {
     })
 }
 
-fn app_config(port: u16, key: u8) -> SettingsBuilder {
-    let mut service = ServiceSettings::new("program", port, ServiceKind::External);
-    service.keepalive = Some(KEEPALIVE);
-    let mut config = config().with(|it| {
-        it.services = vec![service];
-        it.max_connections = 4096;
-    });
+fn endpoint_config(port: u16, key: u8) -> SettingsBuilder {
+    let mut config = app_config(port).with(|it| it.max_connections = 4096);
+    config.services[0].keepalive = Some(KEEPALIVE);
     config.isn_key = [key; 16];
     // The applications may have to wait a long time for a response after closing their side.
     config.tcp.fin_wait_2_us = 500_000_000;
@@ -139,14 +145,14 @@ impl Net {
         let backends = relay_config.pools[0].backends.len() as u8;
         let backend = |index: u8| Backend {
             addr: backend_addr(index),
-            shard: shard(app_config(BACK, 100 + index)),
+            shard: shard(endpoint_config(BACK, 100 + index)),
             reachable: true,
             sides: Vec::new(),
         };
         Net {
             now_us: 1_000_000,
             exchanges: Vec::new(),
-            client: shard(app_config(1, 1)),
+            client: shard(endpoint_config(1, 1)),
             clients: Vec::new(),
             relay: shard(relay_config.clone()),
             backup: without_fast_path(shard(relay_config.clone())),
@@ -162,6 +168,16 @@ impl Net {
             addresses: (CLIENT.into(), SERVER.into()),
             guard: None,
         }
+    }
+
+    /// Creates a network whose links have a delay of 1 ms and no faults.
+    pub fn perfect(relay_config: SettingsBuilder) -> Net {
+        Net::new(relay_config, Quality::perfect(1_000), 1)
+    }
+
+    /// Returns the counters of the first pool.
+    pub fn counts(&self) -> PoolCounts {
+        self.relay.pools().next().expect("the pool must exist")
     }
 
     fn now(&self) -> Instant {
@@ -180,6 +196,10 @@ impl Net {
         let id = Some(id.expect("a connection slot must be free"));
         self.clients.push(Side { id, exchange: Some(number), ..Side::default() });
         number
+    }
+
+    pub fn begin_many(&mut self, count: usize, exchange: Exchange) {
+        (0..count).for_each(|_| _ = self.begin(exchange));
     }
 
     /// Sends `len` more bytes from one side of an exchange, followed immediately by a RST. A kernel does the same when
@@ -219,47 +239,35 @@ impl Net {
         sides.find(|side| side.exchange == Some(exchange)).copied()
     }
 
+    pub fn accepted(&self, exchange: usize) -> Side {
+        self.backend_side(exchange).expect("the client must have reached a backend")
+    }
+
     fn step_client(&mut self, packets: &[Vec<u8>]) {
+        let Net { now_us, lenient, .. } = *self;
         let mut out = Recorder::default();
-        let segments: Vec<Segment<'_>> = packets.iter().map(|packet| parse(packet)).collect();
-        self.client.take_in(Instant::from_micros(self.now_us), &segments, &mut out);
+        self.client.take_in(Instant::from_micros(self.now_us), &parse_all(packets), &mut out);
         while let Some(ready) = self.client.next_ready() {
             let side = self.clients.iter_mut().rev().find(|side| side.id == Some(ready.id));
             let side = side.expect("the connection must belong to a known client");
-            handle_event(
-                &mut self.client,
-                side,
-                ready,
-                &self.exchanges,
-                true,
-                self.now_us,
-                self.lenient,
-            );
+            handle_event(&mut self.client, side, ready, &self.exchanges, true, now_us, lenient);
         }
         self.client.flush(&mut out);
         out.packets.into_iter().for_each(|packet| self.front.send(self.now_us, true, packet));
     }
 
     fn step_backend(&mut self, index: usize, packets: &[Vec<u8>]) {
+        let Net { now_us, lenient, .. } = *self;
         let Backend { shard, sides, .. } = &mut self.backends[index];
         let mut out = Recorder::default();
-        let segments: Vec<Segment<'_>> = packets.iter().map(|packet| parse(packet)).collect();
-        shard.take_in(Instant::from_micros(self.now_us), &segments, &mut out);
+        shard.take_in(Instant::from_micros(self.now_us), &parse_all(packets), &mut out);
         while let Some(ready) = shard.next_ready() {
             let known = |side: &Side| side.id == Some(ready.id) && side.end.is_none();
             let at = sides.iter().rposition(known).unwrap_or_else(|| {
                 sides.push(Side { id: Some(ready.id), ..Side::default() });
                 sides.len() - 1
             });
-            handle_event(
-                shard,
-                &mut sides[at],
-                ready,
-                &self.exchanges,
-                false,
-                self.now_us,
-                self.lenient,
-            );
+            handle_event(shard, &mut sides[at], ready, &self.exchanges, false, now_us, lenient);
         }
         shard.flush(&mut out);
         out.packets.into_iter().for_each(|packet| self.back.send(self.now_us, false, packet));
@@ -301,7 +309,7 @@ impl Net {
 
     fn step_relay(&mut self, packets: &[Vec<u8>]) {
         let mut out = Recorder::default();
-        let segments: Vec<Segment<'_>> = packets.iter().map(|packet| parse(packet)).collect();
+        let segments = parse_all(packets);
         let now = self.now();
         self.relay.step(now, &segments, &mut out);
         self.backup.step(now, &segments, &mut CountingEgress::default());
@@ -330,16 +338,8 @@ impl Net {
     /// Reloads the relay and its backup with a new configuration.
     pub fn reload(&mut self, config: SettingsBuilder) {
         let (now, mut out) = (self.now(), Recorder::default());
-        self.relay
-            .apply_settings(now, &config.clone().build().unwrap(), &content(), &mut out)
-            .expect("the reload must succeed");
-        let done = self.backup.apply_settings(
-            now,
-            &config.clone().build().unwrap(),
-            &content(),
-            &mut CountingEgress::default(),
-        );
-        assert_eq!(done, Ok(()));
+        reload(&mut self.relay, now, &config, &mut out);
+        reload(&mut self.backup, now, &config, &mut CountingEgress::default());
         assert_eq!(self.relay.check(), Ok(()));
         self.relay_config = config;
         self.transmit(out);
@@ -382,13 +382,8 @@ impl Net {
         let mut out = Recorder::default();
         self.backup.take_over(self.now());
         crate::support::kick(&mut self.backup, Instant::from_micros(self.now_us), &mut out);
-        let mut bytes = Vec::new();
-        self.backup.save(&mut bytes);
-        let config = self.relay_config.clone().build().unwrap();
-        let restored = || {
-            let next = Shard::restore_with(config.clone(), content(), &bytes);
-            next.expect("the snapshot must be valid")
-        };
+        let bytes = saved(&self.backup);
+        let restored = || restore(&self.relay_config, &bytes).expect("the snapshot must be valid");
         assert_eq!(restored().full_digest(), self.backup.full_digest());
         (self.relay, self.backup) = (restored(), without_fast_path(restored()));
         self.transmit(out);
@@ -414,17 +409,11 @@ impl Net {
 
     fn run_applications(&mut self) -> Vec<Vec<u8>> {
         let due = |shard: &Shard, now| shard.next_deadline().is_some_and(|at| at <= now);
-        let mut to_relay = Vec::new();
-        let mut to_client = Vec::new();
-        for (up, packet) in self.front.arrivals(self.now_us) {
-            if up { to_relay.push(packet) } else { to_client.push(packet) }
-        }
+        let [to_client, mut to_relay] = self.front.arrivals(self.now_us);
+        let [from_backends, from_relay] = self.back.arrivals(self.now_us);
+        to_relay.extend(from_backends);
         let mut to_backends = vec![Vec::new(); self.backends.len()];
-        for (up, packet) in self.back.arrivals(self.now_us) {
-            if !up {
-                to_relay.push(packet);
-                continue;
-            }
+        for packet in from_relay {
             let addr = parse(&packet).flow.local.addr;
             let index = self.backends.iter().position(|backend| addr == backend.addr.into());
             let index = index.expect("the packet must be addressed to a backend");

@@ -6,12 +6,9 @@ use engine::shard::End;
 use super::net::{Exchange, Net, relay_config};
 use super::selection::{hello, routed};
 use super::{MB, bad_link, finish};
-use crate::support::link::Quality;
 
 fn begin(net: &mut Net, count: usize) {
-    for _ in 0..count {
-        net.begin(Exchange { up: MB, down: MB, client_waits: true, ..Exchange::default() });
-    }
+    net.begin_many(count, Exchange { client_waits: true, ..Exchange::new(MB, MB) });
     net.run(20_000);
 }
 
@@ -38,7 +35,7 @@ fn connections_survive_backend_removal() {
 
 #[test]
 fn connections_survive_pool_replacement() {
-    let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 4);
+    let mut net = Net::perfect(relay_config(2));
     begin(&mut net, 4);
     let mut new: SettingsBuilder = relay_config(2);
     new.pools[0].name = "other".into();
@@ -57,8 +54,8 @@ fn outlive(
     preamble: &'static [u8],
     change: fn(&mut SettingsBuilder),
 ) -> Net {
-    let mut net = Net::new(config.clone(), Quality::perfect(1_000), 1);
-    net.begin(Exchange { up: 10, down: 10, preamble, ..Exchange::default() });
+    let mut net = Net::perfect(config.clone());
+    net.begin(Exchange { preamble, ..Exchange::new(10, 10) });
     net.run(1_500);
     let mut new = config.clone();
     change(&mut new);
@@ -107,7 +104,7 @@ fn proxied_client_keeps_its_access_rules_and_header() {
 /// Otherwise the backend would take the client's own data for a PROXY header.
 #[test]
 fn added_backend_gets_the_header_that_it_was_configured_with() {
-    let mut net = Net::new(relay_config(2), Quality::perfect(1_000), 1);
+    let mut net = Net::perfect(relay_config(2));
     net.reload(relay_config(1));
     net.begin(Exchange::default());
     net.run(1_500);
@@ -123,7 +120,7 @@ fn added_backend_gets_the_header_that_it_was_configured_with() {
 fn reload_does_not_extend_the_queue_timeout() {
     let mut config = relay_config(1);
     config.pools[0].backends[0].max_connections = Some(config.shards.into());
-    let mut net = Net::new(config.clone(), Quality::perfect(1_000), 1);
+    let mut net = Net::perfect(config.clone());
     net.begin(Exchange { client_waits: true, backend_waits: true, ..Exchange::default() });
     net.begin(Exchange::default());
     net.run(6_000_000);
@@ -136,7 +133,7 @@ fn reload_does_not_extend_the_queue_timeout() {
 fn cookie_from_before_a_reload_does_not_bypass_the_new_access_rules() {
     let mut config = relay_config(1);
     config.services[0].cookies_above = 0;
-    let mut net = Net::new(config.clone(), Quality::perfect(1_000), 1);
+    let mut net = Net::perfect(config.clone());
     net.enable_guard();
     net.begin(Exchange::default());
     net.run(1_500);

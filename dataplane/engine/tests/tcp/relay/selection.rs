@@ -1,29 +1,15 @@
 //! Tests of backend selection, including waiting for capacity, a PROXY header or a TLS server name.
 
 use engine::addr::Endpoint;
-use engine::pool::PoolCounts;
 use engine::settings::{PoolSettings, ProxyHeader, Route, SettingsBuilder};
 use engine::shard::{ConnectionId, End};
 
 use super::net::{BACK, Exchange, Net, backend_addr, relay_config};
 use super::{MB, bad_link};
 use crate::support::CLIENT;
-use crate::support::link::Quality;
 
-const SHORT: Exchange = Exchange {
-    up: 1000,
-    down: 1000,
-    client_waits: false,
-    backend_waits: false,
-    client_reads_at: 0,
-    backend_reads_at: 0,
-    client_aborts_after: None,
-    backend_aborts_after: None,
-    preamble: b"",
-};
-
-fn counts(net: &Net) -> PoolCounts {
-    net.relay.pools().next().expect("the pool must exist")
+fn short() -> Exchange {
+    Exchange::new(1000, 1000)
 }
 
 fn connections(net: &Net) -> Vec<u32> {
@@ -41,9 +27,9 @@ fn limited(max: u32, queue_us: u64) -> SettingsBuilder {
 
 #[test]
 fn queued_clients_are_served_in_fifo_order() {
-    let mut net = Net::new(limited(2, 60_000_000), Quality::perfect(1_000), 1);
+    let mut net = Net::perfect(limited(2, 60_000_000));
     for _ in 0..9 {
-        net.begin(Exchange { up: MB / 4, down: MB / 4, ..SHORT });
+        net.begin(Exchange::new(MB / 4, MB / 4));
         net.run(100);
     }
     let mut served = Vec::new();
@@ -62,7 +48,7 @@ fn queued_clients_are_served_in_fifo_order() {
     });
     assert!(done);
     assert_eq!(served, (0..9).collect::<Vec<_>>());
-    assert_eq!((counts(&net).queued, counts(&net).queue_timeouts), (7, 0));
+    assert_eq!((net.counts().queued, net.counts().queue_timeouts), (7, 0));
     net.assert_empty();
 }
 
@@ -73,7 +59,7 @@ fn queue_survives_takeovers_and_client_aborts() {
         net.check_every = 8;
         for exchange in 0..12 {
             let client_aborts_after = (exchange % 4 == 3).then_some(0);
-            net.begin(Exchange { up: MB / 4, down: MB / 4, client_aborts_after, ..SHORT });
+            net.begin(Exchange { up: MB / 4, down: MB / 4, client_aborts_after, ..short() });
         }
         for _ in 0..3 {
             net.run(100_000);
@@ -83,22 +69,22 @@ fn queue_survives_takeovers_and_client_aborts() {
             (0..12).all(|exchange| exchange % 4 == 3 || net.clients[exchange].received == MB / 4)
         });
         assert!(all, "seed {seed}: {:?}", net.clients);
-        assert_eq!(counts(&net).queue_timeouts, 0);
+        assert_eq!(net.counts().queue_timeouts, 0);
         net.assert_empty();
     }
 }
 
 #[test]
 fn client_is_reset_after_queue_timeout() {
-    let mut net = Net::new(limited(1, 300_000), Quality::perfect(1_000), 1);
-    let long = net.begin(Exchange { backend_waits: true, backend_reads_at: 9_000_000, ..SHORT });
+    let mut net = Net::perfect(limited(1, 300_000));
+    let long = net.begin(Exchange { backend_waits: true, backend_reads_at: 9_000_000, ..short() });
     net.run(10_000);
-    let late = net.begin(SHORT);
+    let late = net.begin(short());
     net.run(250_000);
     assert_eq!(net.clients[late].end, None);
     net.run(100_000);
     assert!(matches!(net.clients[late].end, Some(End::Reset)), "{:?}", net.clients[late]);
-    assert_eq!((counts(&net).queued, counts(&net).queue_timeouts), (1, 1));
+    assert_eq!((net.counts().queued, net.counts().queue_timeouts), (1, 1));
     net.run(20_000_000);
     assert_eq!(net.clients[long].received, 1000);
     net.assert_empty();
@@ -110,12 +96,12 @@ fn incoming_proxy_header_is_passed_to_backend() {
     config.services[0].clients.proxy_from = vec![format!("{CLIENT}/32").parse().unwrap()];
     config.services[0].clients.deny = vec!["198.51.100.0/24".parse().unwrap()];
     config.pools[0].proxy_header = ProxyHeader::V2;
-    let mut net = Net::new(config, Quality::perfect(1_000), 1);
-    let proxied =
-        net.begin(Exchange { preamble: b"PROXY TCP4 203.0.113.9 192.0.2.1 4000 443\r\n", ..SHORT });
+    let mut net = Net::perfect(config);
+    let proxied = net
+        .begin(Exchange { preamble: b"PROXY TCP4 203.0.113.9 192.0.2.1 4000 443\r\n", ..short() });
     let denied = net
-        .begin(Exchange { preamble: b"PROXY TCP4 198.51.100.7 192.0.2.1 4000 443\r\n", ..SHORT });
-    let silent = net.begin(SHORT);
+        .begin(Exchange { preamble: b"PROXY TCP4 198.51.100.7 192.0.2.1 4000 443\r\n", ..short() });
+    let silent = net.begin(short());
     net.run(20_000);
     let proxied_clients = |net: &Net| {
         let ids = net.relay.connections(0).map(|connection| connection.id);
@@ -131,7 +117,7 @@ fn incoming_proxy_header_is_passed_to_backend() {
     for refused in [denied, silent] {
         assert!(matches!(net.clients[refused].end, Some(End::Reset)), "{refused}");
     }
-    assert_eq!(counts(&net).proxy_refused, 2);
+    assert_eq!(net.counts().proxy_refused, 2);
     net.assert_empty();
 }
 
@@ -177,7 +163,7 @@ fn sni_selects_pool_and_client_hello_arrives_intact() {
         let names = ["api.example.org", "a.shop.example.org", "www.example.org", ""];
         let exchanges: Vec<usize> = names
             .iter()
-            .map(|name| net.begin(Exchange { preamble: hello(name), ..SHORT }))
+            .map(|name| net.begin(Exchange { preamble: hello(name), ..short() }))
             .collect();
         net.run(4_000);
         net.kill(20_000);
@@ -192,22 +178,22 @@ fn sni_selects_pool_and_client_hello_arrives_intact() {
 #[test]
 fn unmatched_client_gets_default_pool_unless_routes_only() {
     let mut config = routed();
-    let mut net = Net::new(config.clone(), Quality::perfect(1_000), 1);
-    let non_tls = net.begin(SHORT);
+    let mut net = Net::perfect(config.clone());
+    let non_tls = net.begin(short());
     // An incomplete ClientHello is sent to the default pool after five seconds.
     let half = &hello("api.example.org")[..1500];
-    net.begin(Exchange { preamble: half, client_waits: true, ..SHORT });
+    net.begin(Exchange { preamble: half, client_waits: true, ..short() });
     net.run(100_000);
     assert_eq!((backend_of(&net, non_tls), connections(&net)), (Some(0), vec![0, 0, 0, 0, 0]));
     net.run(5_000_000);
     assert_eq!(connections(&net)[0], 1);
     config.services[0].clients.routes_only = true;
-    let mut net = Net::new(config, Quality::perfect(1_000), 1);
-    let unknown = net.begin(Exchange { preamble: hello("www.example.org"), ..SHORT });
-    let known = net.begin(Exchange { preamble: hello("api.example.org"), ..SHORT });
+    let mut net = Net::perfect(config);
+    let unknown = net.begin(Exchange { preamble: hello("www.example.org"), ..short() });
+    let known = net.begin(Exchange { preamble: hello("api.example.org"), ..short() });
     net.run(1_000_000);
     assert!(matches!(net.clients[unknown].end, Some(End::Reset)));
-    assert_eq!((net.clients[known].received, counts(&net).no_route), (1000, 1));
+    assert_eq!((net.clients[known].received, net.counts().no_route), (1000, 1));
     net.assert_empty();
 }
 
@@ -216,8 +202,8 @@ fn each_connection_end_is_logged_with_reason() {
     let mut config = relay_config(2);
     config.services[0].clients.log = true;
     config.pools[0].connect_timeout_us = 100_000;
-    let mut net = Net::new(config, Quality::perfect(1_000), 1);
-    let exchange = Exchange { up: 100_000, down: 50_000, ..SHORT };
+    let mut net = Net::perfect(config);
+    let exchange = Exchange::new(100_000, 50_000);
     net.begin(Exchange { backend_waits: true, ..exchange });
     net.run(50_000);
     net.begin(Exchange { client_waits: true, ..exchange });

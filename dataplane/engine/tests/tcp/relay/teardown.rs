@@ -15,7 +15,7 @@ fn good_link() -> Quality {
 }
 
 fn net(backends: u8) -> Net {
-    Net::new(relay_config(backends), good_link(), 1)
+    Net::perfect(relay_config(backends))
 }
 
 #[test]
@@ -23,13 +23,7 @@ fn either_side_may_half_close_first() {
     for (client_waits, backend_waits) in [(false, true), (true, false), (false, false)] {
         for quality in [good_link(), bad_link()] {
             let mut net = Net::new(relay_config(1), quality, 3);
-            let exchange = Exchange {
-                up: MB / 2,
-                down: MB,
-                client_waits,
-                backend_waits,
-                ..Exchange::default()
-            };
+            let exchange = Exchange { client_waits, backend_waits, ..Exchange::new(MB / 2, MB) };
             net.begin(exchange);
             finish(&mut net, 100_000_000);
             net.assert_empty();
@@ -46,24 +40,13 @@ fn response_to_half_closed_client_may_take_minutes() {
     {
         let mut config = relay_config(1);
         config.services[0].keepalive = keepalive;
-        let mut net = Net::new(config, good_link(), 1);
+        let mut net = Net::perfect(config);
         let reads_at = 400_000_000;
         let exchange = if client_is_slow {
             // The backend has closed its side, and the client continues to send later.
-            Exchange {
-                up: MB,
-                backend_reads_at: reads_at,
-                backend_waits: false,
-                ..Exchange::default()
-            }
+            Exchange { backend_reads_at: reads_at, ..Exchange::new(MB, 0) }
         } else {
-            Exchange {
-                up: 10,
-                down: 10,
-                backend_waits: true,
-                backend_reads_at: reads_at,
-                ..Exchange::default()
-            }
+            Exchange { backend_waits: true, backend_reads_at: reads_at, ..Exchange::new(10, 10) }
         };
         net.begin(exchange);
         net.run(reads_at - net.now_us - 1);
@@ -98,18 +81,12 @@ fn reset_is_relayed_while_peer_is_still_writing() {
         let mut net = net(1);
         let after = Some(MB);
         let exchange = if client_aborts {
-            Exchange {
-                down: 10 * MB,
-                client_aborts_after: after,
-                client_waits: true,
-                ..Exchange::default()
-            }
+            Exchange { client_aborts_after: after, client_waits: true, ..Exchange::new(0, 10 * MB) }
         } else {
             Exchange {
-                up: 10 * MB,
                 backend_aborts_after: after,
                 backend_waits: true,
-                ..Exchange::default()
+                ..Exchange::new(10 * MB, 0)
             }
         };
         net.begin(exchange);
@@ -136,10 +113,7 @@ fn final_data_is_delivered_before_reset() {
             net.run(100_000);
             net.send_and_abort(0, client_aborts, len);
             net.run(100_000);
-            let (client, backend) = (
-                net.clients[0],
-                net.backend_side(0).expect("the client must have reached a backend"),
-            );
+            let (client, backend) = (net.clients[0], net.accepted(0));
             let (received, end) = if client_aborts {
                 (backend.received - 8, backend.end)
             } else {
@@ -156,7 +130,7 @@ fn final_data_is_delivered_before_reset() {
 fn data_before_reset_is_delivered_when_window_opens() {
     let mut net = net(1);
     let reads_at = net.now_us + 20_000_000;
-    let exchange = Exchange { up: 3 * MB, down: 8 * MB, client_waits: true, ..Exchange::default() };
+    let exchange = Exchange { client_waits: true, ..Exchange::new(3 * MB, 8 * MB) };
     net.begin(Exchange { client_reads_at: 1 << 50, backend_reads_at: reads_at, ..exchange });
     net.run(1_000_000);
     let legs: Vec<_> = net.relay.connections(0).collect();
@@ -164,40 +138,29 @@ fn data_before_reset_is_delivered_when_window_opens() {
     let accepted = client.expect("the client leg must still exist").bytes_in;
     net.send_and_abort(0, true, 0);
     net.run(60_000_000);
-    let backend = net.backend_side(0).expect("the client must have reached a backend");
+    let backend = net.accepted(0);
     assert!(accepted > MB / 4);
     assert_eq!((backend.received, backend.end), (accepted, Some(End::Reset)));
     net.assert_empty();
 }
 
-/// The client aborts before the backend has accepted the connection.
+/// The client aborts, with or without a FIN first, before the backend has accepted the connection.
 #[test]
 fn data_of_aborted_client_reaches_slow_backend() {
-    let mut net = net(1);
-    net.back = Link::new(Quality::perfect(50_000), 1);
-    net.begin(Exchange { up: 100, client_waits: true, ..Exchange::default() });
-    net.run(4_500);
-    assert!(net.backend_side(0).is_none());
-    net.send_and_abort(0, true, 7);
-    net.run(1_000_000);
-    let backend = net.backend_side(0).expect("the client must have reached a backend");
-    assert_eq!((backend.received, backend.end), (8 + 100 + 7, Some(End::Reset)));
-    net.assert_empty();
-}
-
-/// The client sends a FIN and then aborts, before the backend has accepted the connection.
-#[test]
-fn data_of_closed_and_aborted_client_reaches_slow_backend() {
-    let mut net = net(1);
-    net.back = Link::new(Quality::perfect(50_000), 1);
-    net.begin(Exchange { up: 100, ..Exchange::default() });
-    net.run(7_000);
-    assert!(net.backend_side(0).is_none());
-    net.send_and_abort(0, true, 0);
-    net.run(1_000_000);
-    let backend = net.backend_side(0).expect("the client must have reached a backend");
-    assert_eq!((backend.received, backend.end), (8 + 100, Some(End::Closed)));
-    net.assert_empty();
+    for (client_waits, after_us, len, end) in
+        [(true, 4_500, 7, End::Reset), (false, 7_000, 0, End::Closed)]
+    {
+        let mut net = net(1);
+        net.back = Link::new(Quality::perfect(50_000), 1);
+        net.begin(Exchange { up: 100, client_waits, ..Exchange::default() });
+        net.run(after_us);
+        assert!(net.backend_side(0).is_none());
+        net.send_and_abort(0, true, len);
+        net.run(1_000_000);
+        let backend = net.accepted(0);
+        assert_eq!((backend.received, backend.end), (8 + 100 + len, Some(end)));
+        net.assert_empty();
+    }
 }
 
 /// Clients wait for a restarting backend until the connect timeout expires.
@@ -207,12 +170,12 @@ fn restarting_backend_is_retried() {
         let mut net = net(1);
         let shard = crate::support::shard(crate::support::config());
         let listening = std::mem::replace(&mut net.backends[0].shard, shard);
-        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
+        net.begin(Exchange::new(1000, 1000));
         net.run(down_us);
         net.backends[0].shard = listening;
         let done = net.run_until(400_000, Net::all_complete);
         assert_eq!(done, is_served, "{:?}", net.clients[0]);
-        let counts = net.relay.pools().next().expect("the pool must exist");
+        let counts = net.counts();
         assert_eq!(counts.no_backend, u64::from(!is_served));
         net.assert_empty();
     }
@@ -223,11 +186,9 @@ fn refusing_backend_is_skipped() {
     let mut net = net(3);
     // This backend has no listener on the port.
     net.backends[0].shard = crate::support::shard(crate::support::config());
-    for _ in 0..6 {
-        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
-    }
+    net.begin_many(6, Exchange::new(1000, 1000));
     finish(&mut net, 1_000_000);
-    let counts = net.relay.pools().next().expect("the pool must exist");
+    let counts = net.counts();
     assert_eq!((counts.opened, counts.retried, counts.no_backend), (8, 2, 0));
     let backends: Vec<_> = net.relay.backends().flatten().collect();
     let values =
@@ -245,9 +206,9 @@ fn refusing_backend_is_skipped() {
 fn unresponsive_backend_is_skipped_after_connect_timeout() {
     let mut config = relay_config(2);
     config.pools[0].connect_timeout_us = 300_000;
-    let mut net = Net::new(config, good_link(), 1);
+    let mut net = Net::perfect(config);
     net.backends[0].reachable = false;
-    net.begin(Exchange { up: MB, down: 1000, ..Exchange::default() });
+    net.begin(Exchange::new(MB, 1000));
     net.run(290_000);
     assert_eq!(net.backend_side(0).map(|side| side.received), None);
     finish(&mut net, 100_000);
@@ -261,10 +222,10 @@ fn client_is_reset_when_all_backends_refuse() {
         for backend in &mut net.backends {
             backend.shard = crate::support::shard(crate::support::config());
         }
-        net.begin(Exchange { up: 1000, down: 1000, ..Exchange::default() });
+        net.begin(Exchange::new(1000, 1000));
         assert!(net.run_until(5_000_000, |net| net.clients[0].end.is_some()));
         assert_eq!(net.clients[0].end, Some(End::Reset));
-        let counts = net.relay.pools().next().expect("the pool must exist");
+        let counts = net.counts();
         // Each round tries up to three backends, and a round starts every 250 ms.
         let attempts = u64::from(backends.min(3)) * 20;
         assert!((attempts * 9 / 10..=attempts).contains(&counts.opened), "{counts:?}");
@@ -279,14 +240,9 @@ fn half_closed_leg_with_dead_peer_times_out() {
     let mut config = relay_config(1);
     let probing = Keepalive { idle_us: 10_000_000, interval_us: 1_000_000, probes: 3 };
     config.services[0].keepalive = Some(probing);
-    let mut net = Net::new(config, good_link(), 1);
+    let mut net = Net::perfect(config);
     // The client closes its side, but the backend never does.
-    net.begin(Exchange {
-        up: 10,
-        backend_waits: true,
-        backend_reads_at: 1 << 50,
-        ..Exchange::default()
-    });
+    net.begin(Exchange { backend_waits: true, backend_reads_at: 1 << 50, ..Exchange::new(10, 0) });
     net.run(5_000_000);
     net.backends[0].reachable = false;
     net.run(30_000_000);
@@ -299,7 +255,7 @@ fn half_closed_leg_with_dead_peer_times_out() {
 fn leg_timeout_resets_other_leg() {
     let mut config = relay_config(1);
     config.services[0].user_timeout_us = Some(10_000_000);
-    let mut net = Net::new(config, good_link(), 1);
+    let mut net = Net::perfect(config);
     net.begin(Exchange { up: 20 * MB, ..Exchange::default() });
     net.run(30_000);
     net.backends[0].reachable = false;
@@ -327,8 +283,7 @@ fn early_client_abort_removes_backend_leg() {
 #[test]
 fn full_response_is_delivered_before_backend_reset() {
     let mut net = net(1);
-    let exchange =
-        Exchange { up: 4 * MB, down: 200_000, client_reads_at: 3_000_000, ..Exchange::default() };
+    let exchange = Exchange { client_reads_at: 3_000_000, ..Exchange::new(4 * MB, 200_000) };
     net.begin(Exchange { backend_aborts_after: Some(2 * MB), ..exchange });
     net.run(60_000_000);
     let side = net.clients[0];

@@ -26,6 +26,11 @@ impl Quality {
     pub fn lossy(delay_us: u64, loss_permille: u64) -> Quality {
         Quality { loss_permille, ..Quality::perfect(delay_us) }
     }
+
+    /// Returns a lossy link that also reorders and duplicates packets.
+    pub fn erratic(delay_us: u64, loss_permille: u64) -> Quality {
+        Quality { delay_us, loss_permille, reorder_permille: 50, duplicate_permille: 20 }
+    }
 }
 
 /// The bottleneck in each direction of a link, and the queue in front of it.
@@ -126,12 +131,12 @@ impl Link {
         self.in_flight.peek().map(|Reverse((at, ..))| *at)
     }
 
-    /// Returns all packets that have arrived by `now_us`, each with a flag that is true if it is for the server.
-    pub fn arrivals(&mut self, now_us: u64) -> Vec<(bool, Vec<u8>)> {
-        let mut arrived = Vec::new();
+    /// Returns the packets that have arrived by `now_us` at the client, and those at the server.
+    pub fn arrivals(&mut self, now_us: u64) -> [Vec<Vec<u8>>; 2] {
+        let mut arrived = [Vec::new(), Vec::new()];
         while self.next_arrival_us().is_some_and(|at| at <= now_us) {
             if let Some(Reverse((_, _, to_server, packet))) = self.in_flight.pop() {
-                arrived.push((to_server, packet));
+                arrived[usize::from(to_server)].push(packet);
             }
         }
         arrived

@@ -4,22 +4,25 @@
 pub mod link;
 pub mod pair;
 pub mod peer;
+pub mod replicated;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use engine::addr::Endpoint;
+use engine::addr::{Addr, Endpoint};
 use engine::content::{Content, SourceFile};
 use engine::egress::{Egress, Outgoing};
+use engine::service::ByteStream;
 use engine::settings::{
     PoolMode, Replay, ReplaySettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength,
     TcpConfig,
 };
 use engine::shard::Shard;
+use engine::snapshot::SnapshotError;
 use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::checksum::finish_tcp;
-use engine::wire::segment::Segment;
+use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 pub use random::Random;
 
 pub const ECHO: u16 = 7;
@@ -41,6 +44,8 @@ pub const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
 #[derive(Default)]
 pub struct Recorder {
     pub packets: Vec<Vec<u8>>,
+    /// The next hop of each emitted packet.
+    pub next_hops: Vec<Addr>,
 }
 
 impl Egress for Recorder {
@@ -52,12 +57,24 @@ impl Egress for Recorder {
         packet.payload.iter().for_each(|part| bytes.extend_from_slice(part));
         assert_eq!(bytes.len(), packet.header.len() + usize::from(packet.payload_len));
         self.packets.push(bytes);
+        self.next_hops.push(packet.remote);
     }
 }
 
 /// Parses a packet and verifies its checksums.
 pub fn parse(packet: &[u8]) -> Segment<'_> {
     Segment::parse(packet, Checksums::Verify).expect("an emitted packet must be well-formed")
+}
+
+pub fn parse_all(packets: &[Vec<u8>]) -> Vec<Segment<'_>> {
+    packets.iter().map(|packet| parse(packet)).collect()
+}
+
+pub fn build_packet(header: &SegmentHeader, data: &[u8]) -> Vec<u8> {
+    let mut bytes = [0; MAX_HEADER_LEN];
+    let len = header.emit(data.len() as u16, &mut bytes);
+    finish_tcp(&mut bytes[..len], ip_header_len(header.flow.local.addr), &[data]);
+    [&bytes[..len], data].concat()
 }
 
 pub fn stream(length: StreamLength) -> ServiceKind {
@@ -86,15 +103,44 @@ pub fn config() -> SettingsBuilder {
     })
 }
 
+/// Returns a configuration whose only service is driven by the test, like an application.
+pub fn app_config(port: u16) -> SettingsBuilder {
+    config()
+        .with(|it| it.services = vec![ServiceSettings::new("program", port, ServiceKind::External)])
+}
+
 pub fn shard(config: SettingsBuilder) -> Shard {
     Shard::with_settings(0, config.build().unwrap(), content())
 }
 
+pub fn saved(shard: &Shard) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    shard.save(&mut bytes);
+    bytes
+}
+
+pub fn restore(config: &SettingsBuilder, bytes: &[u8]) -> Result<Shard, SnapshotError> {
+    Shard::restore_with(config.clone().build().unwrap(), content(), bytes)
+}
+
+/// Copies a shard through a snapshot.
+pub fn copy_of(shard: &Shard, config: &SettingsBuilder) -> Shard {
+    restore(config, &saved(shard)).expect("the snapshot must be valid")
+}
+
+pub fn reload(shard: &mut Shard, now: Instant, config: &SettingsBuilder, out: &mut impl Egress) {
+    let config = config.clone().build().unwrap();
+    shard.apply_settings(now, &config, &content(), out).expect("the reload must succeed");
+}
+
 /// Returns content with a single file, `/file.bin`.
 pub fn content() -> Arc<Content> {
-    let bytes = (7..7 + FILE_LEN).map(pattern).collect();
-    let file = SourceFile::new("www", "/file.bin", bytes, 1_700_000_000);
-    Arc::new(Content::new([file]).expect("the file must be valid"))
+    static CONTENT: LazyLock<Arc<Content>> = LazyLock::new(|| {
+        let bytes = (7..7 + FILE_LEN).map(pattern).collect();
+        let file = SourceFile::new("www", "/file.bin", bytes, 1_700_000_000);
+        Arc::new(Content::new([file]).expect("the file must be valid"))
+    });
+    Arc::clone(&CONTENT)
 }
 
 pub fn server(port: u16) -> Endpoint {
@@ -127,4 +173,21 @@ pub fn limit_replay(config: &mut SettingsBuilder, kib: u32) {
     if let PoolMode::Replay(replay) = &mut config.pools[0].mode {
         replay.max_kib = kib;
     }
+}
+
+/// Returns the body of an HTTP response, which must have the status 200.
+pub fn body(response: &[u8]) -> &[u8] {
+    let end = response
+        .windows(4)
+        .position(|four| four == b"\r\n\r\n")
+        .expect("the response head must be complete");
+    assert!(response.starts_with(b"HTTP/1.1 200 "), "{}", response[..end].escape_ascii());
+    &response[end + 4..]
+}
+
+pub fn read_all(stream: &mut impl ByteStream) -> Vec<u8> {
+    let mut bytes = vec![0; stream.readable()];
+    let len = stream.peek(0, &mut bytes);
+    stream.consume(len);
+    bytes
 }

@@ -1,14 +1,14 @@
 //! Two shards connected by a simulated link. The clock jumps from one event to the next.
 
 use engine::addr::{Addr, Endpoint};
+use engine::egress::CountingEgress;
 use engine::settings::SettingsBuilder;
 use engine::shard::{ConnectionInfo, Shard};
 use engine::tcp::State;
 use engine::time::Instant;
-use engine::wire::segment::Segment;
 
 use super::link::{Link, Quality};
-use super::{CLIENT, CLIENT_V6, Recorder, SERVER, SERVER_V6, parse, shard};
+use super::{CLIENT, CLIENT_V6, Recorder, SERVER, SERVER_V6, parse_all, shard};
 
 pub struct Pair {
     pub now_us: u64,
@@ -78,9 +78,7 @@ impl Pair {
 
     pub fn step_server(&mut self, packets: Vec<Vec<u8>>) {
         let mut out = Recorder::default();
-        let segments: Vec<Segment<'_>> = packets.iter().map(|packet| parse(packet)).collect();
-        self.server.step(Instant::from_micros(self.now_us), &segments, &mut out);
-        drop(segments);
+        self.server.step(Instant::from_micros(self.now_us), &parse_all(&packets), &mut out);
         self.log.push((self.now_us, packets));
         self.largest_step = self.largest_step.max(out.packets.len());
         for packet in out.packets {
@@ -91,8 +89,7 @@ impl Pair {
 
     pub fn step_client(&mut self, packets: Vec<Vec<u8>>) {
         let mut out = Recorder::default();
-        let segments: Vec<Segment<'_>> = packets.iter().map(|packet| parse(packet)).collect();
-        self.client.step(Instant::from_micros(self.now_us), &segments, &mut out);
+        self.client.step(Instant::from_micros(self.now_us), &parse_all(&packets), &mut out);
         out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
     }
 
@@ -104,6 +101,23 @@ impl Pair {
             self.sent.push((self.now_us, packet.clone()));
             self.link.send(self.now_us, false, packet);
         }
+    }
+
+    /// Builds a replica of the server from the steps of its log before `until_us`.
+    pub fn replica_at(&self, config: SettingsBuilder, until_us: u64) -> Shard {
+        let (mut replica, mut egress) = (shard(config), CountingEgress::default());
+        for (at_us, packets) in self.log.iter().filter(|(at_us, _)| *at_us < until_us) {
+            replica.step(Instant::from_micros(*at_us), &parse_all(packets), &mut egress);
+        }
+        replica
+    }
+
+    /// Builds a replica from the whole log, and checks that it matches the server.
+    pub fn replica(&self, config: SettingsBuilder) -> Shard {
+        let replica = self.replica_at(config, u64::MAX);
+        assert_eq!(replica.digest(), self.server.digest());
+        assert_eq!(replica.full_digest(), self.server.full_digest());
+        replica
     }
 
     /// Returns the time of the next event.
@@ -127,15 +141,13 @@ impl Pair {
                 return false;
             };
             self.now_us = self.now_us.max(next);
-            let (to_server, to_client): (Vec<_>, Vec<_>) =
-                self.link.arrivals(self.now_us).into_iter().partition(|(to_server, _)| *to_server);
-            let packets = |list: Vec<(bool, Vec<u8>)>| list.into_iter().map(|(_, p)| p).collect();
+            let [to_client, to_server] = self.link.arrivals(self.now_us);
             let due = |shard: &Shard, now| shard.next_deadline().is_some_and(|at| at <= now);
             if !to_server.is_empty() || due(&self.server, self.now()) {
-                self.step_server(packets(to_server));
+                self.step_server(to_server);
             }
             if !to_client.is_empty() || due(&self.client, self.now()) {
-                self.step_client(packets(to_client));
+                self.step_client(to_client);
             }
         }
     }

@@ -5,12 +5,14 @@ use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
 use engine::shard::{ConnectionInfo, Shard};
+use engine::tcp::State;
 use engine::time::Instant;
-use engine::wire::checksum::finish_tcp;
-use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
+use engine::wire::segment::SegmentHeader;
 use engine::wire::tcp::{Flags, Options, Timestamps};
 
-use super::{CLIENT_V6, Recorder, SERVER_V6, client, parse, server, shard};
+use super::{
+    CLIENT_V6, Recorder, SERVER_V6, build_packet, client, parse, parse_all, server, shard,
+};
 
 /// A segment sent by the shard, with relative sequence and acknowledgment numbers.
 #[derive(Clone, Debug, PartialEq)]
@@ -117,12 +119,7 @@ impl Peer {
             window: self.window,
             options,
         };
-        let mut bytes = vec![0; MAX_HEADER_LEN];
-        let len = header.emit(data.len() as u16, &mut bytes);
-        bytes.truncate(len);
-        finish_tcp(&mut bytes, ip_header_len(self.local.addr), &[data]);
-        bytes.extend_from_slice(data);
-        bytes
+        build_packet(&header, data)
     }
 
     pub fn send_with(
@@ -141,6 +138,19 @@ impl Peer {
         self.send_with(flags, seq, ack, data, Options::default())
     }
 
+    /// Delivers `count` consecutive segments of 1000 bytes in a single step.
+    pub fn burst(&mut self, seq: i64, count: i64) -> Vec<Reply> {
+        let packet = |i| self.packet(ACK, seq + i * 1000, 1, &[0; 1000], Options::default());
+        self.deliver(&(0..count).map(packet).collect::<Vec<_>>())
+    }
+
+    /// Sends `count` segments of 1000 bytes, each from the highest ACK number so far. Returns the final ACK number.
+    pub fn fill(&mut self, count: usize) -> i64 {
+        (0..count).fold(1, |seq, _| {
+            self.send(ACK, seq, 1, &[1; 1000]).iter().map(|reply| reply.ack).fold(seq, i64::max)
+        })
+    }
+
     /// Sends an ACK with the given SACK blocks.
     pub fn sack(&mut self, seq: i64, ack: i64, blocks: &[(i64, i64)]) -> Vec<Reply> {
         let absolute = |relative: i64| self.their_isn + relative as u32;
@@ -151,8 +161,7 @@ impl Peer {
     /// Delivers all `packets` to the shard in a single step.
     pub fn deliver(&mut self, packets: &[Vec<u8>]) -> Vec<Reply> {
         let mut out = Recorder::default();
-        let segments: Vec<_> = packets.iter().map(|packet| parse(packet)).collect();
-        self.shard.step(Instant::from_micros(self.now_us), &segments, &mut out);
+        self.shard.step(Instant::from_micros(self.now_us), &parse_all(packets), &mut out);
         self.replies(out)
     }
 
@@ -213,6 +222,15 @@ impl Peer {
     pub fn info(&self) -> Option<ConnectionInfo> {
         self.shard.connections(0).find(|info| info.flow.remote == self.local)
     }
+
+    pub fn state(&self) -> Option<State> {
+        self.info().map(|info| info.state)
+    }
+}
+
+/// Returns the concatenated payload of `replies`.
+pub fn payload(replies: &[Reply]) -> Vec<u8> {
+    replies.iter().flat_map(|reply| &reply.payload).copied().collect()
 }
 
 pub fn sack_options() -> Options {

@@ -120,7 +120,7 @@ fn rst_is_logged_as_a_close_only_after_a_close_notify() {
         rig.clients[0].resets = true;
         rig.run_ms(10);
         let is_reset = std::cell::Cell::new(None);
-        rig.input(|shard, _, _| {
+        rig.net.input(|shard, _, _| {
             _ = shard.take_connection_ends(|it| is_reset.set(Some(it.why == Why::ClientReset)))
         });
         assert_eq!(is_reset.get(), Some(!notifies));

@@ -27,12 +27,12 @@ fn relay() -> Rig {
 fn download_survives_loss_and_takeovers() {
     let mut rig = rig();
     rig.establish(HTTP);
-    rig.link = Link::new(Quality { reorder_permille: 20, ..Quality::lossy(1_000, 20) }, 3);
+    rig.net.link = Link::new(Quality { reorder_permille: 20, ..Quality::lossy(1_000, 20) }, 3);
     rig.clients[0].write(b"GET /file.bin HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     for _ in 0..5 {
         rig.run_ms(7);
-        rig.link.drop_in_flight(false);
-        rig.input(|shard, now, out| {
+        rig.net.link.drop_in_flight(false);
+        rig.net.input(|shard, now, out| {
             shard.take_over(now);
             kick(shard, now, out);
         });
@@ -51,7 +51,7 @@ fn upload_works_with_a_receive_buffer_smaller_than_a_record() {
     let (mut rig, data) =
         (Rig::new(config, TlsSettings::default()), (0..200_000).map(pattern).collect::<Vec<_>>());
     rig.establish(ECHO);
-    rig.link = Link::new(Quality { reorder_permille: 50, ..Quality::lossy(1_000, 10) }, 4);
+    rig.net.link = Link::new(Quality { reorder_permille: 50, ..Quality::lossy(1_000, 10) }, 4);
     rig.clients[0].write(&data);
     rig.clients[0].close_notify();
     rig.run_ms(20_000);
@@ -102,7 +102,7 @@ fn failed_handshakes_are_counted_and_logged_by_reason() {
             "{failure:?}"
         );
         let logged = std::cell::Cell::new(None);
-        rig.input(|shard, _, _| {
+        rig.net.input(|shard, _, _| {
             shard.take_connection_ends(|record| logged.set(Some(record.tls_failure)));
         });
         assert_eq!(logged.get(), Some(failure));
@@ -360,7 +360,7 @@ fn stalled_records_are_dropped_when_they_block_other_connections() {
 fn shard_keeps_the_two_latest_ticket_keys() {
     let mut rig = rig();
     for byte in 1..=3 {
-        rig.input(|shard, now, _| shard.add_ticket_key(now, &Secret::new([byte; 32])));
+        rig.net.input(|shard, now, _| shard.add_ticket_key(now, &Secret::new([byte; 32])));
     }
     let keys: Vec<_> = rig.shard().ticket_keys().iter().map(|key| key.secret[0]).collect();
     assert_eq!(keys, [3, 2]);

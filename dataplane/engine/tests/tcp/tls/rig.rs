@@ -1,20 +1,17 @@
 //! A shard with TLS and its backup, raw TCP clients and backends, and a stand-in for the handshake code.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use engine::addr::Endpoint;
-use engine::content::Content;
 use engine::service::ByteStream;
-use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TlsSettings};
+use engine::settings::{SettingsBuilder, TlsSettings};
 use engine::shard::{ConnectionId, End, Shard};
-use engine::time::Instant;
 use engine::tls::{Cipher, Details, Outcome, Secret, TlsFailure, TrafficKeys};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
 use crate::relay::net::BACK;
-use crate::support::link::{Link, Quality};
-use crate::support::{Recorder, client, config, content, parse, server};
+use crate::support::replicated::Replicated;
+use crate::support::{Recorder, app_config, client, parse_all, read_all, server};
 
 /// The client's and the server's two flights. A ClientHello whose body is `!` is refused with [`ALERT`].
 pub const HELLO: &[u8] = b"\x16\x03\x03\0\x01h";
@@ -108,19 +105,12 @@ impl Peer {
 pub struct Rig {
     pub clients: Vec<Peer>,
     pub backends: Vec<Peer>,
-    pub link: Link,
+    pub net: Replicated,
     /// Whether handshake steps are left pending.
     pub is_paused: bool,
     pub details: Details,
-    config: SettingsBuilder,
-    content: Arc<Content>,
     /// The TLS settings that the next reload gives to all services.
     pub tls: Option<TlsSettings>,
-    /// The primary, and a backup that is restored from a snapshot every few steps.
-    shards: [Shard; 2],
-    endpoints: Shard,
-    now_us: u64,
-    steps: u64,
 }
 
 pub fn with_tls(mut config: SettingsBuilder, tls: Option<TlsSettings>) -> SettingsBuilder {
@@ -131,36 +121,24 @@ pub fn with_tls(mut config: SettingsBuilder, tls: Option<TlsSettings>) -> Settin
 
 impl Rig {
     pub fn new(config: SettingsBuilder, tls: TlsSettings) -> Rig {
-        let (config, content) = (with_tls(config, Some(tls)), content());
-        let shard = |config: &SettingsBuilder| {
-            Shard::with_settings(0, config.clone().build().unwrap(), Arc::clone(&content))
-        };
-        let services = vec![ServiceSettings::new("program", BACK, ServiceKind::External)];
         Rig {
             clients: Vec::new(),
             backends: Vec::new(),
-            link: Link::new(Quality::perfect(1_000), 1),
+            net: Replicated::new(with_tls(config, Some(tls)), app_config(BACK)),
             is_paused: false,
             details: Details::default(),
-            shards: [shard(&config), shard(&config)],
-            endpoints: shard(&self::config().with(|it| it.services = services)),
-            config,
-            content,
             tls: Some(tls),
-            now_us: 0,
-            steps: 0,
         }
     }
 
     pub fn shard(&self) -> &Shard {
-        &self.shards[0]
+        &self.net.shards[0]
     }
 
     /// Opens a connection that first sends `bytes`, and returns its index.
     pub fn connect(&mut self, port: u16, bytes: &[u8]) -> usize {
         let local = client(20_000 + self.clients.len() as u16);
-        let id =
-            self.endpoints.open(Instant::from_micros(self.now_us), local, server(port), 0).ok();
+        let id = self.net.endpoints.open(self.net.now, local, server(port), 0).ok();
         self.clients.push(Peer {
             id,
             local: Some(local),
@@ -179,40 +157,9 @@ impl Rig {
         index
     }
 
-    /// Applies an input to both shards, and checks that they agree.
-    pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
-        let [sent, dropped] = self.shards.each_mut().map(|shard| {
-            let mut out = Recorder::default();
-            input(shard, Instant::from_micros(self.now_us), &mut out);
-            out.packets
-        });
-        assert!(sent == dropped && self.shards[0].digest() == self.shards[1].digest());
-        assert_eq!(self.shards[0].check(), Ok(()));
-        self.steps += 1;
-        if self.steps.is_multiple_of(3) {
-            let mut bytes = Vec::new();
-            self.shards[1].save(&mut bytes);
-            let restored = Shard::restore_with(
-                self.config.clone().build().unwrap(),
-                Arc::clone(&self.content),
-                &bytes,
-            );
-            self.shards[1] = restored.expect("the snapshot must be valid");
-            assert_eq!(self.shards[0].full_digest(), self.shards[1].full_digest());
-        }
-        sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
-    }
-
     pub fn reload(&mut self, config: SettingsBuilder) {
         let config = with_tls(config, self.tls);
-        self.config = config.clone();
-
-        let content = Arc::clone(&self.content);
-        self.input(|shard, now, out| {
-            shard
-                .apply_settings(now, &config.clone().build().unwrap(), &content, out)
-                .expect("the reload must succeed")
-        });
+        self.net.reload(config);
     }
 
     /// Performs the next handshake step, which processes one record. Returns false if none is pending.
@@ -228,31 +175,25 @@ impl Rig {
         };
         let result = request.result(request.processed + len, output.to_vec(), outcome);
         // A repeated result is outdated, and must have no effect.
-        (0..2).for_each(|_| self.input(|shard, now, out| shard.apply_handshake(now, &result, out)));
+        (0..2).for_each(|_| {
+            self.net.input(|shard, now, out| shard.apply_handshake(now, &result, out))
+        });
         true
     }
 
     pub fn run_ms(&mut self, ms: u64) {
-        let until = self.now_us + ms * 1000;
-        while self.now_us < until {
+        let until = self.net.now.plus_us(ms * 1000);
+        while self.net.now < until {
             self.step();
-            let timers = [&self.endpoints, &self.shards[0]].map(Shard::next_deadline);
-            let timers = timers.into_iter().flatten().map(Instant::as_micros);
-            let next = timers.chain(self.link.next_arrival_us()).fold(until, u64::min);
-            self.now_us = next.max(self.now_us + 1);
+            self.net.advance(until);
         }
     }
 
     fn step(&mut self) {
-        let packets = self.link.arrivals(self.now_us);
-        let [to_endpoints, to_shard] = [false, true].map(|to_shard| {
-            let own = packets.iter().filter(|(direction, _)| *direction == to_shard);
-            own.map(|(_, packet)| parse(packet)).collect::<Vec<_>>()
-        });
-        self.input(|shard, now, out| shard.step(now, &to_shard, out));
+        let packets = self.net.step();
         while !self.is_paused && self.step_handshake() {}
-        let (shard, mut out) = (&mut self.endpoints, Recorder::default());
-        shard.take_in(Instant::from_micros(self.now_us), &to_endpoints, &mut out);
+        let (shard, mut out) = (&mut self.net.endpoints, Recorder::default());
+        shard.take_in(self.net.now, &parse_all(&packets), &mut out);
         while let Some(ready) = shard.next_ready() {
             let mut peers = self.clients.iter_mut().chain(&mut self.backends);
             match peers.find(|peer| peer.id == Some(ready.id) && peer.end.is_none()) {
@@ -267,10 +208,7 @@ impl Rig {
         for peer in self.clients.iter_mut().chain(&mut self.backends) {
             let id = if peer.end.is_some() { peer.id.take() } else { peer.id };
             let Some(mut stream) = id.and_then(|id| shard.stream(id)) else { continue };
-            while stream.readable() > 0 {
-                peer.received.extend(stream.read_slice());
-                stream.consume(stream.read_slice().len());
-            }
+            peer.received.extend(read_all(&mut stream));
             peer.fin_received |= stream.peer_closed();
             let is_open = stream.writable() > 0;
             peer.unsent.drain(..stream.write(&peer.unsent));
@@ -283,7 +221,7 @@ impl Rig {
             shard.stream(id).into_iter().for_each(|mut stream| stream.abort());
             shard.flush(&mut out);
         }
-        out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
+        self.net.send(true, out);
     }
 
     /// Closes all connections, checks that no state remains, and returns the number of failures by name.

@@ -31,7 +31,7 @@ fn http(request: &str, backends: impl Into<Vec<Script>>) -> Scenario {
 
 fn command(scenario: &mut Scenario, backend: u16, change: ServerChange, reset_connections: bool) {
     let command = ServerOrder { pool: 0, server: backend, change, ends: reset_connections };
-    scenario.input(|shard, now, out| shard.take_order(now, &command, out));
+    scenario.net.input(|shard, now, out| shard.take_order(now, &command, out));
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn client_that_never_closes_is_reset_long_after_its_fin() {
     scenario.client.awaits = usize::MAX;
     scenario.run_ms(12_000);
     assert_eq!((scenario.client.fin_received, scenario.client.end), (true, None));
-    scenario.run_ms(scenario.config.tcp.fin_wait_2_us / 1000);
+    scenario.run_ms(scenario.net.config.tcp.fin_wait_2_us / 1000);
     assert_eq!(scenario.client.end, Some(End::Reset));
 }
 
@@ -255,8 +255,8 @@ fn stalled_client_outlives_many_backends_in_bounded_memory() {
 fn command_after_takeover_fails_over_if_backend_recovers() {
     for (wait_ms, received, end) in [(2_000, WHOLE, None), (6_000, HALF, Some(End::Reset))] {
         let mut scenario = http(GET, [serves(HALF, Vanish), serves(OTHER, Stay)]);
-        scenario.input(|shard, now, _| shard.take_over(now));
-        scenario.input(kick);
+        scenario.net.input(|shard, now, _| shard.take_over(now));
+        scenario.net.input(kick);
         command(&mut scenario, 1, ServerChange::Down, true);
         command(&mut scenario, 0, ServerChange::Down, true);
         scenario.run_ms(wait_ms);
@@ -358,7 +358,7 @@ fn pipelined_responses_survive_failure_at_any_byte() {
         let short = responses(&all, 0).len() < 1000;
         scenario.max_write =
             if short { 1 + rng.below(20) } else { 500 + rng.below(20_000) } as usize;
-        scenario.link = Link::new(super::bad_link(), seed);
+        scenario.net.link = Link::new(super::bad_link(), seed);
         scenario.set_replay(|it| it.max_pause_us = u64::MAX);
         scenario.run_ms(200_000);
         let received = versions::unchunked(&scenario.received().replace('~', ""));
@@ -378,13 +378,13 @@ fn replay_works_with_little_memory_and_full_backends() {
     config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(4));
     let mut net = Net::new(config, super::bad_link(), 2);
     for index in 0..20 {
-        net.begin(Exchange { up: index * 2_000, down: 30_000, ..Exchange::default() });
+        net.begin(Exchange::new(index * 2_000, 30_000));
     }
     assert!(net.run_until(600_000_000, |net| net.clients.iter().all(|side| side.end.is_some())));
     assert!(
         net.clients.iter().all(|side| (side.received, side.end) == (30_000, Some(End::Closed)))
     );
-    let counts = net.relay.pools().next().expect("the pool must exist").replay;
+    let counts = net.counts().replay;
     assert!((1..20).contains(&counts.uncovered) && counts.diverged == 0, "{counts:?}");
     net.assert_empty();
 }

@@ -1,19 +1,14 @@
 //! A replay test scenario with one client, a relay with a backup, and scripted backends.
 
-use std::sync::Arc;
-
 use engine::addr::{Addr, Endpoint};
 use engine::service::ByteStream;
-use engine::settings::{
-    PoolMode, Replay, ReplaySettings, ServiceKind, ServiceSettings, SettingsBuilder,
-    StandbySettings,
-};
+use engine::settings::{PoolMode, Replay, ReplaySettings, SettingsBuilder, StandbySettings};
 use engine::shard::{ConnectionId, Coverage, End, ReplayCause, Shard};
 use engine::time::Instant;
 
 use crate::relay::net::{BACK, FRONT, relay_config};
-use crate::support::link::{Link, Quality};
-use crate::support::{CLIENT, Recorder, client, config, parse, server};
+use crate::support::replicated::Replicated;
+use crate::support::{CLIENT, Recorder, app_config, client, copy_of, parse_all, read_all, server};
 
 /// The action that a scripted endpoint takes after it has sent its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,9 +46,8 @@ pub fn serves(bytes: impl AsRef<[u8]>, then: Then) -> Script {
 impl Script {
     fn act(&mut self, shard: &mut Shard, max_write: usize) {
         let Some(mut stream) = self.id.and_then(|id| shard.stream(id)) else { return };
-        while !self.is_stalled && stream.readable() > 0 {
-            self.received.extend(stream.read_slice());
-            stream.consume(stream.read_slice().len());
+        if !self.is_stalled {
+            self.received.extend(read_all(&mut stream));
         }
         self.fin_received |= stream.peer_closed();
         if self.received.len() < self.awaits {
@@ -83,18 +77,10 @@ pub struct Scenario {
     pub client: Script,
     /// The backend scripts, in the order in which the relay connects to them.
     pub backends: Vec<Script>,
-    pub config: SettingsBuilder,
-    pub link: Link,
+    pub net: Replicated,
     /// Maximum number of bytes per write.
     pub max_write: usize,
     pub drops_backend_packets: bool,
-    /// The most work that the relay has done in one step.
-    pub max_work: u64,
-    /// The relay, and a backup that is restored from a snapshot every few steps.
-    relays: [Shard; 2],
-    endpoints: Shard,
-    now_us: u64,
-    steps: u64,
 }
 
 impl Scenario {
@@ -103,111 +89,59 @@ impl Scenario {
         request: &str,
         backends: impl Into<Vec<Script>>,
     ) -> Scenario {
-        let shard = |config: &SettingsBuilder| {
-            Shard::with_settings(0, config.clone().build().unwrap(), Arc::default())
-        };
-        let services = vec![ServiceSettings::new("program", BACK, ServiceKind::External)];
-        let mut endpoints = shard(&self::config().with(|it| {
-            it.services = services;
-            it.pool_blocks = 1024;
-        }));
-        let id = endpoints.open(Instant::ZERO, client(20_000), server(FRONT), 0).ok();
+        let mut net = Replicated::new(config, app_config(BACK).with(|it| it.pool_blocks = 1024));
+        let id = net.endpoints.open(Instant::ZERO, client(20_000), server(FRONT), 0).ok();
         Scenario {
             client: Script { id, unsent: request.into(), ..Script::default() },
             backends: backends.into(),
-            relays: [shard(&config), shard(&config)],
-            config,
-            link: Link::new(Quality::perfect(1_000), 1),
+            net,
             max_write: usize::MAX,
             drops_backend_packets: false,
-            max_work: 0,
-            endpoints,
-            now_us: 0,
-            steps: 0,
         }
-    }
-
-    /// Applies an input to the relay and its backup, and checks that they agree.
-    pub fn input(&mut self, input: impl Fn(&mut Shard, Instant, &mut Recorder)) {
-        let work = self.relay().work_done();
-        let [sent, dropped] = self.relays.each_mut().map(|shard| {
-            let mut out = Recorder::default();
-            input(shard, Instant::from_micros(self.now_us), &mut out);
-            out.packets
-        });
-        let [relay, backup] = &mut self.relays;
-        assert!(sent == dropped && relay.digest() == backup.digest());
-        assert_eq!(relay.check(), Ok(()));
-        self.max_work = self.max_work.max(relay.work_done() - work);
-        self.steps += 1;
-        if self.steps.is_multiple_of(3) {
-            let mut bytes = Vec::new();
-            backup.save(&mut bytes);
-            let restored =
-                Shard::restore_with(self.config.clone().build().unwrap(), Arc::default(), &bytes);
-            *backup = restored.expect("the snapshot must be valid");
-            assert_eq!(relay.full_digest(), backup.full_digest());
-        }
-        sent.into_iter().for_each(|packet| self.link.send(self.now_us, false, packet));
     }
 
     /// Opens a second client connection that sends nothing but occupies a connection slot on a backend.
     pub fn connect_another_client(&mut self) {
-        let now = Instant::from_micros(self.now_us);
-        self.endpoints.open(now, client(20_001), server(FRONT), 0).expect("the port must be free");
+        let now = self.net.now;
+        self.net
+            .endpoints
+            .open(now, client(20_001), server(FRONT), 0)
+            .expect("the port must be free");
     }
 
     /// Changes the pool's mode for open connections too, unlike a reload.
     pub fn set_mode(&mut self, mode: PoolMode) {
-        self.config.pools[0].mode = mode;
-        let mut bytes = Vec::new();
-        self.relays[0].save(&mut bytes);
-        let restore = |()| {
-            Shard::restore_with(self.config.clone().build().unwrap(), Arc::default(), &bytes)
-                .unwrap()
-        };
-        self.relays = [(); 2].map(restore);
+        self.net.config.pools[0].mode = mode;
+        self.net.shards = [(); 2].map(|()| copy_of(self.relay(), &self.net.config));
     }
 
     pub fn set_replay(&mut self, change: impl FnOnce(&mut ReplaySettings)) {
-        self.set_mode(PoolMode::Replay(self.config.pools[0].replay().unwrap().with(change)));
+        self.set_mode(PoolMode::Replay(self.net.config.pools[0].replay().unwrap().with(change)));
     }
 
     /// Reloads, and keeps the pool's standby if it has one.
     pub fn reload(&mut self, config: SettingsBuilder) {
-        self.reload_with(config, self.config.pools.first().and_then(|pool| pool.standby()));
+        self.reload_with(config, self.net.config.pools.first().and_then(|pool| pool.standby()));
     }
 
     pub fn reload_with(&mut self, mut config: SettingsBuilder, standby: Option<StandbySettings>) {
         if let Some((pool, standby)) = config.pools.first_mut().zip(standby) {
             pool.mode = PoolMode::Standby(standby);
         }
-        self.config = config.clone();
-        self.input(|shard, now, out| {
-            shard
-                .apply_settings(now, &config.clone().build().unwrap(), &Arc::default(), out)
-                .expect("the reload must succeed")
-        });
+        self.net.reload(config);
     }
 
     pub fn run_ms(&mut self, ms: u64) {
-        let until = self.now_us + ms * 1000;
-        while self.now_us < until {
+        let until = self.net.now.plus_us(ms * 1000);
+        while self.net.now < until {
             self.step();
-            let timers = [&self.endpoints, &self.relays[0]].map(Shard::next_deadline);
-            let timers = timers.into_iter().flatten().map(Instant::as_micros);
-            let next = timers.chain(self.link.next_arrival_us()).fold(until, u64::min);
-            self.now_us = next.max(self.now_us + 1);
+            self.net.advance(until);
         }
     }
 
     fn step(&mut self) {
-        let packets = self.link.arrivals(self.now_us);
-        let [mut to_endpoints, to_relay_segments] = [false, true].map(|to_relay| {
-            let own = packets.iter().filter(|(direction, _)| *direction == to_relay);
-            own.map(|(_, packet)| parse(packet)).collect::<Vec<_>>()
-        });
-        self.input(|shard, now, out| shard.step(now, &to_relay_segments, out));
+        let packets = self.net.step();
+        let mut to_endpoints = parse_all(&packets);
         to_endpoints
             .retain(|it| !self.drops_backend_packets || it.flow.local.addr == CLIENT.into());
         for gone in self.backends.iter().filter(|backend| backend.vanished) {
@@ -215,8 +149,8 @@ impl Scenario {
                 (Some(segment.flow.remote), Some(segment.flow.local.addr)) != (gone.peer, gone.addr)
             });
         }
-        let (shard, mut out) = (&mut self.endpoints, Recorder::default());
-        shard.take_in(Instant::from_micros(self.now_us), &to_endpoints, &mut out);
+        let (shard, mut out) = (&mut self.net.endpoints, Recorder::default());
+        shard.take_in(self.net.now, &to_endpoints, &mut out);
         while let Some(ready) = shard.next_ready() {
             let flow =
                 shard.connection_info(ready.id).expect("a connection with events must exist").flow;
@@ -245,11 +179,11 @@ impl Scenario {
             }
         }
         shard.flush(&mut out);
-        out.packets.into_iter().for_each(|packet| self.link.send(self.now_us, true, packet));
+        self.net.send(true, out);
     }
 
     pub fn relay(&self) -> &Shard {
-        &self.relays[0]
+        &self.net.shards[0]
     }
 
     pub fn received(&self) -> &str {
@@ -258,21 +192,22 @@ impl Scenario {
 
     /// Returns the number of buffer blocks that the relay is using.
     pub fn used_blocks(&self) -> u32 {
-        self.relays[0].memory().pool_used
+        self.relay().memory().pool_used
     }
 
     pub fn coverage(&self) -> Option<Coverage> {
-        self.relays[0].coverage(ConnectionId(0))
+        self.relay().coverage(ConnectionId(0))
     }
 
     /// Returns the reason why the client lost coverage or diverged.
     pub fn cause(&self) -> Option<ReplayCause> {
-        self.relays[0].replay_causes(0).next().map(|(cause, _)| cause)
+        self.relay().replay_causes(0).next().map(|(cause, _)| cause)
     }
 
     /// Returns the number of bytes sent to and received from the backend at `addr`.
     pub fn bytes_of(&self, addr: Option<Addr>) -> (u64, u64) {
-        let backend = self.relays[0]
+        let backend = self
+            .relay()
             .backends_of(0)
             .find(|backend| backend.addr == addr)
             .expect("the backend must be in the pool");
@@ -281,7 +216,7 @@ impl Scenario {
 
     /// Returns the pool's replayed, uncovered and diverged counters.
     pub fn counts(&self) -> [u64; 3] {
-        let counts = self.relays[0].pools().next().expect("the pool must exist").replay;
+        let counts = self.relay().pools().next().expect("the pool must exist").replay;
         [counts.replayed, counts.uncovered, counts.diverged]
     }
 
@@ -289,10 +224,10 @@ impl Scenario {
     pub fn finish(mut self) -> Option<Coverage> {
         self.client.then = Then::Fin;
         self.run_ms(100_000);
-        let memory = self.relays[0].memory();
+        let memory = self.relay().memory();
         assert_eq!((memory.connections, memory.pool_used), (0, 0));
         let mut coverage = None;
-        self.relays[0].take_connection_ends(|ended| coverage = ended.coverage);
+        self.net.shards[0].take_connection_ends(|ended| coverage = ended.coverage);
         coverage
     }
 }

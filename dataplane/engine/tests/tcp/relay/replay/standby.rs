@@ -7,7 +7,8 @@ use engine::shard::{ConnectionId, End, Protection, ServerChange, Staleness};
 use super::scenario::Then::{self, Fin, Reset, Stay, Vanish};
 use super::scenario::{Scenario, Script, replay_config, serves};
 use super::{CHUNKED, GET, HALF, OTHER, WHOLE, command};
-use crate::support::link::{Link, Quality};
+use crate::relay::bad_link;
+use crate::support::link::Link;
 use crate::support::{Random, pattern};
 
 const WAIT_MS: u64 = 5_000;
@@ -69,6 +70,10 @@ impl Scenario {
     fn assert_stale(&self, backend: usize, cause: Option<ReplayCause>) {
         let stale = self.causes().1;
         assert_eq!((stale[backend], stale[1 - backend]), (cause, None));
+    }
+
+    fn raise_staleness(&mut self, backend: u16, mark: Staleness) {
+        self.net.input(|shard, now, out| shard.raise_staleness(now, (0, backend), mark, out));
     }
 
     /// Stops the client from closing in response to a FIN.
@@ -237,8 +242,7 @@ fn refusal_marks_a_backend_that_was_running_unless_it_is_the_last() {
         for known in [Staleness::default(), Staleness::SEEN] {
             let mut scenario = with_closed_ports(closed, "");
             for backend in 0..2 {
-                scenario
-                    .input(|shard, now, out| shard.raise_staleness(now, (0, backend), known, out));
+                scenario.raise_staleness(backend, known);
             }
             scenario.run_ms(1_000);
             scenario.assert_stale(closed[0], (known == Staleness::SEEN).then_some(Refused));
@@ -268,7 +272,7 @@ fn data_before_an_early_reset_reaches_both_backends_or_marks_one() {
 #[test]
 fn mirror_that_was_ahead_continues_when_an_upgrade_changes_the_release_rule() {
     let mut scenario = run(PLAIN, "x", [serves("abc", Stay), serves("a", Stay)]);
-    let mut standby = scenario.config.pools[0].standby().unwrap();
+    let mut standby = scenario.net.config.pools[0].standby().unwrap();
     BOTH(&mut standby);
     scenario.set_mode(PoolMode::Standby(standby));
     scenario.send(0, "de", Stay);
@@ -497,11 +501,7 @@ fn backends_may_stop_at_different_points_only_if_the_client_cancels_a_response()
             scenario.backends[1 - shorter].awaits = 0;
             scenario.send(1 - shorter, "b", Fin);
             assert_eq!(scenario.received(), format!("{before_fin}b"));
-            let stale = scenario.causes().1;
-            assert_eq!(
-                (stale[shorter], stale[1 - shorter]),
-                (before_fin.is_empty().then_some(cause), None)
-            );
+            scenario.assert_stale(shorter, before_fin.is_empty().then_some(cause));
             scenario.finish();
         }
     }
@@ -595,7 +595,7 @@ fn backend_that_was_down_becomes_stale_only_when_a_client_sends_data() {
         assert_eq!(scenario.causes().1, [Some(MissedWrite), None]);
         // The unprotected connection makes the backend stale again after an operator has enabled it.
         let cleared = scenario.relay().staleness(0).next().unwrap().cleared();
-        scenario.input(|shard, now, out| shard.raise_staleness(now, (0, 0), cleared, out));
+        scenario.raise_staleness(0, cleared);
         assert_eq!(scenario.causes().1, [None, None]);
     }
     scenario.finish();
@@ -605,11 +605,11 @@ fn backend_that_was_down_becomes_stale_only_when_a_client_sends_data() {
 fn mark_from_another_shard_moves_connections_and_keeps_new_ones_away() {
     let mut marked = run(PLAIN, "x", [serves("a", Reset), serves("ab", Stay)]);
     let mark = marked.relay().staleness(0).next().unwrap();
-    marked.input(|shard, now, out| shard.raise_staleness(now, (0, 0), Default::default(), out));
+    marked.raise_staleness(0, Default::default());
     assert_eq!(marked.causes().1[0], Some(ActiveLost), "an older value must not remove a mark");
 
     let mut scenario = run(PLAIN, "x", [serves("abc", Stay), serves("a", Stay)]);
-    scenario.input(|shard, now, out| shard.raise_staleness(now, (0, 0), mark, out));
+    scenario.raise_staleness(0, mark);
     scenario.send(1, "bcd", Stay);
     assert_eq!((scenario.received(), scenario.causes().0), ("abcd", Some(Stale)));
     assert_eq!(scenario.backends[0].end, Some(End::Reset));
@@ -618,7 +618,7 @@ fn mark_from_another_shard_moves_connections_and_keeps_new_ones_away() {
     scenario.run_ms(100);
     assert_eq!(scenario.backends[2].addr, scenario.backends[1].addr);
 
-    scenario.input(|shard, now, out| shard.raise_staleness(now, (0, 1), mark, out));
+    scenario.raise_staleness(1, mark);
     scenario.run_ms(100);
     assert_eq!(scenario.client.end, Some(End::Reset), "no client may use a stale backend");
 }
@@ -738,14 +738,8 @@ fn client_receives_a_prefix_of_the_output_whatever_happens() {
             (below(2) == 0, below(2) == 0, below(2) == 0);
         (options.max_lag_bytes, options.wait_us) = (LAG as u32, 20_000_000);
         scenario.set_mode(PoolMode::Standby(options));
-        let quality = Quality {
-            delay_us: 1_000,
-            loss_permille: 10,
-            reorder_permille: 20,
-            duplicate_permille: 10,
-        };
-        (scenario.link, scenario.client.unsent) =
-            (Link::new(quality, seed), bytes(1 + below(2 * LAG)));
+        (scenario.net.link, scenario.client.unsent) =
+            (Link::new(bad_link(), seed), bytes(1 + below(2 * LAG)));
         let (upload, is_orderly) = (scenario.client.unsent.clone(), below(4) > 0);
         scenario.client.then = if is_orderly { Stay } else { Reset };
         scenario.run_ms(60_000);

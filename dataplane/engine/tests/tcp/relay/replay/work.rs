@@ -23,7 +23,7 @@ fn tiny_chunks() -> String {
 
 #[track_caller]
 fn assert_bounded(scenario: &Scenario) {
-    let (most, total) = (scenario.max_work, scenario.relay().work_done());
+    let (most, total) = (scenario.net.max_work, scenario.relay().work_done());
     assert!(most < MAX_WORK && total > 4 * MAX_WORK, "{most} of {total}");
 }
 
