@@ -16,7 +16,8 @@ use engine::wire::proxy;
 use engine::wire::tcp::{Flags, Options, Timestamps};
 use engine::wire::{arp, icmpv6, ipv4, ipv6, mld, ndp, udp};
 use fuzz::engine::action::{Action, Kind};
-use fuzz::packets::{Segment, fix};
+use fuzz::forwarding::{CLIENT, CLIENT_V6, VIP, VIP_V6};
+use fuzz::packets::{Segment, fix, icmpv6_header};
 use fuzz::{link, node, snapshot};
 use replication::Address;
 use replication::frame::{self, Confirm, Data, Gap};
@@ -74,13 +75,8 @@ fn write_seed(target: &str, name: &str, parts: &[&[u8]]) -> io::Result<()> {
     fs::write(directory.join(name), parts.concat())
 }
 
-const CLIENT_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 9);
-const VIP_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x64);
-
 fn segment(flags: Flags, options: Options, payload: &[u8]) -> Vec<u8> {
-    let (client, vip) = ([10, 77, 0, 9], [10, 77, 0, 100]);
-    let addresses = [client, vip].map(Addr::from_ipv4_octets);
-    segment_between(addresses, flags, options, payload)
+    segment_between([CLIENT, VIP].map(Addr::from), flags, options, payload)
 }
 
 fn segment_between(
@@ -121,10 +117,10 @@ fn frames() -> io::Result<()> {
     let (local_mac, remote_mac) = (Mac([2, 0, 0, 0, 0, 1]), Mac([2, 0, 0, 0, 0, 9]));
     let ethernet =
         |ethertype| Header { destination: local_mac, source: remote_mac, ethertype }.to_bytes();
-    let request = arp::Packet::request(remote_mac, [10, 77, 0, 9].into(), [10, 77, 0, 100].into());
+    let request = arp::Packet::request(remote_mac, CLIENT, VIP);
     write_seed("frame", "arp", &[&[0], &ethernet(ETHERTYPE_ARP), &request.to_bytes()])?;
     let ip = |protocol| ipv4::Header {
-        source: [10, 77, 0, 9].into(),
+        source: CLIENT,
         destination: [10, 77, 0, 1].into(),
         protocol,
         ttl: 64,
@@ -141,12 +137,8 @@ fn frames() -> io::Result<()> {
     let data = segment(Flags::ACK | Flags::PSH, sack_options(), b"some bytes");
     write_seed("frame", "data", &[&[0], &ethernet(ETHERTYPE_IPV4), &data])?;
     // A router's ICMP error about a segment that the node has sent.
-    let sent = segment_between(
-        [[10, 77, 0, 100], [10, 77, 0, 9]].map(Addr::from_ipv4_octets),
-        Flags::ACK,
-        Options::default(),
-        &[0; 8],
-    );
+    let sent =
+        segment_between([VIP, CLIENT].map(Addr::from), Flags::ACK, Options::default(), &[0; 8]);
     let mut error = ip(ipv4::PROTOCOL_ICMP).to_bytes(8 + sent.len() as u16).to_vec();
     error.extend([3, 4, 0, 0, 0, 0, 5, 0]);
     error.extend(&sent);
@@ -155,14 +147,7 @@ fn frames() -> io::Result<()> {
 }
 
 fn icmpv6_packet(source: Ipv6Addr, hop_limit: u8, message: &[u8]) -> Vec<u8> {
-    let header = ipv6::Header {
-        source,
-        destination: VIP_V6,
-        protocol: ipv6::PROTOCOL_ICMPV6,
-        hop_limit,
-        traffic_class: 0,
-        flow_label: 0,
-    };
+    let header = ipv6::Header { source, hop_limit, ..icmpv6_header(VIP_V6) };
     let mut packet = [&header.to_bytes(message.len() as u16)[..], message].concat();
     fix(&mut packet);
     packet
@@ -186,22 +171,14 @@ fn frames_over_ipv6() -> io::Result<()> {
     let addresses = [CLIENT_V6, VIP_V6].map(Addr::from);
     let syn = segment_between(addresses, Flags::SYN, syn_options(), b"");
     write_seed("syn-ipv6", &syn)?;
-    write_seed(
-        "options-ipv6",
-        &with_extension_header(&syn, ipv6::DESTINATION_OPTIONS, &[0, 1, 4, 0, 0, 0, 0]),
-    )?;
-    write_seed(
-        "hop-by-hop-ipv6",
-        &with_extension_header(&syn, ipv6::HOP_BY_HOP, &[0, 5, 2, 0, 0, 1, 0]),
-    )?;
-    write_seed(
-        "routing-ipv6",
-        &with_extension_header(&syn, ipv6::ROUTING, &[0, 0, 0, 0, 0, 0, 0]),
-    )?;
-    write_seed(
-        "atomic-fragment-ipv6",
-        &with_extension_header(&syn, ipv6::FRAGMENT, &[0, 0, 0, 0, 0, 0, 7]),
-    )?;
+    for (name, kind, body) in [
+        ("options-ipv6", ipv6::DESTINATION_OPTIONS, [0, 1, 4, 0, 0, 0, 0]),
+        ("hop-by-hop-ipv6", ipv6::HOP_BY_HOP, [0, 5, 2, 0, 0, 1, 0]),
+        ("routing-ipv6", ipv6::ROUTING, [0, 0, 0, 0, 0, 0, 0]),
+        ("atomic-fragment-ipv6", ipv6::FRAGMENT, [0, 0, 0, 0, 0, 0, 7]),
+    ] {
+        write_seed(name, &with_extension_header(&syn, kind, &body))?;
+    }
     let group = ipv6::solicited_node(VIP_V6.into());
     let solicitation =
         ndp::Solicitation { source: CLIENT_V6, target: VIP_V6, source_mac: Some(remote_mac) };
@@ -225,14 +202,7 @@ fn frames_over_ipv6() -> io::Result<()> {
         let message = [&[kind, code, 0, 0, 0, 0, 5, 0x14][..], &sent].concat();
         write_seed(name, &icmpv6_packet(router, 64, &message))?;
     }
-    let ip = ipv6::Header {
-        source: CLIENT_V6,
-        destination: VIP_V6,
-        protocol: ipv6::PROTOCOL_UDP,
-        hop_limit: 64,
-        traffic_class: 0,
-        flow_label: 0,
-    };
+    let ip = ipv6::Header { protocol: ipv6::PROTOCOL_UDP, ..icmpv6_header(VIP_V6) };
     let mut datagram = vec![0; ipv6::HEADER_LEN + udp::HEADER_LEN];
     udp::emit_ipv6(&ip, (7400, 7401), &[b"hello"], &mut datagram);
     write_seed("udp-ipv6", &[&datagram[..], b"hello"].concat())

@@ -1,6 +1,6 @@
 //! Fuzzes control messages, authentic or not, and a member that receives them. Decoding and encoding must round-trip.
 
-use arbitrary::{Arbitrary, Unstructured};
+use arbitrary::Arbitrary;
 use controlplane::NodeState;
 use controlplane::message::{
     Body, Datagram, Heartbeat, KeyExchange, MAX_DATAGRAM, ManifestKind, Message,
@@ -9,6 +9,8 @@ use controlplane::register::View;
 use controlplane::status::LanState;
 use controlplane::{Identity, Manifest, Member, MemberConfig, NodeId, NodeName, RoleCommand};
 use replication::{Epoch, Incarnation, KeyRing, LanResponses, Link, Path, Report};
+
+use crate::input::decode_fixed;
 
 const CLUSTER: &str = "fuzz";
 const SECRET: &[u8] = b"not one";
@@ -103,15 +105,10 @@ fn member() -> Member {
 
 /// Feeds the actions in `bytes` to a member. The member must not panic, and must send only decodable messages.
 fn run_member(bytes: &[u8]) {
-    let mut input = Unstructured::new(bytes);
     let mut member = member();
     let (mut now_us, mut seq) = (1_000_000, 1);
     let mut report = Report::default();
-    for _ in 0..MAX_ACTIONS {
-        if input.is_empty() {
-            break;
-        }
-        let Ok(action) = Action::arbitrary(&mut input) else { break };
+    for action in decode_fixed::<Action>(bytes).take(MAX_ACTIONS) {
         now_us += u64::from(action.wait) * 4;
         seq += u64::from(action.kind >> 4);
         let path = if action.flags & 0x80 == 0 { Path::Link(Link::First) } else { Path::Lan };

@@ -89,6 +89,16 @@ pub fn backend_command(bits: u8) -> ServerOrder {
     ServerOrder { pool, server, change: changes[usize::from(bits >> 3 & 3)], ends: bits & 32 != 0 }
 }
 
+/// Builds the settings of a small shard that serves [`VIP`].
+pub(crate) fn small_settings(change: impl FnOnce(&mut SettingsBuilder)) -> Arc<Settings> {
+    let base = SettingsBuilder::default().with(|it| {
+        it.vips = vec![VIP.into()];
+        it.pool_blocks = 64;
+        it.tx_segments = 64;
+    });
+    base.with(change).build().expect("the settings should be valid")
+}
+
 static CONFIG: LazyLock<Arc<Settings>> =
     LazyLock::new(|| config().build().expect("the settings should be valid"));
 
@@ -101,13 +111,18 @@ pub fn snapshot() -> Vec<u8> {
     save(&shard)
 }
 
-/// Restores a shard, unless the snapshot is rejected, and runs `actions` on it. The shard must stay consistent.
-pub fn restore_and_run(snapshot: &[u8], actions: &[u8]) {
-    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
-        return;
-    };
-    actions.as_chunks().0.iter().for_each(|action| act(&mut shard, *action));
-    assert_restorable(&shard, &CONFIG);
+pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
+    with_restored(&CONFIG, snapshot, |shard| {
+        encoded.as_chunks().0.iter().for_each(|action| act(shard, *action));
+    });
+}
+
+/// Restores a shard, unless the snapshot is rejected, and calls `run` on it. The shard must stay restorable.
+pub(crate) fn with_restored(config: &Arc<Settings>, snapshot: &[u8], run: impl FnOnce(&mut Shard)) {
+    if let Ok(mut shard) = Shard::restore_with(Arc::clone(config), Arc::default(), snapshot) {
+        run(&mut shard);
+        assert_restorable(&shard, config);
+    }
 }
 
 pub(crate) fn assert_restorable(shard: &Shard, config: &Arc<Settings>) {

@@ -12,6 +12,7 @@ pub mod first_bytes;
 pub mod forwarding;
 pub mod frame;
 pub mod http;
+mod input;
 pub mod link;
 pub mod node;
 pub mod options;

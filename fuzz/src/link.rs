@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use arbitrary::{Arbitrary, Unstructured};
+use arbitrary::Arbitrary;
 use replication::Address;
 use replication::frame::{self, Confirm, Data, Gap};
 use replication::record::HEADER_BYTES;
@@ -14,6 +14,8 @@ use replication::{
     BatchNumber, Epoch, Incarnation, KeyRing, Nonces, Protection, ReceivedLog, RecordKind, Session,
     SessionConfig,
 };
+
+use crate::input::decode_fixed;
 
 const EPOCH: Epoch = Epoch(7);
 const INCARNATIONS: [Incarnation; 2] = [Incarnation(0xa), Incarnation(0xb)];
@@ -51,13 +53,9 @@ impl Action {
 }
 
 pub fn run(input: &[u8]) {
-    let mut input = Unstructured::new(input);
-    let Ok(mut pair) = u8::arbitrary(&mut input).map(Pair::new) else { return };
-    for _ in 0..MAX_ACTIONS {
-        if input.is_empty() {
-            break;
-        }
-        let Ok(action) = Action::arbitrary(&mut input) else { break };
+    let (&mode, bytes) = input.split_first().unwrap_or((&0, &[]));
+    let mut pair = Pair::new(mode);
+    for action in decode_fixed(bytes).take(MAX_ACTIONS) {
         pair.act(&action);
         pair.check();
     }

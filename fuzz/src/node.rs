@@ -30,7 +30,7 @@ use worker::{
 };
 
 use crate::forwarding::{self, CLIENT, CLIENT_V6, VIP, VIP_V6};
-use crate::packets::{self, Segment};
+use crate::packets::{self, Segment, icmpv6_header};
 
 const VMAC: Mac = Mac([2, 0x48, 0x46, 0, 0, 0x64]);
 const LAN_MAC: Mac = Mac([2, 0, 0, 0, 1, 1]);
@@ -560,17 +560,6 @@ fn mac_of(destination: Ipv6Addr) -> Mac {
         group if group.is_multicast() => Mac::of_group(group),
         VIP_V6 => VMAC,
         _ => LAN_MAC,
-    }
-}
-
-fn icmpv6_header(destination: Ipv6Addr) -> ipv6::Header {
-    ipv6::Header {
-        source: CLIENT_V6,
-        destination,
-        protocol: ipv6::PROTOCOL_ICMPV6,
-        hop_limit: ipv6::DEFAULT_HOP_LIMIT,
-        traffic_class: 0,
-        flow_label: 0,
     }
 }
 

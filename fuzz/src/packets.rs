@@ -1,12 +1,16 @@
 //! Packet helpers for the fuzz targets, which fix the checksums of arbitrary bytes and build segments from field
 //! values.
 
+use std::net::Ipv6Addr;
+
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::wire::checksum::{self, finish_tcp};
 use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
 use engine::wire::tcp::{Flags, Options};
 use engine::wire::{ipv4, ipv6, udp};
+
+use crate::forwarding::CLIENT_V6;
 
 #[derive(Clone, Debug)]
 pub struct Segment {
@@ -38,6 +42,19 @@ impl Segment {
         finish_tcp(&mut bytes, ip_header_len(self.from.addr), &[&self.payload]);
         bytes.extend_from_slice(&self.payload);
         bytes
+    }
+}
+
+/// Returns the header of an ICMPv6 packet from the client.
+#[must_use]
+pub fn icmpv6_header(destination: Ipv6Addr) -> ipv6::Header {
+    ipv6::Header {
+        source: CLIENT_V6,
+        destination,
+        protocol: ipv6::PROTOCOL_ICMPV6,
+        hop_limit: ipv6::DEFAULT_HOP_LIMIT,
+        traffic_class: 0,
+        flow_label: 0,
     }
 }
 

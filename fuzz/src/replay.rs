@@ -7,13 +7,14 @@ use engine::addr::{Endpoint, Flow};
 use engine::egress::CountingEgress;
 use engine::seq::SeqNumber;
 use engine::settings::{
-    PoolMode, PoolSettings, ReplaySettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder,
+    PoolMode, PoolSettings, ReplaySettings, ServiceKind, ServiceSettings, Settings,
 };
 use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
 use engine::tcp::State;
 use engine::wire::tcp::{Flags, Options};
 
-use crate::forwarding::{CLIENT, VIP, assert_restorable, backend_command, save};
+use crate::forwarding::{CLIENT, VIP, backend_command, save, small_settings, with_restored};
+use crate::input::{Action, decode, encode};
 use crate::packets::Segment;
 
 /// The number of clients. Even peers are clients, and each next odd peer is that client's backend. The last client uses
@@ -24,10 +25,7 @@ pub(crate) const FIN: u8 = 1;
 pub(crate) const RST: u8 = 2;
 pub(crate) const SYN: u8 = 3;
 pub(crate) const WAIT: u8 = 4;
-const COMMAND: u8 = 5;
-
-/// The kind, peer and payload of an action.
-pub(crate) type Action = (u8, u8, &'static str);
+pub(crate) const COMMAND: u8 = 5;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: h\r\n\r\n";
 const SIZED: &str = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 6\r\n\r\nabc";
@@ -68,17 +66,11 @@ static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
         })
     };
     let service = |name, pool| ServiceSettings::new(name, 80 + pool, ServiceKind::Relay { pool });
-    SettingsBuilder::default()
-        .with(|it| {
-            it.vips = vec![VIP.into()];
-            it.max_connections = 14;
-            it.pool_blocks = 64;
-            it.tx_segments = 64;
-            it.services = vec![service("http", 0), service("plain", 1)];
-            it.pools = vec![pool("http", true), pool("plain", false)];
-        })
-        .build()
-        .expect("the settings should be valid")
+    small_settings(|it| {
+        it.max_connections = 14;
+        it.services = vec![service("http", 0), service("plain", 1)];
+        it.pools = vec![pool("http", true), pool("plain", false)];
+    })
 });
 
 #[must_use]
@@ -98,30 +90,10 @@ pub fn seed() -> Vec<u8> {
     encode(AFTER)
 }
 
-pub(crate) fn encode(actions: &[Action]) -> Vec<u8> {
-    let bytes =
-        |&(kind, peer, text): &Action| [&[kind, peer, text.len() as u8], text.as_bytes()].concat();
-    actions.iter().flat_map(bytes).collect()
-}
-
-/// Decodes a sequence of actions.
-pub(crate) fn actions(mut encoded: &[u8]) -> impl Iterator<Item = (u8, u8, &[u8])> {
-    std::iter::from_fn(move || {
-        let [kind, peer, len, rest @ ..] = encoded else { return None };
-        let payload;
-        (payload, encoded) = rest.split_at(rest.len().min(usize::from(*len)));
-        Some((kind % (COMMAND + 1), *peer, payload))
-    })
-}
-
-/// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
-/// consistent.
 pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
-    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
-        return;
-    };
-    actions(encoded).for_each(|(kind, peer, payload)| act(&mut shard, kind, peer, payload));
-    assert_restorable(&shard, &CONFIG);
+    with_restored(&CONFIG, snapshot, |shard| {
+        decode(encoded, COMMAND).for_each(|(kind, peer, payload)| act(shard, kind, peer, payload));
+    });
 }
 
 fn act(shard: &mut Shard, kind: u8, peer: u8, payload: &[u8]) {
@@ -182,6 +154,7 @@ mod tests {
     use engine::shard::Coverage;
 
     use super::*;
+    use crate::forwarding::assert_restorable;
 
     /// [`snapshot`] in the format of release 0.3.0, which compared neither validators nor the payload without its
     /// framing.

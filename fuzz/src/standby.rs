@@ -5,13 +5,13 @@ use std::sync::{Arc, LazyLock};
 
 use engine::addr::{Endpoint, Flow};
 use engine::settings::{
-    PoolMode, PoolSettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder,
-    StandbySettings,
+    PoolMode, PoolSettings, ServiceKind, ServiceSettings, Settings, StandbySettings,
 };
 use engine::shard::{ConnectionId, Shard};
 
-use crate::forwarding::{CLIENT, VIP, assert_restorable, save};
-use crate::replay::{Action, DATA, FIN, RST, SYN, WAIT, act_on, actions, encode};
+use crate::forwarding::{CLIENT, VIP, save, small_settings, with_restored};
+use crate::input::{Action, decode, encode};
+use crate::replay::{COMMAND, DATA, FIN, RST, SYN, WAIT, act_on};
 
 /// The number of clients. Each pool has a third of them.
 const CLIENTS: u8 = 6;
@@ -49,24 +49,19 @@ static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let backends = BACKEND_PORTS.map(|port| Endpoint::new(CLIENT, port));
     let names = ["http", "both", "plain"];
     let service = |(pool, name)| ServiceSettings::new(name, 80 + pool, ServiceKind::Relay { pool });
-    SettingsBuilder::default()
-        .with(|it| {
-            it.vips = vec![VIP.into()];
-            it.max_connections = 24;
-            it.pool_blocks = 48;
-            it.tx_segments = 64;
-            it.services = (0..).zip(names).map(service).collect();
-            it.pools = names.map(|name| PoolSettings::new(name, &backends)).into();
-            for (index, pool) in it.pools.iter_mut().enumerate() {
-                let mut standby = StandbySettings::default();
-                (standby.is_http, standby.waits_for_both, standby.is_stateless) =
-                    (index < 2, index == 1, index == 1);
-                (standby.max_lag_bytes, standby.wait_us) = (300, 1_000_000);
-                pool.mode = PoolMode::Standby(standby);
-            }
-        })
-        .build()
-        .expect("the settings should be valid")
+    small_settings(|it| {
+        it.max_connections = 24;
+        it.pool_blocks = 48;
+        it.services = (0..).zip(names).map(service).collect();
+        it.pools = names.map(|name| PoolSettings::new(name, &backends)).into();
+        for (index, pool) in it.pools.iter_mut().enumerate() {
+            let mut standby = StandbySettings::default();
+            (standby.is_http, standby.waits_for_both, standby.is_stateless) =
+                (index < 2, index == 1, index == 1);
+            (standby.max_lag_bytes, standby.wait_us) = (300, 1_000_000);
+            pool.mode = PoolMode::Standby(standby);
+        }
+    })
 });
 
 #[must_use]
@@ -85,14 +80,10 @@ pub fn seed() -> Vec<u8> {
     encode(AFTER)
 }
 
-/// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
-/// consistent.
 pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
-    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
-        return;
-    };
-    actions(encoded).for_each(|(kind, peer, payload)| act(&mut shard, kind, peer, payload));
-    assert_restorable(&shard, &CONFIG);
+    with_restored(&CONFIG, snapshot, |shard| {
+        decode(encoded, COMMAND).for_each(|(kind, peer, payload)| act(shard, kind, peer, payload));
+    });
 }
 
 fn act(shard: &mut Shard, kind: u8, peer: u8, payload: &[u8]) {

@@ -6,16 +6,14 @@ use std::sync::{Arc, LazyLock};
 use engine::addr::{Endpoint, Flow};
 use engine::egress::{Egress, Outgoing};
 use engine::seq::SeqNumber;
-use engine::settings::{
-    PoolSettings, ServiceKind, ServiceSettings, Settings, SettingsBuilder, TlsSettings,
-};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, Settings, TlsSettings};
 use engine::shard::{Arrival, NO_SLOT, Shard};
 use engine::tls::{Details, Outcome, Secret, TlsFailure};
 use engine::wire::tcp::{Flags, Options};
 
-use crate::forwarding::{CLIENT, VIP, assert_restorable, save};
+use crate::forwarding::{CLIENT, VIP, save, small_settings, with_restored};
+use crate::input::{Action, decode, encode};
 use crate::packets::Segment;
-use crate::replay::{Action, encode};
 use crate::sealer::Sealer;
 
 const CLIENTS: u8 = 6;
@@ -76,23 +74,18 @@ const AFTER: &[Action] = &[
 
 static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
     let relay = ServiceKind::Relay { pool: 0 };
-    SettingsBuilder::default()
-        .with(|it| {
-            it.vips = vec![VIP.into()];
-            it.max_connections = 12;
-            it.pool_blocks = 32;
-            it.tx_segments = 64;
-            it.services = vec![
-                ServiceSettings::new("echo", 80, ServiceKind::Echo),
-                ServiceSettings::new("relay", 81, relay),
-            ];
-            it.services
-                .iter_mut()
-                .for_each(|it| it.tls.insert(TlsSettings::default()).max_handshakes = 4);
-            it.pools = vec![PoolSettings::new("relay", &[Endpoint::new(CLIENT, 8001)])];
-        })
-        .build()
-        .expect("the settings should be valid")
+    small_settings(|it| {
+        it.max_connections = 12;
+        it.pool_blocks = 32;
+        it.services = vec![
+            ServiceSettings::new("echo", 80, ServiceKind::Echo),
+            ServiceSettings::new("relay", 81, relay),
+        ];
+        it.services
+            .iter_mut()
+            .for_each(|it| it.tls.insert(TlsSettings::default()).max_handshakes = 4);
+        it.pools = vec![PoolSettings::new("relay", &[Endpoint::new(CLIENT, 8001)])];
+    })
 });
 
 /// The snapshot, and the state of the clients at that point.
@@ -139,19 +132,11 @@ pub fn seed() -> Vec<u8> {
     encode(AFTER)
 }
 
-/// Restores a shard, unless the snapshot is rejected, and runs the encoded actions on it. The shard must stay
-/// consistent.
-pub fn restore_and_run(snapshot: &[u8], mut encoded: &[u8]) {
-    let Ok(mut shard) = Shard::restore_with(Arc::clone(&CONFIG), Arc::default(), snapshot) else {
-        return;
-    };
-    let mut clients = PREPARED.1.clone();
-    while let [kind, client, len, rest @ ..] = encoded {
-        let payload;
-        (payload, encoded) = rest.split_at(rest.len().min(usize::from(*len)));
-        act(&mut shard, &mut clients, (kind % (KICK + 1), *client, payload));
-    }
-    assert_restorable(&shard, &CONFIG);
+pub fn restore_and_run(snapshot: &[u8], encoded: &[u8]) {
+    with_restored(&CONFIG, snapshot, |shard| {
+        let mut clients = PREPARED.1.clone();
+        decode(encoded, KICK).for_each(|action| act(shard, &mut clients, action));
+    });
 }
 
 fn act(shard: &mut Shard, clients: &mut [Client], (kind, number, payload): (u8, u8, &[u8])) {

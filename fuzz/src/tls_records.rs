@@ -11,14 +11,14 @@ use std::sync::{Arc, LazyLock};
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::service::ByteStream;
-use engine::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, TlsSettings};
+use engine::settings::{ServiceKind, ServiceSettings, Settings, TlsSettings};
 use engine::shard::{Arrival, ConnectionId, NO_SLOT, Shard};
 use engine::tls::{Details, Outcome};
 use engine::wire::tcp::{Flags, Options};
 
-use crate::forwarding::{CLIENT, VIP, assert_restorable};
+use crate::forwarding::{CLIENT, VIP, assert_restorable, small_settings};
+use crate::input::{decode, encode};
 use crate::packets::Segment;
-use crate::replay::encode;
 use crate::sealer::{APPLICATION_DATA, HANDSHAKE, Sealer};
 use crate::tls::{HELLO, Wire};
 
@@ -48,17 +48,11 @@ const MAX_PLAINTEXT_LEN: usize = 1 << 14;
 const PORT: u16 = 443;
 
 static CONFIG: LazyLock<Arc<Settings>> = LazyLock::new(|| {
-    SettingsBuilder::default()
-        .with(|it| {
-            it.vips = vec![VIP.into()];
-            it.max_connections = 2;
-            it.pool_blocks = 64;
-            it.tx_segments = 64;
-            it.services = vec![ServiceSettings::new("records", PORT, ServiceKind::External)];
-            it.services[0].tls = Some(TlsSettings::default());
-        })
-        .build()
-        .expect("the settings should be valid")
+    small_settings(|it| {
+        it.max_connections = 2;
+        it.services = vec![ServiceSettings::new("records", PORT, ServiceKind::External)];
+        it.services[0].tls = Some(TlsSettings::default());
+    })
 });
 
 struct Session {
@@ -74,14 +68,11 @@ struct Session {
 }
 
 pub fn run(input: &[u8]) {
-    let Some((&suite, mut encoded)) = input.split_first() else { return };
+    let Some((&suite, encoded)) = input.split_first() else { return };
     let mut session = Session::establish(Sealer::new(suite));
-    for _ in 0..MAX_ACTIONS {
-        let [kind, argument, len, rest @ ..] = encoded else { break };
-        let payload;
-        (payload, encoded) = rest.split_at(rest.len().min(usize::from(*len)));
+    for (kind, argument, payload) in decode(encoded, END).take(MAX_ACTIONS) {
         if session.stream.len() < MAX_STREAM_BYTES {
-            session.act(kind % (END + 1), *argument, payload);
+            session.act(kind, argument, payload);
         }
     }
     session.act(REORDER, 0, &[]);

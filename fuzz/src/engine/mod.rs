@@ -8,10 +8,10 @@ mod peer;
 pub mod setup;
 mod world;
 
-use arbitrary::{Arbitrary, Unstructured};
-
 use action::Action;
 pub(crate) use world::World;
+
+use crate::input::decode_fixed;
 
 /// The maximum number of actions per input. Longer inputs add no coverage.
 const MAX_ACTIONS: usize = 400;
@@ -25,12 +25,5 @@ pub fn run(input: &[u8]) {
 
 /// Decodes `bytes` into actions.
 pub fn actions(bytes: &[u8]) -> impl Iterator<Item = Action> {
-    let mut input = Unstructured::new(bytes);
-    std::iter::from_fn(move || {
-        if input.is_empty() {
-            return None;
-        }
-        Action::arbitrary(&mut input).ok()
-    })
-    .take(MAX_ACTIONS)
+    decode_fixed(bytes).take(MAX_ACTIONS)
 }

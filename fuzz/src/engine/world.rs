@@ -10,12 +10,12 @@ use engine::shard::Shard;
 use engine::time::Instant;
 use engine::wire::Checksums;
 use engine::wire::checksum::finish_tcp;
-use engine::wire::icmp_error::IcmpError;
 use engine::wire::segment::Segment;
 
 use super::action::{Action, Kind};
 use super::peer::Peer;
 use super::setup;
+use crate::{forwarding, packets};
 
 /// The number of peers, two per service.
 const PEERS: usize = 12;
@@ -93,34 +93,16 @@ impl World {
     /// Returns a snapshot of the shard.
     #[must_use]
     pub fn save(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        self.shard.save(&mut bytes);
-        bytes
+        forwarding::save(&self.shard)
     }
 
     pub fn act(&mut self, action: &Action) {
-        let peer = &mut self.peers[usize::from(action.peer) % PEERS];
         match action.kind() {
-            Kind::Segment => {
-                let segment = peer.segment(action);
-                self.deliver(segment.to_bytes());
-            }
-            Kind::Data => {
-                let segment = peer.data(action);
-                self.deliver(segment.to_bytes());
-            }
-            Kind::Acknowledge => {
-                let segment = peer.acknowledge(action);
-                self.deliver(segment.to_bytes());
-            }
-            Kind::Close => {
-                let segment = peer.close(action);
-                self.deliver(segment.to_bytes());
-            }
-            Kind::Syn => {
-                let segment = peer.syn(action);
-                self.deliver(segment.to_bytes());
-            }
+            Kind::Segment => self.send(action, Peer::segment),
+            Kind::Data => self.send(action, Peer::data),
+            Kind::Acknowledge => self.send(action, Peer::acknowledge),
+            Kind::Close => self.send(action, Peer::close),
+            Kind::Syn => self.send(action, Peer::syn),
             Kind::Wait => {
                 let unit_us = [1, 100, 10_000, 1_000_000][usize::from(action.a) % 4];
                 self.now = self.now.plus_us(unit_us * u64::from(action.d));
@@ -141,14 +123,16 @@ impl World {
                 None => self.burst = Some(Vec::new()),
             },
             Kind::Program => self.program.behavior = action.a,
-            Kind::Icmp => {
-                let error = peer.icmp(action);
-                self.icmp_error(&error);
-            }
+            Kind::Icmp => self.icmp_error(action),
         }
     }
 
-    fn deliver(&mut self, packet: Vec<u8>) {
+    fn peer(&mut self, action: &Action) -> &mut Peer {
+        &mut self.peers[usize::from(action.peer) % PEERS]
+    }
+
+    fn send(&mut self, action: &Action, build: fn(&mut Peer, &Action) -> packets::Segment) {
+        let packet = build(self.peer(action), action).to_bytes();
         match &mut self.burst {
             Some(packets) => packets.push(packet),
             None => self.step(&[packet]),
@@ -206,7 +190,8 @@ impl World {
         }
     }
 
-    fn icmp_error(&mut self, error: &IcmpError) {
+    fn icmp_error(&mut self, action: &Action) {
+        let error = &self.peer(action).icmp(action);
         assert_eq!(self.shard.heeds(error), self.twin.heeds(error));
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         self.shard.icmp_error(self.now, error, &mut sent);
@@ -215,14 +200,14 @@ impl World {
     }
 
     fn connect(&mut self, action: &Action) {
-        let (theirs, ours) = self.peers[usize::from(action.peer) % PEERS].endpoints();
+        let (theirs, ours) = self.peer(action).endpoints();
         let service = u16::from(action.a) % (setup::PORTS.len() as u16 + 1);
         let (mut sent, mut counted) = (Recorder::default(), CountingEgress::default());
         let first = self.shard.connect(self.now, ours, theirs, service, &mut sent);
         let second = self.twin.connect(self.now, ours, theirs, service, &mut counted);
         assert_eq!(first, second);
         if first.is_ok() {
-            self.peers[usize::from(action.peer) % PEERS].record_active_open();
+            self.peer(action).record_active_open();
         }
         self.check_step(sent, counted);
     }
