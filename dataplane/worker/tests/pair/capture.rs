@@ -2,18 +2,15 @@
 
 use std::cell::RefCell;
 
-use engine::addr::{Addr, Endpoint};
-use engine::settings::{PoolSettings, ServiceKind, ServiceSettings};
-use engine::wire::ethernet::ETHERTYPE_IPV4;
-use engine::wire::{checksum, ipv4};
+use engine::seq::SeqNumber;
+use engine::wire::tcp::Flags;
 use worker::capture::condition::{Condition, Side};
 use worker::capture::{self, CaptureConfig, Captured, Direction, Reader};
 use worker::{Counter, Query};
 
 use crate::client::Workload;
-use crate::network::Location;
-use crate::world::{VMAC, World, shard_config};
-use crate::{frame, syn};
+use crate::packets::{segment_with_flags, syn};
+use crate::world::{World, relay_config};
 
 const RING_BYTES: usize = 1 << 20;
 
@@ -67,13 +64,9 @@ fn capture_shows_direction_and_drop_reason() {
 
     let mut damaged = syn(7);
     damaged[8] ^= 1;
-    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &damaged));
+    world.inject_packet(0, &damaged);
     // Send a RST that matches no connection. The guard drops it after it has been captured as received.
-    let mut reset = syn(7);
-    reset[33] = 4;
-    [10, 11, 36, 37].into_iter().for_each(|checksum| reset[checksum] = 0);
-    checksum::finish_tcp(&mut reset, ipv4::HEADER_LEN, &[]);
-    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &reset));
+    world.inject_packet(0, &segment_with_flags(Flags::RST, 1, SeqNumber(0)));
     world.run_for(10_000);
     let frames: Vec<_> = readers[0].by_ref().collect();
     assert!(frames.iter().all(|frame| frame.bytes.len() as u32 == frame.wire_len));
@@ -86,11 +79,7 @@ fn capture_shows_direction_and_drop_reason() {
 
 #[test]
 fn packet_to_unresponsive_neighbor_is_shown_as_dropped() {
-    let unresponsive = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 99]), 9);
-    let mut config = shard_config();
-    config.pools = vec![PoolSettings::new("back", &[unresponsive])];
-    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
-    let mut world = World::with(51, 1, [1, 1], [config.clone(), config]);
+    let mut world = World::with(51, 1, [1, 1], &relay_config("back", &[99], 9));
     let backend = Condition::Ports(Side::Remote, 9..=9);
     let mut readers = start_capture(&mut world, Some(backend), RING_BYTES);
     world.start(0, Workload::Refused);
@@ -102,7 +91,7 @@ fn packet_to_unresponsive_neighbor_is_shown_as_dropped() {
 
 #[test]
 fn full_ring_loses_frames_without_blocking() {
-    let mut world = World::with(52, 2, [2, 1], [shard_config(), shard_config()]);
+    let mut world = World::with_workers(52, 2, [2, 1]);
     let mut readers = start_capture(&mut world, None, 4000);
     for client in 0..2 {
         world.start(client, Workload::Echo(100_000));

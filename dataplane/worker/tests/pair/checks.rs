@@ -3,15 +3,14 @@
 use std::sync::Arc;
 
 use crossbeam::channel::Sender;
-use engine::addr::{Addr, Endpoint};
 use engine::content::Content;
-use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::settings::{PoolSettings, SettingsBuilder};
 use worker::checks::{CheckKind, Fault, Findings, PoolCheck};
 use worker::{Event, Query, Revision};
 
 use crate::cluster::assert_no_fault;
 use crate::control::RELOAD;
-use crate::world::{World, shard_config};
+use crate::world::{World, relay_config};
 
 /// The name of the pool that has health checks.
 const CHECKED: &str = "checked";
@@ -40,17 +39,19 @@ pub fn for_config(shard: &SettingsBuilder) -> Vec<PoolCheck> {
 
 /// Returns a configuration that relays to backends on the hosts of both clients.
 fn relay() -> SettingsBuilder {
-    let backend = |last| Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, last]), 9001);
-    let mut config = shard_config();
-    config.pools = vec![PoolSettings::new(CHECKED, &[backend(10), backend(11)])];
-    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
-    config
+    relay_config(CHECKED, &[10, 11], 9001)
+}
+
+/// Makes both backends listen on `port`, and waits for the checks to detect it.
+fn listen(world: &mut World, port: u16) {
+    world.clients.iter_mut().for_each(|client| client.serve(Some(port)));
+    world.run_for(SETTLE_US);
 }
 
 /// Returns whether each backend is down, and asserts that all shards of the node agree.
 #[track_caller]
 fn down(world: &mut World, node: usize) -> Vec<bool> {
-    let shards = world.summaries(node).into_iter().flat_map(|summary| summary.shards);
+    let shards = world.shards(node).into_iter();
     let mut known =
         shards.map(|shard| shard.pools[0].1.iter().map(|backend| backend.down).collect::<Vec<_>>());
     let first = known.next().expect("the node should have a shard");
@@ -74,9 +75,8 @@ fn reported(world: &World, node: usize) -> Vec<Event> {
 
 #[test]
 fn both_nodes_use_the_active_nodes_check_results() {
-    let mut world = World::with(7, 2, [2, 1], [relay(), relay()]);
-    world.clients.iter_mut().for_each(|client| client.serve(Some(9001)));
-    world.run_for(SETTLE_US);
+    let mut world = World::with(7, 2, [2, 1], &relay());
+    listen(&mut world, 9001);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![false; 2], vec![false; 2]));
     let before = reported(&world, 0).len();
 
@@ -86,8 +86,7 @@ fn both_nodes_use_the_active_nodes_check_results() {
     assert_eq!(reported(&world, 0)[before..], [REFUSED]);
     assert_eq!(reported(&world, 1), [], "a backup should emit no backend events");
 
-    world.kill(0);
-    world.run(1_000_000, |world| world.is_serving(1));
+    world.fail_over();
     assert_eq!(
         down(&mut world, 1),
         [true, false],
@@ -103,25 +102,19 @@ fn both_nodes_use_the_active_nodes_check_results() {
 
 #[test]
 fn pool_down_and_backends_unreachable_are_reported_once() {
-    let mut world = World::with(8, 2, [1, 1], [relay(), relay()]);
-    world.clients.iter_mut().for_each(|client| client.serve(Some(9001)));
-    world.run_for(SETTLE_US);
+    let mut world = World::with(8, 2, [1, 1], &relay());
+    listen(&mut world, 9001);
     world.clients.iter_mut().for_each(|client| client.serve(None));
     world.run_for(10 * SETTLE_US);
     let is_pool_down = |event: &&Event| matches!(event, Event::PoolDown { pool: 0 });
-    assert_eq!(
-        reported(&world, 0).iter().filter(is_pool_down).count(),
-        1,
-        "{:?}",
-        reported(&world, 0)
-    );
+    let events = reported(&world, 0);
+    assert_eq!(events.iter().filter(is_pool_down).count(), 1, "{events:?}");
     assert_eq!(
         reported(&world, 1),
         [],
         "the backup should emit no event when the pool is also down on the primary"
     );
-    world.clients.iter_mut().for_each(|client| client.serve(Some(9001)));
-    world.run_for(SETTLE_US);
+    listen(&mut world, 9001);
     assert_eq!(down(&mut world, 0), [false; 2]);
 
     world.network.rx_blocked = Some(1);
@@ -149,12 +142,8 @@ fn reload(world: &mut World, number: u8, checks: &[PoolCheck]) {
 
 #[test]
 fn reload_adds_changes_and_removes_checks() {
-    let mut world = World::with(9, 2, [2, 1], [relay(), relay()]);
-    let listening = |world: &mut World, port| {
-        world.clients.iter_mut().for_each(|client| client.serve(Some(port)));
-        world.run_for(SETTLE_US);
-    };
-    listening(&mut world, 9001);
+    let mut world = World::with(9, 2, [2, 1], &relay());
+    listen(&mut world, 9001);
     world.clients[0].serve(None);
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![true, false], vec![true, false]));
@@ -176,7 +165,7 @@ fn reload_adds_changes_and_removes_checks() {
         [true; 2],
         "backends should be down when nothing listens on the check port"
     );
-    listening(&mut world, 9002);
+    listen(&mut world, 9002);
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![false; 2], vec![false; 2]));
     assert_no_fault(&world);

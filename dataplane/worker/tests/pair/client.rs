@@ -1,6 +1,7 @@
 //! Test clients that verify the data they receive. They use smoltcp, a TCP stack that is independent of the engine.
 
 use std::collections::VecDeque;
+use std::sync::LazyLock;
 
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::phy::{Device, DeviceCapabilities, Medium, RxToken, TxToken};
@@ -52,6 +53,7 @@ impl Workload {
 
 /// Size of one [`Workload::PingPong`] request in bytes.
 const REQUEST_BYTES: u64 = 64;
+const BUFFER_BYTES: usize = 32 * 1024;
 
 #[derive(Debug)]
 struct Job {
@@ -73,9 +75,13 @@ pub struct Client {
     listeners: Vec<(u16, SocketHandle)>,
 }
 
-/// Returns byte `i` of the documented stream pattern.
-fn pattern(i: u64) -> u8 {
-    (i.wrapping_mul(2_654_435_761) >> 16) as u8
+/// Returns up to `BUFFER_BYTES` of the documented stream pattern. It is computed once, as the tests move gigabytes.
+fn pattern(offset: u64, len: usize) -> &'static [u8] {
+    const PERIOD: u64 = 1 << 24;
+    static BYTES: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        (0..PERIOD + BUFFER_BYTES as u64).map(|i| ((i * 2_654_435_761) >> 16) as u8).collect()
+    });
+    &BYTES[(offset % PERIOD) as usize..][..len]
 }
 
 impl Client {
@@ -112,7 +118,7 @@ impl Client {
     }
 
     pub fn start(&mut self, workload: Workload, vip: IpAddress, random: &mut Random) {
-        let buffer = || SocketBuffer::new(vec![0; 32 * 1024]);
+        let buffer = || SocketBuffer::new(vec![0; BUFFER_BYTES]);
         let mut socket = Socket::new(buffer(), buffer());
         let port = 40_000 + (random.below(1000) * 16) as u16 + self.jobs.len() as u16;
         socket.connect(self.interface.context(), (vip, workload.port()), port).unwrap();
@@ -245,9 +251,8 @@ impl Job {
             Workload::Refused => return false,
         };
         while self.sent < total && socket.can_send() {
-            let len = (total - self.sent).min(1000);
-            let bytes: Vec<u8> = (self.sent..self.sent + len).map(pattern).collect();
-            self.sent += socket.send_slice(&bytes).unwrap() as u64;
+            let len = (total - self.sent).min(1000) as usize;
+            self.sent += socket.send_slice(pattern(self.sent, len)).unwrap() as u64;
         }
         if self.sent == self.workload.total() && !self.asleep && !self.closed && socket.may_send() {
             self.closed = true;
@@ -259,17 +264,9 @@ impl Job {
     fn receive(&mut self, socket: &mut Socket<'_>) -> bool {
         let before = self.received;
         while socket.can_recv() {
-            let from = self.received;
-            let len = socket
-                .recv(|bytes| {
-                    for (i, byte) in bytes.iter().enumerate() {
-                        let at = from + i as u64;
-                        assert_eq!(*byte, pattern(at), "byte {at} of {:?}", self.workload);
-                    }
-                    (bytes.len(), bytes.len())
-                })
-                .unwrap();
-            self.received += len as u64;
+            let bytes = socket.recv(|bytes| (bytes.len(), &*bytes)).unwrap();
+            assert_eq!(bytes, pattern(self.received, bytes.len()), "{self:?}");
+            self.received += bytes.len() as u64;
         }
         self.received != before
     }

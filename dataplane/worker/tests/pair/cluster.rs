@@ -15,7 +15,7 @@ pub const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
 pub const LOSSY: Impairments =
     Impairments { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
 
-pub fn directive(role: Role) -> Directive {
+pub const fn directive(role: Role) -> Directive {
     Directive { epoch: FIRST, role, ..Directive::SPARE }
 }
 
@@ -26,18 +26,21 @@ pub fn peer_index(node: usize, at: usize) -> PeerIndex {
 
 /// Returns the description of a log shared with `node`, which has `workers` workers.
 pub fn log_with(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
-    let run = Incarnation(100 + node as u64);
-    let votes = Votes::steady(true);
     PeerLog {
         epoch,
-        incarnation: run,
+        incarnation: Incarnation(100 + node as u64),
         workers,
         link: Link::First,
         required: true,
         carries_state: false,
-        votes,
+        votes: Votes::steady(true),
         forward_secret: false,
     }
+}
+
+/// Like `log_with`, but for a peer whose confirmations are neither required nor counted as votes.
+pub fn passive_log(node: usize, workers: u16, epoch: Epoch) -> PeerLog {
+    PeerLog { required: false, votes: Votes::NONE, ..log_with(node, workers, epoch) }
 }
 
 /// Creates a cluster with node 0 as the primary and the nodes in `in_sync` as backups.
@@ -100,6 +103,10 @@ pub fn gate(world: &mut World) -> (usize, u64) {
     let summaries = world.summaries(0);
     let waiting = summaries.iter().map(|summary| summary.gate_len).sum();
     (waiting, summaries.iter().map(|summary| summary.gate.released).sum())
+}
+
+pub fn released(world: &mut World) -> u64 {
+    gate(world).1
 }
 
 /// Waits for clients and timers to settle, and asserts that the nodes have the same state.

@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use replication::{
     Directive, Epoch, GateMode, Incarnation, Link, MAX_PEERS, Path, PeerIndex, PeerLog, Report,
-    Role, Transfer, Votes,
+    Role, Transfer,
 };
 use worker::ControlPlane;
+
+use crate::cluster::passive_log;
 
 pub const DETECTION_US: u64 = 50_000;
 /// Test commands: switch over to the backup, or switch over by state transfer to a restarted node.
@@ -150,21 +152,16 @@ impl TestControl {
     }
 
     fn logs(&self) -> [Option<PeerLog>; MAX_PEERS] {
-        let (counts, carries_state) = match self.role {
+        let (required, carries_state) = match self.role {
             Role::Primary(mode) => (mode == GateMode::Confirmed, self.carries_state),
             Role::Spare | Role::Joining | Role::Backup => (false, false),
         };
         let exists = !matches!(self.role, Role::Primary(GateMode::Open)) || carries_state;
-        let (epoch, link) = (self.epoch, Link::First);
-        let log = |(run, workers)| PeerLog {
-            epoch,
-            incarnation: run,
-            workers,
-            link,
-            required: counts,
+        let log = |(incarnation, workers)| PeerLog {
+            incarnation,
+            required,
             carries_state,
-            votes: Votes::NONE,
-            forward_secret: false,
+            ..passive_log(1 - self.node, workers, self.epoch)
         };
         let mut logs = [None; MAX_PEERS];
         logs[PEER.as_usize()] = self.peer.filter(|_| exists).map(log);

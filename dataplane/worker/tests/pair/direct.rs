@@ -5,39 +5,35 @@ use std::net::Ipv4Addr;
 
 use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
-use engine::settings::{Keepalive, PoolMode, PoolSettings, ServiceKind, SettingsBuilder};
-use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
+use engine::settings::{PoolMode, PoolSettings, SettingsBuilder};
+use engine::wire::Checksums;
+use engine::wire::ethernet::{ETHERTYPE_IPV4, Header, Mac};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
-use engine::wire::{Checksums, arp, checksum, ipv4};
 
-use crate::forwarding::{client_segment, usage};
+use crate::forwarding::{self, usage};
 use crate::network::Location;
-use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
+use crate::packets::{
+    TEST_HOST, TEST_HOST_MAC, arp_request, client_segment, segment_with_flags, syn, tcp_segments,
+};
+use crate::world::{VIP, World};
 
 const BACKEND_MACS: [Mac; 2] = [Mac([2, 0, 0, 0, 9, 10]), Mac([2, 0, 0, 0, 9, 11])];
-/// Offset of the TCP flags in a packet without IP options.
-const FLAGS_OFFSET: usize = ipv4::HEADER_LEN + 13;
 
 fn config(backends: u8) -> SettingsBuilder {
-    let mut config = shard_config();
+    let mut config = forwarding::config();
     let backends = (10..10 + backends).map(|last| Endpoint::new(Ipv4Addr::new(10, 77, 0, last), 7));
     let pool = PoolSettings::new("servers", &backends.collect::<Vec<_>>());
     config.pools = vec![pool.with(|it| {
         it.mode = PoolMode::Direct;
         it.connect_timeout_us = 500_000;
     })];
-    config.services[0].kind = ServiceKind::Relay { pool: 0 };
     config.services[0].cookies_above = config.services[0].backlog;
-    let keepalive = Keepalive { idle_us: 1_000_000, interval_us: 500_000, probes: 3 };
-    config.services[0].keepalive = Some(keepalive);
     config
 }
 
 fn world(seed: u64, workers: [u16; 2], backends: u8) -> World {
-    let shards = [config(backends), config(backends)];
-    let mut world = World::with(seed, backends.into(), workers, shards);
+    let mut world = World::with(seed, backends.into(), workers, &config(backends));
     (0..usize::from(backends)).for_each(|backend| world.clients[backend].serve(Some(7)));
     world.run_for(5_000_000);
     world
@@ -46,7 +42,7 @@ fn world(seed: u64, workers: [u16; 2], backends: u8) -> World {
 /// Sends a packet from the test host to the service, and returns the packets that `backend` receives as a result.
 fn forwarded(world: &mut World, node: usize, backend: usize, packet: &[u8]) -> Vec<Vec<u8>> {
     world.network.watch(&BACKEND_MACS[backend].0);
-    world.inject(Location::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
+    world.inject_packet(node, packet);
     world.run_for(20_000);
     let captured = world.network.watched().into_iter();
     let packets = captured.filter_map(|captured| {
@@ -54,19 +50,6 @@ fn forwarded(world: &mut World, node: usize, backend: usize, packet: &[u8]) -> V
         (link.ethertype == ETHERTYPE_IPV4).then(|| packet.to_vec())
     });
     packets.filter(|packet| packet[12..16] == TEST_HOST.octets()).collect()
-}
-
-/// Returns the packet with its TCP flags replaced.
-pub fn with_flags(mut packet: Vec<u8>, flags: Flags) -> Vec<u8> {
-    packet[FLAGS_OFFSET] = [(Flags::FIN, 1), (Flags::RST, 4), (Flags::ACK, 16)]
-        .into_iter()
-        .filter(|(flag, _)| flags | *flag == flags)
-        .map(|(_, bit)| bit)
-        .sum();
-    packet[FLAGS_OFFSET + 3..FLAGS_OFFSET + 5].fill(0);
-    packet[10..12].fill(0);
-    checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[]);
-    packet
 }
 
 fn connect(world: &mut World) {
@@ -91,10 +74,8 @@ fn backend_receives_the_clients_segments() {
         assert_eq!((parsed.seq, parsed.flags), (SeqNumber(1), Flags::SYN));
         let hello = client_segment(2, SeqNumber(100), b"hello");
         assert_eq!(forwarded(&mut world, 0, 0, &hello), [&hello[..]]);
-        world.kill(0);
-        world.run(1_000_000, |world| world.is_serving(1));
-        let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
-        world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
+        world.fail_over();
+        world.inject(Location::Lan(1), arp_request(VIP));
         let second = client_segment(7, SeqNumber(100), b"world");
         let got = forwarded(&mut world, 1, 0, &second);
         assert!(got.contains(&second), "{got:?}");
@@ -133,7 +114,7 @@ fn connection_stops_counting_when_its_client_closes_or_resets() {
     for flags in [Flags::RST, Flags::FIN | Flags::ACK] {
         let mut world = world(3, [1, 1], 1);
         connect(&mut world);
-        let last = with_flags(client_segment(2, SeqNumber(100), &[]), flags);
+        let last = segment_with_flags(flags, 2, SeqNumber(100));
         assert_eq!(forwarded(&mut world, 0, 0, &last), [last]);
         assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)), "{flags:?}");
     }
@@ -145,15 +126,10 @@ fn probe_acknowledges_none_of_the_clients_bytes() {
     let mut world = world(6, [1, 1], 1);
     connect(&mut world);
     world.network.watch(&TEST_HOST_MAC.0);
-    world.inject(
-        Location::Lan(0),
-        frame(VMAC, ETHERTYPE_IPV4, &client_segment(2, SeqNumber(100), b"lost")),
-    );
+    world.inject_packet(0, &client_segment(2, SeqNumber(100), b"lost"));
     world.run_for(1_400_000);
     let frames = world.network.watched();
-    let packets = frames.iter().filter_map(|frame| Some(Header::parse(frame).ok()?.1));
-    let probes = packets.filter_map(|packet| Segment::parse(packet, Checksums::Trusted).ok());
-    let acks: Vec<_> = probes.map(|probe| probe.ack).collect();
+    let acks: Vec<_> = tcp_segments(&frames).map(|probe| probe.ack).collect();
     assert!(!acks.is_empty() && acks.iter().all(|ack| ack.distance(SeqNumber(2)) <= 0), "{acks:?}");
 }
 
@@ -161,12 +137,7 @@ fn probe_acknowledges_none_of_the_clients_bytes() {
 fn half_closed_connection_survives_a_one_byte_response() {
     let mut world = world(4, [1, 1], 1);
     connect(&mut world);
-    forwarded(
-        &mut world,
-        0,
-        0,
-        &with_flags(client_segment(2, SeqNumber(100), &[]), Flags::FIN | Flags::ACK),
-    );
+    forwarded(&mut world, 0, 0, &segment_with_flags(Flags::FIN | Flags::ACK, 2, SeqNumber(100)));
     for ack in [101, 102] {
         let acknowledgment = client_segment(3, SeqNumber(ack), &[]);
         assert_eq!(forwarded(&mut world, 0, 0, &acknowledgment), [acknowledgment]);
@@ -203,9 +174,8 @@ fn byte_counts_follow_the_clients_sequence_numbers() {
         forwarded(&mut world, 0, 0, &client_segment(2, SeqNumber(1100), b"hello"));
     }
     world.run_for(2_000_000);
-    let summaries = world.summaries(1);
-    let shards = summaries.iter().flat_map(|summary| &summary.shards);
-    let backends = shards.flat_map(|shard| &shard.pools[0].1);
+    let shards = world.shards(1);
+    let backends = shards.iter().flat_map(|shard| &shard.pools[0].1);
     let bytes = backends
         .fold((0, 0), |sum, backend| (sum.0 + backend.bytes_to, sum.1 + backend.bytes_from));
     assert_eq!(bytes, (5, 1000));

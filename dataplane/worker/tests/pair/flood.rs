@@ -3,16 +3,17 @@
 use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::settings::SettingsBuilder;
-use engine::wire::ethernet::ETHERTYPE_IPV4;
+use engine::wire::ethernet::{ETHERTYPE_IPV4, Mac};
 use engine::wire::segment::SegmentHeader;
-use engine::wire::{checksum, ipv4, tcp};
+use engine::wire::tcp;
 use replication::Role;
 use worker::query::{ServiceSummary, Summary};
 
 use crate::client::Workload;
 use crate::network::{Location, Random};
+use crate::packets::{emit_segment, frame, sent_from};
 use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{OPEN, frame, kill_under_load, start_all};
+use crate::{OPEN, kill_under_load, start_all};
 
 const FLOOD: u32 = 100_000;
 /// Number of frames that a worker receives from its NIC per iteration.
@@ -31,7 +32,7 @@ fn config() -> SettingsBuilder {
 }
 
 fn world(seed: u64, clients: usize) -> World {
-    World::with(seed, clients, [1, 1], [config(), config()])
+    World::with(seed, clients, [1, 1], &config())
 }
 
 /// Builds a segment with a spoofed source address.
@@ -48,11 +49,7 @@ fn forged(number: u32, port: u16, flags: tcp::Flags) -> Vec<u8> {
         window: 1024,
         options: tcp::Options { mss: Some(1460), ..tcp::Options::default() },
     };
-    let mut packet = vec![0; 80];
-    let len = header.emit(0, &mut packet);
-    packet.truncate(len);
-    checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[]);
-    frame(VMAC, ETHERTYPE_IPV4, &packet)
+    frame(VMAC, ETHERTYPE_IPV4, &emit_segment(&header, &[]))
 }
 
 /// Injects `count` segments as fast as a worker can receive them.
@@ -74,9 +71,7 @@ fn services(summaries: &[Summary]) -> impl Iterator<Item = &ServiceSummary> {
 }
 
 fn cookies_accepted(world: &mut World, node: usize) -> u64 {
-    let summaries = world.summaries(node);
-    let shards = summaries.iter().flat_map(|summary| &summary.shards);
-    shards.map(|shard| shard.counters.cookies_accepted).sum()
+    world.shards(node).iter().map(|shard| shard.counters.cookies_accepted).sum()
 }
 
 #[test]
@@ -126,7 +121,7 @@ fn clients_are_served_and_can_connect_during_a_flood() {
 fn idle_shards_send_valid_cookies() {
     let mut config = config();
     config.services.iter_mut().for_each(|service| service.cookies_above = 0);
-    let mut world = World::with(4, 1, [1, 1], [config.clone(), config]);
+    let mut world = World::with(4, 1, [1, 1], &config);
     world.run_for(70_000_000);
     (0..4).for_each(|_| world.start(0, Workload::Echo(100)));
     world.run_clients();
@@ -195,15 +190,8 @@ fn spoofed_segment(random: &mut Random, (from, to): (u16, u16), flags: tcp::Flag
     };
     let data = [0x66; 20];
     let data = if random.chance(500, 1000) { &data[..] } else { &[] };
-    let mut packet = vec![0; 80];
-    let len = header.emit(data.len() as u16, &mut packet);
-    packet.truncate(len);
-    checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[data]);
-    packet.extend_from_slice(data);
-    let mut frame = frame(VMAC, ETHERTYPE_IPV4, &packet);
     // Use the client's MAC address, so that replies go to the client.
-    frame[6..12].copy_from_slice(&[2, 0, 0, 0, 9, 10]);
-    frame
+    sent_from(Mac([2, 0, 0, 0, 9, 10]), &frame(VMAC, ETHERTYPE_IPV4, &emit_segment(&header, data)))
 }
 
 /// An attacker who guesses sequence numbers on a connection's addresses and ports can cause at most twice as many
@@ -253,9 +241,9 @@ fn bulk_transfer_keeps_its_rate_under_attack() {
         let (ports, mut random) = (world.clients[0].ports()[0], Random(8));
         let mut run_bursts = |world: &mut World, bursts: u32| {
             for number in 0..bursts * BURST {
-                let forged = spoofed_segment(&mut random, ports, tcp::Flags((number * 8) as u8));
                 if attacked {
-                    world.inject(Location::Lan(0), forged);
+                    let flags = tcp::Flags((number * 8) as u8);
+                    world.inject(Location::Lan(0), spoofed_segment(&mut random, ports, flags));
                 }
                 if number % BURST == 0 {
                     world.run_for(PER_BURST_US);
@@ -263,8 +251,7 @@ fn bulk_transfer_keeps_its_rate_under_attack() {
             }
         };
         let received = |world: &mut World| -> u64 {
-            let shards = world.summaries(0).into_iter().flat_map(|summary| summary.shards);
-            shards.map(|shard| shard.counters.bytes_in).sum()
+            world.shards(0).iter().map(|shard| shard.counters.bytes_in).sum()
         };
         run_bursts(&mut world, 500);
         let before = (received(&mut world), world.now_us);

@@ -2,18 +2,19 @@
 
 use std::net::Ipv4Addr;
 
-use engine::addr::{Endpoint, Flow};
+use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, PoolMode, PoolSettings, ServiceKind, SettingsBuilder};
-use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
-use engine::wire::segment::{Segment, SegmentHeader};
-use engine::wire::tcp::{Flags, Options};
-use engine::wire::{Checksums, arp, checksum, ipv4};
+use engine::wire::Checksums;
+use engine::wire::ethernet::Header;
+use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
 
-use crate::direct::with_flags;
 use crate::network::Location;
-use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
+use crate::packets::{
+    TEST_HOST_MAC, arp_request, client_segment, segment_with_flags, syn, tcp_segments,
+};
+use crate::world::{VIP, World, shard_config};
 
 /// The address of the first simulated client, which acts as the backend.
 const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 10);
@@ -35,7 +36,7 @@ fn world(seed: u64, workers: [u16; 2]) -> World {
 
 /// Like `world`, but with the given configuration.
 pub fn serving_world(seed: u64, workers: [u16; 2], config: &SettingsBuilder) -> World {
-    let mut world = World::with(seed, 1, workers, [config.clone(), config.clone()]);
+    let mut world = World::with(seed, 1, workers, config);
     world.clients[0].serve(Some(7));
     world.run_for(5_000_000);
     world
@@ -48,28 +49,12 @@ pub fn exchange(
     packet: &[u8],
 ) -> Option<(SeqNumber, SeqNumber, Flags)> {
     world.network.watch(&TEST_HOST_MAC.0);
-    world.inject(Location::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
+    world.inject_packet(node, packet);
     world.run_for(20_000);
     let captured = world.network.watched().pop()?;
     let (_, packet) = Header::parse(&captured).unwrap();
     let segment = Segment::parse(packet, Checksums::Verify).unwrap();
     Some((segment.seq, segment.ack, segment.flags))
-}
-
-pub fn client_segment(seq: u32, ack: SeqNumber, data: &[u8]) -> Vec<u8> {
-    let header = SegmentHeader {
-        flow: Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP, 7) },
-        seq: SeqNumber(seq),
-        ack,
-        flags: Flags::ACK,
-        window: 1000,
-        options: Options::default(),
-    };
-    let mut packet = vec![0; 60];
-    let len = header.emit(data.len() as u16, &mut packet);
-    packet.truncate(len);
-    checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[data]);
-    [&packet[..], data].concat()
 }
 
 /// Connects from the test host. Returns the next sequence number that the test host expects.
@@ -82,13 +67,19 @@ pub fn connect(world: &mut World) -> SeqNumber {
 
 /// Returns the number of connections of the service, and how many of them are half-open.
 pub fn usage(world: &mut World, node: usize) -> (u32, u32) {
-    let summaries = world.summaries(node);
-    let shards = || summaries.iter().flat_map(|summary| &summary.shards);
-    let services = || shards().map(|shard| &shard.services[0]);
-    (
-        services().map(|service| service.connections).sum(),
-        services().map(|service| service.half_open).sum(),
-    )
+    let shards = world.shards(node);
+    let services = || shards.iter().map(|shard| &shard.services[0]);
+    (services().map(|it| it.connections).sum(), services().map(|it| it.half_open).sum())
+}
+
+/// Kills the primary, and returns the frames that its successor sends to the test host.
+fn frames_after_takeover(world: &mut World) -> Vec<Vec<u8>> {
+    world.network.watch(&TEST_HOST_MAC.0);
+    world.fail_over();
+    // The new primary needs to resolve the test host's MAC address.
+    world.inject(Location::Lan(1), arp_request(VIP));
+    world.run_for(5_000);
+    world.network.watched()
 }
 
 #[test]
@@ -113,7 +104,7 @@ fn client_that_replies_to_probes_stays_connected() {
     let next = connect(&mut world);
     for _ in 0..20 {
         world.run_for(400_000);
-        world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &client_segment(2, next, &[])));
+        world.inject_packet(0, &client_segment(2, next, &[]));
     }
     assert_eq!((usage(&mut world, 0), world.counters(0).forwarded_silent), ((1, 0), 0));
 }
@@ -132,18 +123,8 @@ fn connection_survives_takeover() {
     for workers in [[1, 1], [2, 3], [4, 2]] {
         let mut world = world(4, workers);
         let next = connect(&mut world);
-        world.kill(0);
-        world.network.watch(&TEST_HOST_MAC.0);
-        world.run(1_000_000, |world| world.is_serving(1));
-        // The new primary needs to resolve the test host's MAC address.
-        let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
-        world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
-        world.run_for(5_000);
-        let is_segment = |frame: &Vec<u8>| frame[12..14] == ETHERTYPE_IPV4.to_be_bytes();
-        assert!(
-            world.network.watched().iter().any(is_segment),
-            "the new primary should probe the client"
-        );
+        let frames = frames_after_takeover(&mut world);
+        assert!(tcp_segments(&frames).count() > 0, "the new primary should probe the client");
         let response = exchange(&mut world, 1, &client_segment(2, next, b"hello"));
         assert_eq!(response.expect("the backend should reply").1, SeqNumber(7));
     }
@@ -153,7 +134,7 @@ fn connection_survives_takeover() {
 fn closed_connection_does_not_count_toward_limits() {
     let mut world = world(5, [1, 1]);
     let next = connect(&mut world);
-    exchange(&mut world, 0, &with_flags(client_segment(2, next, &[]), Flags::RST));
+    exchange(&mut world, 0, &segment_with_flags(Flags::RST, 2, next));
     assert_eq!((usage(&mut world, 0), usage(&mut world, 1)), ((0, 0), (0, 0)));
     let before = world.counters(0).forwarded;
     exchange(&mut world, 0, &client_segment(2, next, &[]));
@@ -171,10 +152,8 @@ fn client_waits_for_a_restarting_backend() {
         world.clients[0].serve(port);
         world.run_for(2_500_000);
         let captured = world.network.watched();
-        let mut segments = captured
-            .iter()
-            .filter_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
-        assert_eq!(segments.next().map(|segment| segment.flags), Some(response | Flags::ACK));
+        let first = tcp_segments(&captured).next();
+        assert_eq!(first.map(|segment| segment.flags), Some(response | Flags::ACK));
     }
 }
 
@@ -184,14 +163,7 @@ fn new_primary_probes_with_the_logged_sequence_numbers() {
     let mut world = world(7, [1, 1]);
     let next = connect(&mut world);
     world.run_for(500_000);
-    world.kill(0);
-    world.network.watch(&TEST_HOST_MAC.0);
-    world.run(1_000_000, |world| world.is_serving(1));
-    let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes();
-    world.inject(Location::Lan(1), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
-    world.run_for(5_000);
-    let captured = world.network.watched();
-    let probe =
-        captured.iter().find_map(|frame| Segment::parse(&frame[14..], Checksums::Verify).ok());
+    let frames = frames_after_takeover(&mut world);
+    let probe = tcp_segments(&frames).next();
     assert_eq!(probe.map(|probe| (probe.seq + 1, probe.ack)), Some((next, SeqNumber(2))));
 }

@@ -3,21 +3,20 @@
 
 use std::net::Ipv4Addr;
 
-use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
-use engine::wire::segment::Segment;
-use engine::wire::{Checksums, arp};
-use replication::{GateMode, Incarnation, Role};
+use engine::wire::arp;
+use engine::wire::ethernet::{ETHERTYPE_IPV4, Header, Mac};
 use worker::{Event, FloodLimits, Ingress};
 
 use crate::client::Workload;
-use crate::control::{DETECTION_US, TestControl};
-use crate::manual::AnyControl;
+use crate::control::DETECTION_US;
+use crate::neighbors::conflict_probes;
 use crate::network::Location;
-use crate::world::{self, VIP, VMAC, World, shard_config};
-use crate::{
-    OPEN, TEST_HOST, TEST_HOST_MAC, echo_request, frame, kill_under_load, start_all, survive_kill,
-    syn, syn_from,
+use crate::packets::{
+    TEST_HOST_MAC, arp_request, echo_request, frame, syn, syn_from, tcp_segments,
 };
+use crate::rejoin::rejoin;
+use crate::world::{self, VIP, VMAC, World, shard_config};
+use crate::{OPEN, kill_under_load, start_all, survive_kill};
 
 const BUFFER_LIMITS: FloodLimits = FloodLimits { max_age_us: 200_000, frames: 4096 };
 const FLOOD: Ingress = Ingress::Flood(BUFFER_LIMITS);
@@ -25,8 +24,12 @@ const FLOOD: Ingress = Ingress::Flood(BUFFER_LIMITS);
 /// a few iterations.
 const TAKEOVER_US: u64 = 2_000;
 
-fn flooded(seed: u64, clients: usize, workers: [u16; 2]) -> World {
-    World::with_ingress(seed, clients, workers, [shard_config(), shard_config()], FLOOD)
+fn with_ingress(seed: u64, clients: usize, workers: [u16; 2], ingress: Ingress) -> World {
+    World::customized(seed, clients, workers, &shard_config(), |_, config| config.ingress = ingress)
+}
+
+pub fn flooded(seed: u64, clients: usize, workers: [u16; 2]) -> World {
+    with_ingress(seed, clients, workers, FLOOD)
 }
 
 #[test]
@@ -74,8 +77,7 @@ fn nodes_may_have_different_worker_counts() {
 
 /// Returns the time from the primary's failure until every client has made progress again.
 fn pause_us(seed: u64, ingress: Ingress, workload: Workload) -> u64 {
-    let shards = [shard_config(), shard_config()];
-    let mut world = World::with_ingress(seed, 2, [1, 1], shards, ingress);
+    let mut world = with_ingress(seed, 2, [1, 1], ingress);
     (0..2).for_each(|client| world.start(client, workload));
     let moment_us = 5_000 + world.random.below(15_000);
     world.run_for(moment_us);
@@ -157,8 +159,7 @@ fn logged_frames_are_not_reinjected() {
 fn small_buffer_keeps_newest_frames_without_data_loss() {
     for seed in 4000..4010 {
         let ingress = Ingress::Flood(FloodLimits { frames: 8, ..BUFFER_LIMITS });
-        let mut world =
-            World::with_ingress(seed, 2, [1, 1], [shard_config(), shard_config()], ingress);
+        let mut world = with_ingress(seed, 2, [1, 1], ingress);
         start_all(&mut world);
         world.run_for(8_000);
         kill_under_load(&mut world, 0);
@@ -176,34 +177,13 @@ fn all_data_survives_successive_failures_of_both_nodes() {
         world.run_up_to(20_000);
         kill_under_load(&mut world, 0);
         world.run(1_000_000, |world| world.role(1) == OPEN);
-        world.restart(0, 1);
-        world.run(3_000_000, |world| world.role(0) == Role::Backup);
-        assert_eq!(world.role(1), Role::Primary(GateMode::Confirmed));
+        rejoin(&mut world, 1);
         start_all(&mut world);
         let moment_us = 2_000 + world.random.below(20_000);
         world.run_for(moment_us);
         world.kill(1);
         world.run_clients();
         assert_eq!(world.role(0), OPEN, "seed {seed}");
-    }
-}
-
-#[test]
-fn stalled_primary_steps_down_without_sending() {
-    for seed in 7000..7010 {
-        let mut world = flooded(seed, 1, [1, 1]);
-        start_all(&mut world);
-        world.run_up_to(20_000);
-        world.pause(0, 200_000);
-        world.run_for(60_000);
-        let before = world.network.service_tx[0].frames;
-        world.run_for(300_000);
-        assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
-        assert_eq!(
-            world.network.service_tx[0].frames, before,
-            "seed {seed}: the stalled node sent service frames"
-        );
-        world.run_clients();
     }
 }
 
@@ -240,17 +220,9 @@ fn switch_that_learned_the_vmac_is_detected_and_updated() {
 
 /// Creates a pair in which each node serves from the MAC address that `vmac` returns for it.
 fn serving_from(vmac: impl Fn(usize) -> Mac, ingress: Ingress) -> World {
-    World::from_workers([0, 1].map(|index| {
-        let incarnation = Incarnation(100 + index as u64);
-        let mut config = world::config_of(index, incarnation, shard_config());
-        (config.vmac, config.ingress) = (vmac(index), ingress);
-        world::build_from(
-            config,
-            index,
-            1,
-            AnyControl::Auto(TestControl::new(index, 1, incarnation, Default::default())),
-        )
-    }))
+    World::customized(0, 0, [1, 1], &shard_config(), |node, config| {
+        (config.vmac, config.ingress) = (vmac(node), ingress);
+    })
 }
 
 /// This models a cloud network, which delivers frames only to a NIC's single MAC address.
@@ -259,38 +231,25 @@ fn each_node_may_serve_from_its_own_address() {
     let own = |index| world::mac(index, 1);
     let mut world = serving_from(own, Ingress::Switch);
     for node in [0, 1] {
-        let query = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
-        let responses =
-            world.replies_to(node, &frame(Mac::BROADCAST, ETHERTYPE_ARP, &query.to_bytes()));
+        let responses = world.replies_to(node, &arp_request(VIP));
         assert_eq!(arp::Packet::parse(&responses[0][14..]).unwrap().sender_mac, own(node));
         let packet = syn_from(4000 + node as u16, 7);
         let responses = world.replies_to(node, &frame(own(node), ETHERTYPE_IPV4, &packet));
         let sources = responses.iter().map(|response| Header::parse(response).unwrap().0.source);
         assert_eq!(sources.collect::<Vec<_>>(), [own(node)]);
         if node == 0 {
-            world.kill(0);
-            world.run(1_000_000, |world| world.is_serving(1));
+            world.fail_over();
         }
     }
     // The node must not probe for VIP conflicts, because the network itself would reply on behalf of the VIP.
-    world.network.tap(Location::Lan(1));
-    world.run_for(11_000_000);
-    let probed = world.network.tapped().into_iter().any(|frame| {
-        let packet = Header::parse(&frame).ok().filter(|(link, _)| link.ethertype == ETHERTYPE_ARP);
-        packet.is_some_and(|(_, packet)| {
-            arp::Packet::parse(packet)
-                .is_ok_and(|packet| packet.target_ip == VIP && packet.sender_ip != VIP)
-        })
-    });
-    assert!(!probed);
+    assert_eq!(conflict_probes(&mut world, 1, 11_000_000), 0);
 }
 
 #[test]
 fn vmac_may_be_a_multicast_address() {
     const GROUP: Mac = Mac([3, 0x48, 0x46, 0, 0, 0x64]);
     let mut world = serving_from(|_| GROUP, FLOOD);
-    let query = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
-    let responses = world.replies_to(0, &frame(Mac::BROADCAST, ETHERTYPE_ARP, &query.to_bytes()));
+    let responses = world.replies_to(0, &arp_request(VIP));
     let (link, packet) = Header::parse(&responses[0]).unwrap();
     assert_eq!(link.source, world::mac(0, 1), "the source address must not be a multicast address");
     assert_eq!(arp::Packet::parse(packet).unwrap().sender_mac, GROUP);
@@ -308,10 +267,5 @@ fn vmac_may_be_a_multicast_address() {
     world.run(1_000_000, |world| world.is_serving(1));
     world.run_for(2_000);
     let responses = world.network.watched();
-    let segments = responses.iter().filter_map(|response| {
-        Segment::parse(&response[14..], Checksums::Verify)
-            .ok()
-            .filter(|segment| segment.flags.rst())
-    });
-    assert_eq!(segments.count(), 1);
+    assert_eq!(tcp_segments(&responses).filter(|segment| segment.flags.rst()).count(), 1);
 }

@@ -6,17 +6,17 @@ use engine::addr::{Endpoint, Flow};
 use engine::seq::SeqNumber;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV6, Header, Mac};
 use engine::wire::ndp::{Advertisement, Message, Solicitation};
-use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
-use engine::wire::{Checksums, checksum, icmpv6, ipv6, mld, tcp, udp};
+use engine::wire::tcp::Flags;
+use engine::wire::{Checksums, icmpv6, ipv6, mld, udp};
 use replication::Role;
 
-use crate::client::{Client, Workload};
+use crate::client::Workload;
+use crate::cluster::LOSSY;
 use crate::control::DETECTION_US;
 use crate::network::{Impairments, Location};
-use crate::world::{self, VIP_V6, VMAC, World, own_v6};
-use crate::{OPEN, TEST_HOST_MAC, frame};
-
-const TEST_HOST: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
+use crate::packets::{TEST_HOST_MAC, TEST_HOST_V6, frame, icmpv6_frame, packet, sent_from};
+use crate::world::{self, VIP_V6, VMAC, World, own_v6, shard_config};
+use crate::{OPEN, kill_under_load};
 
 /// Starts an echo, a download and an upload over IPv6 on each client, and an echo over IPv4.
 fn start_all(world: &mut World) {
@@ -44,8 +44,7 @@ fn all_data_survives_primary_failure_at_any_time() {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(20_000);
-        assert!(!world.clients.iter().any(Client::is_done), "clients should still be active");
-        world.kill(0);
+        kill_under_load(&mut world, 0);
         world.run_clients();
         assert_eq!(world.role(1), OPEN, "seed {seed}");
     }
@@ -66,8 +65,7 @@ fn all_data_survives_primary_failure_on_lossy_network() {
 
 #[test]
 fn nodes_may_have_different_worker_counts() {
-    let shards = [world::shard_config(), world::shard_config()];
-    let mut world = World::with(3100, 3, [3, 2], shards);
+    let mut world = World::with_workers(3100, 3, [3, 2]);
     start_all(&mut world);
     world.run_for(10_000);
     world.kill(0);
@@ -77,8 +75,7 @@ fn nodes_may_have_different_worker_counts() {
 
 /// Creates a pair whose LAN and link use only IPv6.
 fn without_ipv4(seed: u64, workers: [u16; 2]) -> World {
-    let shard = || world::shard_config().with(|it| it.vips = vec![VIP_V6.into()]);
-    World::with(seed, 1, workers, [shard(), shard()])
+    World::with(seed, 1, workers, &shard_config().with(|it| it.vips = vec![VIP_V6.into()]))
 }
 
 #[test]
@@ -123,13 +120,8 @@ fn ipv6_log_datagrams_fit_the_mtu_and_have_checksums() {
 fn log_over_ipv6_tolerates_a_lossy_link() {
     for seed in 2100..2120 {
         let mut world = without_ipv4(seed, [2, 1]);
-        let (link_loss, link_reorder) = (10 + world.random.below(200), 100);
-        world.impairments(Impairments {
-            link_loss,
-            link_reorder,
-            link_duplicate: 20,
-            lan_loss: 10,
-        });
+        let link_loss = 10 + world.random.below(200);
+        world.impairments(Impairments { link_loss, lan_loss: 10, ..LOSSY });
         for workload in
             [Workload::Echo(400_000), Workload::Download(1_500_000), Workload::Upload(2_000_000)]
         {
@@ -166,25 +158,19 @@ fn messages(frames: &[Vec<u8>]) -> Vec<(Mac, Message)> {
 }
 
 /// Builds a neighbor solicitation for `target`, addressed to its solicited-node multicast group.
-fn solicitation(source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
+pub fn solicitation(source: Ipv6Addr, target: Ipv6Addr) -> Vec<u8> {
     let group = ipv6::solicited_node(target.into());
     let source_mac = (!source.is_unspecified()).then_some(TEST_HOST_MAC);
-    let mut packet = Solicitation { source, target, source_mac }.to_bytes(group).to_vec();
-    if source_mac.is_none() {
-        packet.truncate(packet.len() - 8);
-        packet[5] -= 8;
-        update_checksum(&mut packet);
-    }
-    frame(Mac::of_group(group), ETHERTYPE_IPV6, &packet)
+    let packet = Solicitation { source, target, source_mac }.to_bytes(group);
+    // The last 8 bytes are the option with the source's MAC address.
+    let end = packet.len() - if source_mac.is_some() { 0 } else { 8 };
+    icmpv6_frame(Mac::of_group(group), (source, group), 255, &packet[ipv6::HEADER_LEN..end])
 }
 
-fn update_checksum(packet: &mut [u8]) {
-    packet[42..44].fill(0);
-    let (addresses, len) = (packet[8..40].first_chunk().unwrap(), packet.len() - 40);
-    let protocol = ipv6::PROTOCOL_ICMPV6;
-    let mut sum = checksum::pseudo_header_ipv6(addresses, protocol, len as u16);
-    sum.add(&packet[40..]);
-    packet[42..44].copy_from_slice(&sum.checksum().to_be_bytes());
+/// Returns the entry of `messages` for an advertisement that `target` is at `mac`.
+fn advertised(target: Ipv6Addr, mac: Mac, solicited: bool) -> (Mac, Message) {
+    let advertisement = Advertisement { target, target_mac: Some(mac), solicited, replaces: true };
+    (mac, Message::Advertisement(advertisement))
 }
 
 #[test]
@@ -198,19 +184,8 @@ fn node_replies_for_own_addresses_and_for_vip_if_active() {
             (VIP_V6, (node == 0).then_some(VMAC)),
             ("fd77::1:64".parse().unwrap(), None),
         ] {
-            let replies = messages(&world.replies_to(node, &solicitation(TEST_HOST, target)));
-            let response = expected.map(|mac| {
-                let (target_mac, solicited, replaces) = (Some(mac), true, true);
-                (
-                    mac,
-                    Message::Advertisement(Advertisement {
-                        target,
-                        target_mac,
-                        solicited,
-                        replaces,
-                    }),
-                )
-            });
+            let replies = messages(&world.replies_to(node, &solicitation(TEST_HOST_V6, target)));
+            let response = expected.map(|mac| advertised(target, mac, true));
             assert_eq!(replies, Vec::from_iter(response), "node {node}, {target}");
             let replies = world.replies_to(node, &echo_request(expected.unwrap_or(VMAC), target));
             let sources = replies.iter().map(|reply| {
@@ -227,26 +202,7 @@ fn node_replies_for_own_addresses_and_for_vip_if_active() {
 
 fn echo_request(to: Mac, destination: Ipv6Addr) -> Vec<u8> {
     let message = [icmpv6::ECHO_REQUEST, 0, 0, 0, 0, 1, 0, 1];
-    icmpv6_frame(to, (TEST_HOST, destination), 64, &message)
-}
-
-fn icmpv6_frame(
-    to: Mac,
-    (source, destination): (Ipv6Addr, Ipv6Addr),
-    hop_limit: u8,
-    message: &[u8],
-) -> Vec<u8> {
-    let header = ipv6::Header {
-        source,
-        destination,
-        protocol: ipv6::PROTOCOL_ICMPV6,
-        hop_limit,
-        traffic_class: 0,
-        flow_label: 0,
-    };
-    let mut packet = [&header.to_bytes(message.len() as u16)[..], message].concat();
-    update_checksum(&mut packet);
-    frame(to, ETHERTYPE_IPV6, &packet)
+    icmpv6_frame(to, (TEST_HOST_V6, destination), 64, &message)
 }
 
 #[test]
@@ -261,7 +217,7 @@ fn router_messages_and_multicast_pings_are_ignored() {
     ]
     .concat();
     let redirect =
-        [&[137, 0, 0, 0, 0, 0, 0, 0], &router.octets()[..], &TEST_HOST.octets()].concat();
+        [&[137, 0, 0, 0, 0, 0, 0, 0], &router.octets()[..], &TEST_HOST_V6.octets()].concat();
     let (all, group) = (ipv6::ALL_NODES, Mac::of_group(ipv6::ALL_NODES));
     let echo = [icmpv6::ECHO_REQUEST, 0, 0, 0, 0, 1, 0, 1];
     let mut world = World::new(53, 1);
@@ -272,7 +228,7 @@ fn router_messages_and_multicast_pings_are_ignored() {
         (group, (router, all), &advertisement),
         (VMAC, (router, VIP_V6), &redirect),
         (group, (router, all), &[133, 0, 0, 0, 0, 0, 0, 0].to_vec()),
-        (group, (TEST_HOST, all), &echo.to_vec()),
+        (group, (TEST_HOST_V6, all), &echo.to_vec()),
     ] {
         let replies = world.replies_to(0, &icmpv6_frame(to, addresses, 255, message));
         assert_eq!(replies, Vec::<Vec<u8>>::new(), "{}", message[0]);
@@ -288,7 +244,7 @@ fn router_messages_and_multicast_pings_are_ignored() {
 #[test]
 fn solicitations_that_crossed_a_router_are_dropped() {
     let mut world = World::new(54, 1);
-    let mut query = solicitation(TEST_HOST, VIP_V6);
+    let mut query = solicitation(TEST_HOST_V6, VIP_V6);
     assert_eq!(messages(&world.replies_to(0, &query)).len(), 1);
     query[14 + 7] = 254;
     let before = world.counters(0).drop_malformed;
@@ -304,10 +260,7 @@ fn duplicate_address_probe_for_vip_gets_multicast_reply() {
     world.inject(Location::Lan(0), probe);
     world.run_for(2_000);
     let found = messages(&world.network.watched());
-    let target_mac = Some(VMAC);
-    let advertisement =
-        Advertisement { target: VIP_V6, target_mac, solicited: false, replaces: true };
-    assert!(found.contains(&(VMAC, Message::Advertisement(advertisement))), "{found:?}");
+    assert!(found.contains(&advertised(VIP_V6, VMAC, false)), "{found:?}");
 }
 
 #[test]
@@ -321,15 +274,9 @@ fn takeover_is_announced_over_ipv4_and_ipv6() {
     let before = world.counters(1);
     world.run_for(1_000);
     let found = messages(&world.network.watched());
-    let expected =
-        Advertisement { target: VIP_V6, target_mac: Some(VMAC), solicited: false, replaces: true };
-    assert_eq!(found.last(), Some(&(VMAC, Message::Advertisement(expected))));
+    assert_eq!(found.last(), Some(&advertised(VIP_V6, VMAC, false)));
     assert!(before.unsolicited_advertisements >= 1 && before.gratuitous_arps >= 1);
-    let first = world.network.service_tx[1]
-        .first
-        .clone()
-        .expect("the new primary should have sent a frame");
-    let (link, _) = Header::parse(&first).unwrap();
+    let (link, _) = Header::parse(world.network.first_service_frame(1)).unwrap();
     assert_eq!(link.ethertype, ETHERTYPE_ARP, "announcements should precede all other packets");
 }
 
@@ -346,20 +293,9 @@ fn groups(frame: &[u8]) -> Vec<Ipv6Addr> {
 #[test]
 fn mld_query_gets_a_report_of_the_nodes_groups() {
     let mut world = World::new(45, 1);
-    let query = {
-        let header = ipv6::Header {
-            source: "fe80::77".parse().unwrap(),
-            destination: ipv6::ALL_NODES,
-            protocol: ipv6::PROTOCOL_ICMPV6,
-            hop_limit: 1,
-            traffic_class: 0,
-            flow_label: 0,
-        };
-        let mut packet = [&header.to_bytes(28)[..], &[0; 28]].concat();
-        packet[40] = icmpv6::MULTICAST_LISTENER_QUERY;
-        update_checksum(&mut packet);
-        frame(Mac::of_group(ipv6::ALL_NODES), ETHERTYPE_IPV6, &packet)
-    };
+    let message = [&[icmpv6::MULTICAST_LISTENER_QUERY][..], &[0; 27]].concat();
+    let addresses = ("fe80::77".parse().unwrap(), ipv6::ALL_NODES);
+    let query = icmpv6_frame(Mac::of_group(ipv6::ALL_NODES), addresses, 1, &message);
     for node in [0, 1] {
         world.network.watch(&Mac::of_group(mld::ALL_ROUTERS).0);
         world.inject(Location::Lan(node), query.clone());
@@ -380,34 +316,9 @@ fn mld_query_gets_a_report_of_the_nodes_groups() {
     }
 }
 
-fn syn(port: u16) -> Vec<u8> {
-    let flow = Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP_V6, port) };
-    let header = SegmentHeader {
-        flow,
-        seq: SeqNumber(1),
-        ack: SeqNumber(0),
-        flags: tcp::Flags::SYN,
-        window: 1000,
-        options: tcp::Options::default(),
-    };
-    let mut packet = vec![0; MAX_HEADER_LEN];
-    let len = header.emit(0, &mut packet);
-    packet.truncate(len);
-    checksum::finish_tcp(&mut packet, ip_header_len(flow.local.addr), &[]);
-    packet
-}
-
-#[test]
-fn closed_port_gets_rst_only_from_the_primary() {
-    let mut world = World::new(46, 1);
-    let syn = frame(VMAC, ETHERTYPE_IPV6, &syn(99));
-    let replies = world.replies_to(0, &syn);
-    assert_eq!(replies.len(), 1);
-    let (link, packet) = Header::parse(&replies[0]).unwrap();
-    assert_eq!((link.source, link.ethertype), (VMAC, ETHERTYPE_IPV6));
-    let reset = Segment::parse(packet, Checksums::Verify).unwrap();
-    assert!(reset.flags.rst() && reset.flags.ack());
-    assert_eq!(world.replies_to(1, &syn), Vec::<Vec<u8>>::new());
+pub fn syn(port: u16) -> Vec<u8> {
+    let (local, remote) = (Endpoint::new(TEST_HOST_V6, 4000), Endpoint::new(VIP_V6, port));
+    packet(Flow { local, remote }, Flags::SYN, (SeqNumber(1), SeqNumber(0)), &[])
 }
 
 #[test]
@@ -419,7 +330,7 @@ fn stale_neighbor_is_probed_by_unicast() {
     world.run_for(40_000_000);
     let solicitations = messages(&world.network.watched());
     let (source, source_mac) = (own_v6(0), Some(world::mac(0, 1)));
-    let query = Solicitation { source, target: TEST_HOST, source_mac };
+    let query = Solicitation { source, target: TEST_HOST_V6, source_mac };
     assert_eq!(solicitations, [(world::mac(0, 1), Message::Solicitation(query))]);
 }
 
@@ -449,11 +360,9 @@ fn advertisement_replaces_entry_only_with_override_flag() {
         world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV6, &syn(7)));
         world.run_for(2_000);
         let (target_mac, solicited) = (Some(OTHER), true);
-        let found = Advertisement { target: TEST_HOST, target_mac, solicited, replaces };
-        let header =
-            Header { destination: world::mac(0, 1), source: OTHER, ethertype: ETHERTYPE_IPV6 };
-        let packet = found.to_bytes(own_v6(0));
-        world.inject(Location::Lan(0), [&header.to_bytes()[..], &packet].concat());
+        let found = Advertisement { target: TEST_HOST_V6, target_mac, solicited, replaces };
+        let advertisement = frame(world::mac(0, 1), ETHERTYPE_IPV6, &found.to_bytes(own_v6(0)));
+        world.inject(Location::Lan(0), sent_from(OTHER, &advertisement));
         world.network.watch(&OTHER.0);
         // The SYN-ACK is never acknowledged, so it is retransmitted.
         world.run_for(1_500_000);

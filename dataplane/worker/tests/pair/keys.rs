@@ -62,8 +62,7 @@ fn key_rotation_under_load_causes_no_retransmission() {
         assert_eq!(retransmissions(counters), before[node], "node {node}");
         assert_eq!((counters.rejected_unknown_key, counters.rejected_unauthentic), (0, 0));
     }
-    world.kill(0);
-    world.run(1_000_000, |world| world.is_serving(1));
+    world.fail_over();
 }
 
 #[test]

@@ -4,19 +4,22 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use engine::addr::Addr;
 use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header, Mac};
-use engine::wire::ndp::{Advertisement, Message, Solicitation};
+use engine::wire::ndp::{Advertisement, Message};
 use engine::wire::{Checksums, arp, ipv6};
-use replication::{Directive, Epoch, GateMode, Incarnation, LanResponses, Role};
+use replication::{Directive, Incarnation, LanResponses};
 use worker::{At, MemoryNic, Shares, Wire, Workers, build};
 
+use crate::OPEN;
+use crate::cluster::directive;
+use crate::ipv6::solicitation;
 use crate::manual::{AnyControl, Manual};
+use crate::packets::{
+    TEST_HOST, TEST_HOST_MAC, TEST_HOST_V6, arp_request, arp_request_from, frame, sent_from, syn,
+};
 use crate::world::{VIP, VMAC, build_from, config_of, mac, own_v6, shard_config};
-use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn};
 
-const TEST_HOST_V6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x77);
 const OWN: [u8; 4] = [10, 77, 0, 1];
-const NORMAL: Directive =
-    Directive { epoch: Epoch(1), role: Role::Primary(GateMode::Open), ..Directive::SPARE };
+const NORMAL: Directive = directive(OPEN);
 const PROBING: Directive = Directive { probe_lan: true, ..NORMAL };
 
 /// A single node and the network side of its LAN port.
@@ -102,22 +105,14 @@ fn reply(addr: IpAddr, from: Mac) -> Vec<u8> {
             frame(mac(0, 1), ETHERTYPE_IPV6, &advert.to_bytes(own_v6(0)))
         }
     };
-    [&bytes[..6], &from.0, &bytes[12..]].concat()
+    sent_from(from, &bytes)
 }
 
 /// Builds a request from `host` for the node's address. It proves only that the node can receive.
 fn request_from(host: IpAddr) -> Vec<u8> {
     match host {
-        IpAddr::V4(ip) => {
-            let packet = arp::Packet::request(TEST_HOST_MAC, ip, OWN.into());
-            frame(Mac::BROADCAST, ETHERTYPE_ARP, &packet.to_bytes())
-        }
-        IpAddr::V6(source) => {
-            let group = ipv6::solicited_node(own_v6(0).into());
-            let solicitation =
-                Solicitation { source, target: own_v6(0), source_mac: Some(TEST_HOST_MAC) };
-            frame(Mac::of_group(group), ETHERTYPE_IPV6, &solicitation.to_bytes(group))
-        }
+        IpAddr::V4(source) => arp_request_from(TEST_HOST_MAC, source, OWN.into()),
+        IpAddr::V6(source) => solicitation(source, own_v6(0)),
     }
 }
 
@@ -174,8 +169,7 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
 #[test]
 fn recently_seen_client_is_probed() {
     let mut node = Node::new(None);
-    let packet = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
-    node.receive(frame(Mac::BROADCAST, ETHERTYPE_ARP, &packet.to_bytes()));
+    node.receive(arp_request(VIP));
     node.manual.set(PROBING);
     let probes = node.run_ms(50);
     assert!(probes.contains(&(TEST_HOST.into(), Mac::BROADCAST)), "{probes:?}");
@@ -216,8 +210,7 @@ fn probe_reply_counts_on_any_worker() {
 fn nic_without_carrier_does_not_block_switchover() {
     for probing in [false, true] {
         let mut node = Node::new(None);
-        let packet = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
-        node.receive(frame(Mac::BROADCAST, ETHERTYPE_ARP, &packet.to_bytes()));
+        node.receive(arp_request(VIP));
         node.lan.set_plugged(false);
         node.receive(frame(VMAC, ETHERTYPE_IPV4, &syn(7)));
         node.manual.set(Directive { quiesce: 1, probe_lan: probing, ..NORMAL });

@@ -1,7 +1,6 @@
 //! Tests the latency histograms of a pair, and of the surviving node after a takeover.
 
-use replication::{GateMode, Role};
-
+use crate::OPEN;
 use crate::client::Workload;
 use crate::world::World;
 
@@ -28,7 +27,7 @@ fn latency_is_recorded_with_and_without_the_gate() {
     assert!(batches > 0 && polls >= batches, "{batches} batches in {polls} polls");
 
     world.kill(0);
-    world.run(1_000_000, |world| world.role(1) == Role::Primary(GateMode::Open));
+    world.run(1_000_000, |world| world.role(1) == OPEN);
     world.start(0, Workload::Echo(100_000));
     world.run_clients();
     let standalone = world.latency(1);

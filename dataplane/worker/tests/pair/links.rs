@@ -1,53 +1,30 @@
 //! Tests two replication links. A log uses the link that the directive selects. When the directive changes, the log
 //! moves immediately and retransmits whatever the old link lost. The test acts as the control plane.
 
-use replication::{
-    Directive, Epoch, GateMode, Incarnation, Link, MAX_PEERS, PeerIndex, PeerLog, Role, Votes,
-};
-use worker::Event;
+use replication::{Link, PeerIndex, PeerLog, Role};
 
 use crate::client::Workload;
+use crate::cluster::{
+    CONFIRMED, FIRST, assert_no_fault, directive, passive_log, released, update_directive,
+};
 use crate::start_all;
 use crate::world::{World, shard_config};
 
-const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
 /// Time that a control plane needs to detect a link failure.
 const LINK_DETECTION_US: u64 = 20_000;
 
 /// Number of times that [`cluster`] moves each log in order to resolve the peers on both links.
 const WARM_UP_MOVES: u64 = 2;
 
-/// Returns the directives for a primary and its backups, with all logs on the first link.
-fn directives(nodes: usize) -> Vec<Directive> {
-    let log = |node: usize, counts| {
-        let (epoch, run) = (Epoch(1), Incarnation(100 + node as u64));
-        PeerLog {
-            epoch,
-            incarnation: run,
-            workers: 1,
-            link: Link::First,
-            required: counts,
-            carries_state: false,
-            votes: Votes::NONE,
-            forward_secret: false,
-        }
-    };
-    let directive = |node| {
-        let (epoch, mut logs) = (Epoch(1), [None; MAX_PEERS]);
-        if node == 0 {
-            (1..nodes).for_each(|backup| logs[backup - 1] = Some(log(backup, true)));
-        } else {
-            logs[0] = Some(log(0, false));
-        }
-        let role = if node == 0 { CONFIRMED } else { Role::Backup };
-        Directive { epoch, role, logs, ..Directive::SPARE }
-    };
-    (0..nodes).map(directive).collect()
-}
-
 /// Creates a cluster with two links, in which node 0 is the primary.
 fn cluster(seed: u64, nodes: usize) -> World {
-    let nodes: Vec<_> = directives(nodes).into_iter().map(|directive| (1, directive)).collect();
+    let (mut primary, mut backup) = (directive(CONFIRMED), directive(Role::Backup));
+    for node in 1..nodes {
+        primary.logs[node - 1] = Some(PeerLog { required: true, ..passive_log(node, 1, FIRST) });
+    }
+    backup.logs[0] = Some(passive_log(0, 1, FIRST));
+    let mut nodes = vec![(1, backup); nodes];
+    nodes[0] = (1, primary);
     let mut world = World::manual(seed, 1, 2, &shard_config(), &nodes);
     world.run(100_000, |world| world.is_serving(0));
     // Resolve the peers on each link, which heartbeats would normally do.
@@ -61,10 +38,7 @@ fn cluster(seed: u64, nodes: usize) -> World {
 
 /// Makes `node` use `link` to send to its peer at `index`.
 fn use_link(world: &World, node: usize, index: PeerIndex, link: Link) {
-    let manual = world.nodes[node].manual.as_ref().unwrap();
-    let mut directive = manual.directive();
-    directive.logs[index.as_usize()].as_mut().unwrap().link = link;
-    manual.set(directive);
+    update_directive(world, node, |own| own.logs[index.as_usize()].as_mut().unwrap().link = link);
 }
 
 /// Makes node 0 and `backup` use `link` in both directions.
@@ -90,15 +64,7 @@ fn finish(world: &mut World, context: &str) {
         assert!(world.converges(0, node), "{context}, node {node}");
     }
     assert!(world.is_serving(0) && world.role(1) == Role::Backup, "{context}");
-    let fault =
-        |event: &Event| matches!(event, Event::DigestMismatch(_) | Event::RecordRefused { .. });
-    let faulty = |node: &crate::world::Node| node.event_log.iter().any(fault);
-    assert!(!world.nodes.iter().any(faulty), "{context}");
-}
-
-/// Returns the number of packets that node 0 has released.
-fn released(world: &mut World) -> u64 {
-    world.summaries(0).iter().map(|summary| summary.gate.released).sum()
+    assert_no_fault(world);
 }
 
 #[test]
@@ -168,11 +134,9 @@ fn flapping_links_lose_no_data() {
             world.network.cut.clear();
             cut(&mut world, link, &[0, 1]);
             link = link.other();
-            let pause_us = world.random.below(LINK_DETECTION_US);
-            world.run_for(pause_us);
+            world.run_up_to(LINK_DETECTION_US);
             use_link_both_ways(&world, 1, link);
-            let pause_us = world.random.below(LINK_DETECTION_US);
-            world.run_for(pause_us);
+            world.run_up_to(LINK_DETECTION_US);
         }
         finish(&mut world, &format!("seed {seed}"));
     }

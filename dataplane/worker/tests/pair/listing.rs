@@ -1,12 +1,11 @@
 //! Tests connection listings.
 
 use engine::addr::{Addr, Endpoint};
-use engine::settings::{PoolSettings, ServiceKind, ServiceSettings};
 use engine::tcp::State;
 use worker::query::{ListCursor, ListedConnection, Query};
 
 use crate::client::Workload;
-use crate::world::{World, shard_config};
+use crate::world::{World, relay_config};
 
 fn listing(world: &mut World, node: usize) -> Vec<ListedConnection> {
     let mut rows = Vec::new();
@@ -35,10 +34,7 @@ fn idle_time_follows_the_nodes_clock() {
 #[test]
 fn relayed_connection_is_one_row_with_both_legs() {
     let unresponsive = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 99]), 9);
-    let mut config = shard_config();
-    config.pools = vec![PoolSettings::new("back", &[unresponsive])];
-    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
-    let mut world = World::with(35, 1, [1, 1], [config.clone(), config]);
+    let mut world = World::with(35, 1, [1, 1], &relay_config("back", &[99], 9));
     world.start(0, Workload::Refused);
     world.start(0, Workload::Idle(1000));
     world.run_for(100_000);

@@ -24,6 +24,7 @@ mod majority;
 mod manual;
 mod neighbors;
 mod network;
+mod packets;
 mod queues;
 mod rejoin;
 mod reload;
@@ -41,56 +42,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use engine::addr::{Endpoint, Flow};
-use engine::seq::SeqNumber;
-use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
-use engine::wire::segment::{Segment, SegmentHeader};
-use engine::wire::{Checksums, arp, checksum, ipv4, tcp};
-use replication::{Directive, Epoch, GateMode, Incarnation, Path, PeerIndex, Report, Role};
-use worker::{ControlPlane, Event, MonotonicClock, spawn};
+use engine::wire::ethernet::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Header};
+use engine::wire::segment::Segment;
+use engine::wire::{Checksums, arp};
+use replication::{GateMode, Role};
+use worker::{Event, MonotonicClock, spawn};
 
-use client::{Client, Workload};
-use control::DETECTION_US;
-use network::{Impairments, Location, Random};
-use world::{VIP, VMAC, World, shard_config};
+use crate::client::{Client, Workload};
+use crate::cluster::{CONFIRMED, directive};
+use crate::control::DETECTION_US;
+use crate::network::{Impairments, Location, Random};
+use crate::packets::{
+    TEST_HOST_MAC, arp_request, echo_request, fragmentation_needed, frame, syn, syn_from,
+};
+use crate::world::{VIP, VMAC, World, shard_config, single_node};
 
 const OPEN: Role = Role::Primary(GateMode::Open);
-
-const TEST_HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 77);
-const TEST_HOST_MAC: Mac = Mac([2, 0, 0, 0, 7, 7]);
-
-fn frame(destination: Mac, ethertype: u16, packet: &[u8]) -> Vec<u8> {
-    let header = Header { destination, source: TEST_HOST_MAC, ethertype };
-    [&header.to_bytes()[..], packet].concat()
-}
-
-fn echo_request(destination: Ipv4Addr) -> Vec<u8> {
-    let message = [8, 0, 0xf7, 0xfd, 0, 1, 0, 1];
-    let protocol = ipv4::PROTOCOL_ICMP;
-    let header = ipv4::Header { source: TEST_HOST, destination, protocol, ttl: 64 };
-    [&header.to_bytes(8)[..], &message].concat()
-}
-
-fn syn(port: u16) -> Vec<u8> {
-    syn_from(4000, port)
-}
-
-fn syn_from(from: u16, port: u16) -> Vec<u8> {
-    let flow = Flow { local: Endpoint::new(TEST_HOST, from), remote: Endpoint::new(VIP, port) };
-    let header = SegmentHeader {
-        flow,
-        seq: SeqNumber(1),
-        ack: SeqNumber(0),
-        flags: tcp::Flags::SYN,
-        window: 1000,
-        options: tcp::Options::default(),
-    };
-    let mut packet = vec![0; 60];
-    let len = header.emit(0, &mut packet);
-    packet.truncate(len);
-    checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[]);
-    packet
-}
 
 /// Starts an echo, a download and an upload on each client, sized to take a few tenths of a second.
 fn start_all(world: &mut World) {
@@ -122,7 +89,7 @@ fn healthy_pair_delivers_all_data() {
     world.run_clients();
     let backup = world.counters(1);
     assert!(backup.records_applied > 100 && backup.digests_equal > 100, "{backup:?}");
-    assert_eq!(world.role(0), Role::Primary(GateMode::Confirmed));
+    assert_eq!(world.role(0), CONFIRMED);
     assert_eq!(world.network.service_tx[1].frames, 0, "the backup should send no service frames");
     world.run_for(3_000_000);
     assert!(world.converges(0, 1));
@@ -155,9 +122,8 @@ fn all_data_survives_backup_failure() {
 
 #[test]
 fn nodes_may_have_different_worker_counts() {
-    for (seed, workers) in [[2, 1], [1, 3], [3, 2], [2, 4]].into_iter().enumerate() {
-        let shards = [shard_config(), shard_config()];
-        let mut world = World::with(3000 + seed as u64, 3, workers, shards);
+    for (seed, workers) in (3000..).zip([[2, 1], [1, 3], [3, 2], [2, 4]]) {
+        let mut world = World::with_workers(seed, 3, workers);
         start_all(&mut world);
         world.run_for(10_000);
         kill_under_load(&mut world, 0);
@@ -168,8 +134,9 @@ fn nodes_may_have_different_worker_counts() {
 
 #[test]
 fn stalled_primary_steps_down_without_sending() {
-    for seed in 4000..4040 {
-        let mut world = World::new(seed, 1);
+    let switched = (4000..4040).map(|seed| (seed, World::new(seed, 1)));
+    let flooded = (7000..7010).map(|seed| (seed, ingress::flooded(seed, 1, [1, 1])));
+    for (seed, mut world) in switched.chain(flooded) {
         start_all(&mut world);
         world.run_up_to(20_000);
         world.pause(0, 200_000);
@@ -196,16 +163,8 @@ fn stalled_node_sends_only_to_its_peer() {
     world.kill(1);
     let own = Ipv4Addr::new(10, 77, 0, 1);
     let queries = [
-        frame(
-            Mac::BROADCAST,
-            ETHERTYPE_ARP,
-            &arp::Packet::request(TEST_HOST_MAC, TEST_HOST, own).to_bytes(),
-        ),
-        frame(
-            Mac::BROADCAST,
-            ETHERTYPE_ARP,
-            &arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP).to_bytes(),
-        ),
+        arp_request(own),
+        arp_request(VIP),
         frame(world::mac(0, 1), ETHERTYPE_IPV4, &echo_request(own)),
         frame(VMAC, ETHERTYPE_IPV4, &echo_request(VIP)),
         frame(VMAC, ETHERTYPE_IPV4, &syn(7)),
@@ -230,8 +189,7 @@ fn idle_connections_survive_takeover() {
         let mut world = World::new(5, 2);
         (0..2).for_each(|client| world.start(client, Workload::Idle(20_000)));
         world.run_for(100_000);
-        world.kill(0);
-        world.run(1_000_000, |world| world.is_serving(1));
+        world.fail_over();
         world.run_for(idle_us);
         world.clients.iter_mut().for_each(Client::wake);
         world.run_clients();
@@ -264,7 +222,11 @@ fn failover_pause_is_close_to_the_detection_timeout() {
 #[test]
 fn diverged_backup_reports_mismatch_and_never_serves() {
     let other = shard_config().with(|it| it.isn_key = [7; 16]);
-    let mut world = World::with(6, 1, [1, 1], [shard_config(), other]);
+    let mut world = World::customized(6, 1, [1, 1], &shard_config(), |node, config| {
+        if node == 1 {
+            config.groups[0].shard = other.clone().build().unwrap();
+        }
+    });
     start_all(&mut world);
     world.run_clients();
     let is_mismatch = |event: &Event| matches!(event, Event::DigestMismatch(_));
@@ -305,10 +267,7 @@ fn vip_is_announced_only_after_the_log_is_applied() {
     );
     world.run(100_000, |world| world.is_serving(1));
     world.run_for(1_000);
-    let first = world.network.service_tx[1]
-        .first
-        .clone()
-        .expect("the new primary should have sent a frame");
+    let first = world.network.first_service_frame(1);
     let packet =
         arp::Packet::parse(&first[14..]).expect("the first frame should be the ARP announcement");
     assert_eq!(packet, arp::Packet::announcement(VMAC, VIP));
@@ -352,9 +311,7 @@ fn node_replies_for_own_address_and_for_vip_if_active() {
         for (address, expected) in
             [(own, Some(world::mac(node, 1))), (VIP, (node == 0).then_some(VMAC))]
         {
-            let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, address);
-            let replies =
-                world.replies_to(node, &frame(Mac::BROADCAST, ETHERTYPE_ARP, &request.to_bytes()));
+            let replies = world.replies_to(node, &arp_request(address));
             let macs =
                 replies.iter().map(|reply| arp::Packet::parse(&reply[14..]).unwrap().sender_mac);
             assert_eq!(macs.collect::<Vec<_>>(), Vec::from_iter(expected), "{address}");
@@ -369,16 +326,20 @@ fn node_replies_for_own_address_and_for_vip_if_active() {
 
 #[test]
 fn closed_port_gets_rst_only_from_the_primary() {
-    let mut world = World::new(12, 1);
-    let syn = frame(VMAC, ETHERTYPE_IPV4, &syn(99));
-    let replies = world.replies_to(0, &syn);
-    assert_eq!(replies.len(), 1);
-    let (link, packet) = Header::parse(&replies[0]).unwrap();
-    assert_eq!(link.source, VMAC);
-    let reset = Segment::parse(packet, Checksums::Verify).unwrap();
-    assert!(reset.flags.rst() && reset.flags.ack());
-    assert_eq!(world.replies_to(1, &syn), Vec::<Vec<u8>>::new());
-    assert_eq!(world.counters(1).drop_not_serving, 1);
+    for (seed, ethertype, syn) in
+        [(12, ETHERTYPE_IPV4, syn(99)), (46, ETHERTYPE_IPV6, ipv6::syn(99))]
+    {
+        let mut world = World::new(seed, 1);
+        let syn = frame(VMAC, ethertype, &syn);
+        let replies = world.replies_to(0, &syn);
+        assert_eq!(replies.len(), 1);
+        let (link, packet) = Header::parse(&replies[0]).unwrap();
+        assert_eq!((link.source, link.ethertype), (VMAC, ethertype));
+        let reset = Segment::parse(packet, Checksums::Verify).unwrap();
+        assert!(reset.flags.rst() && reset.flags.ack());
+        assert_eq!(world.replies_to(1, &syn), Vec::<Vec<u8>>::new());
+        assert_eq!(world.counters(1).drop_not_serving, 1);
+    }
 }
 
 #[test]
@@ -421,7 +382,7 @@ fn icmp_error_for_no_segment_in_flight_is_not_logged() {
         quoted[26..34].copy_from_slice(&[10, 77, 0, 100, 10, 77, 0, 10]);
         quoted[34..36].copy_from_slice(&[0, 7]);
         quoted[36..38].copy_from_slice(&(40_000 + number as u16).to_be_bytes());
-        world.inject(Location::Lan(0), network::fragmentation_needed(&quoted, 600));
+        world.inject(Location::Lan(0), fragmentation_needed(&quoted, 600));
     }
     world.run_for(3_000);
     let counters = world.counters(0);
@@ -430,31 +391,10 @@ fn icmp_error_for_no_segment_in_flight_is_not_logged() {
     world.run_clients();
 }
 
-/// A control plane for a primary without a peer.
-#[derive(Debug)]
-struct Standalone;
-
-impl ControlPlane for Standalone {
-    fn receive(&mut self, _now_us: u64, _path: Path, _datagram: &[u8]) {}
-
-    fn poll(
-        &mut self,
-        _now_us: u64,
-        _report: &Report,
-        _emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
-    ) -> Directive {
-        Directive { epoch: Epoch(1), role: OPEN, ..Directive::SPARE }
-    }
-
-    fn next_deadline_us(&self) -> Option<u64> {
-        None
-    }
-}
-
 /// The only test with threads and a real clock. It covers directives from the main worker and handoffs between workers.
 #[test]
 fn workers_on_threads_serve_together() {
-    let (built, lan, _link) = world::build_of(0, Incarnation(100), 3, shard_config(), Standalone);
+    let (_control, built, lan, _link) = single_node(0, 3, directive(OPEN));
     let stop = Arc::new(AtomicBool::new(false));
     let clock = MonotonicClock::since(Instant::now());
     let threads: Vec<_> = built

@@ -2,14 +2,13 @@
 //! primary receives the records that it is missing before it starts serving.
 
 use engine::settings::{CommitRule, SettingsBuilder};
-use replication::{
-    Directive, Epoch, GateMode, MAX_PEERS, Majority, PeerIndex, PeerLog, Report, Role, Votes,
-};
+use replication::{Directive, Epoch, MAX_PEERS, Majority, PeerIndex, Report};
 
+use crate::OPEN;
 use crate::client::Client;
 use crate::cluster::{
-    FIRST, assert_equal_state, assert_no_fault, cluster_with, directive, gate, log_with, manual,
-    peer_index, start_mixed_load, update_directive, update_log,
+    CONFIRMED, FIRST, assert_equal_state, assert_no_fault, cluster_with, directive, gate, manual,
+    passive_log, peer_index, released, start_mixed_load, update_directive, update_log,
 };
 use crate::world::{World, shard_config};
 
@@ -23,17 +22,11 @@ fn trio(seed: u64, workers: [u16; 3]) -> World {
     world
 }
 
-fn released(world: &mut World) -> u64 {
-    gate(world).1
-}
-
 /// Freezes both backups, so that they stop confirming the log and exchange their tails.
 fn freeze_backups(world: &World, workers: [u16; 3]) {
     for (backup, other) in [(1, 2), (2, 1)] {
-        let log =
-            PeerLog { required: false, votes: Votes::NONE, ..log_with(other, workers[0], FIRST) };
         let mut tails = [None; MAX_PEERS];
-        tails[peer_index(other, backup).as_usize()] = Some(log);
+        tails[peer_index(other, backup).as_usize()] = Some(passive_log(other, workers[0], FIRST));
         update_directive(world, backup, |own| {
             own.majority = Majority { frozen: true, tails, ..own.majority }
         });
@@ -48,13 +41,24 @@ fn has_received_tail(world: &World, node: usize, from: usize) -> bool {
     report(world, node).exchanged[peer_index(from, node).as_usize()] == Some(FIRST)
 }
 
-/// Promotes `successor` to a primary without backups, using the state that it has.
-fn take_over(world: &mut World, successor: usize) {
-    update_directive(world, successor, |own| {
-        let role = Role::Primary(GateMode::Open);
-        *own = Directive { epoch: Epoch(2), ..directive(role) };
-    });
+/// Kills the primary while the backup `lagging` misses records, and promotes `successor` once it has the other backup's
+/// tail. Returns the number of records that the successor took from that tail.
+fn take_over(seed: u64, workers: [u16; 3], lagging: usize, successor: usize) -> u64 {
+    let mut world = trio(seed, workers);
+    world.pause(lagging, 5_000);
+    world.run_for(4_000);
+    assert!(!world.clients.iter().all(Client::is_done), "clients should still be active");
+    world.kill(0);
+    world.run_for(500);
+    world.discard_link_input(lagging);
+    freeze_backups(&world, workers);
+    world.run(200_000, |world| has_received_tail(world, successor, 3 - successor));
+    let gathered = world.counters(successor).records_gathered;
+    manual(&world, successor).set(Directive { epoch: Epoch(2), ..directive(OPEN) });
     world.run(200_000, |world| world.is_serving(successor));
+    world.run_clients();
+    assert_no_fault(&world);
+    gathered
 }
 
 #[test]
@@ -84,42 +88,15 @@ fn packets_wait_for_the_faster_of_two_backups() {
 #[test]
 fn successor_receives_missing_records() {
     for (seed, workers) in (1110..).zip([[1, 1, 1], [2, 1, 3], [3, 2, 1], [1, 2, 2]]) {
-        for (successor, other) in [(1, 2), (2, 1)] {
-            let mut world = trio(seed, workers);
-            world.pause(successor, 5_000);
-            world.run_for(4_000);
-            assert!(!world.clients.iter().all(Client::is_done), "clients should still be active");
-            world.kill(0);
-            world.run_for(500);
-            world.discard_link_input(successor);
-            freeze_backups(&world, workers);
-            world.run(200_000, |world| has_received_tail(world, successor, other));
-            assert!(
-                world.counters(successor).records_gathered > 0,
-                "the successor should have received missing records"
-            );
-            take_over(&mut world, successor);
-            world.run_clients();
-            assert_no_fault(&world);
+        for successor in [1, 2] {
+            assert!(take_over(seed, workers, successor, successor) > 0, "seed {seed}");
         }
     }
 }
 
 #[test]
 fn up_to_date_successor_applies_no_record_twice() {
-    let workers = [1, 1, 1];
-    let mut world = trio(1120, workers);
-    world.pause(2, 5_000);
-    world.run_for(4_000);
-    world.kill(0);
-    world.run_for(500);
-    world.discard_link_input(2);
-    freeze_backups(&world, workers);
-    world.run(200_000, |world| has_received_tail(world, 1, 2));
-    assert_eq!(world.counters(1).records_gathered, 0);
-    take_over(&mut world, 1);
-    world.run_clients();
-    assert_no_fault(&world);
+    assert_eq!(take_over(1120, [1, 1, 1], 2, 1), 0);
 }
 
 #[test]
@@ -171,8 +148,7 @@ fn silent_successor_can_remove_a_dead_backup() {
     world.run_for(500);
     update_directive(&world, 1, |own| {
         let majority = Majority { removal: 3, ..Majority::NONE };
-        let role = Role::Primary(GateMode::Confirmed);
-        *own = Directive { epoch: Epoch(2), silent: true, majority, ..directive(role) };
+        *own = Directive { epoch: Epoch(2), silent: true, majority, ..directive(CONFIRMED) };
     });
     world.run(50_000, |world| report(world, 1).removal_ready == 3);
     assert!(!world.is_serving(1));

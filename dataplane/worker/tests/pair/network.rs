@@ -4,12 +4,12 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
 
-use engine::wire::ethernet::Mac;
-use engine::wire::{checksum, ipv4, ipv6};
+use engine::wire::ethernet::{HEADER_LEN, Mac};
 pub use random::Random;
 use replication::Link;
 
-use crate::world::{LINK_NICS, VIP, VIP_V6, mac};
+use crate::packets::{fragmentation_needed, packet_too_big};
+use crate::world::{LINK_NICS, VIP, VIP_V6, VMAC, mac};
 
 /// A network attachment point at which frames can be delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ pub type Arrival = Reverse<(u64, u64, Location, Vec<u8>)>;
 #[derive(Debug, Default)]
 pub struct ServiceTx {
     pub frames: u64,
-    pub first: Option<Vec<u8>>,
+    first: Option<Vec<u8>>,
 }
 
 pub struct Network {
@@ -58,7 +58,6 @@ pub struct Network {
     sequence: u64,
     /// The service frames sent by each node.
     pub service_tx: Vec<ServiceTx>,
-    pub vmac: [u8; 6],
     /// The path MTU for the service's packets. A router replies to larger packets with an ICMP error.
     pub mtu: usize,
     /// The watched MAC address, and the frames that were sent to it.
@@ -68,7 +67,7 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(seed: u64, nodes: usize, clients: usize, vmac: [u8; 6]) -> Network {
+    pub fn new(seed: u64, nodes: usize, clients: usize) -> Network {
         let mut locations: Vec<_> = (0..nodes).map(Location::Lan).collect();
         locations.extend((0..clients).map(Location::Client));
         Network {
@@ -83,7 +82,6 @@ impl Network {
             in_flight: BinaryHeap::new(),
             sequence: 0,
             service_tx: (0..nodes).map(|_| ServiceTx::default()).collect(),
-            vmac,
             mtu: usize::MAX,
             watch: None,
             tapped: None,
@@ -156,6 +154,10 @@ impl Network {
         self.tapped.take().map_or_else(Vec::new, |(_, frames)| frames)
     }
 
+    pub fn first_service_frame(&self, node: usize) -> &[u8] {
+        self.service_tx[node].first.as_ref().expect("the node should have sent a service frame")
+    }
+
     fn cross_link(&mut self, now_us: u64, to: Location, frame: Vec<u8>) {
         let Impairments { link_loss, link_reorder, link_duplicate, .. } = self.impairments;
         if self.random.chance(link_loss, 1000) {
@@ -171,7 +173,7 @@ impl Network {
     }
 
     fn switch(&mut self, now_us: u64, from: Location, frame: Vec<u8>) {
-        let from_service = frame[6..12] == self.vmac || is_from_vip(&frame);
+        let from_service = frame[6..12] == VMAC.0 || is_from_vip(&frame);
         if let (Location::Lan(node), true) = (from, from_service) {
             self.service_tx[node].frames += 1;
             self.service_tx[node].first.get_or_insert_with(|| frame.clone());
@@ -180,7 +182,7 @@ impl Network {
             frames.push(frame.clone());
         }
         self.mac_table.insert(frame[6..12].to_vec(), from);
-        if from_service && frame.len() > ETHERNET_LEN.saturating_add(self.mtu) {
+        if from_service && frame.len() > HEADER_LEN.saturating_add(self.mtu) {
             let response = match frame[12..14] {
                 [0x86, 0xdd] => packet_too_big(&frame, self.mtu),
                 _ => fragmentation_needed(&frame, self.mtu),
@@ -234,8 +236,6 @@ impl Network {
     }
 }
 
-const ETHERNET_LEN: usize = 14;
-
 fn link_mac(link: Link, node: usize) -> [u8; 6] {
     mac(node, LINK_NICS[link.index()]).0
 }
@@ -248,47 +248,4 @@ fn is_from_vip(frame: &[u8]) -> bool {
         [0x86, 0xdd] => frame[22..38] == VIP_V6.octets(),
         _ => false,
     }
-}
-
-/// Builds the ICMP "fragmentation needed" error that a router sends for an oversized packet (RFC 1191 4).
-pub fn fragmentation_needed(frame: &[u8], mtu: usize) -> Vec<u8> {
-    let packet = &frame[ETHERNET_LEN..];
-    let mut message = vec![3, 4, 0, 0, 0, 0];
-    message.extend_from_slice(&(mtu as u16).to_be_bytes());
-    message.extend_from_slice(&packet[..28]);
-    let sum = checksum::checksum(&message);
-    message[2..4].copy_from_slice(&sum.to_be_bytes());
-    let header = ipv4::Header {
-        source: [10, 77, 0, 254].into(),
-        destination: [packet[12], packet[13], packet[14], packet[15]].into(),
-        protocol: ipv4::PROTOCOL_ICMP,
-        ttl: 64,
-    };
-    let link = [&frame[6..12], &[2, 0, 0, 0, 8, 1], &[8, 0]].concat();
-    [&link[..], &header.to_bytes(message.len() as u16), &message].concat()
-}
-
-/// Builds an ICMPv6 "packet too big" error (RFC 4443 3.2), which quotes as much of the packet as fits in 1280 bytes.
-fn packet_too_big(frame: &[u8], mtu: usize) -> Vec<u8> {
-    let packet = &frame[ETHERNET_LEN..];
-    let mut message = vec![2, 0, 0, 0];
-    message.extend_from_slice(&(mtu as u32).to_be_bytes());
-    message.extend_from_slice(&packet[..packet.len().min(1232)]);
-    let destination: [u8; 16] = packet[8..24].try_into().unwrap();
-    let header = ipv6::Header {
-        source: "fe80::254".parse().unwrap(),
-        destination: destination.into(),
-        protocol: ipv6::PROTOCOL_ICMPV6,
-        hop_limit: 64,
-        traffic_class: 0,
-        flow_label: 0,
-    };
-    let len = message.len() as u16;
-    let header = header.to_bytes(len);
-    let addresses = header[8..].first_chunk().unwrap();
-    let mut sum = checksum::pseudo_header_ipv6(addresses, ipv6::PROTOCOL_ICMPV6, len);
-    sum.add(&message);
-    message[2..4].copy_from_slice(&sum.checksum().to_be_bytes());
-    let link = [&frame[6..12], &[2, 0, 0, 0, 8, 1], &[0x86, 0xdd]].concat();
-    [&link[..], &header, &message].concat()
 }

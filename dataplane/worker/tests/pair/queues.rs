@@ -8,10 +8,11 @@ use engine::wire::segment::Segment;
 use replication::Incarnation;
 use worker::{At, MemoryNic, Query, Shares, Workers, build};
 
+use crate::OPEN;
 use crate::cluster::directive;
 use crate::manual::{AnyControl, Manual};
+use crate::packets::{frame, syn_from};
 use crate::world::{VMAC, config_of, mac, shard_config};
-use crate::{OPEN, frame, syn_from};
 
 /// Number of entries in the NIC's RSS indirection table.
 const RSS_TABLE_SIZE: u32 = 128;

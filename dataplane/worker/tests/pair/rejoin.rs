@@ -1,31 +1,22 @@
 //! Tests that a restarted node can rejoin while its peer is serving, and can then take over like the original node.
 
-use replication::{GateMode, Role};
+use replication::Role;
 
+use crate::cluster::{CONFIRMED, LOSSY};
 use crate::network::Impairments;
 use crate::world::World;
 use crate::{OPEN, kill_under_load, start_all};
 
-const PAIRED: Role = Role::Primary(GateMode::Confirmed);
-
 /// Restarts the failed node 0, and waits until it is the backup of node 1.
-fn rejoin(world: &mut World, workers: u16) {
+pub fn rejoin(world: &mut World, workers: u16) {
     world.restart(0, workers);
     world.run(3_000_000, |world| world.role(0) == Role::Backup);
-    assert_eq!(world.role(1), PAIRED);
+    assert_eq!(world.role(1), CONFIRMED);
 }
 
-fn survive_both(
-    seed: u64,
-    workers: [u16; 2],
-    rejoin_workers: u16,
-    impairments: Option<Impairments>,
-) {
-    let shards = [crate::shard_config(), crate::shard_config()];
-    let mut world = World::with(seed, 2, workers, shards);
-    if let Some(impairments) = impairments {
-        world.impairments(impairments);
-    }
+fn survive_both(seed: u64, workers: [u16; 2], rejoin_workers: u16, impairments: Impairments) {
+    let mut world = World::with_workers(seed, 2, workers);
+    world.impairments(impairments);
     start_all(&mut world);
     world.run_up_to(20_000);
     kill_under_load(&mut world, 0);
@@ -42,7 +33,7 @@ fn survive_both(
 #[test]
 fn all_data_survives_successive_failures_of_both_nodes() {
     for seed in 0..40 {
-        survive_both(seed, [1, 1], 1, None);
+        survive_both(seed, [1, 1], 1, Impairments::default());
     }
 }
 
@@ -51,16 +42,14 @@ fn node_can_rejoin_with_a_different_worker_count() {
     for (seed, (workers, rejoin_workers)) in
         (100..).zip([([2, 1], 2), ([1, 3], 2), ([3, 2], 3), ([2, 3], 1)])
     {
-        survive_both(seed, workers, rejoin_workers, None);
+        survive_both(seed, workers, rejoin_workers, Impairments::default());
     }
 }
 
 #[test]
 fn state_transfer_tolerates_a_lossy_network() {
     for seed in 200..220 {
-        let impairments =
-            Impairments { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
-        survive_both(seed, [1, 1], 1, Some(impairments));
+        survive_both(seed, [1, 1], 1, LOSSY);
     }
 }
 

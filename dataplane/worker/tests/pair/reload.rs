@@ -36,8 +36,7 @@ fn register_settings(world: &mut World, node: usize, number: u8, config: Setting
 
 /// Returns the settings number of each of a node's shards.
 fn settings(world: &mut World, node: usize) -> Vec<u64> {
-    let summaries = world.summaries(node);
-    summaries.iter().flat_map(|summary| &summary.shards).map(|shard| shard.settings).collect()
+    world.shards(node).iter().map(|shard| shard.settings).collect()
 }
 
 #[test]
@@ -85,7 +84,7 @@ fn joining_node_receives_retired_services() {
 #[test]
 fn connections_survive_a_change_of_service_port() {
     // With two workers, frames are handed off between them.
-    let mut world = World::with(74, 3, [2, 2], [shard_config(), shard_config()]);
+    let mut world = World::with_workers(74, 3, [2, 2]);
     start_all(&mut world);
     world.start(0, Workload::Upload(60_000));
     world.run_for(3_000);

@@ -2,49 +2,41 @@
 
 use std::sync::Arc;
 
-use engine::content::Content;
 use engine::egress::CountingEgress;
 use engine::shard::Shard;
 use engine::time::Instant;
-use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
+use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header};
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, arp, ipv4, udp};
 use replication::{
-    Directive, Epoch, GateMode, Incarnation, Link, Nonces, PeerLog, ReceivedLog, RecordKind, Role,
-    Session, SessionConfig, Votes,
+    Directive, Epoch, Incarnation, Nonces, ReceivedLog, RecordKind, Role, Session, SessionConfig,
 };
-use worker::{At, Event};
+use worker::{At, Event, MemoryNic, Wire, Workers};
 
-use crate::manual::Manual;
-use crate::world::{VIP, VMAC, build_of, mac, protection, shard_config};
-use crate::{TEST_HOST, TEST_HOST_MAC, frame, syn_from};
+use crate::OPEN;
+use crate::cluster::{FIRST, directive, passive_log};
+use crate::manual::{AnyControl, Manual};
+use crate::packets::{TEST_HOST, TEST_HOST_MAC, arp_request, frame, syn_from};
+use crate::world::{VIP, VMAC, mac, protection, shard_config, single_node};
 
 /// The maximum UDP payload for an MTU of 1500, after subtracting the IPv4 and UDP headers.
 const MAX_DATAGRAM: usize = 1472;
-const SERVING: Directive =
-    Directive { epoch: Epoch(2), role: Role::Primary(GateMode::Open), ..Directive::SPARE };
-const FOLLOWING: Directive = Directive {
-    epoch: Epoch(1),
-    role: Role::Backup,
-    logs: [Some(FOLLOWED), None, None],
-    ..Directive::SPARE
-};
-const FOLLOWED: PeerLog = PeerLog {
-    epoch: Epoch(1),
-    incarnation: Incarnation(100),
-    workers: 1,
-    link: Link::First,
-    required: false,
-    carries_state: false,
-    votes: Votes::NONE,
-    forward_secret: false,
-};
+const SERVING: Directive = Directive { epoch: Epoch(2), ..directive(OPEN) };
+
+/// Starts a backup, and queues the datagrams of `log` on its link.
+fn backup_with(log: &[Vec<u8>]) -> (Manual, Workers<MemoryNic, AnyControl>, Wire) {
+    let mut following = directive(Role::Backup);
+    following.logs[0] = Some(passive_log(0, 1, FIRST));
+    let (control, mut built, lan, link) = single_node(1, 1, following);
+    built.workers[0].run_once(&mut At(0));
+    log.iter().for_each(|datagram| link.deliver(link_frame(datagram)));
+    (control, built, lan)
+}
 
 /// Returns the datagrams of a log with `steps` steps without segments, followed by the shard's digest.
 fn log_of(steps: u64) -> Vec<Vec<u8>> {
     let config = shard_config().build().unwrap();
-    let content = Arc::new(Content::new([]).unwrap());
-    let mut shard = Shard::with_settings(0, config, content);
+    let mut shard = Shard::with_settings(0, config, Arc::default());
     let mut session = Session::new(SessionConfig::for_datagrams(0, MAX_DATAGRAM));
     session.open(Epoch(1), Incarnation(100), Incarnation(101), &protection());
     for step in 1..=steps {
@@ -109,13 +101,8 @@ fn is_from_vmac(frame: &[u8]) -> bool {
 #[test]
 fn takeover_applies_remaining_log_before_announcing() {
     const STEPS: u64 = 6000;
-    let control = Manual::new(FOLLOWING);
-    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), control.plane());
+    let (control, mut built, lan) = backup_with(&log_of(STEPS));
     let worker = &mut built.workers[0];
-    worker.run_once(&mut At(0));
-    for datagram in log_of(STEPS) {
-        link.deliver(link_frame(&datagram));
-    }
     // A few iterations are enough to receive the whole log, but not to apply all of it.
     for iterations in 1..=8 {
         worker.run_once(&mut At(iterations));
@@ -149,12 +136,10 @@ fn takeover_applies_remaining_log_before_announcing() {
 
 #[test]
 fn stalled_worker_needs_a_new_directive_before_replying() {
-    let control = Manual::new(SERVING);
-    let (mut built, lan, _link) = build_of(0, Incarnation(100), 1, shard_config(), control.plane());
+    let (control, mut built, lan, _link) = single_node(0, 1, SERVING);
     let worker = &mut built.workers[0];
     let mut responses = |now_us| {
-        let request = arp::Packet::request(TEST_HOST_MAC, TEST_HOST, VIP);
-        lan.deliver(frame(Mac::BROADCAST, ETHERTYPE_ARP, &request.to_bytes()));
+        lan.deliver(arp_request(VIP));
         worker.run_once(&mut At(now_us));
         let frames = std::iter::from_fn(|| lan.take());
         frames.filter(|frame| frame[..6] == TEST_HOST_MAC.0).count()
@@ -180,13 +165,8 @@ fn takeover_kicks_active_connections_first_across_shards() {
     // Each shard has three connections: one long idle, one briefly idle, and one recently active.
     let times =
         [[1; 4], [900_000, 900_001, 900_002, 900_003], [999_000, 999_990, 999_900, 999_500]];
-    let control = Manual::new(FOLLOWING);
-    let (mut built, lan, link) = build_of(1, Incarnation(101), 1, shard_config(), control.plane());
+    let (control, mut built, lan) = backup_with(&log_of_syns(&times));
     let worker = &mut built.workers[0];
-    worker.run_once(&mut At(0));
-    for datagram in log_of_syns(&times) {
-        link.deliver(link_frame(&datagram));
-    }
     worker.run_once(&mut At(1));
     let query = arp::Packet::request(mac(1, 1), [10, 77, 0, 2].into(), TEST_HOST);
     lan.deliver(frame(mac(1, 1), ETHERTYPE_ARP, &query.reply(TEST_HOST_MAC).to_bytes()));
@@ -197,17 +177,10 @@ fn takeover_kicks_active_connections_first_across_shards() {
         worker.run_once(&mut At(3 + iterations));
         order.extend(std::iter::from_fn(|| lan.take()).filter_map(|frame| kicked(&frame)));
     }
-    let [idle, briefly_idle, active] =
-        [0, 4, 8].map(|first| (first..first + 4).collect::<Vec<u16>>());
-    let sorted = |part: &[u16]| {
-        let mut part = part.to_vec();
-        part.sort_unstable();
-        part
-    };
     assert_eq!(order.len(), 12, "{order:?}");
-    assert_eq!(order[..4], [9, 10, 11, 8], "{order:?}");
-    assert_eq!((sorted(&order[4..8]), sorted(&order[8..])), (briefly_idle, idle), "{order:?}");
-    assert_eq!(sorted(&order[..4]), active);
+    // The order matters only among the recently active connections.
+    order[4..].chunks_mut(4).for_each(<[u16]>::sort_unstable);
+    assert_eq!(order, [[9, 10, 11, 8], [4, 5, 6, 7], [0, 1, 2, 3]].concat());
 }
 
 /// Returns the index of the logged connection that a frame kicks, if any.

@@ -1,7 +1,7 @@
 //! Tests clusters with several backups. Packets to clients wait for every backup, and each backup can leave or join
 //! without affecting the others.
 
-use replication::{Directive, Epoch, GateMode, MAX_PEERS, PeerLog, Role, Transfer};
+use replication::{Directive, Epoch, PeerLog, Role, Transfer};
 use worker::Counters;
 
 use crate::client::{Client, Workload};
@@ -9,15 +9,21 @@ use crate::cluster::{
     CONFIRMED, LOSSY, assert_equal_state, assert_no_fault, cluster, directive, gate, log_with,
     manual, peer_index, start_mixed_load, update_directive, update_log,
 };
-use crate::start_all;
 use crate::world::World;
+use crate::{OPEN, start_all};
+
+/// Creates a cluster of three nodes, and runs it briefly under a mixed load.
+fn under_load(seed: u64, in_sync: &[usize]) -> World {
+    let mut world = cluster(seed, 2, &[1, 1, 1], in_sync);
+    start_mixed_load(&mut world);
+    world.run_for(5_000);
+    world
+}
 
 #[test]
 fn packets_wait_for_the_slower_of_two_backups() {
     for slow in [1, 2] {
-        let mut world = cluster(900, 2, &[1, 1, 1], &[1, 2]);
-        start_mixed_load(&mut world);
-        world.run_for(5_000);
+        let mut world = under_load(900, &[1, 2]);
         let (_, before) = gate(&mut world);
         assert!(before > 20);
         world.pause(slow, 30_000);
@@ -57,9 +63,7 @@ fn backups_follow_on_lossy_network_with_any_worker_count() {
 fn packets_wait_for_remaining_backup_after_a_removal() {
     for (seed, removed) in (920..).zip([1, 2, 1, 2]) {
         let other = 3 - removed;
-        let mut world = cluster(seed, 2, &[1, 1, 1], &[1, 2]);
-        start_mixed_load(&mut world);
-        world.run_for(5_000);
+        let mut world = under_load(seed, &[1, 2]);
         world.kill(removed);
         world.pause(other, 20_000);
         world.run_for(5_000);
@@ -86,17 +90,12 @@ fn packets_wait_for_remaining_backup_after_a_removal() {
 
 #[test]
 fn packets_are_released_when_the_last_backup_is_removed() {
-    let mut world = cluster(930, 2, &[1, 1, 1], &[1, 2]);
-    start_mixed_load(&mut world);
-    world.run_for(5_000);
+    let mut world = under_load(930, &[1, 2]);
     [1, 2].into_iter().for_each(|backup| world.kill(backup));
     world.run_for(5_000);
     let (waiting, released) = gate(&mut world);
     assert!(waiting > 0);
-    update_directive(&world, 0, |primary| {
-        primary.logs = [None; MAX_PEERS];
-        primary.role = Role::Primary(GateMode::Open);
-    });
+    manual(&world, 0).set(directive(OPEN));
     world.run_for(1_000);
     assert_eq!(gate(&mut world), (0, released + waiting as u64));
     world.run_clients();
@@ -117,11 +116,13 @@ fn transfer(world: &World, node: usize) -> Transfer {
     manual(world, node).report().transfer
 }
 
+fn is_transferred(world: &World) -> bool {
+    [0, 2].iter().all(|node| transfer(world, *node) == Transfer::Complete)
+}
+
 /// Waits for the state transfer to complete, and adds node 2 to the in-sync set.
 fn finish_joining(world: &mut World) {
-    world.run(1_000_000, |world| {
-        [0, 2].iter().all(|node| transfer(world, *node) == Transfer::Complete)
-    });
+    world.run(1_000_000, is_transferred);
     update_log(world, 2, |log| log.as_mut().unwrap().required = true);
     world.run(1_000_000, |world| transfer(world, 0) == Transfer::Settled);
     update_directive(world, 2, |joining| joining.role = Role::Backup);
@@ -132,9 +133,7 @@ fn joiner_is_not_in_sync_until_it_covers_released_packets() {
     let mut world = cluster(935, 2, &[1, 1, 1], &[1]);
     start_mixed_load(&mut world);
     start_joining(&world, &[1, 1, 1], Epoch(2));
-    world.run(1_000_000, |world| {
-        [0, 2].iter().all(|node| transfer(world, *node) == Transfer::Complete)
-    });
+    world.run(1_000_000, is_transferred);
     world.pause(2, 20_000);
     let (_, before) = gate(&mut world);
     world.run_for(5_000);
@@ -171,11 +170,7 @@ fn node_that_joined_as_second_backup_takes_over() {
         assert!(!world.clients.iter().all(Client::is_done), "clients should still be active");
         world.kill(0);
         world.kill(1);
-        update_directive(&world, 2, |successor| {
-            successor.epoch = Epoch(3);
-            successor.role = Role::Primary(GateMode::Open);
-            successor.logs = [None; MAX_PEERS];
-        });
+        manual(&world, 2).set(Directive { epoch: Epoch(3), ..directive(OPEN) });
         world.run_clients();
         assert!(world.is_serving(2), "seed {seed}");
         assert_no_fault(&world);
@@ -207,9 +202,7 @@ fn states_match_after_a_second_backup_joins() {
 #[test]
 fn failure_of_a_joining_node_does_not_delay_packets() {
     for seed in 980..990 {
-        let mut world = cluster(seed, 2, &[1, 1, 1], &[1]);
-        start_mixed_load(&mut world);
-        world.run_for(5_000);
+        let mut world = under_load(seed, &[1]);
         start_joining(&world, &[1, 1, 1], Epoch(2));
         world.run_up_to(2_000);
         world.kill(2);

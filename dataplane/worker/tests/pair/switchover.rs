@@ -1,29 +1,26 @@
 //! Tests that a switchover is transparent to clients.
 
-use replication::{GateMode, Role};
+use replication::Role;
 use worker::Event;
 
 use crate::client::Workload;
+use crate::cluster::{CONFIRMED, LOSSY};
 use crate::control::{SWITCH_OVER, SWITCH_OVER_BY_SNAPSHOT};
 use crate::network::Impairments;
-use crate::world::{World, shard_config};
+use crate::world::World;
 use crate::{OPEN, kill_under_load, start_all};
-
-const PAIRED: Role = Role::Primary(GateMode::Confirmed);
 
 /// Switches over from node `from` to its peer.
 fn switch_over(world: &mut World, from: usize) {
     world.send_command(from, SWITCH_OVER);
     world.run(200_000, |world| world.role(from) == Role::Backup);
     world.run(200_000, |world| world.is_serving(1 - from));
-    assert_eq!(world.role(1 - from), PAIRED);
+    assert_eq!(world.role(1 - from), CONFIRMED);
 }
 
-fn switch_back_and_forth(seed: u64, workers: [u16; 2], impairments: Option<Impairments>) -> World {
-    let mut world = World::with(seed, 2, workers, [shard_config(), shard_config()]);
-    if let Some(impairments) = impairments {
-        world.impairments(impairments);
-    }
+fn switch_back_and_forth(seed: u64, workers: [u16; 2], impairments: Impairments) -> World {
+    let mut world = World::with_workers(seed, 2, workers);
+    world.impairments(impairments);
     start_all(&mut world);
     for turn in 0..6 {
         // Wait until forwarded frames have arrived, because they are never forwarded twice.
@@ -44,7 +41,7 @@ fn switch_back_and_forth(seed: u64, workers: [u16; 2], impairments: Option<Impai
 fn repeated_switchovers_lose_no_frames() {
     let mut forwarded = 0;
     for seed in 0..20 {
-        let mut world = switch_back_and_forth(seed, [1, 1], None);
+        let mut world = switch_back_and_forth(seed, [1, 1], Impairments::default());
         for node in 0..2 {
             let counters = world.counters(node);
             forwarded += counters.passed_on;
@@ -64,16 +61,14 @@ fn repeated_switchovers_lose_no_frames() {
 #[test]
 fn repeated_switchovers_work_with_several_workers() {
     for (seed, workers) in (100..).zip([[2, 2], [1, 2], [3, 3], [1, 3]]) {
-        switch_back_and_forth(seed, workers, None);
+        switch_back_and_forth(seed, workers, Impairments::default());
     }
 }
 
 #[test]
 fn repeated_switchovers_tolerate_a_lossy_network() {
     for seed in 200..220 {
-        let impairments =
-            Impairments { lan_loss: 20, link_loss: 50, link_reorder: 100, link_duplicate: 20 };
-        switch_back_and_forth(seed, [1, 1], Some(impairments));
+        switch_back_and_forth(seed, [1, 1], LOSSY);
     }
 }
 
@@ -102,7 +97,7 @@ fn all_data_survives_node_failure_during_switchover() {
         let dead = world.random.below(2) as usize;
         world.kill(dead);
         world.run_clients();
-        assert_eq!(world.role(1 - dead), Role::Primary(GateMode::Open), "seed {seed}");
+        assert_eq!(world.role(1 - dead), OPEN, "seed {seed}");
     }
 }
 
@@ -116,7 +111,7 @@ fn old_primary_takes_over_if_its_successor_fails() {
         world.run_up_to(8_000);
         world.kill(1);
         world.run_clients();
-        assert_eq!(world.role(0), Role::Primary(GateMode::Open), "seed {seed}");
+        assert_eq!(world.role(0), OPEN, "seed {seed}");
     }
 }
 
@@ -139,7 +134,7 @@ fn clients_connect_without_delay_during_switchover() {
 #[test]
 fn switchover_by_snapshot_preserves_connections() {
     for (seed, workers) in (800..).zip([1, 1, 1, 1, 1, 1, 2, 2, 3]) {
-        let mut world = World::with(seed, 2, [1, 1], [shard_config(), shard_config()]);
+        let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_for(5_000);
         kill_under_load(&mut world, 1);

@@ -1,13 +1,11 @@
 //! Tests the listings, connection log and captures of forwarded connections. The tests inject the client's segments.
 
-use engine::addr::{Endpoint, Flow};
+use engine::addr::Endpoint;
 use engine::seq::SeqNumber;
 use engine::settings::{Keepalive, SettingsBuilder};
 use engine::shard::{ConnectionEnd, ServerChange, ServerOrder};
 use engine::tcp::State;
-use engine::wire::ethernet::ETHERTYPE_IPV4;
-use engine::wire::segment::SegmentHeader;
-use engine::wire::tcp::{Flags, Options};
+use engine::wire::tcp::Flags;
 use engine::wire::{checksum, ipv4};
 use replication::Role;
 use worker::Counter;
@@ -15,10 +13,9 @@ use worker::capture::Direction;
 use worker::query::{ListCursor, ListedForwarded, Query};
 
 use crate::capture::start_capture;
-use crate::forwarding::{client_segment, config, connect, exchange, serving_world};
-use crate::network::Location;
-use crate::world::{VIP, VMAC, World};
-use crate::{TEST_HOST, frame};
+use crate::forwarding::{config, connect, exchange, serving_world};
+use crate::packets::{TEST_HOST, client_segment, segment_with_flags};
+use crate::world::World;
 
 /// Creates a pair whose service logs ended connections. The client does not have to reply to any probe.
 fn world(seed: u64) -> World {
@@ -57,9 +54,7 @@ fn row(world: &mut World, node: usize) -> (State, u64, bool) {
 
 /// Returns the number of bytes sent to the backend, as reported by `node`.
 fn to_backend(world: &mut World, node: usize) -> u64 {
-    let summaries = world.summaries(node);
-    let shards = summaries.iter().flat_map(|summary| &summary.shards);
-    shards.map(|shard| shard.pools[0].1[0].bytes_to).sum()
+    world.shards(node).iter().map(|shard| shard.pools[0].1[0].bytes_to).sum()
 }
 
 /// Returns the ended connection that `node` has logged, and asserts that there is exactly one.
@@ -67,17 +62,6 @@ fn only_ended(world: &World, node: usize) -> ConnectionEnd {
     let ends: Vec<ConnectionEnd> = world.nodes[node].ended.try_iter().collect();
     assert_eq!(ends.len(), 1, "{ends:?}");
     ends[0]
-}
-
-fn segment_with_flags(flags: Flags, seq: u32, ack: SeqNumber) -> Vec<u8> {
-    let flow = Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP, 7) };
-    let (seq, window, options) = (SeqNumber(seq), 1000, Options::default());
-    let header = SegmentHeader { flow, seq, ack, flags, window, options };
-    let mut packet = vec![0; 60];
-    let len = header.emit(0, &mut packet);
-    packet.truncate(len);
-    checksum::finish_tcp(&mut packet, ipv4::HEADER_LEN, &[]);
-    packet
 }
 
 #[test]
@@ -103,8 +87,7 @@ fn new_primary_continues_the_byte_count() {
     world.run_for(1_200_000);
     // These bytes are not reported before the primary fails.
     exchange(&mut world, 0, &client_segment(7, next, b"you"));
-    world.kill(0);
-    world.run(1_000_000, |world| world.is_serving(1));
+    world.fail_over();
     world.run_for(5_000);
     exchange(&mut world, 1, &client_segment(10, next, b"there"));
     assert_eq!(row(&mut world, 1), (State::Established, 13, true));
@@ -182,12 +165,8 @@ fn capture_shows_packets_before_and_after_rewriting() {
     let mut last_hop = client_segment(7, next, b"hello");
     last_hop[8] = 1;
     last_hop[10..12].fill(0);
-    let sum = !last_hop[..20].chunks(2).fold(0u32, |sum, word| {
-        let sum = sum + u32::from(u16::from_be_bytes([word[0], word[1]]));
-        (sum & 0xffff) + (sum >> 16)
-    }) as u16;
-    last_hop[10..12].copy_from_slice(&sum.to_be_bytes());
-    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &last_hop));
+    checksum::finish_ipv4(&mut last_hop[..ipv4::HEADER_LEN]);
+    world.inject_packet(0, &last_hop);
     world.run_for(10_000);
     let frames = readers[0].by_ref().filter(|frame| frame.bytes.ends_with(b"hello"));
     let shown = frames.map(|frame| {

@@ -1,20 +1,16 @@
 //! Tests the events for clients that no backend accepted.
 
-use engine::addr::{Addr, Endpoint};
-use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder};
+use engine::settings::SettingsBuilder;
 use worker::Event;
 
 use crate::client::Workload;
-use crate::world::{World, shard_config};
+use crate::world::{World, relay_config};
 
 /// Returns a configuration that relays to a closed port on the second client's host.
 fn relay() -> SettingsBuilder {
-    let closed_port = Endpoint::new(Addr::from_ipv4_octets([10, 77, 0, 11]), 9);
-    let mut config = shard_config();
-    config.pools = vec![PoolSettings::new("back", &[closed_port])];
+    let mut config = relay_config("back", &[11], 9);
     // Use a short timeout, so that clients are refused quickly instead of waiting for the backend to restart.
     config.pools[0].connect_timeout_us = 100_000;
-    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
     config
 }
 
@@ -34,7 +30,7 @@ fn refuse(world: &mut World, clients: usize) {
 
 #[test]
 fn refused_clients_are_aggregated_into_one_event() {
-    let mut world = World::with(5, 2, [2, 1], [relay(), relay()]);
+    let mut world = World::with(5, 2, [2, 1], &relay());
     refuse(&mut world, 1);
     world.run(500_000, |world| reported(world, 0) == [1]);
     for _ in 0..8 {
@@ -45,8 +41,7 @@ fn refused_clients_are_aggregated_into_one_event() {
     world.run_for(6_000_000);
     assert_eq!(reported(&world, 0), [1, 40], "there should be no further events");
     assert_eq!(reported(&world, 1), [0; 0], "a backup should emit no events");
-    world.kill(0);
-    world.run(1_000_000, |world| world.is_serving(1));
+    world.fail_over();
     refuse(&mut world, 3);
     world.run(500_000, |world| reported(world, 1) == [3]);
 }

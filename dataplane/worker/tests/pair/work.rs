@@ -3,13 +3,10 @@
 use engine::addr::{Endpoint, Flow};
 use engine::settings::{ServiceKind, ServiceSettings};
 use engine::shard::Shard;
-use engine::wire::ethernet::ETHERTYPE_IPV4;
-use engine::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
-use engine::wire::{checksum, tcp};
+use engine::wire::tcp::Flags;
 
-use crate::network::Location;
-use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{TEST_HOST, frame, syn_from};
+use crate::packets::{TEST_HOST, packet, syn_from};
+use crate::world::{VIP, World, shard_config};
 
 /// The budget of an iteration, and the work of its last step.
 const MAX_ITERATION_WORK: u64 = 2_100_000;
@@ -24,18 +21,8 @@ fn send(world: &mut World, port: u16, offset: u32, data: &[u8]) {
     let standing = shards(world, 0)
         .find_map(|it| it.standing(&Flow { local: remote, remote: local }))
         .unwrap();
-    let header = SegmentHeader {
-        flow: Flow { local, remote },
-        seq: standing.rcv_nxt + offset,
-        ack: standing.snd_nxt,
-        flags: tcp::Flags::ACK,
-        window: 1000,
-        options: tcp::Options::default(),
-    };
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let len = header.emit(data.len() as u16, &mut bytes);
-    checksum::finish_tcp(&mut bytes[..len], ip_header_len(local.addr), &[data]);
-    world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &[&bytes[..len], data].concat()));
+    let numbers = (standing.rcv_nxt + offset, standing.snd_nxt);
+    world.inject_packet(0, &packet(Flow { local, remote }, Flags::ACK, numbers, data));
 }
 
 #[test]
@@ -45,10 +32,10 @@ fn primary_and_backup_spread_expensive_steps_over_iterations() {
         it.shards = 16;
         it.services = vec![ServiceSettings::new("web", 80, http)];
     });
-    let mut world = World::with(1, 0, [1, 1], [config.clone(), config]);
+    let mut world = World::with(1, 0, [1, 1], &config);
     let ports = 4000..4024;
     for port in ports.clone() {
-        world.inject(Location::Lan(0), frame(VMAC, ETHERTYPE_IPV4, &syn_from(port, 80)));
+        world.inject_packet(0, &syn_from(port, 80));
         world.run_for(1_000);
         (0..15).for_each(|index| send(&mut world, port, 1 + index * 1400, &[b'\n'; 1400]));
         world.run_for(1_000);
@@ -63,11 +50,8 @@ fn primary_and_backup_spread_expensive_steps_over_iterations() {
         let before = work(&world);
         world.run_for(1);
         for (node, after) in work(&world).into_iter().enumerate() {
-            assert!(
-                after - before[node] <= MAX_ITERATION_WORK,
-                "node {node}: {}",
-                after - before[node]
-            );
+            let done = after - before[node];
+            assert!(done <= MAX_ITERATION_WORK, "node {node}: {done}");
         }
     }
     assert!(work(&world).iter().all(|total| *total > 5 * MAX_ITERATION_WORK), "{:?}", work(&world));

@@ -5,25 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use crossbeam::channel::{Receiver, Sender};
-use engine::addr::Addr;
-use engine::content::Content;
-use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
+use engine::addr::{Addr, Endpoint};
+use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
 use engine::shard::ConnectionEnd;
-use engine::wire::ethernet::Mac;
+use engine::wire::ethernet::{ETHERTYPE_IPV4, Mac};
 use hw_profiles::{Idle, IdleStrategy};
 use replication::{Directive, Incarnation, KeyRing, Protection, Role};
 use worker::checks::Findings;
 use worker::latency::Latency;
-use worker::query::{AfterReading, Summary};
+use worker::query::{AfterReading, ShardSummary, Summary};
 use worker::{
-    AddressConfig, At, ConfirmLimits, ControlPlane, Counters, Event, Ingress, MemoryNic,
-    NetworkConfig, Query, Shares, Wire, Worker, WorkerConfig, Workers, build,
+    AddressConfig, At, ConfirmLimits, Counters, Event, Ingress, MemoryNic, NetworkConfig, Query,
+    Shares, Wire, Worker, WorkerConfig, Workers, build,
 };
 
 use crate::client::{Client, Workload};
 use crate::control::{DETECTION_US, TestControl};
 use crate::manual::{AnyControl, Manual};
 use crate::network::{Impairments, Location, Network, Random};
+use crate::packets::frame;
 
 /// The port numbers that identify the link NICs in their MAC addresses.
 pub const LINK_NICS: [u8; 2] = [2, 3];
@@ -79,6 +79,15 @@ pub fn shard_config() -> SettingsBuilder {
             ServiceSettings::new("stream-n", 20, requested),
         ];
     })
+}
+
+/// Adds a relay on port 443, whose backends listen on `port` of the LAN hosts with the given last octets.
+pub fn relay_config(pool: &str, hosts: &[u8], port: u16) -> SettingsBuilder {
+    let backend = |last: &u8| Endpoint::new(Ipv4Addr::new(10, 77, 0, *last), port);
+    let mut config = shard_config();
+    config.pools = vec![PoolSettings::new(pool, &hosts.iter().map(backend).collect::<Vec<_>>())];
+    config.services.push(ServiceSettings::new("front", 443, ServiceKind::Relay { pool: 0 }));
+    config
 }
 
 /// Returns a node's own IPv6 address on the LAN.
@@ -159,31 +168,25 @@ fn cluster_config(
         groups: vec![worker::GroupConfig {
             checks: Arc::new(Findings::new(&crate::checks::for_config(&shard), &shard.pools)),
             shard: shard.build().unwrap(),
-            content: Arc::new(Content::new([]).unwrap()),
+            content: Arc::default(),
         }],
     }
 }
 
-/// Builds a node's workers, of which only the first has NIC queues, and returns them with the LAN and link wires.
-pub fn build_of<S: ControlPlane>(
+/// Builds a manually controlled node outside a world. Returns its control plane, workers, LAN wire and link wire.
+pub fn single_node(
     index: usize,
-    incarnation: Incarnation,
     workers: u16,
-    shard: SettingsBuilder,
-    control: S,
-) -> (Workers<MemoryNic, S>, Wire, Wire) {
-    let config = config_of(index, incarnation, shard);
-    let (built, lan, mut links) = build_from(config, index, workers, control);
-    (built, lan, links.remove(0))
+    directive: Directive,
+) -> (Manual, Workers<MemoryNic, AnyControl>, Wire, Wire) {
+    let config = config_of(index, incarnation_of(index), shard_config());
+    let manual = Manual::new(directive);
+    let (built, lan, mut links) = build_from(config, index, workers, manual.plane());
+    (manual, built, lan, links.remove(0))
 }
 
-/// Like `build_of`, but takes a complete configuration and returns the wires of all links.
-pub fn build_from<S: ControlPlane>(
-    config: WorkerConfig,
-    index: usize,
-    workers: u16,
-    control: S,
-) -> (Workers<MemoryNic, S>, Wire, Vec<Wire>) {
+/// Builds a node's workers, of which only the first has NIC queues, and returns them with the LAN and link wires.
+pub fn build_from(config: WorkerConfig, index: usize, workers: u16, control: AnyControl) -> Built {
     let (lan, lan_wire) = MemoryNic::new(mac(index, 1), 1500);
     let nics = LINK_NICS.iter().take(config.links.len());
     let (links, link_wires): (Vec<_>, Vec<_>) =
@@ -197,18 +200,10 @@ pub fn build_from<S: ControlPlane>(
     (build(config, shares, [control]).unwrap(), lan_wire, link_wires)
 }
 
-fn start_node(
-    index: usize,
-    incarnation: Incarnation,
-    workers: u16,
-    shard: SettingsBuilder,
-    ingress: Ingress,
-) -> Node {
+fn start_node(config: WorkerConfig, index: usize, workers: u16) -> Node {
     let command = Arc::new(AtomicU8::new(0));
-    let control = TestControl::new(index, workers, incarnation, Arc::clone(&command));
-    let control = AnyControl::Auto(control);
-    let config = WorkerConfig { ingress, ..config_of(index, incarnation, shard) };
-    node_of(build_from(config, index, workers, control), command)
+    let control = TestControl::new(index, workers, config.incarnation, Arc::clone(&command));
+    node_of(build_from(config, index, workers, AnyControl::Auto(control)), command)
 }
 
 type Built = (Workers<MemoryNic, AnyControl>, Wire, Vec<Wire>);
@@ -251,36 +246,36 @@ impl Node {
 impl World {
     /// Creates a pair that is in sync.
     pub fn new(seed: u64, clients: usize) -> World {
-        World::with(seed, clients, [1, 1], [shard_config(), shard_config()])
+        World::with_workers(seed, clients, [1, 1])
     }
 
-    pub fn with(
+    pub fn with_workers(seed: u64, clients: usize, workers: [u16; 2]) -> World {
+        World::with(seed, clients, workers, &shard_config())
+    }
+
+    pub fn with(seed: u64, clients: usize, workers: [u16; 2], shard: &SettingsBuilder) -> World {
+        World::customized(seed, clients, workers, shard, |_, _| {})
+    }
+
+    /// Like `with`, but passes each node's index and configuration to `change` first.
+    pub fn customized(
         seed: u64,
         clients: usize,
         workers: [u16; 2],
-        shards: [SettingsBuilder; 2],
+        shard: &SettingsBuilder,
+        change: impl Fn(usize, &mut WorkerConfig),
     ) -> World {
-        World::with_ingress(seed, clients, workers, shards, Ingress::Switch)
-    }
-
-    pub fn with_ingress(
-        seed: u64,
-        clients: usize,
-        workers: [u16; 2],
-        shards: [SettingsBuilder; 2],
-        ingress: Ingress,
-    ) -> World {
-        let [first, second] = shards;
-        let node = |index: usize, shard| {
-            start_node(index, incarnation_of(index), workers[index], shard, ingress)
-        };
-        World::from_nodes(seed, clients, vec![node(0, first), node(1, second)], ingress)
-    }
-
-    /// Creates a pair without clients from prebuilt workers.
-    pub fn from_workers(workers: [Built; 2]) -> World {
-        let nodes = workers.map(|built| node_of(built, Arc::default()));
-        World::from_nodes(0, 0, nodes.into(), Ingress::Switch)
+        let mut ingress = Ingress::Switch;
+        let nodes = [0, 1].map(|index| {
+            let mut config = config_of(index, incarnation_of(index), shard.clone());
+            change(index, &mut config);
+            ingress = config.ingress;
+            start_node(config, index, workers[index])
+        });
+        let mut world = World::unstarted(seed, clients, nodes.into(), ingress);
+        world.run(100_000, |world| world.is_serving(0) && world.role(1) == Role::Backup);
+        world.run_for(20_000);
+        world
     }
 
     /// Creates a manually controlled cluster with one or two links. `nodes` has each worker count and directive.
@@ -305,18 +300,11 @@ impl World {
         World {
             now_us: 0,
             clients: (0..clients).map(|index| Client::new(index, random.bits())).collect(),
-            network: Network::new(random.bits(), nodes.len(), clients, VMAC.0),
+            network: Network::new(random.bits(), nodes.len(), clients),
             nodes,
             random,
             ingress,
         }
-    }
-
-    fn from_nodes(seed: u64, clients: usize, nodes: Vec<Node>, ingress: Ingress) -> World {
-        let mut world = World::unstarted(seed, clients, nodes, ingress);
-        world.run(100_000, |world| world.is_serving(0) && world.role(1) == Role::Backup);
-        world.run_for(20_000);
-        world
     }
 
     pub fn impairments(&mut self, impairments: Impairments) {
@@ -354,13 +342,8 @@ impl World {
     fn step(&mut self) {
         let now_us = self.now_us;
         while let Some((location, frame)) = self.network.arrived(now_us) {
-            match location {
-                Location::Client(client) => self.clients[client].deliver(frame),
-                // The NIC of a dead or paused node still fills its receive ring.
-                Location::Lan(node) => self.nodes[node].lan.deliver(frame),
-                Location::Link(node) => self.nodes[node].links[0].deliver(frame),
-                Location::SecondLink(node) => self.nodes[node].links[1].deliver(frame),
-            }
+            // The NIC of a dead or paused node still fills its receive ring.
+            self.inject(location, frame);
         }
         let mut next_us = now_us + MAX_STEP_US;
         for index in 0..self.nodes.len() {
@@ -410,6 +393,12 @@ impl World {
         self.network.lose_last_on_link(node);
     }
 
+    /// Kills node 0, and waits until node 1 has taken over.
+    pub fn fail_over(&mut self) {
+        self.kill(0);
+        self.run(1_000_000, |world| world.is_serving(1));
+    }
+
     /// Restarts a killed node. Its peer will transfer the state to it.
     pub fn restart(&mut self, index: usize, workers: u16) {
         self.restart_with(index, workers, shard_config());
@@ -418,7 +407,8 @@ impl World {
     /// Like `restart`, but with the given configuration.
     pub fn restart_with(&mut self, index: usize, workers: u16, shard: SettingsBuilder) {
         let incarnation = Incarnation(200 + self.random.below(1_000_000));
-        self.nodes[index] = start_node(index, incarnation, workers, shard, self.ingress);
+        let config = WorkerConfig { ingress: self.ingress, ..config_of(index, incarnation, shard) };
+        self.nodes[index] = start_node(config, index, workers);
     }
 
     /// Runs for a random duration shorter than `max_us`.
@@ -481,6 +471,11 @@ impl World {
         }
     }
 
+    /// Delivers an IPv4 packet from the test host to the VMAC on a node's LAN port.
+    pub fn inject_packet(&mut self, node: usize, packet: &[u8]) {
+        self.inject(Location::Lan(node), frame(VMAC, ETHERTYPE_IPV4, packet));
+    }
+
     /// Injects a frame into a node's LAN port, and returns the frames that are sent back to its source MAC address.
     pub fn replies_to(&mut self, node: usize, frame: &[u8]) -> Vec<Vec<u8>> {
         self.inject(Location::Lan(node), frame.to_vec());
@@ -507,6 +502,11 @@ impl World {
     /// Returns the status of each of a node's workers.
     pub fn summaries(&mut self, node: usize) -> Vec<Summary> {
         self.query(node, Query::Summary)
+    }
+
+    /// Returns the status of each of a node's shards.
+    pub fn shards(&mut self, node: usize) -> Vec<ShardSummary> {
+        self.summaries(node).into_iter().flat_map(|summary| summary.shards).collect()
     }
 
     /// Returns a node's latency histograms, merged across its workers.

@@ -5,16 +5,15 @@ use std::rc::Rc;
 
 use engine::addr::Addr;
 use engine::seq::SeqNumber;
-use engine::settings::{Keepalive, SettingsBuilder};
+use engine::settings::{Keepalive, PoolMode, SettingsBuilder};
 use engine::shard::{End, ServerChange, ServerOrder};
 use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
-use engine::wire::{checksum, ipv4};
 use worker::{Event, Query};
 
-use super::rig::{BACKEND, FAULTY, HEADER, Mode, Rig, config, packet};
-use crate::TEST_HOST;
+use super::rig::{BACKEND, FAULTY, HEADER, Rig, config};
 use crate::forwarding::usage;
+use crate::packets::{TEST_HOST, icmp_packet, packet};
 use crate::world::VIP;
 
 /// Returns a rig whose client and backend have exchanged a few bytes.
@@ -39,9 +38,13 @@ fn fail_over(rig: &mut Rig, is_planned: bool) {
     assert!(rig.run_until(1_000, |rig| rig.primary() == 1));
 }
 
+fn end_reasons(rig: &Rig) -> Vec<&'static str> {
+    rig.ended_connections().iter().map(|end| end.why.name()).collect()
+}
+
 #[test]
 fn stale_rst_does_not_end_the_connection() {
-    for mode in [Mode::Forwarded, Mode::Direct] {
+    for mode in [PoolMode::Forward, PoolMode::Direct] {
         let mut rig = connected(&config(mode, &[BACKEND]));
         let (seq, _) = rig.client.numbers();
         rig.forge(Flags::RST, (seq - 100_000, SeqNumber(0)), &[]);
@@ -52,20 +55,17 @@ fn stale_rst_does_not_end_the_connection() {
 
 #[test]
 fn rst_after_unacknowledged_data_ends_the_connection() {
-    let mut rig = connected(&config(Mode::Forwarded, &[BACKEND]));
+    let mut rig = connected(&config(PoolMode::Forward, &[BACKEND]));
     rig.backend.unsent = b"bye".to_vec();
     rig.run_ms(1);
     rig.backend.abort();
     rig.run_ms(50);
-    assert_eq!(
-        rig.ended_connections().iter().map(|end| end.why.name()).collect::<Vec<_>>(),
-        ["server_reset"]
-    );
+    assert_eq!(end_reasons(&rig), ["server_reset"]);
 }
 
 #[test]
 fn lost_proxy_header_is_resent_while_client_is_idle() {
-    let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+    let mut rig = Rig::new(1, &config(PoolMode::Forward, &[BACKEND]));
     let mut losses = 0..2;
     rig.filter = Box::new(move |segment| {
         (segment.payload == HEADER && losses.next().is_some()).then(Vec::new)
@@ -76,7 +76,7 @@ fn lost_proxy_header_is_resent_while_client_is_idle() {
 
 #[test]
 fn client_cannot_forge_a_lost_proxy_header() {
-    let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+    let mut rig = Rig::new(1, &config(PoolMode::Forward, &[BACKEND]));
     rig.filter = Box::new(|segment| (segment.payload == HEADER).then(Vec::new));
     rig.connect();
     rig.run_ms(20);
@@ -91,7 +91,7 @@ fn client_cannot_forge_a_lost_proxy_header() {
 
 #[test]
 fn syn_payload_cannot_replace_the_proxy_header() {
-    let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+    let mut rig = Rig::new(1, &config(PoolMode::Forward, &[BACKEND]));
     let payload_len = Rc::new(Cell::new(None));
     let seen = Rc::clone(&payload_len);
     rig.filter = Box::new(move |segment| {
@@ -105,12 +105,7 @@ fn syn_payload_cannot_replace_the_proxy_header() {
 
 /// Builds an ICMP "communication administratively prohibited" error for `segment` (RFC 1812 5.2.7.1).
 fn prohibited(segment: &Segment<'_>) -> Vec<u8> {
-    let mut message = [&[3, 13, 0, 0, 0, 0, 0, 0], &segment.packet[..28]].concat();
-    let sum = checksum::checksum(&message);
-    message[2..4].copy_from_slice(&sum.to_be_bytes());
-    let ip =
-        ipv4::Header { source: FAULTY, destination: VIP, protocol: ipv4::PROTOCOL_ICMP, ttl: 64 };
-    [&ip.to_bytes(message.len() as u16)[..], &message].concat()
+    icmp_packet(FAULTY, VIP, [&[3, 13, 0, 0, 0, 0, 0, 0], &segment.packet[..28]].concat())
 }
 
 fn refused(syn: &Segment<'_>) -> Vec<u8> {
@@ -122,13 +117,9 @@ fn backend_failure_has_the_same_outcome_as_when_relayed() {
     type Fault = Option<fn(&Segment<'_>) -> Vec<u8>>;
     for fault in [None as Fault, Some(prohibited), Some(refused)] {
         for backends in [&[FAULTY, BACKEND][..], &[FAULTY]] {
-            let [relayed, forwarded] = [Mode::Relayed, Mode::Forwarded].map(|mode| {
+            let [relayed, forwarded] = [PoolMode::Relay, PoolMode::Forward].map(|mode| {
                 let mut config = config(mode, backends);
-                config.pools[0]
-                    .backends
-                    .iter_mut()
-                    .skip(1)
-                    .for_each(|backend| backend.backup = true);
+                config.pools[0].backends[1..].iter_mut().for_each(|backend| backend.backup = true);
                 let mut rig = Rig::new(1, &config);
                 rig.filter = Box::new(move |segment| {
                     let reply = fault.filter(|_| segment.flags.syn()).map(|fault| fault(segment));
@@ -137,11 +128,8 @@ fn backend_failure_has_the_same_outcome_as_when_relayed() {
                 });
                 rig.connect();
                 let is_served = ping_pong(&mut rig, 6_000);
-                let summaries = rig.world.summaries(0);
-                let pools = summaries
-                    .iter()
-                    .flat_map(|summary| &summary.shards)
-                    .map(|shard| &shard.pools[0]);
+                let shards = rig.world.shards(0);
+                let pools = shards.iter().map(|shard| &shard.pools[0]);
                 let no_backend: u64 = pools.clone().map(|(counts, _)| counts.no_backend).sum();
                 let has_failed = pools.clone().any(|(_, backends)| backends[0].failed > 0);
                 let events = rig.world.nodes[0]
@@ -162,7 +150,7 @@ fn backend_failure_has_the_same_outcome_as_when_relayed() {
 #[test]
 fn backend_port_in_time_wait_does_not_delay_connect() {
     for accepts_resets in [true, false] {
-        let mut rig = Rig::new(1, &config(Mode::Forwarded, &[BACKEND]));
+        let mut rig = Rig::new(1, &config(PoolMode::Forward, &[BACKEND]));
         let (mut freed, mut first_port) = (None, None);
         rig.filter = Box::new(move |segment| {
             let port = Some(segment.flow.remote.port);
@@ -181,7 +169,7 @@ fn backend_port_in_time_wait_does_not_delay_connect() {
 
 #[test]
 fn disable_resets_both_endpoints_after_a_failover() {
-    for mode in [Mode::Forwarded, Mode::Direct] {
+    for mode in [PoolMode::Forward, PoolMode::Direct] {
         for is_planned in [true, false] {
             let mut rig = connected(&config(mode, &[BACKEND]));
             fail_over(&mut rig, is_planned);
@@ -202,7 +190,7 @@ fn disable_resets_both_endpoints_after_a_failover() {
 
 #[test]
 fn idle_time_bytes_and_duration_survive_a_takeover() {
-    for mode in [Mode::Relayed, Mode::Forwarded] {
+    for mode in [PoolMode::Relay, PoolMode::Forward] {
         let mut config = config(mode, &[BACKEND]);
         config.services[0].idle_timeout_us = Some(20_000_000);
         let mut rig = connected(&config);
@@ -218,7 +206,7 @@ fn idle_time_bytes_and_duration_survive_a_takeover() {
 /// RFC 7323 3.2 recommends dropping segments that lack timestamps.
 #[test]
 fn idle_client_that_requires_timestamps_stays_connected() {
-    let mut config = config(Mode::Forwarded, &[BACKEND]);
+    let mut config = config(PoolMode::Forward, &[BACKEND]);
     config.services[0].keepalive =
         Some(Keepalive { idle_us: 1_000_000, interval_us: 1_000_000, probes: 3 });
     let mut rig = connected(&config);
@@ -233,7 +221,7 @@ fn idle_client_that_requires_timestamps_stays_connected() {
 
 #[test]
 fn reset_direct_connection_is_removed_near_a_limit() {
-    let mut config = config(Mode::Direct, &[BACKEND]);
+    let mut config = config(PoolMode::Direct, &[BACKEND]);
     config.pools[0].backends[0].max_connections = Some(1);
     let mut rig = connected(&config);
     rig.backend.abort();
@@ -243,7 +231,7 @@ fn reset_direct_connection_is_removed_near_a_limit() {
 
 #[test]
 fn retransmissions_do_not_keep_a_dead_client_alive() {
-    let mut config = config(Mode::Forwarded, &[BACKEND]);
+    let mut config = config(PoolMode::Forward, &[BACKEND]);
     config.services[0].keepalive =
         Some(Keepalive { idle_us: 4_000_000, interval_us: 1_000_000, probes: 2 });
     let mut rig = connected(&config);
@@ -251,8 +239,5 @@ fn retransmissions_do_not_keep_a_dead_client_alive() {
         Box::new(|segment| (segment.flow.local.addr == Addr::from(TEST_HOST)).then(Vec::new));
     rig.backend.unsent = b"lost".to_vec();
     rig.run_ms(7_000);
-    assert_eq!(
-        rig.ended_connections().iter().map(|end| end.why.name()).collect::<Vec<_>>(),
-        ["client_silent"]
-    );
+    assert_eq!(end_reasons(&rig), ["client_silent"]);
 }

@@ -5,12 +5,13 @@ mod cases;
 mod rig;
 
 use engine::seq::SeqNumber;
+use engine::settings::PoolMode;
 use engine::shard::End;
 use engine::wire::tcp::Flags;
 
 use crate::forwarding::usage;
 use crate::network::Random;
-use rig::{BACKEND, HEADER, Mode, Rig, config};
+use rig::{BACKEND, HEADER, Rig, config};
 
 /// A generous timeout, because retransmissions back off exponentially.
 const TIMEOUT_MS: u64 = 120_000;
@@ -164,7 +165,7 @@ impl Session {
 }
 
 /// Runs the conversation for a seed, and checks the pair's connection and byte counts.
-fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
+fn run_conversation(seed: u64, mode: PoolMode) -> Vec<Outcome> {
     let random = &mut Random(seed);
     let sessions = [false, false, true].map(|is_last| Session::generate(random, is_last));
     let mut config = config(mode, &[BACKEND]);
@@ -175,7 +176,7 @@ fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
         let max_us = [10_000, 100_000, 3_000_000][random.below(3) as usize];
         (random.below(3), random.below(max_us), random.chance(500, 1000))
     });
-    let header = if mode == Mode::Direct { &[] } else { HEADER };
+    let header = if mode == PoolMode::Direct { &[] } else { HEADER };
     let mut outcomes = Vec::new();
     for (number, session) in (0..).zip(&sessions) {
         if let Some((_, after_us, is_planned)) = failover.filter(|(during, ..)| *during == number) {
@@ -187,7 +188,7 @@ fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
         "seed {seed}, {mode:?}, {failover:?}, {:?}, {outcomes:?}",
         sessions.each_ref().map(|it| it.ending)
     );
-    if mode == Mode::Relayed {
+    if mode == PoolMode::Relay {
         return outcomes;
     }
     rig.fault_rate = 0;
@@ -198,7 +199,7 @@ fn run_conversation(seed: u64, mode: Mode) -> Vec<Outcome> {
         (0, 0),
         "{context}: closed connections are still counted"
     );
-    if mode == Mode::Forwarded && failover.is_none() {
+    if mode == PoolMode::Forward && failover.is_none() {
         let logged: Vec<_> = rig
             .ended_connections()
             .iter()
@@ -219,12 +220,12 @@ fn forwarded_conversations_end_like_relayed_ones() {
     let first = number("PROPTEST_RNG_SEED").unwrap_or(0);
     let regressions = REGRESSIONS.into_iter().filter(|_| first == 0);
     for seed in regressions.chain(first..first + number("PROPTEST_CASES").unwrap_or(24)) {
-        let relayed = run_conversation(seed, Mode::Relayed);
+        let relayed = run_conversation(seed, PoolMode::Relay);
         assert!(
             relayed.iter().all(|it| it.has_request && it.has_response),
             "seed {seed}: {relayed:?}"
         );
-        for mode in [Mode::Forwarded, Mode::Direct] {
+        for mode in [PoolMode::Forward, PoolMode::Direct] {
             assert_eq!(run_conversation(seed, mode), relayed, "seed {seed}, {mode:?}");
         }
     }

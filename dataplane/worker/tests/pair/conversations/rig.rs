@@ -12,15 +12,15 @@ use engine::settings::{
 };
 use engine::shard::{ConnectionEnd, ConnectionId, End, Shard};
 use engine::time::Instant;
-use engine::wire::ethernet::{ETHERTYPE_ARP, ETHERTYPE_IPV4, Header, Mac};
-use engine::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader};
-use engine::wire::tcp::{Flags, Options};
-use engine::wire::{Checksums, arp, checksum, ipv4};
+use engine::wire::ethernet::{ETHERTYPE_IPV4, Header};
+use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
+use engine::wire::{Checksums, checksum, ipv4};
 
 use crate::control::SWITCH_OVER;
 use crate::network::{Location, Random};
+use crate::packets::{TEST_HOST, TEST_HOST_MAC, arp_request_from, client_flow, packet};
 use crate::world::{VIP, VMAC, World, shard_config};
-use crate::{TEST_HOST, TEST_HOST_MAC, frame};
 
 pub const BACKEND: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 /// A second backend, for which only a [`Filter`] generates replies.
@@ -28,24 +28,12 @@ pub const FAULTY: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 51);
 pub const HEADER: &[u8] = b"PROXY TCP4 10.77.0.77 10.77.0.100 4000 7\r\n";
 const STEP_US: u64 = 1_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
-    Relayed,
-    Forwarded,
-    Direct,
-}
-
-pub fn config(mode: Mode, backends: &[Ipv4Addr]) -> SettingsBuilder {
+pub fn config(mode: PoolMode, backends: &[Ipv4Addr]) -> SettingsBuilder {
     let backends: Vec<_> = backends.iter().map(|address| Endpoint::new(*address, 7)).collect();
     let mut config = shard_config();
-    let (forward, direct) = (mode != Mode::Relayed, mode == Mode::Direct);
-    let proxy_header = if direct { ProxyHeader::None } else { ProxyHeader::V1 };
+    let proxy_header = if mode == PoolMode::Direct { ProxyHeader::None } else { ProxyHeader::V1 };
     config.pools = vec![PoolSettings::new("backends", &backends).with(|it| {
-        it.mode = match (forward, direct) {
-            (false, _) => PoolMode::Relay,
-            (true, false) => PoolMode::Forward,
-            (true, true) => PoolMode::Direct,
-        };
+        it.mode = mode;
         it.proxy_header = proxy_header;
     })];
     config.services[0].kind = ServiceKind::Relay { pool: 0 };
@@ -109,17 +97,15 @@ impl Host {
     }
 
     pub fn close(&mut self) {
-        self.id
-            .and_then(|id| self.shard.stream(id))
-            .into_iter()
-            .for_each(|mut stream| stream.close());
+        if let Some(mut stream) = self.id.and_then(|id| self.shard.stream(id)) {
+            stream.close();
+        }
     }
 
     pub fn abort(&mut self) {
-        self.id
-            .and_then(|id| self.shard.stream(id))
-            .into_iter()
-            .for_each(|mut stream| stream.abort());
+        if let Some(mut stream) = self.id.and_then(|id| self.shard.stream(id)) {
+            stream.abort();
+        }
     }
 
     /// Returns the sequence and ACK numbers of the host's next segment.
@@ -176,7 +162,7 @@ pub struct Rig {
 impl Rig {
     pub fn new(seed: u64, config: &SettingsBuilder) -> Rig {
         let mut rig = Rig {
-            world: World::with(seed, 0, [1, 1], [config.clone(), config.clone()]),
+            world: World::with(seed, 0, [1, 1], config),
             client: Host::boot(&[TEST_HOST], 0),
             backend: Host::boot(&[BACKEND, VIP], 0),
             filter: Box::new(|_| None),
@@ -191,12 +177,9 @@ impl Rig {
     }
 
     fn announce_hosts(&mut self) {
-        for (address, node) in [TEST_HOST, BACKEND, FAULTY]
-            .into_iter()
-            .flat_map(|address| [(address, 0), (address, 1)])
-        {
-            let request = arp::Packet::request(TEST_HOST_MAC, address, VIP).to_bytes();
-            self.world.inject(Location::Lan(node), frame(Mac::BROADCAST, ETHERTYPE_ARP, &request));
+        for address in [TEST_HOST, BACKEND, FAULTY] {
+            let request = arp_request_from(TEST_HOST_MAC, address, VIP);
+            (0..2).for_each(|node| self.world.inject(Location::Lan(node), request.clone()));
         }
     }
 
@@ -204,11 +187,8 @@ impl Rig {
     pub fn connect(&mut self) {
         self.client = Host::boot(&[TEST_HOST], self.random.bits());
         let now = Instant::from_micros(self.world.now_us);
-        self.client.id = self
-            .client
-            .shard
-            .open(now, Endpoint::new(TEST_HOST, 4000), Endpoint::new(VIP, 7), 0)
-            .ok();
+        let Flow { local, remote } = client_flow(4000, 7);
+        self.client.id = self.client.shard.open(now, local, remote, 0).ok();
         self.backend.listen();
     }
 
@@ -218,7 +198,7 @@ impl Rig {
 
     /// Sends a segment to the service from the client's port.
     pub fn forge(&mut self, flags: Flags, numbers: (SeqNumber, SeqNumber), payload: &[u8]) {
-        let flow = Flow { local: Endpoint::new(TEST_HOST, 4000), remote: Endpoint::new(VIP, 7) };
+        let flow = client_flow(4000, 7);
         self.wire.push((self.world.now_us, true, packet(flow, flags, numbers, payload)));
     }
 
@@ -285,8 +265,7 @@ impl Rig {
         let (mut to_client, mut to_backend) = (Vec::new(), Vec::new());
         for (_, to_pair, packet) in &packets {
             if *to_pair {
-                self.world
-                    .inject(Location::Lan(self.primary()), frame(VMAC, ETHERTYPE_IPV4, packet));
+                self.world.inject_packet(self.primary(), packet);
                 continue;
             }
             let segment = Segment::parse(packet, Checksums::Verify)
@@ -306,18 +285,4 @@ impl Rig {
             self.send(packet[16..20] == VIP.octets(), packet);
         }
     }
-}
-
-/// Builds a segment from `flow.local` to `flow.remote`.
-pub fn packet(
-    flow: Flow,
-    flags: Flags,
-    (seq, ack): (SeqNumber, SeqNumber),
-    payload: &[u8],
-) -> Vec<u8> {
-    let header = SegmentHeader { flow, seq, ack, flags, window: 1000, options: Options::default() };
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let len = header.emit(payload.len() as u16, &mut bytes);
-    checksum::finish_tcp(&mut bytes[..len], ipv4::HEADER_LEN, &[payload]);
-    [&bytes[..len], payload].concat()
 }
