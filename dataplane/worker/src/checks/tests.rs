@@ -259,18 +259,13 @@ fn response_sets_state_and_connection_closes_cleanly() {
 #[test]
 fn unresponsive_backend_is_down_after_the_timeout() {
     let dead = Script { is_dead: true, ..Script::default() };
+    let wrong = Script { response: b"-ERR", ..Script::default() };
     for (kind, port, script, fault, at_us) in [
         (CheckKind::Connect, PORT + 1, Script::default(), Fault::Refused, 1_000),
         (CheckKind::Connect, PORT, dead, Fault::NoResponse, 500_100),
         (http(), PORT, Script::default(), Fault::NoResponse, 500_100),
         (redis(), PORT, Script { response: b"-ERR", ..dead }, Fault::NoResponse, 500_100),
-        (
-            redis(),
-            PORT,
-            Script { response: b"-ERR", ..Script::default() },
-            unexpected(b"-ERR"),
-            500_100,
-        ),
+        (redis(), PORT, wrong, unexpected(b"-ERR"), 500_100),
     ] {
         let mut world = World::new(check(kind.clone()), port, script);
         world.run_for(at_us - 200);
@@ -378,17 +373,14 @@ fn only_flows_of_checks_are_recognized() {
         local: Endpoint { addr: NODE.parse().unwrap(), port: local },
         remote: Endpoint { addr: Addr::from_ipv4_octets([10, 77, 0, last]), port },
     };
-    let all =
-        || (1..=u16::MAX).filter(|&local| world.findings.is_check_flow(&flow(local, 20, PORT)));
-    assert_eq!(all().count(), 0);
+    let findings = Arc::clone(&world.findings);
+    let is_check = |local, last, port| findings.is_check_flow(&flow(local, last, port));
+    let find_port = || (1..=u16::MAX).find(|&local| is_check(local, 20, PORT));
+    assert_eq!(find_port(), None);
     world.run_once();
-    let local =
-        (1..=u16::MAX).find(|&local| world.findings.is_check_flow(&flow(local, 20, PORT))).unwrap();
-    assert!(
-        !world.findings.is_check_flow(&flow(local, 21, PORT))
-            && !world.findings.is_check_flow(&flow(local, 20, 81))
-    );
-    assert!(!world.findings.is_check_flow(&flow(local + 1, 20, PORT)));
+    let local = find_port().unwrap();
+    assert!(!is_check(local, 21, PORT) && !is_check(local, 20, 81));
+    assert!(!is_check(local + 1, 20, PORT));
 }
 
 /// The backend's kernel discards the half-open connection without notifying the application.

@@ -108,14 +108,11 @@ mod tests {
     #[test]
     fn full_ring_returns_the_handoff() {
         let mut mesh: Vec<Rings<usize>> = Rings::mesh(2);
+        let handoff = |n| Handoff::Transmit(Path::Link(replication::Link::First), n);
         for n in 0..RING_CAPACITY {
-            mesh[0].send(1, Handoff::Transmit(Path::Link(replication::Link::First), n)).unwrap();
+            mesh[0].send(1, handoff(n)).unwrap();
         }
-        assert!(
-            mesh[0].send(1, Handoff::Transmit(Path::Link(replication::Link::First), 0)).is_err()
-        );
-        assert!(
-            mesh[0].send(0, Handoff::Transmit(Path::Link(replication::Link::First), 0)).is_err()
-        );
+        assert!(mesh[0].send(1, handoff(0)).is_err());
+        assert!(mesh[0].send(0, handoff(0)).is_err());
     }
 }

@@ -268,6 +268,12 @@ mod tests {
         info
     }
 
+    #[track_caller]
+    fn expect_now(decision: SendDecision) -> (Acknowledgment, Option<PacketInfo>) {
+        let SendDecision::Now { acked, ack_update } = decision else { panic!("{decision:?}") };
+        (acked, ack_update)
+    }
+
     /// Returns the state after a SYN-ACK has been sent. The local ISN is 100, and the client's is 500.
     fn opened() -> LastSent {
         let mut sent = last_sent(CommitRule::Early);
@@ -279,30 +285,18 @@ mod tests {
     #[test]
     fn payload_is_sent_with_old_ack_and_new_ack_follows_once() {
         let mut sent = opened();
-        let SendDecision::Now { acked, ack_update } =
-            packet(101, 6, 507, Flags::ACK).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, ack_update) = expect_now(packet(101, 6, 507, Flags::ACK).decide(&mut sent));
         assert_eq!(acked.ack, SeqNumber(501));
         let ack_update = ack_update.expect("ACK 507 should be queued as an update");
         // The same step emits another packet.
-        let SendDecision::Now { acked, ack_update: second_update } =
-            packet(107, 9, 507, Flags::ACK).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, second_update) = expect_now(packet(107, 9, 507, Flags::ACK).decide(&mut sent));
         assert_eq!((acked.ack, second_update.is_none()), (SeqNumber(501), true));
         // The update is resequenced after all sent data, because the client would reject an older sequence number.
         assert_eq!(
             sent.record_sent(&ack_update),
             Some(HeaderUpdate { seq: SeqNumber(116), tsval: None })
         );
-        let SendDecision::Now { acked, ack_update } =
-            packet(116, 1, 507, Flags::ACK).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, ack_update) = expect_now(packet(116, 1, 507, Flags::ACK).decide(&mut sent));
         assert_eq!((acked.ack, ack_update.is_none()), (SeqNumber(507), true));
     }
 
@@ -310,11 +304,7 @@ mod tests {
     fn gated_pure_ack_is_resequenced_after_sent_data() {
         let mut sent = opened();
         let gated = expect_later(packet(101, 0, 507, Flags::ACK).decide(&mut sent));
-        let SendDecision::Now { acked, ack_update } =
-            packet(101, 50, 507, Flags::ACK).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, ack_update) = expect_now(packet(101, 50, 507, Flags::ACK).decide(&mut sent));
         assert_eq!((acked.ack, ack_update.is_none()), (SeqNumber(501), true));
         assert_eq!(
             sent.record_sent(&gated),
@@ -330,10 +320,7 @@ mod tests {
         let mut sent = last_sent(CommitRule::Early);
         let info = expect_later(packet(101, 6, 507, Flags::ACK).decide(&mut sent));
         sent.record_sent(&info);
-        assert!(matches!(
-            packet(107, 6, 507, Flags::ACK).decide(&mut sent),
-            SendDecision::Now { .. }
-        ));
+        expect_now(packet(107, 6, 507, Flags::ACK).decide(&mut sent));
         // A new connection reuses the slot.
         let mut other = packet(9_000, 6, 77, Flags::ACK);
         other.connection.opened_us += 1;
@@ -355,10 +342,7 @@ mod tests {
         // The acknowledgment and window of a RST are not recorded.
         let info = packet(101, 0, 900, Flags::RST | Flags::ACK).info();
         sent.record_sent(&info);
-        let SendDecision::Now { acked, .. } = packet(101, 6, 507, Flags::ACK).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, _) = expect_now(packet(101, 6, 507, Flags::ACK).decide(&mut sent));
         assert_eq!(acked.ack, SeqNumber(501));
     }
 
@@ -379,17 +363,11 @@ mod tests {
     fn ecn_echo_is_sent_only_after_release() {
         let mut sent = opened();
         let echo = Flags::ACK | Flags::ECE;
-        let SendDecision::Now { acked, ack_update } = packet(101, 6, 501, echo).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, ack_update) = expect_now(packet(101, 6, 501, echo).decide(&mut sent));
         assert!(!acked.echoes_mark);
         let ack_update = ack_update.expect("the ECN echo should be queued as an update");
         sent.record_sent(&ack_update);
-        let SendDecision::Now { acked, ack_update } = packet(107, 6, 501, echo).decide(&mut sent)
-        else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, ack_update) = expect_now(packet(107, 6, 501, echo).decide(&mut sent));
         assert!(acked.echoes_mark && ack_update.is_none());
     }
 
@@ -397,9 +375,7 @@ mod tests {
     fn syn_window_is_converted_to_scaled_form() {
         let mut sent = opened();
         let decision = packet(101, 6, 501, Flags::ACK).decide(&mut sent);
-        let SendDecision::Now { acked, .. } = decision else {
-            panic!("the packet should be sent immediately")
-        };
+        let (acked, _) = expect_now(decision);
         assert_eq!(acked.window, 1000_u16.div_ceil(1 << 3));
     }
 

@@ -39,68 +39,54 @@ pub fn validate(mut bytes: &[u8], accepted: &[(u16, u16)]) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::super::lines;
-    use super::super::tests::validate_incrementally;
+    use super::super::tests::{assert_unexpected, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
+
+    const DEFAULT: &[(u16, u16)] = &[(200, 399)];
+    const PASSED: Verdict = Verdict::Done(Ok(()), b"");
 
     fn http(host: Option<&str>, status: &[(u16, u16)]) -> CheckKind {
         let (method, path, host) = ("GET".into(), "/a".into(), host.map(str::to_owned));
         CheckKind::Http { method, path, host, status: status.into(), tls: None }
     }
 
+    fn failed(status: u16) -> Verdict {
+        Verdict::Done(Err(Fault::Status(status)), b"")
+    }
+
+    fn verdict(accepted: &[(u16, u16)], response: &[u8]) -> Verdict {
+        validate_incrementally(&http(None, accepted), 0, response)
+    }
+
     #[test]
     fn status_code_determines_the_result() {
-        let passed = Verdict::Done(Ok(()), b"");
-        let failed = |status| Verdict::Done(Err(Fault::Status(status)), b"");
-        let kind = http(None, &[(200, 399)]);
-        assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.1 200 OK\r\n"), passed);
-        assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.0 399"), passed);
-        assert_eq!(
-            validate_incrementally(&kind, 0, b"HTTP/1.1 503 Service Unavailable"),
-            failed(503)
-        );
-        assert_eq!(
-            validate_incrementally(&http(None, &[(200, 200), (500, 599)]), 0, b"HTTP/1.1 503 "),
-            passed
-        );
-        assert_eq!(
-            validate_incrementally(&kind, 0, b"SSH-2.0-x"),
-            Verdict::unexpected(b"SSH-2.0-x")
-        );
-        assert_eq!(validate_incrementally(&kind, 0, b"HTTP/1.1 20"), Verdict::Wait);
+        assert_eq!(verdict(DEFAULT, b"HTTP/1.1 200 OK\r\n"), PASSED);
+        assert_eq!(verdict(DEFAULT, b"HTTP/1.0 399"), PASSED);
+        assert_eq!(verdict(DEFAULT, b"HTTP/1.1 503 Service Unavailable"), failed(503));
+        assert_eq!(verdict(&[(200, 200), (500, 599)], b"HTTP/1.1 503 "), PASSED);
+        assert_unexpected(&http(None, DEFAULT), b"SSH-2.0-x");
+        assert_eq!(verdict(DEFAULT, b"HTTP/1.1 20"), Verdict::Wait);
     }
 
     #[test]
     fn reason_phrase_and_headers_are_not_validated() {
-        let kind = http(None, &[(200, 200)]);
         for rest in ["", "\n", "OK", " \0", " OK\r\nA: b\r\nC: d", " OK\r\nno colon"] {
             let response = format!("HTTP/1.1 103{rest}\r\n\r\nHTTP/1.1 200{rest}");
-            let verdict = validate_incrementally(&kind, 0, response.as_bytes());
-            assert_eq!(verdict, Verdict::Done(Ok(()), b""), "{response:?}");
+            assert_eq!(verdict(&[(200, 200)], response.as_bytes()), PASSED, "{response:?}");
         }
     }
 
     #[test]
     fn interim_responses_are_skipped() {
-        let kind = http(None, &[(200, 399)]);
         let hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n".to_vec();
-        assert_eq!(validate_incrementally(&kind, 0, &hints), Verdict::Wait);
+        assert_eq!(verdict(DEFAULT, &hints), Verdict::Wait);
         let whole = [&hints[..], b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 200 OK"].concat();
-        assert_eq!(validate_incrementally(&kind, 0, &whole), Verdict::Done(Ok(()), b""));
+        assert_eq!(verdict(DEFAULT, &whole), PASSED);
         let whole = [&hints[..], b"HTTP/1.1 500 No"].concat();
-        assert_eq!(
-            validate_incrementally(&kind, 0, &whole),
-            Verdict::Done(Err(Fault::Status(500)), b"")
-        );
-        let switching = Verdict::Done(Err(Fault::Status(101)), b"");
-        assert_eq!(
-            validate_incrementally(&kind, 0, b"HTTP/1.1 101 Switching Protocols\r\n"),
-            switching
-        );
-        assert_eq!(
-            validate_incrementally(&http(None, &[(101, 101)]), 0, b"HTTP/1.1 101 "),
-            Verdict::Done(Ok(()), b"")
-        );
+        assert_eq!(verdict(DEFAULT, &whole), failed(500));
+        assert_eq!(verdict(DEFAULT, b"HTTP/1.1 101 Switching Protocols\r\n"), failed(101));
+        assert_eq!(verdict(&[(101, 101)], b"HTTP/1.1 101 "), PASSED);
     }
 
     #[test]

@@ -56,7 +56,7 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, validate_incrementally};
+    use super::super::tests::{assert_unexpected, result, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
 
@@ -76,10 +76,7 @@ mod tests {
     #[test]
     fn non_ldap_response_is_rejected() {
         for response in [&b"220 mail"[..], b"\x30\x03\x02\x01\x01", b"\x30\x00"] {
-            assert_eq!(
-                validate_incrementally(&CheckKind::Ldap, 0, response),
-                Verdict::unexpected(response)
-            );
+            assert_unexpected(&CheckKind::Ldap, response);
         }
         assert_eq!(validate_incrementally(&CheckKind::Ldap, 0, b"\x30\xff\xff\xff"), Verdict::Wait);
     }

@@ -44,7 +44,7 @@ pub fn validate_smtp(message_index: usize, bytes: &[u8]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, validate_incrementally};
+    use super::super::tests::{assert_unexpected, result, validate_incrementally};
     use super::*;
     use crate::checks::CheckKind;
     use crate::checks::fault::{Excerpt, Fault};
@@ -55,10 +55,7 @@ mod tests {
         let refused = Err(Fault::Rejected(Excerpt::new(b"NOAUTH Authentication required.")));
         let denied = b"-NOAUTH Authentication required.\r\n";
         assert_eq!(result(&CheckKind::Redis, &[denied]), (refused, QUIT));
-        assert_eq!(
-            validate_incrementally(&CheckKind::Redis, 0, b"SSH-2.0"),
-            Verdict::unexpected(b"SSH-2.0")
-        );
+        assert_unexpected(&CheckKind::Redis, b"SSH-2.0");
     }
 
     #[test]
@@ -69,10 +66,7 @@ mod tests {
         let refused = Err(Fault::Rejected(Excerpt::new(busy)));
         assert_eq!(result(&CheckKind::Smtp, &[busy]), (refused, QUIT));
         assert_eq!(result(&CheckKind::Smtp, &[greeting, busy]), (refused, QUIT));
-        assert_eq!(
-            validate_incrementally(&CheckKind::Smtp, 0, b"+OK POP3\r\n"),
-            Verdict::unexpected(b"+OK POP3\r\n")
-        );
+        assert_unexpected(&CheckKind::Smtp, b"+OK POP3\r\n");
         assert_eq!(validate_incrementally(&CheckKind::Smtp, 0, b"220"), Verdict::Wait);
     }
 }

@@ -105,6 +105,11 @@ mod tests {
         whole
     }
 
+    #[track_caller]
+    pub(super) fn assert_unexpected(kind: &CheckKind, response: &[u8]) {
+        assert_eq!(validate_incrementally(kind, 0, response), Verdict::unexpected(response));
+    }
+
     /// Returns the result of a check in which the backend replies to each message with the next of `responses`.
     pub(super) fn result(
         kind: &CheckKind,

@@ -51,7 +51,7 @@ pub fn validate(message_index: usize, bytes: &[u8]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, validate_incrementally};
+    use super::super::tests::{assert_unexpected, result};
     use super::*;
     use crate::checks::CheckKind;
     use crate::checks::fault::{Excerpt, Fault};
@@ -78,6 +78,6 @@ mod tests {
         let denied = b"\x16\0\0\x02\xff\x15\x04#28000Access denied";
         assert_eq!(result(&check, &[GREETING, denied]), rejected("Access denied"));
         let ssh = b"SSH-2.0-OpenSSH";
-        assert_eq!(validate_incrementally(&check, 0, ssh), Verdict::unexpected(ssh));
+        assert_unexpected(&check, ssh);
     }
 }

@@ -53,7 +53,7 @@ fn field(bytes: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{result, validate_incrementally};
+    use super::super::tests::{assert_unexpected, result};
     use super::*;
     use crate::checks::CheckKind;
     use crate::checks::fault::{Excerpt, Fault};
@@ -73,9 +73,6 @@ mod tests {
         let error = b"E\0\0\0\x17SFATAL\0C57P03\0Mno\0\0";
         assert_eq!(result(&check, &[error]), rejected("no"));
         assert_eq!(result(&check, &[b"Ecould not fork\n\0"]), rejected("could not fork"));
-        assert_eq!(
-            validate_incrementally(&check, 0, b"HTTP/1.1"),
-            Verdict::unexpected(b"HTTP/1.1")
-        );
+        assert_unexpected(&check, b"HTTP/1.1");
     }
 }
