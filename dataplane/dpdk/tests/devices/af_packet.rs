@@ -37,9 +37,9 @@ impl Lab {
     }
 
     /// Runs the client and the server in separate processes, and stops the server when the client has finished.
-    fn run_test(&self, test: &str) {
-        let _server = TestProcess::start(test, "server", &self.server.exec());
-        TestProcess::start(test, "client", &self.client.exec()).expect_success();
+    fn run_test(&self) {
+        let _server = TestProcess::start("server", &self.server.exec());
+        TestProcess::start("client", &self.client.exec()).expect_success();
     }
 }
 
@@ -55,7 +55,7 @@ fn serve(mtu: u16) {
 fn echoes_datagrams_of_a_kernel_client() {
     isolate::assert_root();
     match isolate::role().as_deref() {
-        None => Lab::new("1500").run_test("af_packet::echoes_datagrams_of_a_kernel_client"),
+        None => Lab::new("1500").run_test(),
         Some("server") => serve(1500),
         Some(_) => echo::assert_echoes(SERVER_AND_PORT, &[1, 64, 500, 1472, 10, 1472]),
     }
@@ -66,9 +66,7 @@ fn echoes_datagrams_of_a_kernel_client() {
 fn each_worker_serves_the_flows_of_its_own_queue() {
     isolate::assert_root();
     match isolate::role().as_deref() {
-        None => {
-            Lab::new("1500").run_test("af_packet::each_worker_serves_the_flows_of_its_own_queue")
-        }
+        None => Lab::new("1500").run_test(),
         Some("server") => {
             let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
             let (eal, never) = (&node.eal, &AtomicBool::new(false));
@@ -88,8 +86,7 @@ fn queues_do_not_receive_what_the_host_sends() {
     if isolate::role().is_none() {
         let lab = Lab::new("1500");
         lab.server.run(&["ip", "address", "add", "10.99.0.3/24", "dev", "srv0"]);
-        let test = "af_packet::queues_do_not_receive_what_the_host_sends";
-        return TestProcess::start(test, "server", &lab.server.exec()).expect_success();
+        return TestProcess::start("server", &lab.server.exec()).expect_success();
     }
     let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
     // This makes the host send an ARP request for the client, which triggers an incoming reply.
@@ -108,15 +105,14 @@ fn queues_do_not_receive_what_the_host_sends() {
 #[ignore = "requires root"]
 fn queues_follow_an_interface_that_is_recreated() {
     isolate::assert_root();
-    let test = "af_packet::queues_follow_an_interface_that_is_recreated";
     match isolate::role().as_deref() {
         None => {
             let lab = Lab::new("1500");
-            let _server = TestProcess::start(test, "server", &lab.server.exec());
-            TestProcess::start(test, "client", &lab.client.exec()).expect_success();
+            let _server = TestProcess::start("server", &lab.server.exec());
+            TestProcess::start("client", &lab.client.exec()).expect_success();
             lab.server.run(&["ip", "link", "delete", "srv0"]);
             lab.connect("1500");
-            TestProcess::start(test, "client", &lab.client.exec()).expect_success();
+            TestProcess::start("client", &lab.client.exec()).expect_success();
         }
         Some("server") => {
             let mut node = node::node_with_workers("af_packet", "srv0", 2, 1500);
@@ -140,7 +136,7 @@ fn queues_follow_an_interface_that_is_recreated() {
 fn carries_jumbo_frames() {
     isolate::assert_root();
     match isolate::role().as_deref() {
-        None => Lab::new("9000").run_test("af_packet::carries_jumbo_frames"),
+        None => Lab::new("9000").run_test(),
         Some("server") => serve(9000),
         Some(_) => echo::assert_echoes(SERVER_AND_PORT, &[1, 1472, 4000, 8972, 8972, 3]),
     }
@@ -166,7 +162,7 @@ fn loses_frames_that_nftables_diverts_at_egress() {
                  add chain netdev loss out { type filter hook egress device srv0 priority 0; }; \
                  add rule netdev loss out numgen inc mod 3 < 1 fwd to sink0",
             ]);
-            lab.run_test("af_packet::loses_frames_that_nftables_diverts_at_egress");
+            lab.run_test();
         }
         Some("server") => serve(9000),
         Some(_) => expect_one_third_lost(),
@@ -195,25 +191,20 @@ fn expect_one_third_lost() {
 #[ignore = "requires root"]
 fn frames_return_to_the_pool_when_the_port_is_closed() {
     isolate::assert_root();
-    match isolate::role().as_deref() {
-        None => {
-            let lab = Lab::new("1500");
-            let test = "af_packet::frames_return_to_the_pool_when_the_port_is_closed";
-            TestProcess::start(test, "server", &lab.server.exec()).expect_success();
-        }
-        Some(_) => {
-            let mut node = node::node("af_packet", "srv0", 1500);
-            let mut frames = ArrayVec::<Mbuf, 32>::new();
-            assert!(node.pool.allocate_burst(&mut frames));
-            for frame in &mut frames {
-                frame.append(60).unwrap().fill(0xff);
-            }
-            while !frames.is_empty() {
-                node.queues.tx.transmit(&mut frames);
-            }
-            assert_eq!(node.port.stats().unwrap().tx_packets, 32);
-            drop((node.port, node.queues));
-            assert_eq!(node.pool.in_use(), 0);
-        }
+    if isolate::role().is_none() {
+        let lab = Lab::new("1500");
+        return TestProcess::start("server", &lab.server.exec()).expect_success();
     }
+    let mut node = node::node("af_packet", "srv0", 1500);
+    let mut frames = ArrayVec::<Mbuf, 32>::new();
+    assert!(node.pool.allocate_burst(&mut frames));
+    for frame in &mut frames {
+        frame.append(60).unwrap().fill(0xff);
+    }
+    while !frames.is_empty() {
+        node.queues.tx.transmit(&mut frames);
+    }
+    assert_eq!(node.port.stats().unwrap().tx_packets, 32);
+    drop((node.port, node.queues));
+    assert_eq!(node.pool.in_use(), 0);
 }

@@ -22,6 +22,13 @@ fn own_prefix() -> String {
     format!("hf-t-{}", std::process::id())
 }
 
+fn start_with_pool() -> (Eal, Mempool) {
+    let eal = Eal::init(&config(&own_prefix())).unwrap();
+    let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
+    let pool = Mempool::new(&eal, "small", &small).unwrap();
+    (eal, pool)
+}
+
 fn af_packet(interface: &str) -> PortConfig {
     let profile = hw_profiles::load("af_packet", None).unwrap();
     PortConfig::from_profile(&profile, 0, interface, 1, 1500).unwrap()
@@ -29,32 +36,27 @@ fn af_packet(interface: &str) -> PortConfig {
 
 #[test]
 fn pools_of_standard_and_jumbo_frames_fit_without_hugepages() {
-    isolate::in_child_process(
-        "eal::pools_of_standard_and_jumbo_frames_fit_without_hugepages",
-        || {
-            let mut profile = hw_profiles::load("af_packet", None).unwrap();
-            profile.eal.memory_mib = 1024;
-            let eal = node::eal(&profile);
-            for (name, mbufs, data_room) in
-                [("lan0", 16_383, 2176), ("lan1", 32_767, 2176), ("link", 16_383, 12_416)]
-            {
-                let config = MempoolConfig { mbufs, cache: 256, data_room };
-                let pool = Mempool::new(&eal, name, &config).unwrap();
-                let frames: Vec<_> = std::iter::from_fn(|| pool.allocate()).collect();
-                assert_eq!(frames.len() as u32, mbufs);
-                assert!(
-                    frames.iter().all(|frame| frame.tailroom() == usize::from(data_room) - 128)
-                );
-                drop(frames);
-                assert_eq!(pool.in_use(), 0);
-            }
-        },
-    );
+    isolate::in_child_process(|| {
+        let mut profile = hw_profiles::load("af_packet", None).unwrap();
+        profile.eal.memory_mib = 1024;
+        let eal = node::eal(&profile);
+        for (name, mbufs, data_room) in
+            [("lan0", 16_383, 2176), ("lan1", 32_767, 2176), ("link", 16_383, 12_416)]
+        {
+            let config = MempoolConfig { mbufs, cache: 256, data_room };
+            let pool = Mempool::new(&eal, name, &config).unwrap();
+            let frames: Vec<_> = std::iter::from_fn(|| pool.allocate()).collect();
+            assert_eq!(frames.len() as u32, mbufs);
+            assert!(frames.iter().all(|frame| frame.tailroom() == usize::from(data_room) - 128));
+            drop(frames);
+            assert_eq!(pool.in_use(), 0);
+        }
+    });
 }
 
 #[test]
 fn oversized_pool_error_names_the_setting() {
-    isolate::in_child_process("eal::oversized_pool_error_names_the_setting", || {
+    isolate::in_child_process(|| {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         let large = MempoolConfig { mbufs: 65_535, cache: 0, data_room: 9344 };
         let error = Mempool::new(&eal, "large", &large).unwrap_err();
@@ -75,7 +77,7 @@ fn oversized_pool_error_names_the_setting() {
 
 #[test]
 fn starts_once_and_reuses_lcore_ids() {
-    isolate::in_child_process("eal::starts_once_and_reuses_lcore_ids", || {
+    isolate::in_child_process(|| {
         let eal = Eal::init(&config(&own_prefix())).unwrap();
         assert_eq!(Eal::init(&config("other")).unwrap_err(), EalError::AlreadyStarted);
         // The thread that started EAL is already registered, and must remain so.
@@ -92,7 +94,7 @@ fn starts_once_and_reuses_lcore_ids() {
 
 #[test]
 fn init_preserves_the_cpu_affinity() {
-    isolate::in_child_process("eal::init_preserves_the_cpu_affinity", || {
+    isolate::in_child_process(|| {
         let allowed = || {
             let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
             let line = status.lines().find(|line| line.starts_with("Cpus_allowed:"));
@@ -108,12 +110,11 @@ fn init_preserves_the_cpu_affinity() {
 #[ignore = "requires root"]
 fn a_prefix_in_use_is_refused() {
     isolate::assert_root();
-    let test = "eal::a_prefix_in_use_is_refused";
     match isolate::role().as_deref() {
-        None => TestProcess::start(test, "first", &[]).expect_success(),
+        None => TestProcess::start("first", &[]).expect_success(),
         Some("first") => {
             Eal::init(&config(&own_prefix())).unwrap();
-            TestProcess::start(test, &own_prefix(), &[]).expect_success();
+            TestProcess::start(&own_prefix(), &[]).expect_success();
         }
         Some(prefix) => {
             let error = Eal::init(&config(prefix)).unwrap_err();
@@ -124,7 +125,7 @@ fn a_prefix_in_use_is_refused() {
 
 #[test]
 fn missing_hugepages_are_detected_before_init() {
-    isolate::in_child_process("eal::missing_hugepages_are_detected_before_init", || {
+    isolate::in_child_process(|| {
         let pools = std::fs::read_dir("/sys/kernel/mm/hugepages").unwrap().flatten();
         let free = |pool: std::fs::DirEntry| {
             std::fs::read_to_string(pool.path().join("free_hugepages")).unwrap() != "0\n"
@@ -140,7 +141,7 @@ fn missing_hugepages_are_detected_before_init() {
 
 #[test]
 fn invalid_arguments_and_devices_are_reported() {
-    isolate::in_child_process("eal::invalid_arguments_and_devices_are_reported", || {
+    isolate::in_child_process(|| {
         let absent = EalConfig { pci: vec!["0000:ff:1f.7".into()], ..config(&own_prefix()) };
         let error = Eal::init(&absent).unwrap_err();
         assert_eq!(error, EalError::NoSuchDevice { address: "0000:ff:1f.7".into() });
@@ -156,10 +157,8 @@ fn invalid_arguments_and_devices_are_reported() {
 #[ignore = "requires root"]
 fn port_open_failures_are_reported() {
     isolate::assert_root();
-    isolate::in_child_process("eal::port_open_failures_are_reported", || {
-        let eal = Eal::init(&config(&own_prefix())).unwrap();
-        let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
-        let pool = Mempool::new(&eal, "small", &small).unwrap();
+    isolate::in_child_process(|| {
+        let (eal, pool) = start_with_pool();
         let open = |config: &PortConfig| Port::open(&eal, config, &pool).map(|_| ()).unwrap_err();
 
         let error = open(&af_packet("hf-absent"));
@@ -198,16 +197,13 @@ fn port_open_failures_are_reported() {
 #[ignore = "requires root"]
 fn down_interface_is_reported() {
     isolate::assert_root();
-    let test = "eal::down_interface_is_reported";
     if isolate::role().is_none() {
         // In a new network namespace `lo` is down. Mount a fresh /sys that reflects this namespace.
         let mount_sys = r#"mount -t sysfs none /sys && exec "$0" "$@""#;
-        return TestProcess::start(test, "alone", &["unshare", "-n", "-m", "sh", "-c", mount_sys])
+        return TestProcess::start("alone", &["unshare", "-n", "-m", "sh", "-c", mount_sys])
             .expect_success();
     }
-    let eal = Eal::init(&config(&own_prefix())).unwrap();
-    let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
-    let pool = Mempool::new(&eal, "small", &small).unwrap();
+    let (eal, pool) = start_with_pool();
     let error = Port::open(&eal, &af_packet("lo"), &pool).map(|_| ()).unwrap_err();
     assert_eq!(error, PortError::InterfaceDown { interface: "lo".into() });
 }
@@ -216,14 +212,11 @@ fn down_interface_is_reported() {
 #[ignore = "requires root"]
 fn missing_permission_is_reported() {
     isolate::assert_root();
-    let test = "eal::missing_permission_is_reported";
     if isolate::role().is_none() {
         let drop_all = ["setpriv", "--bounding-set=-all", "--inh-caps=-all"];
-        return TestProcess::start(test, "powerless", &drop_all).expect_success();
+        return TestProcess::start("powerless", &drop_all).expect_success();
     }
-    let eal = Eal::init(&config(&own_prefix())).unwrap();
-    let small = MempoolConfig { mbufs: 2047, cache: 0, data_room: 2176 };
-    let pool = Mempool::new(&eal, "small", &small).unwrap();
+    let (eal, pool) = start_with_pool();
     let error = Port::open(&eal, &af_packet("lo"), &pool).unwrap_err();
     assert!(matches!(error, PortError::NotPermitted { .. }), "{error:?}");
     assert!(error.to_string().contains("root"), "{error}");

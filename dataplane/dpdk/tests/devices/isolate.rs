@@ -18,9 +18,12 @@ pub struct TestProcess {
 }
 
 impl TestProcess {
-    /// Runs `test`, given by its full path, in a new instance of this executable. `prefix` is either empty or a wrapper
-    /// command such as `ip netns exec NAME`.
-    pub fn start(test: &str, role: &str, prefix: &[&str]) -> Self {
+    /// Runs the current test in a new instance of this executable. `prefix` is either empty or a wrapper command such as
+    /// `ip netns exec NAME`.
+    pub fn start(role: &str, prefix: &[&str]) -> Self {
+        // The test harness names each thread after its test. Any other name would select no test, and pass.
+        let thread = std::thread::current();
+        let test = thread.name().filter(|name| name.contains("::")).expect("a test's own thread");
         let exe = std::env::current_exe().unwrap();
         let arguments = [test, "--exact", "--include-ignored", "--nocapture", "--test-threads=1"];
         let mut command = match prefix.split_first() {
@@ -59,9 +62,9 @@ impl Drop for TestProcess {
 }
 
 /// Runs `body` in a child process in the current network namespace.
-pub fn in_child_process(test: &str, body: impl FnOnce()) {
+pub fn in_child_process(body: impl FnOnce()) {
     match role() {
-        None => TestProcess::start(test, "alone", &[]).expect_success(),
+        None => TestProcess::start("alone", &[]).expect_success(),
         Some(_) => body(),
     }
 }

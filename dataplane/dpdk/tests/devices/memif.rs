@@ -14,16 +14,16 @@ const FRAMES: u32 = 5_000;
 #[test]
 #[ignore = "requires root"]
 fn two_processes_exchange_frames_in_order() {
-    exchange("memif::two_processes_exchange_frames_in_order", 1500);
+    exchange(1500);
 }
 
 #[test]
 #[ignore = "requires root"]
 fn two_processes_exchange_jumbo_frames() {
-    exchange("memif::two_processes_exchange_jumbo_frames", 9000);
+    exchange(9000);
 }
 
-fn exchange(test: &str, mtu: u16) {
+fn exchange(mtu: u16) {
     isolate::assert_root();
     let role = isolate::role();
     let socket = |parent_pid: u32| format!("/tmp/hf-t-memif-{parent_pid}-{mtu}.sock");
@@ -32,10 +32,10 @@ fn exchange(test: &str, mtu: u16) {
             let path = socket(std::process::id());
             // Leave a stale socket behind, as a killed server would. The new server must replace it.
             drop(UnixListener::bind(&path).unwrap());
-            let server = TestProcess::start(test, &format!("server {path}"), &[]);
+            let server = TestProcess::start(&format!("server {path}"), &[]);
             let listens = || UnixStream::connect(&path).is_err_and(|error| error.kind() != REFUSED);
             isolate::wait_for("the server's socket", || listens().then_some(()));
-            TestProcess::start(test, &format!("client {path}"), &[]).expect_success();
+            TestProcess::start(&format!("client {path}"), &[]).expect_success();
             drop(server);
             let _ = std::fs::remove_file(path);
         }

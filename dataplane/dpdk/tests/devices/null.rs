@@ -7,7 +7,7 @@ use crate::{isolate, node};
 
 #[test]
 fn a_million_frames_pass_through_a_small_pool() {
-    isolate::in_child_process("null::a_million_frames_pass_through_a_small_pool", || {
+    isolate::in_child_process(|| {
         let mut node = node::node("null", "", 1500);
         let pool = node.pool;
         std::thread::scope(|scope| {

@@ -3,67 +3,58 @@
 use arrayvec::ArrayVec;
 use dpdk::Mbuf;
 
-use crate::{isolate, node};
+use crate::isolate;
+use crate::node::{self, Node};
 
 const GLOBAL_HEADER: usize = 24;
 const RECORD_HEADER: usize = 16;
 
 #[test]
 fn copies_frames_between_capture_files() {
-    isolate::in_child_process("pcap::copies_frames_between_capture_files", || {
-        let directory = std::env::temp_dir().join(format!("hf-t-pcap-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        let (from, to) = (directory.join("in.pcap"), directory.join("out.pcap"));
+    isolate::in_child_process(|| {
         let frames: Vec<Vec<u8>> = [60usize, 333, 1514]
             .iter()
             .map(|len| (0..*len).map(|index| (index ^ len) as u8).collect())
             .collect();
-        std::fs::write(&from, capture(&frames)).unwrap();
-
-        let device = format!("rx_pcap={},tx_pcap={}", from.display(), to.display());
-        let mut node = node::node("pcap", &device, 1500);
-        let mut received = ArrayVec::<Mbuf, 32>::new();
-        isolate::wait_for("three frames", || {
-            node.queues.rx.receive(&mut received);
-            (received.len() == frames.len()).then_some(())
-        });
-        assert!(received.iter().zip(&frames).all(|(frame, sent)| frame.data() == sent.as_slice()));
-        assert_eq!(node.queues.tx.transmit(&mut received), 3);
-        drop((node.port, node.queues));
-        assert_eq!(node.pool.in_use(), 0);
-        assert_eq!(read(&std::fs::read(&to).unwrap()), frames);
-        std::fs::remove_dir_all(directory).unwrap();
+        let written = copy(&frames, &frames, |device| node::node("pcap", device, 1500));
+        assert_eq!(written, frames);
     });
 }
 
 #[test]
 fn vlan_port_filters_rx_frames_and_tags_tx_frames() {
-    let test = "pcap::vlan_port_filters_rx_frames_and_tags_tx_frames";
-    isolate::in_child_process(test, || {
-        let directory = std::env::temp_dir().join(format!("hf-t-vlan-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        let (from, to) = (directory.join("in.pcap"), directory.join("out.pcap"));
+    isolate::in_child_process(|| {
         let untagged: Vec<u8> = (0..60).collect();
         let tagged =
             |control, vlan| [&untagged[..12], &[0x81, 0, control, vlan], &untagged[12..]].concat();
         let incoming = [tagged(0, 121), untagged.clone(), tagged(0xe0, 0), tagged(0xa0, 120)];
-        std::fs::write(&from, capture(&incoming)).unwrap();
-
-        let device = format!("rx_pcap={},tx_pcap={}", from.display(), to.display());
-        let mut node = node::node_in_vlan("pcap", &device, 120);
-        let mut received = ArrayVec::<Mbuf, 32>::new();
-        isolate::wait_for("the tagged frame", || {
-            node.queues.rx.receive(&mut received);
-            (!received.is_empty()).then_some(())
-        });
-        assert_eq!((received.len(), node.queues.rx.foreign_frames()), (1, 3));
-        assert_eq!(received[0].data(), untagged);
-        assert_eq!(node.queues.tx.transmit(&mut received), 1);
-        drop((node.port, node.queues));
-        assert_eq!(node.pool.in_use(), 0);
-        assert_eq!(read(&std::fs::read(&to).unwrap()), [tagged(0, 120)]);
-        std::fs::remove_dir_all(directory).unwrap();
+        let open = |device: &str| node::node_in_vlan("pcap", device, 120);
+        let written = copy(&incoming, std::slice::from_ref(&untagged), open);
+        assert_eq!(written, [tagged(0, 120)]);
     });
+}
+
+/// Asserts that a port receives `incoming` as `expected`. Transmits those frames, and returns what the port has written.
+fn copy(incoming: &[Vec<u8>], expected: &[Vec<u8>], open: impl Fn(&str) -> Node) -> Vec<Vec<u8>> {
+    let directory = std::env::temp_dir().join(format!("hf-t-pcap-{}", std::process::id()));
+    std::fs::create_dir_all(&directory).unwrap();
+    let (from, to) = (directory.join("in.pcap"), directory.join("out.pcap"));
+    std::fs::write(&from, capture(incoming)).unwrap();
+
+    let mut node = open(&format!("rx_pcap={},tx_pcap={}", from.display(), to.display()));
+    let mut received = ArrayVec::<Mbuf, 32>::new();
+    isolate::wait_for("the frames", || {
+        node.queues.rx.receive(&mut received);
+        (received.len() >= expected.len()).then_some(())
+    });
+    assert_eq!(received.iter().map(Mbuf::data).collect::<Vec<_>>(), expected);
+    assert_eq!(node.queues.rx.foreign_frames() as usize, incoming.len() - expected.len());
+    assert_eq!(node.queues.tx.transmit(&mut received), expected.len());
+    drop((node.port, node.queues));
+    assert_eq!(node.pool.in_use(), 0);
+    let written = read(&std::fs::read(&to).unwrap());
+    std::fs::remove_dir_all(directory).unwrap();
+    written
 }
 
 fn capture(frames: &[Vec<u8>]) -> Vec<u8> {

@@ -7,7 +7,7 @@ use crate::{isolate, node};
 
 #[test]
 fn loopback_preserves_data_and_transfers_ownership() {
-    isolate::in_child_process("ring::loopback_preserves_data_and_transfers_ownership", || {
+    isolate::in_child_process(|| {
         let mut node = node::node("ring", "", 1500);
         let pool = node.pool;
         let total = pool.available();
@@ -37,45 +37,42 @@ fn loopback_preserves_data_and_transfers_ownership() {
 
 #[test]
 fn full_queue_leaves_unsent_frames_with_the_caller_in_order() {
-    isolate::in_child_process(
-        "ring::full_queue_leaves_unsent_frames_with_the_caller_in_order",
-        || {
-            let mut node = node::node("ring", "", 1500);
-            let (mut accepted, mut frames) = (0u32, ArrayVec::<Mbuf, 30>::new());
-            loop {
-                let first = accepted;
-                while !frames.is_full() {
-                    let mut frame = node.pool.allocate().unwrap();
-                    frame.extend_from_slice(&(first + frames.len() as u32).to_be_bytes());
-                    frames.push(frame);
-                }
-                let sent = node.queues.tx.transmit(&mut frames) as u32;
-                accepted += sent;
-                assert_eq!(frames.len() as u32, 30 - sent);
-                if let Some(frame) = frames.first() {
-                    assert_eq!(frame.data(), accepted.to_be_bytes());
-                    break;
-                }
+    isolate::in_child_process(|| {
+        let mut node = node::node("ring", "", 1500);
+        let (mut accepted, mut frames) = (0u32, ArrayVec::<Mbuf, 30>::new());
+        loop {
+            let first = accepted;
+            while !frames.is_full() {
+                let mut frame = node.pool.allocate().unwrap();
+                frame.extend_from_slice(&(first + frames.len() as u32).to_be_bytes());
+                frames.push(frame);
             }
-            assert_eq!(node.pool.in_use(), accepted + frames.len() as u32);
-            let mut next = 0u32;
-            let mut looped_back = ArrayVec::<Mbuf, 32>::new();
-            while node.queues.rx.receive(&mut looped_back) > 0 {
-                for frame in looped_back.drain(..) {
-                    assert_eq!(frame.data(), next.to_be_bytes());
-                    next += 1;
-                }
+            let sent = node.queues.tx.transmit(&mut frames) as u32;
+            accepted += sent;
+            assert_eq!(frames.len() as u32, 30 - sent);
+            if let Some(frame) = frames.first() {
+                assert_eq!(frame.data(), accepted.to_be_bytes());
+                break;
             }
-            assert_eq!(next, accepted);
-            drop(frames);
-            assert_eq!(node.pool.in_use(), 0);
-        },
-    );
+        }
+        assert_eq!(node.pool.in_use(), accepted + frames.len() as u32);
+        let mut next = 0u32;
+        let mut looped_back = ArrayVec::<Mbuf, 32>::new();
+        while node.queues.rx.receive(&mut looped_back) > 0 {
+            for frame in looped_back.drain(..) {
+                assert_eq!(frame.data(), next.to_be_bytes());
+                next += 1;
+            }
+        }
+        assert_eq!(next, accepted);
+        drop(frames);
+        assert_eq!(node.pool.in_use(), 0);
+    });
 }
 
 #[test]
 fn unsent_frames_are_not_tagged_twice() {
-    isolate::in_child_process("ring::unsent_frames_are_not_tagged_twice", || {
+    isolate::in_child_process(|| {
         let mut node = node::node_in_vlan("ring", "", 120);
         let mut frames = ArrayVec::<Mbuf, 30>::new();
         let mut accepted = 0;
@@ -102,7 +99,7 @@ fn unsent_frames_are_not_tagged_twice() {
 
 #[test]
 fn receive_appends_to_the_burst() {
-    isolate::in_child_process("ring::receive_appends_to_the_burst", || {
+    isolate::in_child_process(|| {
         let mut node = node::node("ring", "", 1500);
         let mut frames = ArrayVec::<Mbuf, 8>::new();
         assert!(node.pool.allocate_burst(&mut frames));
@@ -120,7 +117,7 @@ fn receive_appends_to_the_burst() {
 
 #[test]
 fn jumbo_frames_have_one_segment() {
-    isolate::in_child_process("ring::jumbo_frames_have_one_segment", || {
+    isolate::in_child_process(|| {
         let mut node = node::node("ring", "", 9000);
         let mut frames = ArrayVec::<Mbuf, 1>::new();
         frames.push(node.pool.allocate().unwrap());
@@ -134,7 +131,7 @@ fn jumbo_frames_have_one_segment() {
 
 #[test]
 fn frame_stays_within_its_buffer() {
-    isolate::in_child_process("ring::frame_stays_within_its_buffer", || {
+    isolate::in_child_process(|| {
         let node = node::node("ring", "", 1500);
         let mut frame = node.pool.allocate().unwrap();
         assert_eq!((frame.len(), frame.headroom(), frame.tailroom()), (0, 128, 2048));
@@ -158,7 +155,7 @@ fn frame_stays_within_its_buffer() {
 
 #[test]
 fn port_stays_open_while_a_queue_is_held() {
-    isolate::in_child_process("ring::port_stays_open_while_a_queue_is_held", || {
+    isolate::in_child_process(|| {
         let mut node = node::node("ring", "", 1500);
         drop(node.port);
         let mut frames = ArrayVec::<Mbuf, 4>::new();

@@ -12,11 +12,10 @@ use crate::{echo, node};
 #[test]
 #[ignore = "requires root"]
 fn echoes_kernel_datagrams_and_frees_all_frames() {
-    let test = "tap::echoes_kernel_datagrams_and_frees_all_frames";
     isolate::assert_root();
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");
-        return TestProcess::start(test, "node", &namespace.exec()).expect_success();
+        return TestProcess::start("node", &namespace.exec()).expect_success();
     }
     let mut node = node::node("tap", "hft0", 1500);
     let sizes = [1, 64, 500, 1472, 10, 1472];
@@ -48,10 +47,9 @@ fn echoes_kernel_datagrams_and_frees_all_frames() {
 #[ignore = "requires root"]
 fn oversized_frame_does_not_block_later_frames() {
     isolate::assert_root();
-    let test = "tap::oversized_frame_does_not_block_later_frames";
     if isolate::role().is_none() {
         let namespace = Namespace::new("tap");
-        return TestProcess::start(test, "node", &namespace.exec()).expect_success();
+        return TestProcess::start("node", &namespace.exec()).expect_success();
     }
     let mut node = node::node("tap", "hft0", 1500);
     netns::run(&["ip", "link", "set", "hft0", "up"]);

@@ -15,15 +15,14 @@ const STATUSES: [ChecksumStatus; 3] =
 #[ignore = "requires root"]
 fn host_frames_with_partial_tcp_checksums_are_valid() {
     isolate::assert_root();
-    let test = "virtio::host_frames_with_partial_tcp_checksums_are_valid";
     match isolate::role().as_deref() {
         None => {
             let path = format!("/tmp/hf-t-vhost-{}.sock", std::process::id());
-            let host = TestProcess::start(test, &format!("host {path}"), &[]);
+            let host = TestProcess::start(&format!("host {path}"), &[]);
             isolate::wait_for("the host's socket", || {
                 std::path::Path::new(&path).exists().then_some(())
             });
-            TestProcess::start(test, &format!("guest {path}"), &[]).expect_success();
+            TestProcess::start(&format!("guest {path}"), &[]).expect_success();
             drop(host);
             let _ = std::fs::remove_file(path);
         }
