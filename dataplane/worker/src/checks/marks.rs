@@ -17,7 +17,8 @@ pub struct Mark {
     /// The value that outlasts the shards.
     stored: AtomicU32,
     has_accepted: AtomicBool,
-    has_refused: AtomicBool,
+    /// The value that follows from a refused check. It is numbered, so it cannot undo a later removal of the mark.
+    refused: AtomicU32,
 }
 
 impl Mark {
@@ -74,20 +75,30 @@ impl Mark {
 
     pub(super) fn forget(&self) {
         self.live.store(0, Relaxed);
+        self.refused.store(0, Relaxed);
     }
 
     /// Records that the backend has accepted or refused the connection of a health check.
     pub(super) fn record_check(&self, is_accepted: bool) {
-        if is_accepted { &self.has_accepted } else { &self.has_refused }.store(true, Relaxed);
+        if is_accepted {
+            self.has_accepted.store(true, Relaxed);
+        } else {
+            self.refused.store(self.live().refused().bits(), Relaxed);
+        }
     }
 
-    /// Returns the value that follows from the health checks since the last call. Only the worker that runs the checks
-    /// may call this. The last current backend of a pool is not marked.
+    /// Returns the value that follows from the health checks. Only the worker that runs the checks may call this. A
+    /// refusal remains in effect, because a backup must apply it at a takeover if the primary has died without seeing
+    /// it. The last current backend of a pool is not marked.
     pub(crate) fn take_checks(&self, is_last: impl Fn() -> bool) -> Staleness {
-        let take = |flag: &AtomicBool| flag.load(Relaxed) && flag.swap(false, Relaxed);
-        let live = self.live();
-        let value = if take(&self.has_refused) && !is_last() { live.refused() } else { live };
-        if take(&self.has_accepted) { value.max(Staleness::SEEN) } else { value }
+        let refused = || Staleness::from_bits(self.refused.load(Relaxed));
+        if refused() > self.live() && is_last() {
+            self.refused.store(0, Relaxed);
+        }
+        let value = self.live().max(refused());
+        let has_accepted =
+            self.has_accepted.load(Relaxed) && self.has_accepted.swap(false, Relaxed);
+        if has_accepted { value.max(Staleness::SEEN) } else { value }
     }
 
     /// Returns the value that a primary derives from the stored one. `own` is the value of one of its shards.
@@ -117,6 +128,18 @@ mod tests {
         };
         assert!(is_stale_after("+-+", false));
         assert!(!is_stale_after("--+", false) && !is_stale_after("+-", true));
+    }
+
+    #[test]
+    fn backup_keeps_a_refusal_until_an_operator_has_enabled_the_backend() {
+        let mark = Mark::default();
+        mark.raise(Staleness::SEEN);
+        for is_accepted in [false, true] {
+            mark.record_check(is_accepted);
+            assert!(mark.take_checks(|| false).is_stale());
+        }
+        mark.raise(Staleness::SEEN.refused().cleared());
+        assert!(!mark.take_checks(|| false).is_stale());
     }
 
     #[test]

@@ -33,8 +33,14 @@ pub struct BackendMark {
     pub observed: Staleness,
 }
 
-/// The marks of all pools before a reload, by pool name.
-pub(in crate::relay) type OldMarks<'a> = BTreeMap<&'a str, Vec<BackendMark>>;
+/// The pools before a reload, by name.
+pub(in crate::relay) type OldMarks<'a> = BTreeMap<&'a str, OldPool>;
+
+pub(in crate::relay) struct OldPool {
+    marks: Vec<BackendMark>,
+    /// In a pool without a standby, each byte reached only one backend. This one is assumed to have the best copy.
+    preferred: Option<Endpoint>,
+}
 
 impl Staleness {
     /// A current backend that has been seen running.
@@ -188,7 +194,17 @@ impl RelayContext<'_> {
     pub(in crate::relay) fn marks_before_reload<'a>(&self, old: &'a Settings) -> OldMarks<'a> {
         let pools = old.pools.iter().zip(self.pools.iter()).enumerate();
         pools
-            .map(|(index, (config, pool))| (&*config.name, marks_of(index, config, pool).collect()))
+            .map(|(index, (config, pool))| {
+                let preferred = pool
+                    .writer
+                    .or_else(|| pool.first_eligible(config))
+                    .or_else(|| pool.endpoint(config, 0));
+                let preferred = preferred.filter(|_| config.standby().is_none());
+                (
+                    &*config.name,
+                    OldPool { marks: marks_of(index, config, pool).collect(), preferred },
+                )
+            })
             .collect()
     }
 
@@ -196,7 +212,7 @@ impl RelayContext<'_> {
     pub(in crate::relay) fn reload_standbys(&mut self, old: &OldMarks<'_>) {
         let mut by_address = BTreeMap::new();
         for pool in old.values() {
-            for mark in pool.iter().filter(|it| it.staleness != Staleness::default()) {
+            for mark in pool.marks.iter().filter(|it| it.staleness != Staleness::default()) {
                 by_address.insert(mark.address, (mark.staleness, pool));
             }
         }
@@ -205,15 +221,18 @@ impl RelayContext<'_> {
             let addresses = || config.backends.iter().map(|backend| backend.endpoint);
             let renamed = || addresses().find_map(|address| Some(by_address.get(&address)?.1));
             let before = old.get(&*config.name).or_else(renamed);
-            let earlier = |address| before?.iter().find(|it| it.address == address);
+            let earlier = |address| before?.marks.iter().find(|it| it.address == address);
             let has_data = is_stateful
                 && addresses().filter_map(earlier).any(|it| it.observed >= Staleness::WRITTEN);
+            let preferred =
+                addresses().find(|it| before.is_some_and(|old| old.preferred == Some(*it)));
             for (backend, address) in (0..).zip(addresses()) {
                 let Some(own) = self.pools[index].staleness_mut(backend) else { continue };
                 let known = by_address.get(&address).filter(|_| is_stateful);
                 *own = known.map(|(staleness, _)| *staleness).unwrap_or_default();
                 // A backend that joins another one has missed that backend's client data.
-                if has_data && earlier(address).is_none() {
+                let joins = earlier(address).is_none() || preferred.is_some_and(|it| it != address);
+                if has_data && joins {
                     *own = own.marked(ReplayCause::MissedWrite);
                 }
             }

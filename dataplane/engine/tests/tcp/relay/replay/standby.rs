@@ -666,8 +666,17 @@ fn backend_that_a_reload_removes_loses_its_connections() {
 }
 
 #[test]
-fn relay_from_before_the_standby_makes_the_other_backend_stale() {
+fn backend_that_missed_data_before_the_pool_had_a_standby_is_stale() {
     let mut scenario = Scenario::new(config(), "x", [serves("a", Stay)]);
+    scenario.run_ms(100);
+    scenario.reload_with(config(), Some(StandbySettings::default()));
+    scenario.assert_stale(1, Some(MissedWrite));
+    scenario.finish();
+}
+
+#[test]
+fn relay_from_before_the_standby_makes_the_other_backend_stale() {
+    let mut scenario = Scenario::new(config(), "", [serves("a", Stay)]);
     scenario.run_ms(100);
     scenario.reload_with(config(), Some(StandbySettings::default()));
     assert_eq!(scenario.causes(), (Some(Reload), vec![None, None]));
