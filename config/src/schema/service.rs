@@ -66,7 +66,8 @@ pub struct ServiceSection {
     pub connections_per_s: Option<u32>,
     /// Burst size for new connections, 1 to 16777216. Default: `connections_per_s`.
     pub connections_burst: Option<u32>,
-    /// Whether to `drop` or `reset` clients that are denied or exceed a limit. Default: `drop`.
+    /// Whether to `drop` or `reset` clients that are denied or exceed a limit. A client that has completed its
+    /// handshake with a SYN cookie is reset if it exceeds a limit. Default: `drop`.
     pub at_limit: Option<String>,
     /// Whether to [log connections](load-balancing.md#connection-log). `"with_bytes"` omits clients that close without
     /// exchanging data. Default: false.

@@ -4,12 +4,60 @@
 //! first match wins, so the old-to-new mapping is not the inverse of the new-to-old mapping. Connections use the
 //! old-to-new mapping, and inherited state uses the new-to-old mapping.
 
-use crate::settings::{BackendConfig, PoolSettings, Settings};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns, for each service in `from`, the index of the first service in `to` with the same name.
+use crate::retired::Files;
+use crate::settings::{BackendConfig, PoolSettings, ServiceKind, ServiceSettings, Settings};
+
+/// Returns, for each service in `from`, the index of the first service in `to` with the same name. If there is none, a
+/// service that only `to` has and that listens on the same port and VIPs is taken to be the same one, renamed.
 pub(crate) fn match_services(from: &Settings, to: &Settings) -> Vec<Option<u16>> {
-    let matches = first_matches(&from.services, &to.services, |service| &service.name);
+    let (from, to) = (&from.services, &to.services);
+    // Retired services, which have no port, differ between shards.
+    let names: BTreeSet<_> = from.iter().filter(|it| it.port != 0).map(|it| &it.name).collect();
+    let is_new = |index: &usize| to[*index].port != 0 && !names.contains(&to[*index].name);
+    let by_name = first_matches(from, to, |service| &service.name);
+    let by_port = first_matches(from, to, |service| (service.port, &service.vips));
+    let matches = by_name.zip(by_port).map(|(named, other)| named.or_else(|| other.filter(is_new)));
     matches.map(|index| u16::try_from(index?).ok()).collect()
+}
+
+/// Returns the index and the new name of each renamed pool. A pool is renamed if a service replaces it with a new pool
+/// that has one of its backends, and its old name disappears.
+pub(crate) fn renamed_pools<'a>(
+    old: &Settings,
+    files: &Files,
+    new: &'a Settings,
+) -> BTreeMap<usize, &'a str> {
+    let mut old_names: BTreeSet<_> =
+        files.configured_pools(old).iter().map(|it| &it.name).collect();
+    let new_names: BTreeSet<_> = new.pools.iter().map(|it| &it.name).collect();
+    let services = &old.services[..files.configured().len()];
+    let mut renamed = BTreeMap::new();
+    for (service, successor) in services.iter().zip(match_services(old, new)) {
+        let Some(successor) = successor else { continue };
+        for (index, other) in pools_of(service).zip(pools_of(&new.services[usize::from(successor)]))
+        {
+            let (before, after) = (&old.pools[index], &new.pools[other]);
+            if !new_names.contains(&before.name)
+                && !renamed.contains_key(&index)
+                && first_matches(&before.backends, &after.backends, BackendConfig::key)
+                    .any(|it| it.is_some())
+                && old_names.insert(&after.name)
+            {
+                renamed.insert(index, after.name.as_str());
+            }
+        }
+    }
+    renamed
+}
+
+fn pools_of(service: &ServiceSettings) -> impl Iterator<Item = usize> {
+    let default = if let ServiceKind::Relay { pool } = service.kind { Some(pool) } else { None };
+    default
+        .into_iter()
+        .chain(service.clients.routes.iter().map(|route| route.pool))
+        .map(usize::from)
 }
 
 /// Maps the pool and backend indices of one configuration to those of another.
@@ -77,6 +125,28 @@ mod tests {
                 let expected = from.iter().map(|item| to.iter().position(|other| other == item));
                 assert!(first_matches(from, to, |item| item).eq(expected), "{from:?} {to:?}");
             }
+        }
+    }
+
+    #[test]
+    fn pool_is_renamed_only_if_it_is_replaced_by_a_new_one_with_a_common_backend() {
+        // The service uses the first pool.
+        let settings = |pools: &[(&str, u8)]| {
+            let backend = |n| Endpoint::new(Addr::from_ipv4_octets([10, 0, 0, n]), 80);
+            Settings(crate::settings::SettingsBuilder {
+                services: vec![ServiceSettings::new("web", 80, ServiceKind::Relay { pool: 0 })],
+                pools: pools
+                    .iter()
+                    .map(|(name, n)| PoolSettings::new(name, &[backend(*n)]))
+                    .collect(),
+                ..Default::default()
+            })
+        };
+        let old = settings(&[("old", 1), ("other", 1)]);
+        let files = Files::new(Default::default(), &old);
+        assert_eq!(renamed_pools(&old, &files, &settings(&[("new", 1)])), [(0, "new")].into());
+        for pools in [&[("new", 2)][..], &[("other", 1)], &[("new", 1), ("old", 1)]] {
+            assert!(renamed_pools(&old, &files, &settings(pools)).is_empty(), "{pools:?}");
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct Retired {
     digest: [u8; 32],
     /// The files, or `None` on a node that joined after the reload. Applying the log requires only byte counts.
     content: Option<Arc<Content>>,
-    /// The configured service with the same name.
+    /// The configured version of the service, which may have been renamed.
     pub successor: Option<u16>,
     /// The earlier settings of the pools that have changed, by pool index. `None` in a snapshot with log version 6 or
     /// lower, where the service has also lost its access rules and routes.

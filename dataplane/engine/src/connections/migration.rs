@@ -21,11 +21,13 @@ impl Connections<'_> {
             && !tcb.send.has_content(&self.shared.buffers);
         let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::INPUT_ENDED);
         let services = &self.config.services;
-        let commit = services[usize::from(tcb.service)].commit;
+        let own = &services[usize::from(tcb.service)];
         let serves_files = |index: &u16| {
             let service = &services[usize::from(*index)];
             matches!(service.kind, ServiceKind::Http { .. })
-                && service.commit == commit
+                // A service with another name may trust other client certificates.
+&& service.name == own.name
+&& service.commit == own.commit
                 && service.clients.may_come(tcb.flow.remote.addr)
                 && (tcb.has(TcbFlags::TLS) || service.tls.is_none())
         };

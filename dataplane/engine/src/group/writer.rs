@@ -47,7 +47,8 @@ impl Election {
             pool,
             proposal: Share::new(proposal),
             vote: Share::new(key(shard.config, ("vote", proposal))),
-            used: Share::new(key(shard.config, ("used", proposal))),
+            // The shards apply a reload one after another, so this key must survive a rename of the pool.
+            used: Share::new(key(shard.config, ("used", shard.pools[pool].writer))),
             cleared_at: None,
             reviewed_at: None,
         })

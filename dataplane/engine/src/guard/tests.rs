@@ -226,6 +226,17 @@ fn cookie_preserves_tcp_options() {
 }
 
 #[test]
+fn cookie_stays_valid_when_its_service_is_renamed() {
+    let mut harness = Harness::new(always_cookies());
+    let cookie = harness.cookie(1, options());
+    let mut renamed = config();
+    renamed.services[0].name = "renamed".into();
+    harness.guard.apply_settings(&renamed.build().unwrap(), harness.now());
+    harness.receive(&ack_for(&cookie, b""));
+    assert_eq!(harness.established(), 1);
+}
+
+#[test]
 fn cookie_works_over_ipv6() {
     let address = |last: u16| Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, last);
     let flow =
@@ -698,7 +709,10 @@ fn snapshot_preserves_limit_accounting() {
     assert_eq!(restored.full_digest(), harness.shard.full_digest());
     for client in 0..8 {
         let address: Addr = flow(client).local.addr;
-        assert_eq!(restored.refusal(0, address), harness.shard.refusal(0, address));
+        assert_eq!(
+            restored.forecast().refusal(0, address, false),
+            harness.shard.forecast().refusal(0, address, false)
+        );
     }
 }
 

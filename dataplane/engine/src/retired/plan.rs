@@ -54,7 +54,9 @@ impl Files {
         let pools = config.pools.iter().enumerate().rev();
         let pool_indices = pools.map(|(index, pool)| (pool.name.as_str(), index)).collect();
         let mut planner = Planner { old_files: self, old, plan, pool_indices };
-        for ((service, needs), successor) in (0..).zip(needs).zip(match_services(old, config)) {
+        let successors = match_services(old, config);
+        for (service, needs) in (0..).zip(needs) {
+            let successor = successors[usize::from(self.current_version(service))];
             let is_used = needs.connections > 0 || needs.has_forwarded;
             let number = is_used.then(|| planner.place(service, needs, successor));
             planner.plan.numbers.push(number.flatten());

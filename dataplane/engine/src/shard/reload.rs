@@ -11,7 +11,7 @@ use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
 use crate::egress::Egress;
 use crate::group::view;
-use crate::renumbering::PoolMap;
+use crate::renumbering::{PoolMap, renamed_pools};
 use crate::retired::{Needs, Plan};
 use crate::settings::{CommitRule, ConfigError, ServiceKind, Settings, SettingsBuilder};
 use crate::time::Instant;
@@ -67,6 +67,10 @@ impl Shard {
         self.config.may_become(config)?;
         self.now = self.now.max(now);
         self.options = Default::default();
+        // The rest of the reload matches pools by name.
+        for (index, name) in renamed_pools(&self.config, &self.files, config) {
+            Arc::make_mut(&mut self.config).0.pools[index].name = name.into();
+        }
         let Plan { config: new, files, numbers } =
             self.files.plan(&self.config, &self.needs(), config, content);
         let changes_sources = config.sources != self.config.sources;

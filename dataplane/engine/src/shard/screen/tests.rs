@@ -14,7 +14,7 @@ use crate::guard::{Guard, Verdict};
 use crate::seq::SeqNumber;
 use crate::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, StreamLength};
 use crate::tcp::{ChallengeLimit, State};
-use crate::wire::segment::{MAX_HEADER_LEN, SegmentHeader, ip_header_len};
+use crate::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
 use crate::wire::tcp::{Flags, Options, Timestamps};
 use crate::wire::{Checksums, checksum};
 

@@ -170,3 +170,33 @@ fn order_of_recovery_does_not_decide_the_writer() {
     rig.connect(4);
     assert_eq!(rig.spread(), [0, 4, 0]);
 }
+
+#[test]
+fn renamed_pool_keeps_its_writer_even_if_only_one_shard_has_used_it() {
+    for earlier_clients in 1..8 {
+        let mut rig = rig(2, |it| it.pools[0].balance = Balance::SingleWriter { failback: false });
+        rig.connect(earlier_clients);
+        rig.change(0, ServerChange::Down);
+        rig.connect(1);
+        rig.change(0, ServerChange::Up);
+        rig.config.pools[0].name = "renamed".into();
+        rig.reload();
+        rig.connect(4);
+        assert_eq!(rig.spread(), [0, 5, 0]);
+    }
+}
+
+#[test]
+fn open_connections_count_toward_the_limits_of_a_renamed_service_and_pool() {
+    let mut rig = rig(1, |config| {
+        config.services[0].limits.max_connections = Some(6);
+        limit_backends(config, 4);
+    });
+    rig.connect(4);
+    for name in ["second", "third", "third"] {
+        (rig.config.services[0].name, rig.config.pools[0].name) = (name.into(), name.into());
+        rig.reload();
+    }
+    rig.connect(4);
+    assert_eq!((rig.spread(), rig.open_clients()), ([4, 0, 0], 6));
+}

@@ -37,9 +37,9 @@ fn connections_survive_backend_removal() {
 fn connections_survive_pool_replacement() {
     let mut net = Net::perfect(relay_config(2));
     begin(&mut net, 4);
-    let mut new: SettingsBuilder = relay_config(2);
+    let mut new: SettingsBuilder = relay_config(3);
     new.pools[0].name = "other".into();
-    new.pools[0].backends.remove(1);
+    new.pools[0].backends.drain(..2);
     net.reload(new);
     begin(&mut net, 2);
     assert_eq!(opened(&net), [[2]], "the old pool must be gone");
