@@ -35,7 +35,8 @@ fn connections_survive_backend_removal() {
 
 #[test]
 fn connections_survive_pool_replacement() {
-    let mut net = Net::perfect(relay_config(2));
+    let mut net = Net::perfect(relay_config(3));
+    net.reload(relay_config(2));
     begin(&mut net, 4);
     let mut new: SettingsBuilder = relay_config(3);
     new.pools[0].name = "other".into();
