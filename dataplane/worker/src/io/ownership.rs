@@ -96,10 +96,14 @@ impl<N: Nic> Io<N> {
         // If each node serves from its own MAC address, the network moves the VIP and replies to probes itself.
         let moved = ownership.vmac == lan.local.mac;
         let Some(conflict) = &mut ownership.conflict else { return };
-        if now_us < conflict.next_deadline_us(serves) || moved || silent {
+        if now_us < conflict.next_deadline_us(serves) || silent {
             return;
         }
+        // The deadline must advance even without a probe, or else the worker would never sleep.
         conflict.record_probe(now_us);
+        if moved {
+            return;
+        }
         for &vip in &ownership.vips {
             lan.solicit(vip, false, counters);
         }

@@ -243,6 +243,7 @@ fn each_node_may_serve_from_its_own_address() {
     }
     // The node must not probe for VIP conflicts, because the network itself would reply on behalf of the VIP.
     assert_eq!(conflict_probes(&mut world, 1, 11_000_000), 0);
+    assert!((0..10).any(|_| world.run_node(1) > world.now_us + 1), "an idle node must sleep");
 }
 
 #[test]

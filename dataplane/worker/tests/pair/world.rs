@@ -359,7 +359,8 @@ impl World {
         self.now_us = next_us.max(now_us + 1);
     }
 
-    fn run_node(&mut self, index: usize) -> u64 {
+    /// Runs a node's workers, and returns when they must run again.
+    pub fn run_node(&mut self, index: usize) -> u64 {
         let now_us = self.now_us;
         let node = &mut self.nodes[index];
         if !node.alive || node.paused_until_us > now_us {
