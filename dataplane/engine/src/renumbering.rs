@@ -33,31 +33,41 @@ pub(crate) fn renamed_pools<'a>(
         files.configured_pools(old).iter().map(|it| &it.name).collect();
     let new_names: BTreeSet<_> = new.pools.iter().map(|it| &it.name).collect();
     let services = &old.services[..files.configured().len()];
+    let successors = services.iter().zip(match_services(old, new));
+    let pairs: BTreeSet<_> = successors
+        .filter_map(|(service, index)| {
+            Some(paired_pools(service, &new.services[usize::from(index?)]))
+        })
+        .flatten()
+        .collect();
     let mut renamed = BTreeMap::new();
-    for (service, successor) in services.iter().zip(match_services(old, new)) {
-        let Some(successor) = successor else { continue };
-        for (index, other) in pools_of(service).zip(pools_of(&new.services[usize::from(successor)]))
+    for (index, other) in pairs {
+        let (before, after) = (&old.pools[index], &new.pools[other]);
+        if !new_names.contains(&before.name)
+            && !renamed.contains_key(&index)
+            && first_matches(&before.backends, &after.backends, BackendConfig::key)
+                .any(|it| it.is_some())
+            && old_names.insert(&after.name)
         {
-            let (before, after) = (&old.pools[index], &new.pools[other]);
-            if !new_names.contains(&before.name)
-                && !renamed.contains_key(&index)
-                && first_matches(&before.backends, &after.backends, BackendConfig::key)
-                    .any(|it| it.is_some())
-                && old_names.insert(&after.name)
-            {
-                renamed.insert(index, after.name.as_str());
-            }
+            renamed.insert(index, after.name.as_str());
         }
     }
     renamed
 }
 
-fn pools_of(service: &ServiceSettings) -> impl Iterator<Item = usize> {
-    let default = if let ServiceKind::Relay { pool } = service.kind { Some(pool) } else { None };
-    default
-        .into_iter()
-        .chain(service.clients.routes.iter().map(|route| route.pool))
-        .map(usize::from)
+/// Pairs the default pools of two versions of a service, and the pools of their common routes.
+fn paired_pools<'a>(
+    old: &'a ServiceSettings,
+    new: &'a ServiceSettings,
+) -> impl Iterator<Item = (usize, usize)> {
+    let default = |service: &ServiceSettings| match service.kind {
+        ServiceKind::Relay { pool } => Some(pool),
+        _ => None,
+    };
+    let (from, to) = (&old.clients.routes, &new.clients.routes);
+    let routes = from.iter().zip(first_matches(from, to, |route| &route.server_names));
+    let routes = routes.filter_map(|(route, index)| Some((route.pool, to[index?].pool)));
+    routes.chain(default(old).zip(default(new))).map(|(old, new)| (old.into(), new.into()))
 }
 
 /// Maps the pool and backend indices of one configuration to those of another.

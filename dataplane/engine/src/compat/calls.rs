@@ -123,7 +123,10 @@ impl Shard {
     pub fn reconfigure(&mut self, config: Arc<Config>) -> Result<(), ReconfigureError> {
         config.validate()?;
         let new = merge(config.to_settings(), self.pool_options(), self.service_options());
-        self.extend_settings(Arc::new(new))
+        let options = std::mem::take(&mut self.options);
+        let result = self.extend_settings(Arc::new(new));
+        self.options = options;
+        result
     }
 }
 

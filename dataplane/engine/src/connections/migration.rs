@@ -24,12 +24,12 @@ impl Connections<'_> {
         let own = &services[usize::from(tcb.service)];
         let serves_files = |index: &u16| {
             let service = &services[usize::from(*index)];
+            // A service with another name may trust other client certificates.
+            let is_verified = tcb.has(TcbFlags::TLS) && service.name == own.name;
             matches!(service.kind, ServiceKind::Http { .. })
-                // A service with another name may trust other client certificates.
-&& service.name == own.name
-&& service.commit == own.commit
+                && service.commit == own.commit
                 && service.clients.may_come(tcb.flow.remote.addr)
-                && (tcb.has(TcbFlags::TLS) || service.tls.is_none())
+                && (is_verified || service.tls.is_none())
         };
         match retired.successor.filter(serves_files) {
             _ if !ready => return,

@@ -1,7 +1,7 @@
 //! Backend state shared by the workers of a node. All mutable state is atomic. Only the main worker writes the results
 //! of health checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -143,9 +143,9 @@ impl Findings {
     }
 
     /// Records that an entry of `remotes` has accepted or refused a connection.
-    pub(super) fn record_connect(&self, remote: usize, is_accepted: bool) {
+    pub(super) fn record_connect(&self, now_us: u64, remote: usize, is_accepted: bool) {
         let mark = self.mark(self.remotes[remote].backend.endpoint);
-        mark.into_iter().for_each(|mark| mark.record_check(is_accepted));
+        mark.into_iter().for_each(|mark| mark.record_check(now_us, is_accepted));
     }
 
     /// Discards live marks, because some may come from shards that the node has dropped. The remaining shards publish
@@ -193,9 +193,28 @@ impl Findings {
         for (index, check) in earlier.checks.iter().enumerate() {
             checks.entry(&check.name).or_insert(index);
         }
+        // A renamed pool continues a check of the same kind and backend whose name has disappeared.
+        let names: BTreeSet<_> = self.checks.iter().map(|check| &check.name).collect();
+        let mut removed = BTreeMap::<_, Vec<usize>>::new();
+        for (_, &old) in checks.iter().filter(|(name, _)| !names.contains(*name)) {
+            for remote in earlier.remotes_of(old) {
+                removed.entry(remote.key()).or_default().push(old);
+            }
+        }
         let mut indices = Vec::with_capacity(self.remotes.len());
         for (index, check) in self.checks.iter().enumerate() {
-            let range = checks.get(&check.name).map_or(0..0, |&old| earlier.ranges[old].clone());
+            let same_backend =
+                self.remotes_of(index).iter().filter_map(|it| removed.get(&it.key()));
+            let renamed = || {
+                same_backend.flatten().find(|&&old| {
+                    (&earlier.checks[old].kind, earlier.checks[old].port)
+                        == (&check.kind, check.port)
+                })
+            };
+            let range = checks
+                .get(&check.name)
+                .or_else(renamed)
+                .map_or(0..0, |&old| earlier.ranges[old].clone());
             let (mut by_name, mut by_key) = (BTreeMap::new(), BTreeMap::new());
             for old in range {
                 let remote = &earlier.remotes[old];

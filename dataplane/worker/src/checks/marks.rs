@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use engine::addr::Endpoint;
 use engine::shard::Staleness;
+
+/// How long a backup remembers a refused check. This covers a takeover, including its fence.
+const REFUSAL_LIFETIME_US: u64 = 60_000_000;
 
 /// Each configuration has its own map, so that workers need no lock. The maps share their entries.
 pub type Marks = BTreeMap<Endpoint, Arc<Mark>>;
@@ -19,6 +22,7 @@ pub struct Mark {
     has_accepted: AtomicBool,
     /// The value that follows from a refused check. It is numbered, so it cannot undo a later removal of the mark.
     refused: AtomicU32,
+    refused_at_us: AtomicU64,
 }
 
 impl Mark {
@@ -79,20 +83,22 @@ impl Mark {
     }
 
     /// Records that the backend has accepted or refused the connection of a health check.
-    pub(super) fn record_check(&self, is_accepted: bool) {
+    pub(super) fn record_check(&self, now_us: u64, is_accepted: bool) {
         if is_accepted {
             self.has_accepted.store(true, Relaxed);
         } else {
             self.refused.store(self.live().refused().bits(), Relaxed);
+            self.refused_at_us.store(now_us, Relaxed);
         }
     }
 
     /// Returns the value that follows from the health checks. Only the worker that runs the checks may call this. A
     /// refusal remains in effect, because a backup must apply it at a takeover if the primary has died without seeing
     /// it. The last current backend of a pool is not marked.
-    pub(crate) fn take_checks(&self, is_last: impl Fn() -> bool) -> Staleness {
+    pub(crate) fn take_checks(&self, now_us: u64, is_last: impl Fn() -> bool) -> Staleness {
         let refused = || Staleness::from_bits(self.refused.load(Relaxed));
-        if refused() > self.live() && is_last() {
+        let has_expired = now_us > self.refused_at_us.load(Relaxed) + REFUSAL_LIFETIME_US;
+        if refused() > self.live() && (has_expired || is_last()) {
             self.refused.store(0, Relaxed);
         }
         let value = self.live().max(refused());
@@ -121,8 +127,8 @@ mod tests {
         let is_stale_after = |results: &str, is_last| {
             let mark = Mark::default();
             for result in results.chars() {
-                mark.record_check(result == '+');
-                mark.raise(mark.take_checks(|| is_last));
+                mark.record_check(0, result == '+');
+                mark.raise(mark.take_checks(0, || is_last));
             }
             mark.live().is_stale()
         };
@@ -131,15 +137,17 @@ mod tests {
     }
 
     #[test]
-    fn backup_keeps_a_refusal_until_an_operator_has_enabled_the_backend() {
+    fn backup_keeps_a_refusal_until_it_expires_or_the_backend_is_enabled() {
         let mark = Mark::default();
         mark.raise(Staleness::SEEN);
         for is_accepted in [false, true] {
-            mark.record_check(is_accepted);
-            assert!(mark.take_checks(|| false).is_stale());
+            mark.record_check(0, is_accepted);
+            assert!(mark.take_checks(0, || false).is_stale());
         }
+        assert!(!mark.take_checks(REFUSAL_LIFETIME_US + 1, || false).is_stale());
+        mark.record_check(0, false);
         mark.raise(Staleness::SEEN.refused().cleared());
-        assert!(!mark.take_checks(|| false).is_stale());
+        assert!(!mark.take_checks(0, || false).is_stale());
     }
 
     #[test]

@@ -387,10 +387,10 @@ impl Prober {
             self.owners[id.0 as usize] = NO_OWNER;
         }
         if events.has(Events::OPENED) {
-            self.findings.record_connect(index, true);
+            self.findings.record_connect(now_us, index, true);
             self.handle_connected(now_us, index);
         } else if end == Some(End::Refused) {
-            self.findings.record_connect(index, false);
+            self.findings.record_connect(now_us, index, false);
         }
         self.advance(now_us, index);
     }

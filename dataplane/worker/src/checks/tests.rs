@@ -542,6 +542,8 @@ fn backends_are_matched_by_pool_then_address_then_name() {
         ("a", &[(1, "x")]),
     ]);
     assert_eq!(new.indices_in(&old), [Some(4), Some(2), Some(1), None, None, Some(0)]);
+    let renamed = findings(&[("a", &[(1, "x")]), ("c", &[(3, "w"), (1, "x")])]);
+    assert_eq!(renamed.indices_in(&old), [Some(0), None, Some(1)]);
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl<N: Nic> Replica<N> {
             raise(own, node, node.restored(own.observed, || is_last(own)));
         }
         for (own, node) in self.marks_of(0).filter(|_| runs_checks) {
-            let checked = node.take_checks(|| is_last(own));
+            let checked = node.take_checks(now_us, || is_last(own));
             if serves {
                 raise(own, node, checked);
             }

@@ -38,8 +38,7 @@ pub(in crate::relay) type OldMarks<'a> = BTreeMap<&'a str, OldPool>;
 
 pub(in crate::relay) struct OldPool {
     marks: Vec<BackendMark>,
-    /// In a pool without a standby, each byte reached only one backend. This one is assumed to have the best copy.
-    preferred: Option<Endpoint>,
+    was_stateful: bool,
 }
 
 impl Staleness {
@@ -193,17 +192,12 @@ impl RelayContext<'_> {
     /// Collects the marks while the shard still has the pools of `old`.
     pub(in crate::relay) fn marks_before_reload<'a>(&self, old: &'a Settings) -> OldMarks<'a> {
         let pools = old.pools.iter().zip(self.pools.iter()).enumerate();
+        // A retired pool may have the name of a renamed one, and must not replace it.
         pools
+            .rev()
             .map(|(index, (config, pool))| {
-                let preferred = pool
-                    .writer
-                    .or_else(|| pool.first_eligible(config))
-                    .or_else(|| pool.endpoint(config, 0));
-                let preferred = preferred.filter(|_| config.standby().is_none());
-                (
-                    &*config.name,
-                    OldPool { marks: marks_of(index, config, pool).collect(), preferred },
-                )
+                let marks = marks_of(index, config, pool).collect();
+                (&*config.name, OldPool { marks, was_stateful: config.is_stateful() })
             })
             .collect()
     }
@@ -224,8 +218,15 @@ impl RelayContext<'_> {
             let earlier = |address| before?.marks.iter().find(|it| it.address == address);
             let has_data = is_stateful
                 && addresses().filter_map(earlier).any(|it| it.observed >= Staleness::WRITTEN);
-            let preferred =
-                addresses().find(|it| before.is_some_and(|old| old.preferred == Some(*it)));
+            // Until a pool is stateful, each byte may reach only one backend. The one in use has the best copy.
+            let pool = &self.pools[index];
+            let preferred = before.filter(|old| has_data && !old.was_stateful).and_then(|_| {
+                let is_current = |it| !by_address.get(&it).is_some_and(|(mark, _)| mark.is_stale());
+                let in_use = [pool.writer, pool.first_eligible(config)].into_iter().flatten();
+                in_use.chain(addresses()).find(|&it| {
+                    addresses().any(|own| own == it) && earlier(it).is_some() && is_current(it)
+                })
+            });
             for (backend, address) in (0..).zip(addresses()) {
                 let Some(own) = self.pools[index].staleness_mut(backend) else { continue };
                 let known = by_address.get(&address).filter(|_| is_stateful);
