@@ -7,10 +7,10 @@ use proptest::prelude::*;
 use super::*;
 use crate::addr::{Addr, Endpoint};
 use crate::content::Content;
-use crate::egress::{Egress, Outgoing};
 use crate::seq::SeqNumber;
-use crate::settings::{AtLimit, Rate, ServiceKind, ServiceSettings, SettingsBuilder};
+use crate::settings::{AtLimit, Rate, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
 use crate::tcp::State;
+use crate::wire::fixtures::{Packets, packet, verified};
 use crate::wire::segment::SegmentHeader;
 use crate::wire::tcp::{Flags, Options, Timestamps};
 use crate::wire::{Checksums, ipv4};
@@ -24,19 +24,6 @@ struct Harness {
     now_us: u64,
     /// The number of segments logged.
     logged: u64,
-}
-
-#[derive(Default)]
-struct Packets(Vec<Vec<u8>>);
-
-impl Egress for Packets {
-    const WANTS_PAYLOAD: bool = true;
-
-    fn emit(&mut self, packet: &Outgoing<'_>) {
-        let mut bytes = packet.header.to_vec();
-        packet.payload.iter().for_each(|part| bytes.extend_from_slice(part));
-        self.0.push(bytes);
-    }
 }
 
 /// The response to a segment.
@@ -87,29 +74,34 @@ fn options() -> Options {
     }
 }
 
-fn packet(header: &SegmentHeader, data: &[u8]) -> Vec<u8> {
-    let mut bytes = vec![0; MAX_HEADER_LEN];
-    let len = header.emit(data.len() as u16, &mut bytes);
-    bytes.truncate(len);
-    checksum::finish_tcp(&mut bytes, ip_header_len(header.flow.local.addr), &[data]);
-    bytes.extend_from_slice(data);
-    bytes
+fn syn(client: u32, options: Options) -> Vec<u8> {
+    syn_on(flow(client), client * 1000, options)
 }
 
-fn syn(client: u32, options: Options) -> Vec<u8> {
-    let (seq, ack) = (SeqNumber(client * 1000), SeqNumber(0));
-    let flags = Flags::SYN;
-    packet(&SegmentHeader { flow: flow(client), seq, ack, flags, window: 8000, options }, &[])
+fn syn_from_port(client: u32, port: u16) -> Vec<u8> {
+    let mut flow = flow(client);
+    flow.local.port = port;
+    syn_on(flow, client * 1000, options())
+}
+
+fn syn_on(flow: Flow, seq: u32, options: Options) -> Vec<u8> {
+    let (seq, ack) = (SeqNumber(seq), SeqNumber(0));
+    packet(&SegmentHeader { flow, seq, ack, flags: Flags::SYN, window: 8000, options }, &[])
 }
 
 /// Builds the client's ACK for a SYN-ACK.
 fn ack_for(syn_ack: &[u8], data: &[u8]) -> Vec<u8> {
+    segment_after(syn_ack, Flags::ACK, 0, data)
+}
+
+/// Builds a segment that acknowledges a SYN-ACK and starts `offset` bytes into the client's stream.
+fn segment_after(syn_ack: &[u8], flags: Flags, offset: u32, data: &[u8]) -> Vec<u8> {
     let parsed = Segment::parse(syn_ack, Checksums::Trusted).expect("SYN-ACK is well-formed");
     assert!(parsed.flags.syn() && parsed.flags.ack());
     let echo = |t: Timestamps| Timestamps { value: 78, echo: t.value };
     let options = Options { timestamps: parsed.options.timestamps.map(echo), ..Options::default() };
-    let (flow, seq, ack) = (parsed.flow, parsed.ack, parsed.seq + 1);
-    packet(&SegmentHeader { flow, seq, ack, flags: Flags::ACK, window: 8000, options }, data)
+    let (flow, seq, ack) = (parsed.flow, parsed.ack + offset, parsed.seq + 1);
+    packet(&SegmentHeader { flow, seq, ack, flags, window: 8000, options }, data)
 }
 
 impl Harness {
@@ -135,7 +127,7 @@ impl Harness {
         if self.guard.wants_step(&self.shard, self.now()) {
             self.step(&[]);
         }
-        let mut segments = [Segment::parse(packet, Checksums::Verify).expect("well-formed")];
+        let mut segments = [verified(packet)];
         if self.shard.look_up(&mut segments) {
             let mut out = [0; MAX_ANSWER_LEN];
             let now = self.now();
@@ -147,6 +139,17 @@ impl Harness {
             }
         }
         Response::Packets(self.step(&segments))
+    }
+
+    fn admits(&mut self, packet: &[u8]) -> bool {
+        matches!(self.receive(packet), Response::Packets(_))
+    }
+
+    fn replies(&mut self, packet: &[u8]) -> Vec<Vec<u8>> {
+        match self.receive(packet) {
+            Response::Packets(replies) => replies,
+            other => panic!("the segment was not admitted: {other:?}"),
+        }
     }
 
     fn cookie(&mut self, client: u32, options: Options) -> Vec<u8> {
@@ -183,15 +186,12 @@ fn refused(harness: &Harness, refusal: Refusal) -> u64 {
 fn syn_below_threshold_reaches_the_shard() {
     let mut harness = Harness::new(config());
     for client in 0..10 {
-        assert!(
-            matches!(harness.receive(&syn(client, options())), Response::Packets(_)),
-            "{client}"
-        );
+        assert!(harness.admits(&syn(client, options())), "{client}");
     }
     let cookie = harness.cookie(10, options());
     assert_eq!(harness.shard.services()[0].half_open, 10);
     assert_eq!(harness.shard.services()[0].connections, 10);
-    assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
+    assert!(harness.admits(&ack_for(&cookie, b"")));
     assert_eq!(harness.established(), 1);
     assert_eq!(harness.counters().cookie_periods, 1);
 }
@@ -201,7 +201,7 @@ fn syn_below_threshold_reaches_the_shard() {
 fn cookie_preserves_tcp_options() {
     let mut harness = Harness::new(always_cookies());
     let cookie = harness.cookie(1, options());
-    let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
+    let segment = verified(&cookie);
     assert_eq!(segment.options.mss, Some(1460));
     assert_eq!(segment.options.window_scale, Some(5));
     assert!(segment.options.sack_permitted);
@@ -241,15 +241,13 @@ fn cookie_works_over_ipv6() {
     let address = |last: u16| Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, last);
     let flow =
         Flow { local: Endpoint::new(address(9), 4000), remote: Endpoint::new(address(1), PORT) };
-    let (seq, ack, flags) = (SeqNumber(1), SeqNumber(0), Flags::SYN);
     // The client sends no MSS option, so it gets the IPv6 default from RFC 9293 3.7.1.
-    let options = Options { mss: None, ..options() };
-    let syn = packet(&SegmentHeader { flow, seq, ack, flags, window: 8000, options }, &[]);
+    let syn = syn_on(flow, 1, Options { mss: None, ..options() });
     let mut harness = Harness::new(always_cookies());
     let Response::Cookie(cookie) = harness.receive(&syn) else { panic!("expected a cookie") };
-    let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
+    let segment = verified(&cookie);
     assert_eq!(segment.options.mss, Some(1440));
-    assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
+    assert!(harness.admits(&ack_for(&cookie, b"")));
     let info = harness.shard.connections(0).next().unwrap();
     assert_eq!((info.state, info.mss), (State::Established, 1220 - 12));
 }
@@ -258,9 +256,9 @@ fn cookie_works_over_ipv6() {
 fn cookie_without_timestamps_keeps_only_mss() {
     let mut harness = Harness::new(always_cookies());
     let cookie = harness.cookie(1, Options { timestamps: None, ..options() });
-    let segment = Segment::parse(&cookie, Checksums::Verify).unwrap();
+    let segment = verified(&cookie);
     assert_eq!(segment.options, Options { mss: Some(1460), ..Options::default() });
-    assert!(matches!(harness.receive(&ack_for(&cookie, b"")), Response::Packets(_)));
+    assert!(harness.admits(&ack_for(&cookie, b"")));
     let info = harness.shard.connections(0).next().unwrap();
     assert_eq!((info.mss, info.send_window), (1360, 8000));
 }
@@ -298,7 +296,7 @@ fn cookie_is_bound_to_its_client_and_expires() {
     assert_eq!(harness.receive(&corrupted), Response::Nothing);
     assert_eq!(harness.counters().cookies_invalid, 4);
     harness.now_us += 32_000_000;
-    assert!(matches!(harness.receive(&valid), Response::Packets(_)), "after one tick");
+    assert!(harness.admits(&valid), "after one tick");
     let mut harness = Harness::new(always_cookies());
     let valid = ack_for(&harness.cookie(1, options()), b"");
     harness.now_us += 68_000_000;
@@ -323,7 +321,7 @@ fn cookie_is_accepted_only_while_cookies_are_outstanding() {
     assert_eq!(harness.counters().strays, 1);
     // After a takeover, the new primary must assume that the previous primary sent cookies.
     harness.guard.take_over(harness.now());
-    assert!(matches!(harness.receive(&valid), Response::Packets(_)));
+    assert!(harness.admits(&valid));
     assert_eq!(harness.established(), 1);
 }
 
@@ -341,7 +339,7 @@ fn burst_after_an_idle_period_is_served() {
         let syns: Vec<_> = (0..40).map(|client| syn(client, options())).collect();
         let (mut batch, mut syn_acks, mut out) = (Vec::new(), Vec::new(), [0; MAX_ANSWER_LEN]);
         for syn in &syns {
-            let syn = Segment::parse(syn, Checksums::Verify).unwrap();
+            let syn = verified(syn);
             match harness.guard.screen(&harness.shard, now, &syn, &mut out) {
                 Verdict::Answer(len) => syn_acks.push(out[..len].to_vec()),
                 _ => batch.push(syn),
@@ -384,9 +382,7 @@ fn new_primary_accepts_cookies_of_previous_primary() {
     new.now_us = logged.as_micros() - 900_000;
     new.step(&[]);
     new.guard.take_over(new.now());
-    let Response::Packets(replies) = new.receive(&valid) else {
-        panic!("new primary rejected the cookie")
-    };
+    let replies = new.replies(&valid);
     let reply = Segment::parse(&replies[0], Checksums::Trusted).unwrap();
     let cookie_clock = Segment::parse(&valid, Checksums::Trusted).unwrap().options.timestamps;
     assert!(reply.options.timestamps.unwrap().value >= cookie_clock.unwrap().echo);
@@ -398,22 +394,10 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
     let cookie = harness.cookie(1, options());
     let ack = ack_for(&cookie, b"");
     let first = ack_for(&cookie, b"first");
-    let later = {
-        let segment = Segment::parse(&first, Checksums::Trusted).unwrap();
-        let header = SegmentHeader {
-            flow: Flow { local: segment.flow.remote, remote: segment.flow.local },
-            seq: segment.seq + 5,
-            ack: segment.ack,
-            flags: segment.flags,
-            window: segment.window,
-            options: segment.options.clone(),
-        };
-        packet(&header, b" and second")
-    };
+    let later = segment_after(&cookie, Flags::ACK, 5, b" and second");
     // On its own, the later segment has no valid cookie. It gets no RST because the first segment may still arrive.
     assert_eq!(harness.receive(&later), Response::Nothing);
-    let mut segments: Vec<_> =
-        [&ack, &later].map(|packet| Segment::parse(packet, Checksums::Verify).unwrap()).into();
+    let mut segments: Vec<_> = [&ack, &later].map(|packet| verified(packet)).into();
     assert!(harness.shard.look_up(&mut segments));
     let (now, mut out) = (harness.now(), [0; MAX_ANSWER_LEN]);
     for segment in &segments {
@@ -421,9 +405,7 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
     }
     harness.step(&segments);
     drop(segments);
-    let Response::Packets(replies) = harness.receive(&first) else {
-        panic!("expected an open connection")
-    };
+    let replies = harness.replies(&first);
     let echoed: Vec<u8> = replies
         .iter()
         .flat_map(|reply| Segment::parse(reply, Checksums::Trusted).unwrap().payload.to_vec())
@@ -435,21 +417,11 @@ fn segments_after_cookie_ack_belong_to_its_connection() {
 fn client_whose_first_segments_were_lost_is_not_reset() {
     let mut harness = Harness::new(always_cookies());
     let cookie = harness.cookie(1, options());
-    let ack = ack_for(&cookie, b"");
-    let segment = Segment::parse(&ack, Checksums::Trusted).unwrap();
-    let header = |flags| SegmentHeader {
-        flow: Flow { local: segment.flow.remote, remote: segment.flow.local },
-        seq: segment.seq + 5,
-        ack: segment.ack,
-        flags,
-        window: segment.window,
-        options: segment.options.clone(),
-    };
-    let fin = packet(&header(segment.flags | Flags::FIN), b"");
+    let fin = segment_after(&cookie, Flags::ACK | Flags::FIN, 5, b"");
     assert_eq!(harness.receive(&fin), Response::Nothing);
     // The client acknowledges a second SYN-ACK with a later sequence number, then retransmits its data.
-    assert_eq!(harness.receive(&packet(&header(segment.flags), b"")), Response::Nothing);
-    assert!(matches!(harness.receive(&ack_for(&cookie, b"first")), Response::Packets(_)));
+    assert_eq!(harness.receive(&segment_after(&cookie, Flags::ACK, 5, b"")), Response::Nothing);
+    assert!(harness.admits(&ack_for(&cookie, b"first")));
     assert_eq!(harness.established(), 1);
 }
 
@@ -459,7 +431,7 @@ fn retransmitted_first_segment_does_not_reopen_a_reset_connection() {
     let mut config = always_cookies();
     config.services[0].idle_timeout_us = Some(300_000);
     let mut harness = Harness::new(config.clone());
-    let Response::Cookie(cookie) = harness.receive(&syn(1, options())) else { panic!("no cookie") };
+    let cookie = harness.cookie(1, options());
     let first = ack_for(&cookie, b"data");
     harness.receive(&first);
     assert_eq!(harness.established(), 1);
@@ -479,9 +451,7 @@ fn challenge_ack_after_reset_gets_another_rst() {
     let mut config = config();
     config.services[0].idle_timeout_us = Some(300_000);
     let mut harness = Harness::new(config);
-    let Response::Packets(syn_ack) = harness.receive(&syn(1, options())) else {
-        panic!("SYN was not admitted")
-    };
+    let syn_ack = harness.replies(&syn(1, options()));
     harness.receive(&ack_for(&syn_ack[0], b"data"));
     // A new primary has the same log, but must assume that cookies were sent.
     harness.guard.take_over(harness.now());
@@ -507,27 +477,17 @@ fn unmatched_segments_are_rejected_and_not_logged() {
     for flags in 0..=255_u8 {
         let flags = Flags(flags);
         let (seq, ack, options) = (SeqNumber(1), SeqNumber(2), Options::default());
-        let segment =
-            packet(&SegmentHeader { flow: flow(1), seq, ack, flags, window: 100, options }, &[]);
+        let header = SegmentHeader { flow: flow(1), seq, ack, flags, window: 100, options };
+        let segment = packet(&header, &[]);
         let refused = flags.ack() && !flags.rst();
         let expected = if refused { Response::Reset } else { Response::Nothing };
-        let opens = is_initial_syn(&Segment::parse(&segment, Checksums::Verify).unwrap());
+        let opens = is_initial_syn(&verified(&segment));
         if !opens {
             assert_eq!(harness.receive(&segment), expected, "{flags:?}");
         }
         let mut closed = flow(1);
         closed.remote.port = CLOSED_PORT;
-        let segment = packet(
-            &SegmentHeader {
-                flow: closed,
-                seq,
-                ack,
-                flags,
-                window: 9,
-                options: Options::default(),
-            },
-            &[],
-        );
+        let segment = packet(&SegmentHeader { flow: closed, window: 9, ..header }, &[]);
         assert_eq!(harness.receive(&segment), Response::Reset);
     }
     assert_eq!((harness.logged, harness.shard.memory().connections), (0, 0));
@@ -558,13 +518,13 @@ fn service_connection_limit_is_enforced() {
         config.services[0].limits.at_limit = at_limit;
         let mut harness = Harness::new(config);
         for client in 0..3 {
-            assert!(matches!(harness.receive(&syn(client, options())), Response::Packets(_)));
+            assert!(harness.admits(&syn(client, options())));
         }
         assert_eq!(harness.receive(&syn(4, options())), expected);
         assert_eq!(refused(&harness, Refusal::Connections), 1);
         // A half-open connection times out, which frees a slot.
         harness.wait(120_000_000);
-        assert!(matches!(harness.receive(&syn(5, options())), Response::Packets(_)));
+        assert!(harness.admits(&syn(5, options())));
     }
 }
 
@@ -574,14 +534,11 @@ fn time_wait_does_not_count_toward_limits() {
     let mut config = always_cookies();
     config.services[0].limits.max_connections = Some(1);
     config.sources.max_connections = Some(1);
-    config.services[0].kind = ServiceKind::Stream {
-        length: crate::settings::StreamLength::Requested,
-        rate_bps: None,
-        seed: 0,
-    };
+    config.services[0].kind =
+        ServiceKind::Stream { length: StreamLength::Requested, rate_bps: None, seed: 0 };
     let mut harness = Harness::new(config);
     let cookie = harness.cookie(1, Options { timestamps: None, ..options() });
-    assert!(matches!(harness.receive(&ack_for(&cookie, b"0\n")), Response::Packets(_)));
+    assert!(harness.admits(&ack_for(&cookie, b"0\n")));
     assert_eq!(harness.shard.services()[0].connections, 1);
     let parsed = Segment::parse(&cookie, Checksums::Trusted).unwrap();
     let fin = SegmentHeader {
@@ -595,10 +552,7 @@ fn time_wait_does_not_count_toward_limits() {
     harness.receive(&packet(&fin, &[]));
     assert_eq!(harness.shard.count_in(State::TimeWait), 1);
     assert_eq!(harness.shard.services()[0].connections, 0);
-    let mut other = syn(1, options());
-    other[20] ^= 1;
-    refresh_checksum(&mut other);
-    assert!(matches!(harness.receive(&other), Response::Cookie(_)));
+    assert!(matches!(harness.receive(&syn_from_port(1, 3744)), Response::Cookie(_)));
 }
 
 /// The guard cannot see connections that are opened within the same step, so the step must enforce the limits.
@@ -608,14 +562,8 @@ fn limits_apply_within_one_step() {
     config.services[0].limits.max_connections = Some(3);
     config.sources.max_connections = Some(2);
     let mut harness = Harness::new(config);
-    let packets: Vec<_> = (0..8).map(|client| syn(client / 3, options())).collect();
-    let mut packets = packets;
-    for (at, packet) in packets.iter_mut().enumerate() {
-        packet[20..22].copy_from_slice(&(5000 + at as u16).to_be_bytes());
-        refresh_checksum(packet);
-    }
-    let segments: Vec<_> =
-        packets.iter().map(|p| Segment::parse(p, Checksums::Verify).unwrap()).collect();
+    let packets: Vec<_> = (0..8).map(|n| syn_from_port(n / 3, 5000 + n as u16)).collect();
+    let segments: Vec<_> = packets.iter().map(|p| verified(p)).collect();
     harness.step(&segments);
     let usage = &harness.shard.services()[0];
     assert_eq!(usage.connections, 3);
@@ -630,17 +578,15 @@ fn source_connection_limit_is_enforced() {
     config.sources.ipv4_prefix = 31;
     let mut harness = Harness::new(config);
     for client in [0, 1, 2] {
-        assert!(matches!(harness.receive(&syn(client, options())), Response::Packets(_)));
+        assert!(harness.admits(&syn(client, options())));
     }
-    let mut third = syn(0, options());
-    third[20] ^= 1;
-    refresh_checksum(&mut third);
+    let third = syn_from_port(0, 3744);
     assert_eq!(
         harness.receive(&third),
         Response::Nothing,
         "10.0.0.0/31 already has two connections"
     );
-    assert!(matches!(harness.receive(&syn(3, options())), Response::Packets(_)));
+    assert!(harness.admits(&syn(3, options())));
     assert_eq!(refused(&harness, Refusal::SourceConnections), 1);
 }
 
@@ -650,12 +596,7 @@ fn service_and_source_rate_limits_are_enforced() {
     config.services[0].limits.rate = Some(Rate { per_second: 2, burst: 4 });
     config.sources.rate = Some(Rate { per_second: 1, burst: 2 });
     let mut harness = Harness::new(config);
-    let syn_of = |harness: &mut Harness, client: u32, port: u16| {
-        let mut packet = syn(client, options());
-        packet[20..22].copy_from_slice(&port.to_be_bytes());
-        refresh_checksum(&mut packet);
-        matches!(harness.receive(&packet), Response::Packets(_))
-    };
+    let syn_of = |harness: &mut Harness, client, port| harness.admits(&syn_from_port(client, port));
     let greedy: Vec<_> = (0..4).map(|port| syn_of(&mut harness, 1, 5000 + port)).collect();
     assert_eq!(greedy, [true, true, false, false]);
     let others: Vec<_> = (2..6).map(|client| syn_of(&mut harness, client, 5000)).collect();
@@ -676,7 +617,7 @@ fn only_returned_cookies_count_toward_the_rate() {
     }
     let cookies: Vec<_> = (0..4).map(|client| harness.cookie(client, options())).collect();
     for cookie in &cookies[..3] {
-        assert!(matches!(harness.receive(&ack_for(cookie, b"")), Response::Packets(_)));
+        assert!(harness.admits(&ack_for(cookie, b"")));
     }
     assert_eq!(harness.receive(&ack_for(&cookies[3], b"")), Response::Reset);
     assert_eq!((harness.established(), refused(&harness, Refusal::Rate)), (3, 1));
@@ -689,16 +630,8 @@ fn snapshot_preserves_limit_accounting() {
     config.services[0].limits.max_connections = Some(6);
     let shared = config.clone().build().unwrap();
     let mut harness = Harness::new(config);
-    let packets: Vec<_> = (0..16_u32)
-        .map(|number| {
-            let mut packet = syn(number / 5, options());
-            packet[20..22].copy_from_slice(&(5000 + number as u16).to_be_bytes());
-            refresh_checksum(&mut packet);
-            packet
-        })
-        .collect();
-    let segments: Vec<_> =
-        packets.iter().map(|p| Segment::parse(p, Checksums::Verify).unwrap()).collect();
+    let packets: Vec<_> = (0..16).map(|n| syn_from_port(n / 5, 5000 + n as u16)).collect();
+    let segments: Vec<_> = packets.iter().map(|p| verified(p)).collect();
     harness.step(&segments);
     assert_eq!(harness.shard.services()[0].connections, 6);
     assert_ne!(harness.shard.services()[0].refused, Refusals::default());

@@ -155,22 +155,26 @@ impl<'a> Mock<'a> {
     ) -> Mock<'a> {
         let wire = Wire { room, extents, ..Wire::default() };
         let mut mock = Mock { state: ServiceState::new(&config.kind), config, content, wire };
-        mock.state.handle(Event::Accept, Context::new(config, content), &mut mock.wire);
+        mock.handle(Event::Accept);
         mock
+    }
+
+    pub fn handle(&mut self, event: Event) {
+        self.state.handle(event, Context::new(self.config, self.content), &mut self.wire);
     }
 
     pub fn feed(&mut self, bytes: &[u8]) {
         assert!(!self.wire.aborted, "the service must not be called after an abort");
         if !bytes.is_empty() {
             self.wire.input.push_back(bytes.to_vec());
-            self.state.handle(Event::Data, Context::new(self.config, self.content), &mut self.wire);
+            self.handle(Event::Data);
         }
     }
 
     /// Delivers the peer's FIN to the service.
     pub fn finish(&mut self) {
         self.wire.peer_closed = true;
-        self.state.handle(Event::Closed, Context::new(self.config, self.content), &mut self.wire);
+        self.handle(Event::Closed);
     }
 
     /// Acknowledges all queued data and returns it, with file and pattern extents expanded to bytes.
@@ -193,7 +197,7 @@ impl<'a> Mock<'a> {
                 }
             }
         }
-        self.state.handle(Event::Writable, Context::new(self.config, self.content), &mut self.wire);
+        self.handle(Event::Writable);
         bytes
     }
 
@@ -212,7 +216,7 @@ impl<'a> Mock<'a> {
     /// Advances the time to the timer's deadline and fires the timer.
     pub fn fire(&mut self) {
         self.wire.now = self.wire.timer.take().expect("the timer must be set");
-        self.state.handle(Event::Timer, Context::new(self.config, self.content), &mut self.wire);
+        self.handle(Event::Timer);
     }
 
     /// Saves the service state to a snapshot and replaces it with the restored state.

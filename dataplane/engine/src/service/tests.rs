@@ -97,11 +97,7 @@ fn endless_stream_continues_after_peer_shutdown() {
             matches!(mock.wire.queue[0], mock::Extent::Pattern { offset, .. } if offset == expected_offset)
         );
         mock.wire.queue.clear();
-        mock.state.handle(
-            super::Event::Writable,
-            super::Context::new(&config, &content),
-            &mut mock.wire,
-        );
+        mock.handle(Event::Writable);
         expected_offset = expected_offset.wrapping_add(ahead);
     }
 }

@@ -198,18 +198,12 @@ pub fn link_local(mac: Mac) -> Ipv6Addr {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::fixtures::ipv6_header;
     use proptest::prelude::*;
 
     fn sample() -> Vec<u8> {
-        let header = Header {
-            source: "2001:db8::1".parse().unwrap(),
-            destination: "2001:db8::2".parse().unwrap(),
-            protocol: PROTOCOL_UDP,
-            hop_limit: 9,
-            traffic_class: 0,
-            flow_label: 5,
-        };
-        [&header.to_bytes(3)[..], b"abc"].concat()
+        let header = ipv6_header(["2001:db8::1", "2001:db8::2"], PROTOCOL_UDP, 9);
+        [&Header { flow_label: 5, ..header }.to_bytes(3)[..], b"abc"].concat()
     }
 
     /// Returns the sample packet with extension headers, each given as its type and its bytes from the length field on.

@@ -76,6 +76,7 @@ pub fn check_query(ip: &ipv6::Packet<'_>, checks: Checksums) -> Result<(), Malfo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::fixtures::ipv6_header;
 
     #[test]
     fn report_agrees_with_smoltcp() {
@@ -109,14 +110,7 @@ mod tests {
     #[test]
     fn queries_are_validated() {
         let query = |source: &str, hop_limit, len: usize| {
-            let header = ipv6::Header {
-                source: source.parse().unwrap(),
-                destination: ipv6::ALL_NODES,
-                protocol: ipv6::HOP_BY_HOP,
-                hop_limit,
-                traffic_class: 0,
-                flow_label: 0,
-            };
+            let header = ipv6_header([source, "ff02::1"], ipv6::HOP_BY_HOP, hop_limit);
             let mut message = vec![0; len];
             message[0] = icmpv6::MULTICAST_LISTENER_QUERY;
             let payload_len = (ROUTER_ALERT.len() + len) as u16;

@@ -156,6 +156,7 @@ fn packet(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::fixtures::ipv6_header;
     use proptest::prelude::*;
 
     const MAC: Mac = Mac([2, 0, 0, 0, 0, 9]);
@@ -275,14 +276,7 @@ mod tests {
             mut bytes in prop::collection::vec(any::<u8>(), 4..80), is_solicitation: bool
         ) {
             bytes[..2].copy_from_slice(&[if is_solicitation { 135 } else { 136 }, 0]);
-            let header = ipv6::Header {
-                source: address("fd77::9"),
-                destination: address("fd77::64"),
-                protocol: ipv6::PROTOCOL_ICMPV6,
-                hop_limit: HOP_LIMIT,
-                traffic_class: 0,
-                flow_label: 0,
-            };
+            let header = ipv6_header(["fd77::9", "fd77::64"], ipv6::PROTOCOL_ICMPV6, HOP_LIMIT);
             let mut packet = [&header.to_bytes(bytes.len() as u16)[..], &bytes].concat();
             icmpv6::finish(&mut packet, ipv6::HEADER_LEN);
             let _ = parse(&packet);

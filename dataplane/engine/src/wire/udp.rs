@@ -133,6 +133,7 @@ fn emit_header(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::fixtures;
     use proptest::prelude::*;
 
     fn ip_header() -> ipv4::Header {
@@ -166,19 +167,13 @@ mod tests {
             prop_assert_eq!(udp.calc_checksum_ipv4(&ip, data).unwrap(), udp.checksum);
             prop_assert_eq!((udp.source_port, udp.destination_port), (7400, 7401));
             prop_assert_eq!(parse(&bytes).unwrap().payload, &payload[..]);
-        }
 
-        #[test]
-        fn ipv6_datagrams_agree_with_etherparse(
-            parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..4)
-        ) {
-            let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
             let bytes = packet_ipv6(&parts);
             let (ip, rest) = etherparse::Ipv6Header::from_slice(&bytes).unwrap();
             let (udp, data) = etherparse::UdpHeader::from_slice(rest).unwrap();
             prop_assert_eq!(udp.calc_checksum_ipv6(&ip, data).unwrap(), udp.checksum);
             prop_assert_eq!((udp.source_port, udp.destination_port), (7400, 7401));
-            prop_assert_eq!(parse_ipv6(&bytes).unwrap().payload, &parts.concat()[..]);
+            prop_assert_eq!(parse_ipv6(&bytes).unwrap().payload, &payload[..]);
         }
 
         #[test]
@@ -191,14 +186,7 @@ mod tests {
     }
 
     fn ipv6_header() -> ipv6::Header {
-        ipv6::Header {
-            source: "fd77::1".parse().unwrap(),
-            destination: "fd77::2".parse().unwrap(),
-            protocol: ipv6::PROTOCOL_UDP,
-            hop_limit: ipv6::DEFAULT_HOP_LIMIT,
-            traffic_class: 0,
-            flow_label: 0,
-        }
+        fixtures::ipv6_header(["fd77::1", "fd77::2"], ipv6::PROTOCOL_UDP, ipv6::DEFAULT_HOP_LIMIT)
     }
 
     fn packet_ipv6(payload: &[&[u8]]) -> Vec<u8> {

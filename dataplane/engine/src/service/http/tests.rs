@@ -1,5 +1,7 @@
 //! Tests of the HTTP service on a mock connection, with requests and responses as text.
 
+use std::sync::LazyLock;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -11,6 +13,9 @@ use crate::time::Instant;
 const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
 const LATER: &str = "Sun, 06 Nov 1994 08:49:38 GMT";
 const EARLIER: &str = "Sun, 06 Nov 1994 08:49:36 GMT";
+
+static CONFIG: LazyLock<ServiceSettings> = LazyLock::new(|| config(false));
+static CONTENT: LazyLock<Content> = LazyLock::new(content);
 
 fn config(directory_index: bool) -> ServiceSettings {
     let root = "www".to_owned();
@@ -33,12 +38,11 @@ fn content() -> Content {
 
 /// Sends `input` in a single segment and returns all output of the service.
 fn exchange(input: &str) -> String {
-    exchange_with(&config(false), input)
+    exchange_with(&CONFIG, input)
 }
 
 fn exchange_with(config: &ServiceSettings, input: &str) -> String {
-    let content = content();
-    let mut mock = Mock::new(config, &content);
+    let mut mock = Mock::new(config, &CONTENT);
     mock.feed(input.as_bytes());
     String::from_utf8(mock.drain()).unwrap()
 }
@@ -49,8 +53,7 @@ fn get(fields: &str) -> String {
 }
 
 fn etag() -> String {
-    let content = content();
-    content.info(content.lookup("www", b"/a.txt").unwrap()).etag.to_string()
+    CONTENT.info(CONTENT.lookup("www", b"/a.txt").unwrap()).etag.to_string()
 }
 
 fn status(response: &str) -> &str {
@@ -81,10 +84,9 @@ fn head_returns_no_body() {
 
 #[test]
 fn file_is_queued_by_reference() {
-    let (config, content) = (config(false), content());
-    let mut mock = Mock::new(&config, &content);
+    let mut mock = Mock::new(&CONFIG, &CONTENT);
     mock.feed(b"GET /a.txt HTTP/1.0\r\n\r\n");
-    let file = content.lookup("www", b"/a.txt").unwrap();
+    let file = CONTENT.lookup("www", b"/a.txt").unwrap();
     assert_eq!(mock.wire.queue[1], Extent::Content { file, offset: 0, len: 10 });
     assert!(mock.wire.closed);
 }
@@ -131,11 +133,10 @@ fn multiple_ranges_return_multipart_response() {
 
 #[test]
 fn multipart_response_resumes_after_memory_shortage() {
-    let (config, content) = (config(false), content());
     let request = "GET /a.txt HTTP/1.1\r\nHost: h\r\nRange: bytes=0-1,4-5,-1\r\n\r\n".repeat(2);
     let expected = get("Range: bytes=0-1,4-5,-1\r\n").repeat(2);
     for (memory, extents) in [(1, 1), (100, 1), (400, 2), (5000, 1)] {
-        let mut mock = Mock::with_room(&config, &content, MAX_RESPONSE_HEAD, extents);
+        let mut mock = Mock::with_room(&CONFIG, &CONTENT, MAX_RESPONSE_HEAD, extents);
         mock.wire.memory = Some(memory);
         mock.feed(request.as_bytes());
         let mut response = mock.acknowledge();
@@ -187,9 +188,8 @@ fn failed_precondition_returns_412() {
 
 #[test]
 fn keep_alive_depends_on_version_and_connection_header() {
-    let (config, content) = (config(false), content());
     let persistence = |head: &str| {
-        let mut mock = Mock::new(&config, &content);
+        let mut mock = Mock::new(&CONFIG, &CONTENT);
         mock.feed(head.as_bytes());
         let response = String::from_utf8(mock.drain()).unwrap();
         let announces_close = response.contains("Connection: close\r\n");
@@ -209,11 +209,10 @@ fn keep_alive_depends_on_version_and_connection_header() {
 
 #[test]
 fn pipelined_requests_get_responses_in_order() {
-    let (config, content) = (config(false), content());
     let requests = "GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n".repeat(20);
     let expected = get("").repeat(20);
     for (space, extents) in [(MAX_RESPONSE_HEAD, 1), (2 * MAX_RESPONSE_HEAD, 30), (1 << 20, 3)] {
-        let mut mock = Mock::with_room(&config, &content, space, extents);
+        let mut mock = Mock::with_room(&CONFIG, &CONTENT, space, extents);
         mock.feed(requests.as_bytes());
         assert!(
             mock.wire.readable() > 0,
@@ -226,10 +225,9 @@ fn pipelined_requests_get_responses_in_order() {
 
 #[test]
 fn response_head_is_split_when_memory_is_low() {
-    let (config, content) = (config(false), content());
     let expected = get("") + &exchange("BAD\r\n\r\n");
     for memory in [0, 1, 7, 100] {
-        let mut mock = Mock::new(&config, &content);
+        let mut mock = Mock::new(&CONFIG, &CONTENT);
         mock.wire.memory = Some(memory);
         mock.feed(b"GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\nBAD\r\n\r\n");
         let mut response = mock.acknowledge();
@@ -245,8 +243,7 @@ fn response_head_is_split_when_memory_is_low() {
 
 #[test]
 fn responses_precede_fin_after_peer_shutdown() {
-    let (config, content) = (config(false), content());
-    let mut mock = Mock::with_room(&config, &content, MAX_RESPONSE_HEAD, 1);
+    let mut mock = Mock::with_room(&CONFIG, &CONTENT, MAX_RESPONSE_HEAD, 1);
     mock.feed("GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n".repeat(3).as_bytes());
     mock.feed(b"GET /a");
     mock.finish();
@@ -258,8 +255,7 @@ fn responses_precede_fin_after_peer_shutdown() {
 
 #[test]
 fn body_waits_for_free_extent() {
-    let (config, content) = (config(false), content());
-    let mut mock = Mock::with_room(&config, &content, 4096, 0);
+    let mut mock = Mock::with_room(&CONFIG, &CONTENT, 4096, 0);
     mock.feed(b"GET /a.txt HTTP/1.0\r\n\r\n");
     assert!(!mock.wire.closed);
     mock.restart();
@@ -342,9 +338,8 @@ fn directory_without_trailing_slash_redirects() {
 fn hidden_file_has_no_url() {
     let file = |path: &str| SourceFile::new("www", path, b"x"[..].into(), 0);
     let content = Content::new([file("/a"), file("/.git/b").hidden(), file("/c")]).unwrap();
-    let config = config(false);
     for (path, expected) in [("/a", "200"), ("/.git/b", "404"), ("/.git", "404"), ("/c", "200")] {
-        let mut mock = Mock::new(&config, &content);
+        let mut mock = Mock::new(&CONFIG, &content);
         mock.feed(format!("GET {path} HTTP/1.1\r\nHost: h\r\n\r\n").as_bytes());
         assert_eq!(status(str::from_utf8(&mock.drain()).unwrap()), expected, "{path}");
     }
@@ -352,7 +347,6 @@ fn hidden_file_has_no_url() {
 
 #[test]
 fn non_http1_input_gets_immediate_response() {
-    let (config, content) = (config(false), content());
     for (input, response) in [
         (&b"\x16\x03\x01\x02"[..], "HTTP/1.1 400 "),
         (b"SSH-2.0-OpenSSH_9.2\r\n", "HTTP/1.1 400 "),
@@ -361,7 +355,7 @@ fn non_http1_input_gets_immediate_response() {
         (b"GET /docs/../a.txt\n", "0123456789"),
         (b"GET /nothing\r\n", "404 Not Found\n"),
     ] {
-        let mut mock = Mock::new(&config, &content);
+        let mut mock = Mock::new(&CONFIG, &CONTENT);
         mock.feed(input);
         let output = String::from_utf8(mock.drain()).unwrap();
         assert!(output.starts_with(response) && mock.wire.closed, "{output}");
@@ -370,13 +364,12 @@ fn non_http1_input_gets_immediate_response() {
 
 #[test]
 fn small_get_body_is_skipped() {
-    let (config, content) = (config(false), content());
     let request = |length: usize, extra_fields: &str| {
         let body = "x".repeat(length);
         let head = format!(
             "GET /a.txt HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n{extra_fields}\r\n"
         );
-        let mut mock = Mock::new(&config, &content);
+        let mut mock = Mock::new(&CONFIG, &CONTENT);
         mock.feed(head.as_bytes());
         let waits = mock.drain().is_empty();
         mock.feed(body.as_bytes());
@@ -400,8 +393,7 @@ fn request_head_size_is_limited() {
 
 #[test]
 fn data_after_last_request_is_discarded() {
-    let (config, content) = (config(false), content());
-    let mut mock = Mock::new(&config, &content);
+    let mut mock = Mock::new(&CONFIG, &CONTENT);
     mock.feed(b"POST /a.txt HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nGET ");
     mock.feed(b"/ HTTP/1.1\r\n\r\n");
     assert_eq!((mock.wire.readable(), mock.wire.closed, mock.wire.aborted), (0, true, false));
@@ -410,8 +402,7 @@ fn data_after_last_request_is_discarded() {
 
 #[test]
 fn incomplete_request_head_times_out() {
-    let (config, content) = (config(false), content());
-    let mut mock = Mock::new(&config, &content);
+    let mut mock = Mock::new(&CONFIG, &CONTENT);
     mock.feed(b"GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n");
     mock.drain();
     assert_eq!(mock.wire.timer, None, "the service must not set a timer on an idle connection");
@@ -428,8 +419,7 @@ fn incomplete_request_head_times_out() {
 
 #[test]
 fn response_cancels_timeout_started_by_empty_line() {
-    let (config, content) = (config(false), content());
-    let mut mock = Mock::new(&config, &content);
+    let mut mock = Mock::new(&CONFIG, &CONTENT);
     for chunk in ["\r", "\n", "GET /a.txt HTTP/1.1\r\nHost: h\r\n\r\n"] {
         mock.feed(chunk.as_bytes());
     }
@@ -439,8 +429,8 @@ fn response_cancels_timeout_started_by_empty_line() {
 
 /// Feeds `chunks` to the service. Returns its output, whether it sent a FIN, and whether it sent a RST.
 fn outcome(chunks: &[&[u8]], space: usize) -> (Vec<u8>, bool, bool) {
-    let (config, content) = (config(true), content());
-    let mut mock = Mock::with_room(&config, &content, space, 2);
+    let config = config(true);
+    let mut mock = Mock::with_room(&config, &CONTENT, space, 2);
     let mut out = Vec::new();
     for chunk in chunks {
         mock.feed(chunk);

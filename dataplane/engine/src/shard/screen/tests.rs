@@ -9,30 +9,18 @@ use super::*;
 use crate::addr::{Endpoint, Flow};
 use crate::content::Content;
 use crate::digest::Digest;
-use crate::egress::{Egress, Outgoing};
 use crate::guard::{Guard, Verdict};
 use crate::seq::SeqNumber;
 use crate::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder, StreamLength};
 use crate::tcp::{ChallengeLimit, State};
-use crate::wire::segment::{MAX_HEADER_LEN, Segment, SegmentHeader, ip_header_len};
+use crate::wire::fixtures::{Packets, packet, verified};
+use crate::wire::segment::SegmentHeader;
 use crate::wire::tcp::{Flags, Options, Timestamps};
-use crate::wire::{Checksums, checksum};
 
 const ECHO: u16 = 7;
 const STREAM: u16 = 20;
 /// The peer's initial sequence number.
 const ISN: u32 = 5000;
-
-#[derive(Default)]
-struct Packets(Vec<Vec<u8>>);
-
-impl Egress for Packets {
-    const WANTS_PAYLOAD: bool = false;
-
-    fn emit(&mut self, packet: &Outgoing<'_>) {
-        self.0.push(packet.header.to_vec());
-    }
-}
 
 fn config() -> Arc<Settings> {
     let requested =
@@ -41,16 +29,9 @@ fn config() -> Arc<Settings> {
         ServiceSettings::new("echo", ECHO, ServiceKind::Echo),
         ServiceSettings::new("stream-n", STREAM, requested),
     ];
-    let (max_connections, pool_blocks, tx_segments) = (8, 256, 256);
-    SettingsBuilder {
-        max_connections,
-        pool_blocks,
-        tx_segments,
-        services,
-        ..SettingsBuilder::default()
-    }
-    .build()
-    .unwrap()
+    let mut config = SettingsBuilder { services, ..SettingsBuilder::default() };
+    (config.max_connections, config.pool_blocks, config.tx_segments) = (8, 256, 256);
+    config.build().unwrap()
 }
 
 fn flow(port: u16) -> Flow {
@@ -73,22 +54,11 @@ struct PeerSegment {
 
 impl PeerSegment {
     fn to_bytes(&self) -> Vec<u8> {
-        let mss = self.flags.syn().then_some(1000);
-        let timestamps = self.timestamp.map(|value| Timestamps { value, echo: 0 });
-        let header = SegmentHeader {
-            flow: flow(self.port),
-            seq: self.seq,
-            ack: self.ack,
-            flags: self.flags,
-            window: 3000,
-            options: Options { mss, timestamps, ..Options::default() },
-        };
-        let mut bytes = vec![0; MAX_HEADER_LEN];
-        let len = header.emit(self.payload.len() as u16, &mut bytes);
-        bytes.truncate(len);
-        checksum::finish_tcp(&mut bytes, ip_header_len(header.flow.local.addr), &[&self.payload]);
-        bytes.extend_from_slice(&self.payload);
-        bytes
+        let PeerSegment { port, flags, seq, ack, timestamp, ref payload } = *self;
+        let mss = flags.syn().then_some(1000);
+        let timestamps = timestamp.map(|value| Timestamps { value, echo: 0 });
+        let options = Options { mss, timestamps, ..Options::default() };
+        packet(&SegmentHeader { flow: flow(port), seq, ack, flags, window: 3000, options }, payload)
     }
 }
 
@@ -124,8 +94,7 @@ impl Fixture {
         let peer_segment =
             PeerSegment { port, flags, seq: SeqNumber(seq), ack, timestamp, payload };
         let bytes = peer_segment.to_bytes();
-        let segment =
-            Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed");
+        let segment = verified(&bytes);
         self.shard.step(self.now(), &[segment], &mut Packets::default());
     }
 
@@ -226,7 +195,7 @@ proptest! {
             payload,
         };
         let bytes = peer_segment.to_bytes();
-        let mut segments = [Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed")];
+        let mut segments = [verified(&bytes)];
         prop_assert!(!fixture.shard.look_up(&mut segments));
         let guard = Guard::with_settings(&config(), 1);
         let verdict = guard.screen_known(&fixture.shard, fixture.now(), &segments[0], true);
@@ -255,8 +224,7 @@ fn forged_segments_are_dropped_and_genuine_ones_logged() {
     let verdict = |flags: Flags, seq: SeqNumber, ack: SeqNumber, payload: &[u8], first: bool| {
         let (port, payload) = (fixture.port, payload.to_vec());
         let bytes = PeerSegment { port, flags, seq, ack, timestamp: None, payload }.to_bytes();
-        let mut segments =
-            [Segment::parse(&bytes, Checksums::Verify).expect("the segment must be well-formed")];
+        let mut segments = [verified(&bytes)];
         assert!(!fixture.shard.look_up(&mut segments));
         guard.screen_known(&fixture.shard, now, &segments[0], first)
     };

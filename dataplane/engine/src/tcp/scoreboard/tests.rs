@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 fn queue_of(count: u32) -> (SentSlab, SentQueue) {
-    let mut slab = SentSlab::new(64);
+    let mut slab = SentSlab::new(2 * count);
     let mut queue = SentQueue::default();
     for i in 0..count {
         let now = Instant::from_micros(u64::from(i));
@@ -90,10 +90,7 @@ fn seq_of(segment: u32) -> SeqNumber {
 /// Without this, every ACK for a large flight with one gap would traverse the entire flight.
 #[test]
 fn sacked_run_is_skipped_in_one_step() {
-    let (mut slab, mut queue) = (SentSlab::new(2000), SentQueue::default());
-    for i in 0..1000 {
-        queue.push(&mut slab, Instant::ZERO, seq_of(i), 100, Controls::default());
-    }
+    let (mut slab, mut queue) = queue_of(1000);
     for newest in 2..=990 {
         assert_eq!(queue.sack(&mut slab, (seq_of(1), seq_of(newest)), |_| {}), 100);
         let first = &slab.entries[1];
@@ -112,10 +109,7 @@ fn sacked_run_is_skipped_in_one_step() {
 #[test]
 fn sack_block_search_is_bounded() {
     let count = 3 * MAX_SEARCH;
-    let (mut slab, mut queue) = (SentSlab::new(count), SentQueue::default());
-    for i in 0..count {
-        queue.push(&mut slab, Instant::ZERO, seq_of(i), 100, Controls::default());
-    }
+    let (mut slab, mut queue) = queue_of(count);
     for i in (1..count).step_by(2) {
         queue.sack(&mut slab, (seq_of(i), seq_of(i + 1)), |_| {});
     }
