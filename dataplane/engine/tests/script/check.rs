@@ -1,5 +1,7 @@
 //! Compares the packets that the shard sent with the packets that a script expects.
 
+use std::fmt::Display;
+
 use super::flow::{Flow, options};
 use super::packet::{Packet, URG, letters};
 use super::syntax::{Number, Opt, Segment};
@@ -7,48 +9,46 @@ use super::syntax::{Number, Opt, Segment};
 /// Compares `got` with `expected`. The error describes the first mismatch.
 pub fn compare(expected: &Segment, got: &Packet, flow: &Flow) -> Result<(), String> {
     let tcp = &got.tcp;
-    let check_field = |field: &str, expected: String, got: String| {
-        if expected == got {
-            Ok(())
-        } else {
-            Err(format!("{field}: expected {expected}, got {got}"))
-        }
-    };
     check_field("flags", letters(expected.flags), letters(tcp.flags))?;
     if let Some(seq) = expected.seq.filter(|seq| *seq != Number::Any) {
         let expected = flow.relative_to_iss(flow.shard_number(seq));
         check_field("sequence number", expected, flow.relative_to_iss(tcp.seq))?;
     }
-    if let Some(len) = expected.len {
-        check_field("length", len.to_string(), got.payload.len().to_string())?;
-    }
+    check_optional("length", expected.len, got.payload.len())?;
     if let Some(ack) = expected.ack.filter(|ack| *ack != Number::Any) {
         let expected = flow.relative_to_isn(flow.peer_number(ack));
         check_field("acknowledgment", expected, flow.relative_to_isn(tcp.ack))?;
     }
-    if let Some(window) = expected.window {
-        check_field("window", window.to_string(), tcp.window.to_string())?;
-    }
+    check_optional("window", expected.window, tcp.window)?;
     let urgent = expected.urgent.unwrap_or(0);
     if expected.flags & URG != 0 || urgent != 0 {
-        check_field("urgent pointer", urgent.to_string(), tcp.urgent.to_string())?;
+        check_field("urgent pointer", urgent, tcp.urgent)?;
     }
     if let Some(expected) = &expected.options {
         compare_options(expected, got, flow)?;
     }
-    if let Some(ecn) = expected.ip.ecn {
-        check_field("ECN", ecn.to_string(), (got.ip.traffic_class & 3).to_string())?;
-    }
-    if let Some(dscp) = expected.ip.dscp {
-        check_field("DSCP", dscp.to_string(), (got.ip.traffic_class >> 2).to_string())?;
-    }
-    if let Some(ttl) = expected.ip.ttl {
-        check_field("TTL", ttl.to_string(), got.ip.ttl.to_string())?;
-    }
-    if let Some(fragment) = expected.ip.fragment {
-        check_field("fragment field", fragment.to_string(), got.ip.fragment.to_string())?;
-    }
+    check_optional("ECN", expected.ip.ecn, got.ip.traffic_class & 3)?;
+    check_optional("DSCP", expected.ip.dscp, got.ip.traffic_class >> 2)?;
+    check_optional("TTL", expected.ip.ttl, got.ip.ttl)?;
+    check_optional("fragment field", expected.ip.fragment, got.ip.fragment)?;
     compare_content(expected, got, flow)
+}
+
+fn check_field<T: PartialEq + Display>(field: &str, expected: T, got: T) -> Result<(), String> {
+    check_equal(expected, got).map_err(|error| format!("{field}: {error}"))
+}
+
+/// Checks a field only if the script specifies it.
+fn check_optional<T: PartialEq + Display>(
+    field: &str,
+    expected: Option<T>,
+    got: T,
+) -> Result<(), String> {
+    expected.map_or(Ok(()), |expected| check_field(field, expected, got))
+}
+
+pub fn check_equal<T: PartialEq + Display>(expected: T, got: T) -> Result<(), String> {
+    if expected == got { Ok(()) } else { Err(format!("expected {expected}, got {got}")) }
 }
 
 /// Compares the payload with the content given in the script, or else with the data that the service wrote.
@@ -86,19 +86,12 @@ fn option_matches(expected: &Opt, found: &Opt, flow: &Flow) -> bool {
             Opt::Timestamps { value, echo },
             Opt::Timestamps { value: Number::Raw(found_value), echo: Number::Raw(found_echo) },
         ) => {
-            let value_matches = match value {
-                Number::Relative(n) => {
-                    found_value.wrapping_sub(flow.first_timestamp()) == *n as u32
-                }
-                Number::Raw(raw) => raw == found_value,
+            let matches = |expected: Number, found: u32, base| match expected {
+                Number::Relative(n) => found.wrapping_sub(base) == n as u32,
+                Number::Raw(raw) => raw == found,
                 Number::Last | Number::Any => true,
             };
-            let echo_matches = match echo {
-                Number::Relative(n) => *found_echo == *n as u32,
-                Number::Raw(raw) => raw == found_echo,
-                Number::Last | Number::Any => true,
-            };
-            value_matches && echo_matches
+            matches(*value, *found_value, flow.first_timestamp()) && matches(*echo, *found_echo, 0)
         }
         (Opt::Sack(expected), Opt::Sack(found)) => {
             let raw = |(start, end): &(Number, Number)| {

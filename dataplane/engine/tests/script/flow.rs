@@ -105,20 +105,12 @@ impl Flow {
 
     /// Resolves a script number in the peer's sequence space to its value on the wire.
     pub fn peer_number(&self, number: Number) -> u32 {
-        match number {
-            Number::Relative(n) => self.isn.wrapping_add(n as u32),
-            Number::Raw(raw) => raw,
-            Number::Last | Number::Any => self.peer_end,
-        }
+        resolve(number, self.isn, self.peer_end)
     }
 
     /// Resolves a script number in the shard's sequence space to its value on the wire.
     pub fn shard_number(&self, number: Number) -> u32 {
-        match number {
-            Number::Relative(n) => self.iss.unwrap_or(0).wrapping_add(n as u32),
-            Number::Raw(raw) => raw,
-            Number::Last | Number::Any => self.sent_end,
-        }
+        resolve(number, self.iss.unwrap_or(0), self.sent_end)
     }
 
     /// Formats one of the shard's sequence numbers relative to its ISN, as in a script.
@@ -243,20 +235,13 @@ impl Flow {
 
     /// Resolves one of the peer's timestamps, which scripts give as absolute values.
     fn peer_timestamp_value(&self, number: Number) -> u32 {
-        match number {
-            Number::Relative(value) => value as u32,
-            Number::Raw(value) => value,
-            Number::Last | Number::Any => self.peer_timestamp.map_or(0, |(value, _)| value),
-        }
+        resolve(number, 0, self.peer_timestamp.map_or(0, |(value, _)| value))
     }
 
     /// Resolves one of the shard's timestamps, which scripts give relative to its first TSval.
     fn shard_timestamp_value(&self, number: Number) -> u32 {
-        match number {
-            Number::Relative(value) => self.first_timestamp().wrapping_add(value as u32),
-            Number::Raw(value) => value,
-            Number::Last | Number::Any => self.shard_timestamps.map_or(0, |(_, last)| last),
-        }
+        let (first, last) = self.shard_timestamps.unwrap_or_default();
+        resolve(number, first, last)
     }
 
     /// Updates the state from a packet that the shard sent, and checks the invariants that apply to all packets.
@@ -334,6 +319,14 @@ impl Flow {
         }
         self.advertised = Some((tcp.ack, edge));
         Ok(())
+    }
+}
+
+fn resolve(number: Number, first: u32, last: u32) -> u32 {
+    match number {
+        Number::Relative(n) => first.wrapping_add(n as u32),
+        Number::Raw(raw) => raw,
+        Number::Last | Number::Any => last,
     }
 }
 

@@ -92,18 +92,15 @@ fn command(words: &mut Reader) -> Result<Command, String> {
 }
 
 fn assertion(verb: &str, words: &mut Reader) -> Result<Assertion, String> {
-    let named = |words: &mut Reader| Ok::<_, String>((words.word("a name")?, comparison(words)?));
     Ok(match verb {
         "state" => Assertion::State(words.word("a state")?),
         "events" => Assertion::Events(words.rest()?),
         "readable" => Assertion::Readable(words.number("a byte count")?),
         "urgent" => Assertion::Urgent(words.number("a byte count")?),
-        "counter" => named(words).map(|(name, comparison)| Assertion::Counter(name, comparison))?,
-        "malformed" => {
-            named(words).map(|(name, comparison)| Assertion::Malformed(name, comparison))?
-        }
-        "info" => named(words).map(|(name, comparison)| Assertion::Info(name, comparison))?,
-        "memory" => named(words).map(|(name, comparison)| Assertion::Memory(name, comparison))?,
+        "counter" => Assertion::Counter(words.word("a name")?, comparison(words)?),
+        "malformed" => Assertion::Malformed(words.word("a name")?, comparison(words)?),
+        "info" => Assertion::Info(words.word("a name")?, comparison(words)?),
+        "memory" => Assertion::Memory(words.word("a name")?, comparison(words)?),
         _ => return Err(format!("unknown command \"{verb}\"")),
     })
 }
@@ -127,15 +124,14 @@ fn content(words: &mut Reader) -> Result<Content, String> {
 }
 
 fn connect(words: &mut Reader) -> Result<Connect, String> {
-    let mut connect = Connect { to: None, fails: None };
-    if words.accept("to") {
-        let text = words.word("an address")?;
-        connect.to = Some(text.parse().map_err(|_| format!("invalid address \"{text}\""))?);
-    }
-    if words.accept("fails") {
-        connect.fails = Some(words.word("an error name")?);
-    }
-    Ok(connect)
+    let to = if words.accept("to") { Some(address(words)?) } else { None };
+    let fails = if words.accept("fails") { Some(words.word("an error name")?) } else { None };
+    Ok(Connect { to, fails })
+}
+
+fn address(words: &mut Reader) -> Result<std::net::IpAddr, String> {
+    let text = words.word("an address")?;
+    text.parse().map_err(|_| format!("invalid address \"{text}\""))
 }
 
 fn feed(text: &str) -> Result<Command, String> {
@@ -177,12 +173,9 @@ fn icmp(words: &mut Reader) -> Result<Icmp, String> {
 
 /// Parses the attributes of a SYN whose sequence number and length are implied.
 fn syn_segment(words: &mut Reader) -> Result<Segment, String> {
-    let mut segment =
-        Segment { seq: Some(Number::Relative(0)), len: Some(0), ..Segment::default() };
+    let mut segment = Segment::default();
     attributes(words, &mut segment)?;
-    if segment.options.is_none() {
-        segment.options = Some(vec![Opt::Mss(1000)]);
-    }
+    segment.options.get_or_insert(vec![Opt::Mss(1000)]);
     Ok(segment)
 }
 
@@ -225,17 +218,13 @@ fn attributes(words: &mut Reader, segment: &mut Segment) -> Result<(), String> {
 }
 
 fn ip_attribute(word: &str, words: &mut Reader, segment: &mut Segment) -> Result<(), String> {
-    let address = |words: &mut Reader| {
-        let text = words.word("an address")?;
-        text.parse().map(Some).map_err(|_| format!("invalid address \"{text}\""))
-    };
     let (ip, corruption) = (&mut segment.ip, &mut segment.corruption);
     match word {
         "ecn" => ip.ecn = Some(codepoint(&words.word("a codepoint")?)?),
         "dscp" => ip.dscp = Some(words.number("a codepoint")?),
         "ttl" => ip.ttl = Some(words.number("a hop count")?),
-        "from" => ip.source = address(words)?,
-        "to" => ip.destination = address(words)?,
+        "from" => ip.source = Some(address(words)?),
+        "to" => ip.destination = Some(address(words)?),
         "ipopt" => ip.options = hex(&words.word("hex bytes")?)?,
         "label" => ip.flow_label = Some(words.number("a flow label")?),
         "ext" => ip.extensions.push(extension(words)?),

@@ -16,7 +16,7 @@ use engine::wire::icmp_error::IcmpError;
 use engine::wire::segment::{Segment as Received, reset_for};
 use engine::wire::{Checksums, Malformed};
 
-use super::check::{compare, render};
+use super::check::{check_equal, compare, render};
 use super::flow::{Flow, pattern};
 use super::icmp;
 use super::ip::{Family, IpFields};
@@ -80,6 +80,14 @@ impl Line {
     }
 }
 
+impl Segment {
+    /// Returns a segment without payload, with relative sequence and acknowledgment numbers.
+    fn bare(flags: u8, seq: i64, ack: Option<i64>) -> Segment {
+        let (seq, ack) = (Some(Number::Relative(seq)), ack.map(Number::Relative));
+        Segment { flags, seq, len: Some(0), ack, ..Segment::default() }
+    }
+}
+
 /// A packet that the shard sent and that no script line has matched yet.
 struct Sent {
     at_us: u64,
@@ -120,7 +128,7 @@ struct World {
 impl World {
     fn new(setup: Setup, mode: Mode) -> World {
         World {
-            shard: Shard::with_settings(0, Arc::clone(&setup.config), Arc::clone(&setup.content)),
+            shard: Shard::with_settings(0, Arc::clone(&setup.config), Arc::default()),
             guard: setup
                 .guarded
                 .then(|| Guard::with_settings(&setup.config, MAX_SEGMENTS_PER_STEP)),
@@ -295,11 +303,11 @@ impl World {
     }
 
     /// Runs one step: receives `segments`, calls `act` as the application, and flushes the output.
-    fn step(
+    fn step<T>(
         &mut self,
         segments: &[Received<'_>],
-        act: impl FnOnce(&mut Shard) -> Result<(), String>,
-    ) -> Result<(), String> {
+        act: impl FnOnce(&mut Shard) -> Result<T, String>,
+    ) -> Result<T, String> {
         let mut out = Recorder::default();
         self.shard.take_in(Instant::from_micros(self.now_us), segments, &mut out);
         self.collect_events();
@@ -348,9 +356,8 @@ impl World {
     fn restore(&mut self) -> Result<(), String> {
         let mut bytes = Vec::new();
         self.shard.save(&mut bytes);
-        let (config, content) = (Arc::clone(&self.setup.config), Arc::clone(&self.setup.content));
-        let shard =
-            Shard::restore_with(config, content, &bytes).map_err(|error| error.to_string())?;
+        let shard = Shard::restore_with(Arc::clone(&self.setup.config), Arc::default(), &bytes)
+            .map_err(|error| error.to_string())?;
         if shard.full_digest() != self.shard.full_digest() {
             return Err("the restored shard's digest differs from the original's".to_owned());
         }
@@ -423,57 +430,26 @@ impl World {
     }
 
     fn handshake(&mut self, name: &str, syn: &Segment) -> Result<(), String> {
-        let flags = SYN | syn.flags;
-        let with = |flags, ack, options: Option<_>| Segment {
-            flags,
-            seq: syn.seq,
-            len: Some(0),
-            ack,
-            window: syn.window,
-            options,
-            ..Segment::default()
-        };
-        self.send(name, &with(flags, None, syn.options.clone()))?;
-        let one = Some(Number::Relative(1));
-        let response = Segment { window: None, ..with(SYN | ACK, one, None) };
-        self.expect(name, &response, (self.now_us, self.now_us))?;
-        self.send(name, &Segment { seq: one, ..with(ACK, one, None) })
+        let (window, options) = (syn.window, syn.options.clone());
+        self.send(name, &Segment { window, options, ..Segment::bare(SYN, 0, None) })?;
+        self.expect(name, &Segment::bare(SYN | ACK, 0, Some(1)), (self.now_us, self.now_us))?;
+        self.send(name, &Segment { window, ..Segment::bare(ACK, 1, Some(1)) })
     }
 
     fn connected(&mut self, name: &str, response: &Segment) -> Result<(), String> {
         self.connect(name, &Connect { to: None, fails: None })?;
-        let first = Some(Number::Relative(0));
-        let one = Some(Number::Relative(1));
         let now = (self.now_us, self.now_us);
-        let syn = Segment { flags: SYN, seq: first, len: Some(0), ..Segment::default() };
-        self.expect(name, &syn, now)?;
-        let syn_ack = Segment {
-            flags: SYN | ACK,
-            seq: first,
-            len: Some(0),
-            ack: one,
-            window: response.window,
-            options: response.options.clone(),
-            ..Segment::default()
-        };
-        self.send(name, &syn_ack)?;
-        let ack = Segment { flags: ACK, seq: one, len: Some(0), ack: one, ..Segment::default() };
-        self.expect(name, &ack, now)
+        self.expect(name, &Segment::bare(SYN, 0, None), now)?;
+        let (window, options) = (response.window, response.options.clone());
+        self.send(name, &Segment { window, options, ..Segment::bare(SYN | ACK, 0, Some(1)) })?;
+        self.expect(name, &Segment::bare(ACK, 1, Some(1)), now)
     }
 
     fn feed(&mut self, name: &str, from: i64, to: i64, each: usize) -> Result<(), String> {
-        let mut at = from;
-        while at < to {
-            let segment = Segment {
-                flags: ACK,
-                seq: Some(Number::Relative(at)),
-                len: Some(each),
-                ..Segment::default()
-            };
-            self.send(name, &segment)?;
+        for at in (from..to).step_by(each) {
+            self.send(name, &Segment { len: Some(each), ..Segment::bare(ACK, at, None) })?;
             self.perform_service_action(name, &Service::Read(Content::All))?;
             self.sent.clear();
-            at += each as i64;
         }
         Ok(())
     }
@@ -487,11 +463,7 @@ impl World {
             remote = Endpoint::new(address, remote.port);
         }
         let now = Instant::from_micros(self.now_us);
-        let mut opened = Ok(ConnectionId(0));
-        self.step(&[], |shard| {
-            opened = shard.open(now, local, remote, 0);
-            Ok(())
-        })?;
+        let opened = self.step(&[], |shard| Ok(shard.open(now, local, remote, 0)))?;
         match (&connect.fails, opened) {
             (None, Ok(_)) => self.advance(self.now_us),
             (None, Err(error)) => Err(error.to_string()),
@@ -510,11 +482,9 @@ impl World {
     fn perform_service_action(&mut self, name: &str, action: &Service) -> Result<(), String> {
         let id = ConnectionId(self.connection(name).ok_or("the flow has no connection")?.id);
         let written = self.flows[name].written.len();
-        let mut outcome = ActionOutcome::Nothing;
-        self.step(&[], |shard| {
+        let outcome = self.step(&[], |shard| {
             let mut stream = shard.stream(id).ok_or("the connection is closed")?;
-            outcome = act(&mut stream, action, written)?;
-            Ok(())
+            act(&mut stream, action, written)
         })?;
         let flow = self.flow_mut(name);
         match (outcome, action) {
@@ -577,24 +547,19 @@ impl World {
     /// Returns the number of readable bytes and urgent bytes in the service's stream.
     fn stream_status(&mut self, name: &str) -> Result<(usize, u32), String> {
         let id = ConnectionId(self.connection(name).ok_or("the flow has no connection")?.id);
-        let mut seen = (0, 0);
+
         self.step(&[], |shard| {
             let stream = shard.stream(id).ok_or("the connection is closed")?;
-            seen = (stream.readable(), stream.urgent());
-            Ok(())
-        })?;
-        Ok(seen)
+            Ok((stream.readable(), stream.urgent()))
+        })
     }
 
     fn assert(&mut self, name: &str, assertion: &Assertion) -> Result<(), String> {
         let info = self.connection(name);
-        let check_equal = |expected: String, got: String| {
-            if expected == got { Ok(()) } else { Err(format!("expected {expected}, got {got}")) }
-        };
         match assertion {
             Assertion::State(state) => {
                 let got = info.map_or("none", |info| info.state.name());
-                check_equal(state.clone(), got.to_owned())
+                check_equal(state.as_str(), got)
             }
             Assertion::Events(expected) => {
                 let got = std::mem::take(&mut self.flow_mut(name).events);
@@ -605,20 +570,17 @@ impl World {
             }
             Assertion::Readable(expected) => {
                 let (readable, _) = self.stream_status(name)?;
-                check_equal(expected.to_string(), readable.to_string())
+                check_equal(*expected, readable)
             }
             Assertion::Urgent(expected) => {
                 let (_, urgent) = self.stream_status(name)?;
-                check_equal(expected.to_string(), urgent.to_string())
+                check_equal(*expected, urgent as usize)
             }
             Assertion::Counter(counter, comparison) => {
-                let found = self.shard.stats().iter().find(|(name, _)| name == counter);
                 let guard = self.guard.as_ref().map(|guard| guard.of_service(0).0);
-                let found = found.map(|(_, value)| value).or_else(|| {
-                    guard
-                        .and_then(|guard| guard.iter().find(|(name, _)| name == counter))
-                        .map(|c| c.1)
-                });
+                let found = self.shard.stats().iter().find(|(name, _)| name == counter);
+                let in_guard = || Some(guard?.iter().find(|(name, _)| name == counter)?.1);
+                let found = found.map(|(_, value)| value).or_else(in_guard);
                 comparison.check(found.ok_or_else(|| format!("unknown counter {counter}"))?)
             }
             Assertion::Malformed(kind, comparison) => {

@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use engine::addr::{Addr, Endpoint};
-use engine::content::Content;
 use engine::settings::{ServiceKind, ServiceSettings, Settings, SettingsBuilder};
 use toml::{Table, Value};
 
@@ -25,7 +24,6 @@ const SCRIPTED_KIND: &str = "external";
 
 pub struct Setup {
     pub config: Arc<Settings>,
-    pub content: Arc<Content>,
     pub peer_isn: u32,
     /// Whether a guard screens segments before they reach the shard.
     pub guarded: bool,
@@ -63,7 +61,7 @@ impl Setup {
         config.services = vec![service];
         config.mtu += extra_mtu;
         let config = config.build().map_err(|error| error.to_string())?;
-        let isn = match peer.get("isn") {
+        let peer_isn = match peer.get("isn") {
             None => PEER_ISN,
             Some(value) => {
                 let isn = value.as_integer().and_then(|isn| u32::try_from(isn).ok());
@@ -74,15 +72,8 @@ impl Setup {
             Family::V4 => IPV4.map(IpAddr::from),
             Family::V6 => IPV6.map(IpAddr::from),
         };
-        Ok(Setup {
-            config,
-            content: Arc::new(Content::default()),
-            peer_isn: isn,
-            guarded: peer.get("guarded").and_then(Value::as_bool).unwrap_or(false),
-            local,
-            remote,
-            extra_mtu,
-        })
+        let guarded = peer.get("guarded").and_then(Value::as_bool).unwrap_or(false);
+        Ok(Setup { config, peer_isn, guarded, local, remote, extra_mtu })
     }
 
     /// Returns the endpoints of flow `index`, with the shard's first.
@@ -114,10 +105,7 @@ fn settings(changes: Table) -> Result<SettingsBuilder, String> {
 }
 
 fn service(mut changes: Table) -> Result<ServiceSettings, String> {
-    let scripted = match changes.get("kind") {
-        Some(kind) => kind.as_str() == Some(SCRIPTED_KIND),
-        None => true,
-    };
+    let scripted = changes.get("kind").is_none_or(|kind| kind.as_str() == Some(SCRIPTED_KIND));
     if scripted {
         changes.remove("kind");
     }
