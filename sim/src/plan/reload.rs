@@ -25,7 +25,8 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 
 impl Machine {
     /// Returns this machine with a later revision of its configuration. Each revision renumbers the services and
-    /// changes the settings of all services and pools. Revision 2 also disables forwarding.
+    /// changes the settings of all services and pools. Revision 2 also disables forwarding, and renames all pools and
+    /// the relays without TLS.
     #[must_use]
     pub fn revised(&self, revision: u8) -> Machine {
         let mut machine = Machine { revision, ..self.clone() };
@@ -34,6 +35,10 @@ impl Machine {
             for service in &mut config.services {
                 if let Some(rules) = self.rules.get(&service.port) {
                     rules[usize::from(revision)].configure(service);
+                }
+                let is_relay = matches!(service.kind, ServiceKind::Relay { .. });
+                if revision == 2 && is_relay && service.tls.is_none() {
+                    service.name.make_ascii_uppercase();
                 }
                 service.nagle = !service.nagle;
                 service.send_buffer_bytes += 4096;
@@ -44,6 +49,10 @@ impl Machine {
             }
             let (name, port) = (format!("added-{revision}"), 100 + u16::from(revision));
             config.services.insert(0, ServiceSettings::new(&name, port, ServiceKind::Echo));
+            if revision == 2 {
+                config.pools.iter_mut().for_each(|pool| pool.name.make_ascii_uppercase());
+                machine.checks.iter_mut().for_each(|check| check.name.make_ascii_uppercase());
+            }
             for pool in &mut config.pools {
                 pool.balance = match pool.balance {
                     Balance::RoundRobin => Balance::Least,
