@@ -85,7 +85,7 @@ impl Connections<'_> {
         }
         let kind = &self.config.services[usize::from(tcb.service)].kind;
         self.files.enter(tcb.service);
-        let id = self.slots.insert(Slot { service: ServiceState::new(kind), tcb });
+        let id = self.slots.insert(tcb, ServiceState::new(kind));
         self.scheduler.push(id, self.slots.tcb_mut(id)?);
         Some(id)
     }
@@ -171,7 +171,7 @@ impl Connections<'_> {
             self.usage.count(self.config, &mut tcb);
         }
         self.files.enter(tcb.service);
-        self.slots.insert(Slot { tcb, service });
+        self.slots.insert(tcb, service);
         Ok(())
     }
 

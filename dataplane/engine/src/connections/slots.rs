@@ -147,12 +147,13 @@ impl Slots {
 
     /// Inserts a connection and returns its slot ID. The caller must have checked `max_connections`.
     #[inline(always)]
-    pub fn insert(&mut self, slot: Slot) -> u32 {
-        let flow = slot.tcb.flow;
+    pub fn insert(&mut self, tcb: Tcb, service: ServiceState) -> u32 {
         let id = self.vacant.pop().unwrap_or_else(|| self.grow());
-        self.all[id as usize] = Some(slot);
-        let inserted = self.table.insert(flow_hash(&flow), &flow, id);
+        let inserted = self.table.insert(flow_hash(&tcb.flow), &tcb.flow, id);
         assert!(inserted.is_ok(), "the flow table has capacity for every slot");
+        // Indexing first lets the compiler build the slot in place.
+        let slot = &mut self.all[id as usize];
+        *slot = Some(Slot { tcb, service });
         id
     }
 

@@ -71,7 +71,7 @@ mod tests {
     use super::Transition::*;
     use super::*;
     use crate::addr::{Addr, Endpoint, Flow};
-    use crate::connections::Slot;
+
     use crate::service::ServiceState;
     use crate::settings::{ServiceKind, ServiceSettings, Settings};
     use crate::tcp::tcb::Tcb;
@@ -88,7 +88,7 @@ mod tests {
         let (mut slots, mut tables) = (Slots::new(&config), Replays::default());
         for local in [1, 2].map(|port| Endpoint::new(Addr::from_ipv4_octets([10; 4]), port)) {
             let tcb = Tcb::active(Flow { local, remote: local }, Instant::ZERO, &config, 0);
-            slots.insert(Slot { tcb, service: ServiceState::Relay(Default::default()) });
+            slots.insert(tcb, ServiceState::Relay(Default::default()));
         }
         for transition in transitions {
             transition.apply(0, &mut slots, &mut tables, &mut Pool::new(16));
