@@ -11,6 +11,8 @@ use std::time::Duration;
 use harness::*;
 
 const SECONDS_PER_ROUND: u64 = 12;
+/// The transfers have fixed sizes, so a shorter run would saturate two cores and slow down the rounds.
+const MIN_SECONDS: u64 = 120;
 const SUBSCRIBERS: usize = 1000;
 const DATABASE: &str = "postgresql://postgres@$VIP/postgres";
 
@@ -101,7 +103,8 @@ pub fn run(args: &Args) -> bool {
     let ports = [("postgres", 5432), ("redis", 6379), ("nginx", 8080), ("sshd", 2222)];
     let services =
         ports.map(|(name, port)| args.service(name, port).to(&["backend"], port).to_string());
-    let (lab, seconds) = (lab.serving(services.concat()), (args.rounds + 2) * SECONDS_PER_ROUND);
+    let lab = lab.serving(services.concat());
+    let seconds = MIN_SECONDS.max((args.rounds + 2) * SECONDS_PER_ROUND);
     let subscribers = subscribe(&lab);
     let clients = clients(&lab, seconds, sshd.is_some());
     let scenario = Scenario::new(&lab, &clients);
@@ -158,7 +161,7 @@ fn clients(lab: &Lab, seconds: u64, has_ssh: bool) -> Vec<Client> {
     let repeat = |line: &str| format!("while [ ! -e \"$STOP\" ]; do {line}; done");
     let curl = format!("curl -fsS --limit-rate {}", (1 << 30) / seconds);
     let mut clients = vec![
-        lab.spawn("pgbench", &format!("pgbench -nc 5 -T {seconds} {DATABASE}")).using(5),
+        lab.spawn("pgbench", &format!("pgbench -nc 5 -R 200 -T {seconds} {DATABASE}")).using(5),
         lab.spawn("copy", &repeat(&format!("{copy}; cmp rows back; echo"))).holding(1),
         lab.spawn("download", &format!("{curl} -o got $VIP:8080/file")).holding(1),
         lab.spawn("upload", &format!("{curl} -T file $VIP:8080/up/file")).holding(1),
