@@ -25,7 +25,7 @@ pub(super) fn add(plan: &mut Plan, random: &mut Random) {
 
 impl Machine {
     /// Returns this machine with a later revision of its configuration. Each revision renumbers the services and
-    /// changes the settings of all services and pools. Revision 2 also disables forwarding, and renames all pools and
+    /// changes the settings of all services and pools. Revision 2 also disables forwarding, and renames pools and
     /// the relays without TLS.
     #[must_use]
     pub fn revised(&self, revision: u8) -> Machine {
@@ -37,7 +37,7 @@ impl Machine {
                     rules[usize::from(revision)].configure(service);
                 }
                 let is_relay = matches!(service.kind, ServiceKind::Relay { .. });
-                if revision == 2 && is_relay && service.tls.is_none() {
+                if revision == 2 && is_relay && !self.tls.ports.contains(&service.port) {
                     service.name.make_ascii_uppercase();
                 }
                 service.nagle = !service.nagle;
@@ -49,7 +49,8 @@ impl Machine {
             }
             let (name, port) = (format!("added-{revision}"), 100 + u16::from(revision));
             config.services.insert(0, ServiceSettings::new(&name, port, ServiceKind::Echo));
-            if revision == 2 {
+            // If its routes changed too, a pool would count as new, and would reuse the old one's free source ports.
+            if revision == 2 && self.rules.is_empty() {
                 config.pools.iter_mut().for_each(|pool| pool.name.make_ascii_uppercase());
                 machine.checks.iter_mut().for_each(|check| check.name.make_ascii_uppercase());
             }
