@@ -614,7 +614,9 @@ fn changed_check_discards_only_down_results() {
     assert_eq!(after(good, PORT, other_port), Some(true));
     assert_eq!(after(bad, PORT, slower), Some(false));
     assert_eq!(after(bad, PORT, connect), None);
-    let other_pool = |check| PoolCheck { name: "other".into(), ..check };
+    let renamed = |check| PoolCheck { name: "other".into(), ..check };
+    assert_eq!(after(good, PORT, renamed), Some(true));
+    let other_pool = |check| PoolCheck { name: "other".into(), port: Some(81), ..check };
     assert_eq!(after(good, PORT, other_pool), None);
 }
 
