@@ -1,8 +1,8 @@
-//! AES-256-GCM (NIST SP 800-38D, RFC 5116 5.2). Operates in place and does not allocate.
+//! AES-256-GCM (NIST SP 800-38D, RFC 5116 5.2). Only the creation of a key allocates.
 
 use std::fmt;
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
 /// Length of the authentication tag, in bytes.
 pub const TAG_BYTES: usize = 16;
@@ -14,7 +14,8 @@ pub struct Aead(LessSafeKey);
 impl Aead {
     #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Aead {
-        Aead(expand(key))
+        let key = UnboundKey::new(&AES_256_GCM, key).expect("KEY_BYTES is the AES-256 key length");
+        Aead(LessSafeKey::new(key))
     }
 
     /// Encrypts `text` in place, and returns the tag that authenticates it together with `aad`. Never reuse a `counter`
@@ -26,6 +27,16 @@ impl Aead {
         tag.as_ref().try_into().expect("an AES-GCM tag is 16 bytes long")
     }
 
+    /// Like [`seal`](Self::seal) for the concatenation of `head` and `tail`, but without copying `tail`. `out` receives
+    /// its ciphertext and then the tag.
+    ///
+    /// # Panics
+    /// Panics unless `out` is [`TAG_BYTES`] longer than `tail`.
+    pub fn seal_split(&self, counter: u64, aad: &[u8], head: &mut [u8], tail: &[u8], out: &mut [u8]) {
+        let sealed = self.0.seal_in_place_scatter(nonce(counter), Aad::from(aad), head, tail, out);
+        sealed.expect("the output has the length of the tail and the tag");
+    }
+
     /// Decrypts `sealed`, the ciphertext followed by its tag, in place. If the tag is not valid for the ciphertext,
     /// `aad` and `counter`, returns `None` and leaves garbage in `sealed`.
     #[must_use]
@@ -33,19 +44,6 @@ impl Aead {
         let text = self.0.open_in_place(nonce(counter), Aad::from(aad), sealed).ok()?;
         Some(text)
     }
-}
-
-impl Drop for Aead {
-    fn drop(&mut self) {
-        // `ring` does not wipe its key schedule, so overwrite it. `black_box` keeps the compiler from removing the store.
-        self.0 = expand(&[0; KEY_BYTES]);
-        std::hint::black_box(&self.0);
-    }
-}
-
-fn expand(key: &[u8; KEY_BYTES]) -> LessSafeKey {
-    let key = UnboundKey::new(&AES_256_GCM, key).expect("KEY_BYTES matches the AES-256 key length");
-    LessSafeKey::new(key)
 }
 
 fn nonce(counter: u64) -> Nonce {

@@ -5,7 +5,8 @@
 
 use arrayvec::ArrayVec;
 
-use super::record::{self, HEADER_LEN, MAX_RECORD_LEN};
+use super::keys::RecordKeys;
+use super::record::{self, HEADER_LEN, Input, MAX_RECORD_LEN};
 use super::{TlsFailure, TrafficKeys, Version};
 use crate::buffer::{Chain, Pool};
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
@@ -23,7 +24,7 @@ const EMPTY_RECORDS_PAUSE_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(crate) struct Inbound {
-    keys: TrafficKeys,
+    keys: RecordKeys,
     /// The bytes that have not been decrypted: any deferred records, and the received part of an incomplete one.
     pub partial: Chain,
     /// The time when the first byte of the latest record arrived.
@@ -46,7 +47,7 @@ pub(crate) struct Received {
 
 impl Inbound {
     pub fn new(keys: TrafficKeys, now: Instant) -> Inbound {
-        let (partial, message) = (Chain::new(), ArrayVec::new());
+        let (keys, partial, message) = (RecordKeys::new(keys), Chain::new(), ArrayVec::new());
         Inbound { keys, partial, record_at: now, message, empty_records: 0 }
     }
 
@@ -69,7 +70,7 @@ impl Inbound {
         plaintext: &mut Chain,
         (pool, scratch, work): (&mut Pool, &mut [u8], &mut Work),
     ) -> Result<Received, TlsFailure> {
-        let (mut received, mut key) = (Received::default(), None);
+        let mut received = Received::default();
         while !bytes.is_empty() || !self.partial.is_empty() {
             let held = self.partial.len();
             if held == 0 {
@@ -91,13 +92,19 @@ impl Inbound {
                 self.record_at = now;
             }
             let held = held.min(len);
-            let (record, (last_part, rest)) = (&mut scratch[..len], bytes.split_at(len - held));
-            self.partial.peek(pool, 0, &mut record[..held]);
+            let (out, (last_part, rest)) = (&mut scratch[..len], bytes.split_at(len - held));
+            let front = if held == 0 { last_part } else { self.partial.front(pool) };
+            let input = if let Some(record) = front.get(..len) {
+                Input::Slice(record)
+            } else {
+                self.partial.peek(pool, 0, &mut out[..held]);
+                out[held..].copy_from_slice(last_part);
+                Input::InPlace
+            };
+            let opened = record::open(&mut self.keys, input, out);
             self.partial.consume(pool, held);
-            record[held..].copy_from_slice(last_part);
             bytes = rest;
-            let expanded = key.get_or_insert_with(|| self.keys.expand());
-            let (content_type, content) = record::open(&mut self.keys, expanded, record)?;
+            let (content_type, content) = opened?;
             if content_type == record::APPLICATION_DATA
                 && !content.is_empty()
                 && self.message.is_empty()
@@ -108,7 +115,6 @@ impl Inbound {
                 self.handle_control(content_type, content, &mut received)?;
                 if content_type == record::HANDSHAKE {
                     work.charge(work::KEY_UPDATE);
-                    key = None;
                 }
             }
             // Padding is searched byte by byte.
@@ -188,7 +194,7 @@ impl Inbound {
 
     pub fn restore(pool: &mut Pool, input: &mut Reader<'_>) -> Result<Inbound, SnapshotError> {
         Ok(Inbound {
-            keys: TrafficKeys::restore(input)?,
+            keys: RecordKeys::new(TrafficKeys::restore(input)?),
             partial: Chain::restore(pool, input)?,
             record_at: Instant::from_micros(input.u64("TLS record time")?),
             message: input

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
-use ring::aead::{self, LessSafeKey, NONCE_LEN, UnboundKey};
+use aws_lc_rs::aead::{self, LessSafeKey, NONCE_LEN, UnboundKey};
 use ring::hkdf;
 use zeroize::Zeroizing;
 
@@ -154,18 +154,54 @@ impl TrafficKeys {
         hkdf::Prk::new_less_safe(self.cipher.hkdf(), &self.secret[..self.cipher.secret_len()])
     }
 
-    /// Expands the key. The result is not stored, because it is five times as large and `ring` cannot wipe it.
-    pub(super) fn expand(&self) -> LessSafeKey {
-        let algorithm = self.cipher.aead();
-        let key = UnboundKey::new(algorithm, &self.key[..algorithm.key_len()]);
-        LessSafeKey::new(key.expect("the key has the algorithm's length"))
-    }
-
     /// Returns the nonce of a record (RFC 8446 5.3, RFC 7905 2).
     pub(super) fn nonce(&self, seq: u64) -> [u8; NONCE_LEN] {
         let mut nonce = *self.iv;
         nonce[4..].iter_mut().zip(seq.to_be_bytes()).for_each(|(byte, mask)| *byte ^= mask);
         nonce
+    }
+}
+
+/// Traffic keys that are in use, with their key schedule. Only the traffic keys are replicated.
+#[derive(Debug)]
+pub(super) struct RecordKeys {
+    traffic: TrafficKeys,
+    /// AWS-LC allocates about 600 bytes for an expanded key, and wipes them when it is dropped.
+    expanded: Option<LessSafeKey>,
+}
+
+impl RecordKeys {
+    pub fn new(traffic: TrafficKeys) -> RecordKeys {
+        RecordKeys { traffic, expanded: None }
+    }
+
+    /// Returns the expanded key. It is created on first use, so a backup does not expand the keys for sending.
+    pub fn expanded(&mut self) -> &LessSafeKey {
+        self.expanded.get_or_insert_with(|| {
+            let algorithm = self.traffic.cipher.aead();
+            let key = UnboundKey::new(algorithm, &self.traffic.key[..algorithm.key_len()]);
+            LessSafeKey::new(key.expect("the key has the algorithm's length"))
+        })
+    }
+
+    /// Moves to the next sequence number.
+    pub fn advance(&mut self) {
+        self.traffic.seq += 1;
+    }
+
+    /// Switches to the keys that follow a KeyUpdate.
+    pub fn update(&mut self) {
+        self.traffic.update();
+        self.expanded = None;
+    }
+}
+
+// `DerefMut` would allow the traffic keys to change without their expanded key.
+impl Deref for RecordKeys {
+    type Target = TrafficKeys;
+
+    fn deref(&self) -> &TrafficKeys {
+        &self.traffic
     }
 }
 

@@ -12,7 +12,8 @@
 use arrayvec::ArrayVec;
 
 use super::inbound::{CLOSE_NOTIFY, KEY_UPDATE, WARNING};
-use super::record::{self, MAX_PLAINTEXT_LEN, MAX_RECORD_LEN};
+use super::keys::RecordKeys;
+use super::record::{self, Input, MAX_PLAINTEXT_LEN, MAX_RECORD_LEN};
 use super::{Cipher, TrafficKeys, Version};
 use crate::buffer::{Buffers, MAX_PARTS, NONE, Part, SendQueue, Slab, pattern};
 use crate::digest::Digest;
@@ -70,10 +71,10 @@ struct Offset {
 #[derive(Debug)]
 pub(crate) struct Outbound {
     /// The keys for new records.
-    keys: TrafficKeys,
+    keys: RecordKeys,
     key_phase: bool,
     /// The keys before the last KeyUpdate, until it is acknowledged. A further update has to wait for that.
-    previous: Option<TrafficKeys>,
+    previous: Option<RecordKeys>,
     /// The number of bytes framed with the current keys.
     key_bytes: u64,
     /// Whether the next record should be a KeyUpdate.
@@ -104,7 +105,7 @@ pub(crate) struct Plaintext<'a, F> {
 impl Outbound {
     pub fn new(keys: TrafficKeys, handshake_len: u32) -> Outbound {
         Outbound {
-            keys,
+            keys: RecordKeys::new(keys),
             key_phase: false,
             previous: None,
             key_bytes: 0,
@@ -181,11 +182,11 @@ impl Outbound {
             let record = Record { seq: self.keys.seq, data_len, kind, key_phase: self.key_phase };
             digest.fold_all(&[record.seq, u64::from_le_bytes(record.fields())]);
             self.link(record, slab).expect("the caller has checked for free records");
-            self.keys.seq += 1;
+            self.keys.advance();
             self.key_bytes += self.size_of(&record);
             self.is_closed |= kind == Kind::CloseNotify;
             if kind == Kind::KeyUpdate {
-                self.previous = Some(self.keys.clone());
+                self.previous = Some(RecordKeys::new(self.keys.clone()));
                 self.keys.update();
                 (self.key_phase, self.key_bytes, self.is_update_due) = (!self.key_phase, 0, false);
             }
@@ -259,7 +260,7 @@ impl Outbound {
         let bookmark =
             [bookmark, self.sealed.0].into_iter().flatten().find(|(_, start)| start.wire <= first);
         let (mut id, mut start) = bookmark.unwrap_or((self.head, Offset::default()));
-        let (mut skipped, mut expanded) = (0, None);
+        let mut skipped = 0;
         while filled < skipped + len {
             let record = slab.get(id);
             let size = self.size_of(record);
@@ -268,20 +269,18 @@ impl Outbound {
                 skipped += first.saturating_sub(start.wire) as usize;
                 let out = &mut scratch[filled..][..size as usize];
                 filled += out.len();
-                let keys = self.previous.as_ref().filter(|_| record.key_phase != self.key_phase);
-                let keys = keys.unwrap_or(&self.keys);
+                let keys = self.previous.as_mut().filter(|_| record.key_phase != self.key_phase);
+                let keys = keys.unwrap_or(&mut self.keys);
                 let (content_type, message) = record.kind.message();
-                let body = &mut out[keys.prefix_len()..];
-                body[..message.len()].copy_from_slice(message);
-                if plaintext.copy(handshake_len + start.data, &mut body[..record.data_len.into()]) {
-                    let key = expanded.get_or_insert_with(|| keys.expand());
-                    record::seal((keys, key), record.seq, content_type, out);
-                } else {
+                let body = &mut out[keys.prefix_len()..][..record.data_len.into()];
+                let input = match record.kind {
+                    Kind::Data => plaintext.borrow_or_copy(handshake_len + start.data, body),
+                    Kind::KeyUpdate | Kind::CloseNotify => Some(Input::Slice(message)),
+                };
+                match input {
+                    Some(input) => record::seal(keys, record.seq, content_type, input, out),
                     // Encrypting anything but the original plaintext would reuse the nonce.
-                    out.fill(0);
-                }
-                if record.kind == Kind::KeyUpdate {
-                    expanded = None;
+                    None => out.fill(0),
                 }
             }
             start =
@@ -335,8 +334,9 @@ impl Outbound {
         input: &mut Reader<'_>,
     ) -> Result<Outbound, SnapshotError> {
         let mut own = Outbound::new(TrafficKeys::restore(input)?, 0);
-        own.previous =
-            input.bool("TLS key flag")?.then(|| TrafficKeys::restore(input)).transpose()?;
+        if input.bool("TLS key flag")? {
+            own.previous = Some(RecordKeys::new(TrafficKeys::restore(input)?));
+        }
         own.key_phase = input.bool("TLS key phase")?;
         own.is_update_due = input.bool("KeyUpdate flag")?;
         own.is_closed = input.bool("close_notify flag")?;
@@ -400,6 +400,23 @@ impl Record {
 }
 
 impl<'f, F: Fn(u32, u64, usize) -> Option<&'f [u8]>> Plaintext<'_, F> {
+    /// Returns `out.len()` bytes of the send queue at `offset`, or `None` if a file is missing. The bytes are copied to
+    /// `out` only if they are not contiguous.
+    fn borrow_or_copy<'s>(&'s mut self, offset: u64, out: &mut [u8]) -> Option<Input<'s>>
+    where
+        'f: 's,
+    {
+        let mut first = ArrayVec::<_, 1>::new();
+        let gathered = self.queue.gather_up_to(self.buffers, offset, out.len(), &mut first);
+        match first.pop().filter(|_| gathered == out.len()) {
+            Some(Part::Bytes(bytes)) => Some(Input::Slice(bytes)),
+            Some(Part::Content { file, offset, len }) => {
+                (self.file)(file, offset, len).map(Input::Slice)
+            }
+            Some(Part::Pattern { .. }) | None => self.copy(offset, out).then_some(Input::InPlace),
+        }
+    }
+
     /// Fills `out` from the send queue, starting at `offset`. Returns false if a file is missing.
     fn copy(&mut self, mut offset: u64, mut out: &mut [u8]) -> bool {
         while !out.is_empty() {

@@ -4,8 +4,9 @@
 //! part of the snapshot format, and must never change.
 
 use arrayvec::ArrayVec;
-use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
+use aws_lc_rs::aead::{Aad, NONCE_LEN, Nonce};
 
+use super::keys::RecordKeys;
 use super::{Cipher, TlsFailure, TrafficKeys, Version};
 
 /// The length of a record's header.
@@ -50,43 +51,72 @@ impl TrafficKeys {
     }
 }
 
-/// Encrypts a record in place. `record` has the record's final length, and holds the plaintext after the prefix.
+/// The location of a cipher's input, which must be contiguous.
+#[derive(Clone, Copy)]
+pub(super) enum Input<'a> {
+    Slice(&'a [u8]),
+    /// The input has been gathered in the output buffer.
+    InPlace,
+}
+
+/// Encrypts `plaintext` into `record`, which has the record's final length. In-place plaintext follows the prefix.
 pub(super) fn seal(
-    (keys, key): (&TrafficKeys, &LessSafeKey),
+    keys: &mut RecordKeys,
     seq: u64,
     content_type: u8,
+    plaintext: Input<'_>,
     record: &mut [u8],
 ) {
     let (nonce, body_len) = (keys.nonce(seq), (record.len() - HEADER_LEN) as u16);
+    let len = record.len() - keys.overhead();
     let (prefix, rest) = record.split_at_mut(keys.prefix_len());
-    let (body, tag) = rest.split_at_mut(rest.len() - TAG_LEN);
-    prefix[0] = content_type;
-    if keys.version == Version::Tls13 {
-        (prefix[0], body[body.len() - 1]) = (APPLICATION_DATA, content_type);
-    }
+    let (body, suffix) = rest.split_at_mut(len);
+    let (outer_type, inner_type): (u8, &[u8]) = match keys.version {
+        Version::Tls12 => (content_type, &[]),
+        Version::Tls13 => (APPLICATION_DATA, &[content_type]),
+    };
+    prefix[0] = outer_type;
     prefix[1..3].copy_from_slice(&LEGACY_VERSION);
     prefix[3..HEADER_LEN].copy_from_slice(&body_len.to_be_bytes());
     let explicit = &mut prefix[HEADER_LEN..];
     explicit.copy_from_slice(&nonce[NONCE_LEN - explicit.len()..]);
-    let aad = keys.aad(seq, prefix, body.len());
-    let sealed = key.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), aad, body);
-    tag.copy_from_slice(sealed.expect("a record is shorter than the cipher's limit").as_ref());
+    let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), keys.aad(seq, prefix, len));
+    let key = keys.expanded();
+    let sealed = match plaintext {
+        Input::Slice(text) => {
+            key.seal_out_of_place_scatter(nonce, aad, text, body, inner_type, suffix)
+        }
+        Input::InPlace => key.seal_in_place_scatter(nonce, aad, body, inner_type, suffix),
+    };
+    sealed.expect("the record has the length of its plaintext and overhead");
 }
 
-/// Decrypts the next record in place, and returns its content type and plaintext.
+/// Decrypts the next record into `out`, which has the record's length. Returns the content type and the plaintext.
 pub(super) fn open<'r>(
-    keys: &mut TrafficKeys,
-    key: &LessSafeKey,
-    record: &'r mut [u8],
+    keys: &mut RecordKeys,
+    record: Input<'_>,
+    out: &'r mut [u8],
 ) -> Result<(u8, &'r [u8]), TlsFailure> {
-    let len = record.len().checked_sub(keys.prefix_len() + TAG_LEN).ok_or(TlsFailure::BadRecord)?;
-    let (prefix, body) = record.split_at_mut(keys.prefix_len());
+    let len = out.len().checked_sub(keys.prefix_len() + TAG_LEN).ok_or(TlsFailure::BadRecord)?;
+    let (prefix, rest) = out.split_at_mut(keys.prefix_len());
+    let (opened, tag) = rest.split_at_mut(len);
+    let prefix = match record {
+        Input::Slice(record) => &record[..prefix.len()],
+        Input::InPlace => prefix,
+    };
     let (mut nonce, explicit) = (keys.nonce(keys.seq), &prefix[HEADER_LEN..]);
     nonce[NONCE_LEN - explicit.len()..].copy_from_slice(explicit);
-    let aad = keys.aad(keys.seq, prefix, len);
-    let opened = key.open_in_place(Nonce::assume_unique_for_key(nonce), aad, body);
-    let opened = opened.map_err(|_| TlsFailure::BadRecord)?;
-    keys.seq += 1;
+    let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), keys.aad(keys.seq, prefix, len));
+    let key = keys.expanded();
+    let result = match record {
+        Input::Slice(record) => {
+            let (ciphertext, tag) = record[prefix.len()..].split_at(len);
+            key.open_separate_gather(nonce, aad, ciphertext, tag, opened)
+        }
+        Input::InPlace => key.open_in_place_separate_tag(nonce, aad, tag, opened).map(drop),
+    };
+    result.map_err(|_| TlsFailure::BadRecord)?;
+    keys.advance();
     let (content_type, plaintext) = match keys.version {
         Version::Tls12 => (prefix[0], &*opened),
         Version::Tls13 => {

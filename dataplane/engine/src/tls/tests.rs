@@ -1,10 +1,14 @@
 //! Tests of the record layer. `tests/tcp/tls` tests it within a shard, and the simulator tests it against rustls.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
 use proptest::prelude::*;
 
 use super::inbound::{Inbound, Received};
+use super::keys::RecordKeys;
 use super::outbound::{Outbound, Plaintext, Record, SCRATCH_BYTES};
-use super::record::{self, ALERT, APPLICATION_DATA, HANDSHAKE};
+use super::record::{self, ALERT, APPLICATION_DATA, HANDSHAKE, Input};
+use super::table::{Phase, Session, Sessions};
 use super::*;
 use crate::buffer::{Buffers, Chain, Pool, SendQueue, Slab};
 use crate::digest::Digest;
@@ -30,10 +34,11 @@ fn keys(version: Version, cipher: Cipher) -> TrafficKeys {
     keys.unwrap()
 }
 
+/// Expands the key for every record, so that the result cannot depend on a stale key.
 fn seal(keys: &mut TrafficKeys, content_type: u8, content: &[u8]) -> Vec<u8> {
     let mut record = vec![0; keys.overhead() + content.len()];
-    record[keys.prefix_len()..][..content.len()].copy_from_slice(content);
-    record::seal((keys, &keys.expand()), keys.seq, content_type, &mut record);
+    let mut fresh = RecordKeys::new(keys.clone());
+    record::seal(&mut fresh, keys.seq, content_type, Input::Slice(content), &mut record);
     keys.seq += 1;
     record
 }
@@ -165,9 +170,13 @@ fn any_changed_byte_is_rejected() {
             let mut changed = record.clone();
             changed[at] ^= 1;
             changed.extend([0; 300]);
-            let mut receiver = Receiver::new(keys(version, cipher));
-            assert_eq!(receiver.receive(&changed).err(), Some(TlsFailure::BadRecord), "{at}");
-            assert_eq!(receiver.data, []);
+            // A split record is decrypted in place.
+            for (first, second) in [changed.split_at(0), changed.split_at(1)] {
+                let mut receiver = Receiver::new(keys(version, cipher));
+                receiver.receive(first).unwrap();
+                assert_eq!(receiver.receive(second).err(), Some(TlsFailure::BadRecord), "{at}");
+                assert_eq!(receiver.data, []);
+            }
         }
     }
 }
@@ -228,6 +237,59 @@ fn key_update_may_span_records() {
         (received.key_updates, received.update_requested, &receiver.data[..]),
         (1, true, &b"new"[..])
     );
+}
+
+#[test]
+fn key_update_replaces_the_expanded_key_for_sending() {
+    for cipher in CIPHERS {
+        let mut keys = keys(Version::Tls13, cipher);
+        let mut sender = Sender::new(keys.clone(), &[]);
+        // The first record is contiguous, and the others span several blocks.
+        for data in [&[1; 100][..], &[2; 5_000], &[3; 5_000]] {
+            let mut expected = seal(&mut keys, HANDSHAKE, &[24, 0, 0, 1, 0]);
+            keys.update();
+            expected.extend(seal(&mut keys, APPLICATION_DATA, data));
+            sender.outbound.is_update_due = true;
+            sender.write(data);
+            assert!(sender.send(0, expected.len()) == expected, "first transmission");
+            assert!(sender.send(0, expected.len()) == expected, "retransmission");
+            sender.acknowledge(expected.len());
+        }
+    }
+}
+
+#[test]
+fn reused_slot_has_the_keys_of_its_new_session() {
+    let (mut sessions, mut pool) = (Sessions::new(), Pool::new(4));
+    for secret in [[1; 32], [2; 32]] {
+        let keys = TrafficKeys::tls13(Cipher::Aes128Gcm, &secret, 0).unwrap();
+        let alert = seal(&mut keys.clone(), ALERT, &[1, 0]);
+        let Sender { outbound, mut queue, buffers, mut slab, mut scratch } =
+            Sender::new(keys.clone(), &[]);
+        let phase = Phase::Established(Inbound::new(keys, Instant::ZERO), outbound);
+        sessions.insert(0, Session { phase, details: None, failure: None });
+        let open = sessions.open(0).unwrap();
+
+        let state = (&mut pool, &mut scratch[..], &mut Work::new(0));
+        let received = open.inbound.receive(Instant::ZERO, &alert, &mut Chain::new(), state);
+        assert!(received.unwrap().close_notify);
+
+        open.outbound.frame(alert.len() as u64, 0, &mut slab, &mut Digest::default());
+        let records = (&slab, open.outbound.bookmark(&slab));
+        let plaintext = Plaintext { queue: &mut queue, buffers: &buffers, file: |_, _, _| None };
+        assert_eq!(open.outbound.seal((0, alert.len()), records, plaintext, &mut scratch), alert);
+
+        open.outbound.clear(&mut slab);
+        sessions.enter(0, 0, Phase::Ended, &mut pool);
+        sessions.remove(0);
+    }
+}
+
+/// `Shard` is public, and inherits these traits from its sessions.
+#[test]
+fn sessions_have_all_auto_traits() {
+    fn check<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+    check::<(Sessions, TrafficKeys)>();
 }
 
 #[test]
