@@ -7,7 +7,7 @@ use dpdk::{
     Steering,
 };
 use engine::hash::RSS_KEY;
-use hw_profiles::{Attach, Profile};
+use hw_profiles::{Attach, IdleStrategy, Profile};
 use replication::MAX_LINKS;
 use tracing::{info, warn};
 
@@ -192,7 +192,9 @@ fn open_port(eal: &Eal, spec: &PortSpec<'_>) -> anyhow::Result<OpenPort> {
         true => LongFrames::new(eal, spec.profile, &config.device, spec.workers)?,
         false => LongFrames::small(eal, spec.name, spec.profile, &config.device, spec.workers)?,
     };
-    let mut port = Port::open_steered(eal, &config, &pool, long, Some(spec.steering))?;
+    let sleeps = spec.profile.idle.strategy == IdleStrategy::Sleep;
+    let open = if sleeps { Port::open_with_interrupts } else { Port::open_steered };
+    let mut port = open(eal, &config, &pool, long, Some(spec.steering))?;
     if spec.is_lan()
         && let Some(table) = port.rss_table()
         && let Some(warning) = steering_warning(&spec.steering, table, port.queues() as u16)

@@ -41,6 +41,7 @@ pub(super) fn attach(config: &PortConfig) -> Result<Attached, PortError> {
 
 /// Makes `net_tap` poll its device. If the driver finds an unused real-time signal, it has the kernel raise that signal
 /// for every received frame, which costs more than the frame itself and interrupts all threads of the process.
+/// The driver would also ignore a readable descriptor until the signal has been handled.
 fn occupy_realtime_signals() {
     // Unlike `SIG_IGN`, a handler is not inherited by the commands that the process runs.
     extern "C" fn ignore(_signal: libc::c_int) {}

@@ -123,6 +123,7 @@ pub(super) fn configure(
     pool: &Mempool,
     long: LongFrames,
     steering: Option<Steering>,
+    interrupts: bool,
 ) -> Result<Configured, PortError> {
     let device = config.name();
     let max_queues = info.max_rx_queues.min(info.max_tx_queues);
@@ -145,6 +146,7 @@ pub(super) fn configure(
     let mut conf = sys::rte_eth_conf::default();
     conf.rxmode.offloads = rx | vlan_filter;
     conf.txmode.offloads = tx;
+    conf.intr_conf.set_rxq(interrupts.into());
     conf.rxmode.mtu = u32::from(config.mtu).min(max_mtu);
     let long = request_tso_and_lro(info, offloads, long, &mut conf);
     if offloads.rss {

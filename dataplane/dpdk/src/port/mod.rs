@@ -3,6 +3,7 @@
 mod attach;
 mod config;
 mod gso;
+mod interrupt;
 mod queue;
 mod quirks;
 mod rss;
@@ -23,6 +24,7 @@ use crate::error::PortError;
 use crate::mempool::Mempool;
 use crate::{log, system};
 use config::Configured;
+use interrupt::Interrupt;
 use quirks::{Quirks, driver_name};
 use socket::Interface;
 
@@ -120,9 +122,34 @@ impl Port {
         long: LongFrames,
         steering: Option<Steering>,
     ) -> Result<Self, PortError> {
+        Self::open_any(config, pool, long, steering, false)
+    }
+
+    /// Like `open_steered`, but also requests receive interrupts for [`RxQueue::arm`]. A device that rejects them is
+    /// opened without them.
+    ///
+    /// # Errors
+    /// Fails under the same conditions as [`open`](Self::open).
+    pub fn open_with_interrupts(
+        _eal: &Eal,
+        config: &PortConfig,
+        pool: &Mempool,
+        long: LongFrames,
+        steering: Option<Steering>,
+    ) -> Result<Self, PortError> {
+        Self::open_any(config, pool, long, steering, true)
+    }
+
+    fn open_any(
+        config: &PortConfig,
+        pool: &Mempool,
+        long: LongFrames,
+        steering: Option<Steering>,
+        interrupts: bool,
+    ) -> Result<Self, PortError> {
         let mut port = match config.name().starts_with(hw_profiles::PACKET_SOCKET) {
             true => Self::open_interface(config, pool, long, steering)?,
-            false => Self::open_ethdev(config, pool, long, steering)?,
+            false => Self::open_ethdev(config, pool, long, steering, interrupts)?,
         };
         // Accept priority-tagged frames, which have VLAN ID 0 (IEEE 802.1Q).
         if port.filters_vlans
@@ -167,6 +194,7 @@ impl Port {
         pool: &Mempool,
         long: LongFrames,
         steering: Option<Steering>,
+        interrupts: bool,
     ) -> Result<Self, PortError> {
         let device = config.name();
         let attached = match port_of(device) {
@@ -182,18 +210,30 @@ impl Port {
             detach: attached.by_us,
         });
         let info = dev_info(attached.id, device)?;
-        let configured = config::configure(&open, &info, config, pool, long, steering)?;
-
-        // SAFETY: the port is configured and not yet started.
-        let start = || unsafe { sys::rte_eth_dev_start(open.id) };
-        try_step(device, "start", start)?;
+        let driver = driver_name(&info);
+        let start = |interrupts| {
+            let configured =
+                config::configure(&open, &info, config, pool, long, steering, interrupts)?;
+            // SAFETY: the port is configured and not yet started.
+            try_step(device, "start", || unsafe { sys::rte_eth_dev_start(open.id) })?;
+            Ok::<_, PortError>((configured, interrupts))
+        };
+        let requested = interrupts && !Quirks::of(&driver).no_rx_interrupts;
+        let (configured, interrupts) = match start(requested) {
+            Err(error) if requested => start(false).inspect(|_| {
+                tracing::warn!(%error, "cannot enable receive interrupts; the port will be polled");
+            })?,
+            result => result?,
+        };
         open.started.store(true, Ordering::SeqCst);
         let rss_table = steer(&open, device, &info, &configured);
 
-        let driver = driver_name(&info);
-        let queues = (0..configured.queues)
+        let mut queues: Vec<_> = (0..configured.queues)
             .map(|index| QueuePair::from_ethdev(&open, index, &configured, pool))
             .collect();
+        if interrupts && let Some(all) = Interrupt::of_port(open.id, configured.queues, &driver) {
+            queues.iter_mut().zip(all).for_each(|(pair, interrupt)| pair.set_interrupt(interrupt));
+        }
         Ok(Self {
             rss_table,
             ..Self::new(Handle::Ethdev(open), driver, config, &configured, queues)

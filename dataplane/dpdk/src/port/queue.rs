@@ -1,12 +1,14 @@
 //! Receive and transmit queues. This is the hot path.
 
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use dpdk_sys as sys;
 
 use super::config::Configured;
-use super::socket::{Receiver, Sender};
+use super::interrupt::Interrupt;
+use super::socket::{MAX_TAIL_SLICES, Receiver, Sender};
 use super::{OpenPort, vlan};
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
@@ -24,9 +26,9 @@ enum Transport<S> {
 }
 
 #[derive(Debug)]
-struct Ethdev {
-    port: u16,
-    queue: u16,
+pub(super) struct Ethdev {
+    pub port: u16,
+    pub queue: u16,
     _open: Arc<OpenPort>,
 }
 
@@ -40,6 +42,7 @@ pub struct QueuePair {
 #[derive(Debug)]
 pub struct RxQueue {
     transport: Transport<Receiver>,
+    interrupt: Option<Box<Interrupt>>,
     /// The pool for chains that do not fit into their first segment.
     long: Option<Mempool>,
     vlan: Option<u16>,
@@ -104,9 +107,20 @@ impl QueuePair {
         let (counters, max_len) = (QueueCounters::default(), u32::from(mtu) + MAX_L2_LEN);
         let (prepare, chunk_pool) = (offloads.any_tx(), long.send.and(Some(*pool)));
         Self {
-            rx: RxQueue { transport: rx, long: long.receive, vlan: None, foreign: 0, counters },
+            rx: RxQueue {
+                transport: rx,
+                interrupt: None,
+                long: long.receive,
+                vlan: None,
+                foreign: 0,
+                counters,
+            },
             tx: TxQueue { transport: tx, chunk_pool, prepare, max_len, vlan: None, counters },
         }
+    }
+
+    pub(super) fn set_interrupt(&mut self, interrupt: Interrupt) {
+        self.rx.interrupt = Some(Box::new(interrupt));
     }
 
     pub(super) fn set_vlan(&mut self, vlan: u16) {
@@ -121,7 +135,10 @@ impl RxQueue {
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) -> usize {
         let len = into.len();
         match &mut self.transport {
-            Transport::Ethdev(ethdev) => ethdev.receive(into),
+            Transport::Ethdev(ethdev) => match &mut self.interrupt {
+                None => ethdev.receive(into),
+                Some(interrupt) => interrupt.receive(ethdev, into),
+            },
             Transport::Socket(socket) => socket.receive(into),
         }
         if into[len..].iter().any(|frame| frame.segments() != 1) {
@@ -131,6 +148,29 @@ impl RxQueue {
             self.keep_vlan(into, len, vlan);
         }
         into.len() - len
+    }
+
+    /// Enables the queue's notification. Returns a descriptor that is readable (`POLLIN`) once a frame is waiting,
+    /// whether it arrived before or after this call, or `None` if the queue cannot notify at the moment. Wake-ups can be
+    /// spurious. Call [`disarm`](Self::disarm) afterward in either case.
+    ///
+    /// A DPDK device must have been opened with [`Port::open_with_interrupts`](super::Port::open_with_interrupts). The
+    /// wait needs a timeout, because [`Port::reattach`](super::Port::reattach) does not end it.
+    pub fn arm(&mut self) -> Option<BorrowedFd<'_>> {
+        match &mut self.transport {
+            Transport::Ethdev(ethdev) => self.interrupt.as_mut()?.arm(ethdev),
+            Transport::Socket(socket) => socket.descriptor(),
+        }
+    }
+
+    /// Ends the wait that [`arm`](Self::arm) began. `failed` is whether the descriptor reported `POLLERR`, `POLLHUP` or
+    /// `POLLNVAL`.
+    pub fn disarm(&mut self, failed: bool) {
+        match (&mut self.transport, &mut self.interrupt) {
+            (Transport::Ethdev(ethdev), Some(interrupt)) => interrupt.disarm(ethdev, failed),
+            (Transport::Socket(socket), _) if failed => socket.clear_error(),
+            _ => {}
+        }
     }
 
     #[cold]
@@ -183,17 +223,68 @@ impl TxQueue {
     /// Sends frames from the front of `frames` and returns their number. Unsent frames remain, in order.
     #[inline]
     pub fn transmit<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
-        match self.vlan {
-            None => self.send(frames),
-            Some(vlan) => self.send_tagged(frames, vlan),
+        self.tag_and_send(frames, &[])
+    }
+
+    /// Returns whether [`transmit_gathered`](Self::transmit_gathered) can send a payload without copying it first.
+    pub fn gathers(&self) -> bool {
+        matches!(self.transport, Transport::Socket(_))
+    }
+
+    /// Like [`transmit`](Self::transmit), but the last frame continues with the slices of `tail`. If that frame remains
+    /// unsent, `tail` is appended to it. It is dropped and counted as too long if it lacks the tailroom for that.
+    ///
+    /// The copy is avoided only for a frame that requests segmentation, and for at most 64 slices.
+    pub fn transmit_gathered<const N: usize>(
+        &mut self,
+        frames: &mut ArrayVec<Mbuf, N>,
+        tail: &[&[u8]],
+    ) -> usize {
+        let Some(last) = frames.last() else { return 0 };
+        // The last frame must not be dropped on the way, or the tail would be sent with its predecessor.
+        let is_accepted = self.chunk_pool.is_some()
+            && last.wants_segmentation()
+            && (self.vlan.is_none() || vlan::can_insert(last));
+        if !(self.gathers() && is_accepted && tail.len() <= MAX_TAIL_SLICES) {
+            self.append_tail(frames, tail);
+            return self.transmit(frames);
+        }
+        let sent = self.tag_and_send(frames, tail);
+        self.append_tail(frames, tail);
+        sent
+    }
+
+    fn append_tail<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>, tail: &[&[u8]]) {
+        if let Some(last) = frames.last_mut()
+            && !tail.iter().all(|slice| last.extend_from_slice(slice))
+        {
+            frames.pop();
+            self.counters.too_long += 1;
         }
     }
 
-    fn send_tagged<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>, vlan: u16) -> usize {
+    #[inline]
+    fn tag_and_send<const N: usize>(
+        &mut self,
+        frames: &mut ArrayVec<Mbuf, N>,
+        tail: &[&[u8]],
+    ) -> usize {
+        match self.vlan {
+            None => self.send(frames, tail),
+            Some(vlan) => self.send_tagged(frames, tail, vlan),
+        }
+    }
+
+    fn send_tagged<const N: usize>(
+        &mut self,
+        frames: &mut ArrayVec<Mbuf, N>,
+        tail: &[&[u8]],
+        vlan: u16,
+    ) -> usize {
         let before = frames.len();
         frames.retain(|frame| vlan::insert(frame, vlan));
         self.counters.refused += (before - frames.len()) as u64;
-        let sent = self.send(frames);
+        let sent = self.send(frames, tail);
         // Untag the unsent frames, because the caller may inspect them and will pass them in again.
         for frame in frames {
             vlan::strip(frame, vlan);
@@ -202,7 +293,7 @@ impl TxQueue {
     }
 
     #[inline]
-    fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
+    fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>, tail: &[&[u8]]) -> usize {
         if frames.iter().any(|frame| frame.len() > self.max_len as usize) {
             self.handle_oversized(frames);
         }
@@ -210,7 +301,7 @@ impl TxQueue {
             return 0;
         }
         match &mut self.transport {
-            Transport::Socket(socket) => socket.send(frames),
+            Transport::Socket(socket) => socket.send(frames, tail),
             Transport::Ethdev(ethdev) => {
                 if self.prepare {
                     self.counters.refused += ethdev.prepare(frames);
@@ -240,7 +331,7 @@ impl TxQueue {
 
 impl Ethdev {
     #[inline]
-    fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
+    pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let len = into.len();
         let capacity = into.remaining_capacity().min(usize::from(u16::MAX)) as u16;
         // SAFETY: the port is started and open (`_open`), and this handle is the queue's only user. `into` has space

@@ -27,6 +27,8 @@ pub(super) struct Quirks {
     pub resizes_rss_table: bool,
     /// `netvsc` advertises UDP hashing, but never requests it from the host.
     pub ignores_udp_hashing: bool,
+    /// These virtual devices accept a request for receive interrupts, but do not provide an eventfd.
+    pub no_rx_interrupts: bool,
 }
 
 impl Quirks {
@@ -40,6 +42,10 @@ impl Quirks {
             raw_rss_entries: driver == "net_e1000_igb",
             resizes_rss_table: driver.starts_with("mlx5"),
             ignores_udp_hashing: driver == "net_netvsc",
+            no_rx_interrupts: matches!(
+                driver,
+                "net_memif" | "net_af_packet" | "net_af_xdp" | "net_null" | "net_pcap" | "net_ring"
+            ),
         }
     }
 

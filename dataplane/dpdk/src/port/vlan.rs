@@ -24,6 +24,12 @@ pub(super) fn strip(frame: &mut Mbuf, vlan: u16) -> bool {
     frame.trim_front(TAG_LEN)
 }
 
+/// Returns whether [`insert`] would succeed.
+#[inline]
+pub(super) fn can_insert(frame: &Mbuf) -> bool {
+    frame.len() >= ADDRESSES_LEN && frame.headroom() >= TAG_LEN
+}
+
 /// Inserts the tag of `vlan` with priority 0. Returns `false` and leaves the frame unchanged if it has no headroom or
 /// is shorter than two MAC addresses.
 #[inline]

@@ -9,6 +9,7 @@
 mod af_packet;
 mod eal;
 mod echo;
+mod gso;
 mod isolate;
 mod memif;
 mod netns;
@@ -17,4 +18,6 @@ mod null;
 mod pcap;
 mod ring;
 mod tap;
+mod veth;
 mod virtio;
+mod waiting;

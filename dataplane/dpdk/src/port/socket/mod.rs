@@ -5,6 +5,7 @@
 //! `net_af_packet` does not use this header.
 
 mod interface;
+mod queued;
 mod receive;
 mod send;
 
@@ -19,7 +20,7 @@ use super::config::Configured;
 use super::{LongFrames, Offloads, PortConfig, Steering};
 pub(super) use interface::Interface;
 pub(super) use receive::Receiver;
-pub(super) use send::Sender;
+pub(super) use send::{MAX_TAIL_SLICES, Sender};
 
 /// Socket buffer sizes in bytes, for received GSO frames and for outgoing frames.
 const RECEIVE_BUFFER: c_int = 8 << 20;
@@ -145,7 +146,7 @@ impl Socket {
 
     /// Adds the frames that the kernel has dropped since the last call to `rx_missed`.
     fn count_kernel_drops(&self) {
-        let [_frames, drops] = self.get(libc::PACKET_STATISTICS).unwrap_or_default();
+        let [_frames, drops] = self.get(SOL_PACKET, libc::PACKET_STATISTICS).unwrap_or_default();
         self.counts.rx_missed.fetch_add(drops.into(), Relaxed);
     }
 
@@ -153,7 +154,7 @@ impl Socket {
     /// using the kernel's own hash if there is no `steering`.
     fn join(&self, first: Option<&Arc<Socket>>, steering: Option<Steering>) -> io::Result<()> {
         let [group] = match first {
-            Some(first) => first.get(libc::PACKET_FANOUT)?.map(|group| group & 0xffff),
+            Some(first) => first.get(SOL_PACKET, libc::PACKET_FANOUT)?.map(|group| group & 0xffff),
             None => [libc::PACKET_FANOUT_FLAG_UNIQUEID << 16],
         };
         // `PACKET_IGNORE_OUTGOING` has no effect in a fanout group. The filter works on all kernels, and the flag also
@@ -203,12 +204,12 @@ impl Socket {
         checked(unsafe { libc::setsockopt(self.raw(), level, option, value, len) }).map(drop)
     }
 
-    fn get<const N: usize>(&self, option: c_int) -> io::Result<[u32; N]> {
+    fn get<const N: usize>(&self, level: c_int, option: c_int) -> io::Result<[u32; N]> {
         let mut value = [0; N];
         let mut len = size_of_val(&value) as u32;
         // SAFETY: the call writes at most the size of `value`.
         checked(unsafe {
-            libc::getsockopt(self.raw(), SOL_PACKET, option, value.as_mut_ptr().cast(), &mut len)
+            libc::getsockopt(self.raw(), level, option, value.as_mut_ptr().cast(), &mut len)
         })?;
         Ok(value)
     }
@@ -233,7 +234,9 @@ fn parts(header: &mut VnetHeader, frame: &mut [u8]) -> [libc::iovec; 2] {
     ]
 }
 
-fn message(parts: &mut [libc::iovec; 2]) -> libc::msghdr {
+fn message(parts: &mut [libc::iovec]) -> libc::mmsghdr {
+    let (msg_iovlen, msg_iov) = (parts.len(), parts.as_mut_ptr());
     // SAFETY: an all-zero `msghdr` is a valid message without an address or control data.
-    libc::msghdr { msg_iov: parts.as_mut_ptr(), msg_iovlen: 2, ..unsafe { std::mem::zeroed() } }
+    let msg_hdr = libc::msghdr { msg_iov, msg_iovlen, ..unsafe { std::mem::zeroed() } };
+    libc::mmsghdr { msg_hdr, msg_len: 0 }
 }

@@ -1,7 +1,8 @@
 //! Receives frames from a ring that the kernel fills, without a system call. A frame that is too long for its slot is
-//! also placed in the socket's queue (`PACKET_COPY_THRESH`), from which one system call copies it.
+//! also placed in the socket's queue (`PACKET_COPY_THRESH`). One system call copies all such frames of a burst.
 
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -9,7 +10,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use arrayvec::ArrayVec;
 use libc::SOL_PACKET;
 
-use super::{Configured, Socket, VnetHeader, message, parts};
+use super::{Configured, Socket, VnetHeader, queued};
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 use crate::port::{PortConfig, vlan};
@@ -88,28 +89,36 @@ impl Receiver {
     #[inline(never)]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
         let (before, mut bytes) = (into.len(), 0);
-        for _ in before..N {
-            let slot = self.ring.wrapping_add(self.next);
-            // SAFETY: the slot is aligned and inside the ring, and the kernel updates its first word atomically.
-            let status = unsafe { AtomicU32::from_ptr(slot.cast()) };
-            if status.load(Acquire) & libc::TP_STATUS_USER == 0
-                || self.long.is_some() && bytes >= BURST_BYTES
-            {
+        // The frames that have been read from the socket's queue for upcoming slots, in reverse order.
+        let mut queued = ArrayVec::<Option<Mbuf>, N>::new();
+        for index in before..N {
+            let Some(header) = self.header(self.next) else { break };
+            if self.long.is_some() && bytes >= BURST_BYTES && queued.is_empty() {
                 break;
             }
             // SAFETY: user space owns the slot until its status is reset below. The kernel has stored `tp_snaplen`
             // bytes at offset `tp_mac` in the slot, with the virtio header immediately before them.
-            let (header, vnet, data) = unsafe {
-                let header = slot.cast::<libc::tpacket2_hdr>().read();
-                let data = slot.add(header.tp_mac.into());
+            let (vnet, data) = unsafe {
+                let data = self.ring.add(self.next + usize::from(header.tp_mac));
                 let vnet = data.cast::<VnetHeader>().sub(1).read_unaligned();
-                (header, vnet, std::slice::from_raw_parts(data, header.tp_snaplen as usize))
+                (vnet, std::slice::from_raw_parts(data, header.tp_snaplen as usize))
             };
-            if let Some(frame) = self.frame(&header, &vnet, data) {
+            let frame = if header.tp_status & libc::TP_STATUS_COPY == 0 {
+                self.pool.allocate().map(|mut frame| {
+                    frame.extend_from_slice(data);
+                    frame
+                })
+            } else {
+                if queued.is_empty() {
+                    self.read_ahead(&mut queued, N - index, bytes);
+                }
+                queued.pop().flatten()
+            };
+            if let Some(frame) = self.finish(frame, &header, &vnet) {
                 bytes += frame.len();
                 into.push(frame);
             }
-            status.store(libc::TP_STATUS_KERNEL, Release);
+            self.status(self.next).store(libc::TP_STATUS_KERNEL, Release);
             self.next = (self.next + self.slot_bytes) % self.ring_bytes;
         }
         if bytes > 0 {
@@ -120,6 +129,58 @@ impl Receiver {
         }
     }
 
+    /// Returns the socket, which is readable while the ring holds a frame, or `None` if it is about to be replaced.
+    pub fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.socket.successor.get().is_none().then(|| self.socket.fd.as_fd())
+    }
+
+    /// Clears the error that is set when the interface goes down, which would otherwise end every wait immediately.
+    #[cold]
+    pub fn clear_error(&self) {
+        let _cleared = self.socket.get::<1>(libc::SOL_SOCKET, libc::SO_ERROR);
+    }
+
+    /// Returns the status of the slot at byte offset `slot`.
+    #[inline]
+    fn status(&self, slot: usize) -> &AtomicU32 {
+        // SAFETY: the slot is aligned and inside the ring, and the kernel updates its first word atomically.
+        unsafe { AtomicU32::from_ptr(self.ring.add(slot).cast()) }
+    }
+
+    /// Returns the header of the slot at byte offset `slot` if it holds a frame.
+    #[inline]
+    fn header(&self, slot: usize) -> Option<libc::tpacket2_hdr> {
+        let is_filled = self.status(slot).load(Acquire) & libc::TP_STATUS_USER != 0;
+        // SAFETY: the slot is aligned and inside the ring, and user space owns it.
+        is_filled.then(|| unsafe { self.ring.add(slot).cast::<libc::tpacket2_hdr>().read() })
+    }
+
+    /// Reads the queued frames of up to `slots` upcoming slots, in reverse order. The burst already has `bytes` bytes.
+    #[inline(never)]
+    fn read_ahead<const N: usize>(
+        &self,
+        into: &mut ArrayVec<Option<Mbuf>, N>,
+        slots: usize,
+        mut bytes: usize,
+    ) {
+        let offsets = (0..self.ring_bytes).step_by(self.slot_bytes).take(slots);
+        for header in offsets.map_while(|at| self.header((self.next + at) % self.ring_bytes)) {
+            let len = header.tp_len as usize;
+            if header.tp_status & libc::TP_STATUS_COPY != 0 {
+                into.push(self.long.as_ref().and_then(Mbuf::allocate_gso).map(|mut frame| {
+                    frame.append(len);
+                    frame
+                }));
+            }
+            bytes += len;
+            if bytes >= BURST_BYTES {
+                break;
+            }
+        }
+        queued::read(&self.socket, into);
+        into.reverse();
+    }
+
     #[cold]
     fn move_to_successor(&mut self) {
         let successor = self.socket.successor.get();
@@ -128,20 +189,15 @@ impl Receiver {
         }
     }
 
-    /// Copies the frame in a slot into an mbuf. Returns `None` and counts a drop if that fails.
-    fn frame(&self, header: &libc::tpacket2_hdr, vnet: &VnetHeader, data: &[u8]) -> Option<Mbuf> {
-        let (has, len) = (|flag| header.tp_status & flag != 0, header.tp_len as usize);
-        let mut frame;
-        let is_complete = if has(libc::TP_STATUS_COPY) {
-            frame = self.long.as_ref().and_then(Mbuf::allocate_gso);
-            // Read the frame even if there is no buffer for it, to keep the queue and the ring in sync.
-            self.read_queued(frame.as_mut().and_then(|frame| frame.append(len)).unwrap_or_default())
-                == len
-        } else {
-            frame = self.pool.allocate();
-            data.len() == len && frame.as_mut().is_some_and(|frame| frame.extend_from_slice(data))
-        };
-        if !is_complete {
+    /// Adds a slot's metadata to the copy of its frame. Returns `None` and counts a drop if the copy is incomplete.
+    fn finish(
+        &self,
+        frame: Option<Mbuf>,
+        header: &libc::tpacket2_hdr,
+        vnet: &VnetHeader,
+    ) -> Option<Mbuf> {
+        let has = |flag| header.tp_status & flag != 0;
+        if frame.as_ref().map(Mbuf::len) != Some(header.tp_len as usize) {
             let counts = &self.socket.counts;
             if frame.is_some() { &counts.rx_missed } else { &counts.rx_no_mbuf }
                 .fetch_add(1, Relaxed);
@@ -159,22 +215,6 @@ impl Receiver {
             return None;
         }
         Some(frame)
-    }
-
-    /// Reads the first frame in the socket's queue into `buffer`. Returns the number of bytes copied.
-    fn read_queued(&self, buffer: &mut [u8]) -> usize {
-        let mut header = VnetHeader::default();
-        let mut parts = parts(&mut header, buffer);
-        loop {
-            // SAFETY: the message points to `header` and `buffer`, which are both valid for writes.
-            let result = unsafe { libc::recvmsg(self.socket.raw(), &mut message(&mut parts), 0) };
-            // After the interface has been down, the socket returns one error before it returns the frame.
-            if result >= 0 || io::Error::last_os_error().kind() != io::ErrorKind::NetworkDown {
-                return usize::try_from(result)
-                    .unwrap_or(0)
-                    .saturating_sub(size_of::<VnetHeader>());
-            }
-        }
     }
 }
 

@@ -11,14 +11,20 @@ use super::{Socket, VnetHeader, checked, message, parts};
 use crate::mbuf::Mbuf;
 
 const TCP_CHECKSUM_OFFSET: u16 = 16;
+pub(in crate::port) const MAX_TAIL_SLICES: usize = 64;
 
 #[derive(Debug)]
 pub(in crate::port) struct Sender(pub(super) Arc<Socket>);
 
 impl Sender {
-    /// Sends frames from the front of `frames` until the socket buffer is full. Returns the number consumed.
+    /// Sends frames from the front of `frames` until the socket buffer is full. Returns the number consumed. The last
+    /// frame continues with `tail`, which has at most [`MAX_TAIL_SLICES`] slices.
     #[inline(never)]
-    pub fn send<const N: usize>(&mut self, frames: &mut ArrayVec<Mbuf, N>) -> usize {
+    pub fn send<const N: usize>(
+        &mut self,
+        frames: &mut ArrayVec<Mbuf, N>,
+        tail: &[&[u8]],
+    ) -> usize {
         if let Some(successor) = self.0.successor.get() {
             self.0 = Arc::clone(&successor.socket);
         }
@@ -26,20 +32,34 @@ impl Sender {
         let both = headers.iter_mut().zip(frames.iter_mut());
         let mut parts: ArrayVec<_, N> =
             both.map(|(header, frame)| parts(header, frame.data_mut())).collect();
-        let mut messages: ArrayVec<_, N> = parts
-            .iter_mut()
-            .map(|parts| libc::mmsghdr { msg_hdr: message(parts), msg_len: 0 })
-            .collect();
+        let mut gathered = ArrayVec::<_, { 2 + MAX_TAIL_SLICES }>::new();
+        if !tail.is_empty()
+            && let Some(head) = parts.pop()
+        {
+            gathered.extend(head);
+            gathered.extend(tail.iter().map(|slice| libc::iovec {
+                iov_base: slice.as_ptr().cast_mut().cast(),
+                iov_len: slice.len(),
+            }));
+        }
+        let mut messages: ArrayVec<_, N> = parts.iter_mut().map(|parts| message(parts)).collect();
+        if !gathered.is_empty() {
+            messages.push(message(&mut gathered));
+        }
         let (counts, mut consumed) = (&self.0.counts, 0);
         while consumed < messages.len() {
             let rest = &mut messages[consumed..];
-            // SAFETY: the messages point to `parts`, which point to `headers` and `frames`. None of them moves.
+            // SAFETY: the messages point to `parts` and `gathered`, which point to `headers`, `frames` and `tail`. None
+            // of them moves, and the kernel only reads them.
             match checked(unsafe {
                 libc::sendmmsg(self.0.raw(), rest.as_mut_ptr(), rest.len() as u32, 0)
             }) {
                 Ok(sent) => {
-                    let bytes: usize =
+                    let mut bytes: usize =
                         frames[consumed..][..sent as usize].iter().map(Mbuf::len).sum();
+                    if sent as usize == rest.len() {
+                        bytes += tail.iter().map(|slice| slice.len()).sum::<usize>();
+                    }
                     counts.tx_packets.fetch_add(sent as u64, Relaxed);
                     counts.tx_bytes.fetch_add(bytes as u64, Relaxed);
                     consumed += sent as usize;

@@ -1,0 +1,85 @@
+//! Receive interrupts of DPDK devices, presented as level-triggered descriptors.
+//!
+//! A NIC signals an eventfd, but only for frames that arrive while its interrupt is enabled. The ring must therefore be
+//! checked after enabling it. Some drivers, such as virtio, cannot report the state of their ring, so the check receives
+//! a burst and keeps it for the next poll.
+
+use std::os::fd::{BorrowedFd, RawFd};
+use std::sync::atomic::{Ordering, fence};
+
+use arrayvec::ArrayVec;
+use dpdk_sys as sys;
+
+use super::queue::Ethdev;
+use crate::log;
+use crate::mbuf::Mbuf;
+
+#[derive(Debug)]
+pub(super) struct Interrupt {
+    /// Owned by the driver until the port is stopped.
+    fd: RawFd,
+    /// Whether `fd` is a TAP queue rather than an eventfd. It is level-triggered, and reading it would consume a frame.
+    is_tap: bool,
+    /// Whether the interrupt has failed, in which case it is never used again.
+    failed: bool,
+    /// The frames that `arm` found in the ring.
+    early: ArrayVec<Mbuf, 32>,
+}
+
+// SAFETY: the frames are changed only through `&mut self`.
+unsafe impl Sync for Interrupt {}
+
+impl Interrupt {
+    /// Returns one interrupt per queue of a started port, or `None` unless every queue has a usable one of its own.
+    pub fn of_port(port: u16, queues: u16, driver: &str) -> Option<Vec<Interrupt>> {
+        let (mut all, is_tap) = (Vec::<Interrupt>::new(), driver == "net_tap");
+        for queue in 0..queues {
+            // SAFETY: the call validates the port and the queue.
+            let (fd, _) =
+                log::record(|| unsafe { sys::rte_eth_dev_rx_intr_ctl_q_get_fd(port, queue) });
+            // With a shared descriptor, one worker could consume the wake-up of another.
+            if fd < 0 || !(is_tap || is_eventfd(fd)) || all.iter().any(|other| other.fd == fd) {
+                return None;
+            }
+            all.push(Interrupt { fd, is_tap, failed: false, early: ArrayVec::new() });
+        }
+        Some(all)
+    }
+
+    pub fn arm<'a>(&mut self, ethdev: &'a mut Ethdev) -> Option<BorrowedFd<'a>> {
+        if !self.is_tap && !self.failed && self.early.is_empty() {
+            // SAFETY: the port is started, and `ethdev` is the queue's only user. DPDK's eventfds are non-blocking.
+            self.failed = unsafe {
+                libc::eventfd_read(self.fd, &mut 0);
+                sys::rte_eth_dev_rx_intr_enable(ethdev.port, ethdev.queue) != 0
+            };
+            fence(Ordering::SeqCst);
+            ethdev.receive(&mut self.early);
+        }
+        // SAFETY: `ethdev` keeps the port started, and therefore the descriptor open.
+        (!self.failed && self.early.is_empty()).then(|| unsafe { BorrowedFd::borrow_raw(self.fd) })
+    }
+
+    pub fn disarm(&mut self, ethdev: &mut Ethdev, failed: bool) {
+        if !self.is_tap && !self.failed {
+            // SAFETY: the port is started, and `ethdev` is the queue's only user.
+            unsafe { sys::rte_eth_dev_rx_intr_disable(ethdev.port, ethdev.queue) };
+        }
+        self.failed |= failed;
+    }
+
+    /// Receives a burst, starting with the frames that `arm` found.
+    #[inline(never)]
+    pub fn receive<const N: usize>(&mut self, ethdev: &mut Ethdev, into: &mut ArrayVec<Mbuf, N>) {
+        match self.early.len() {
+            0 => ethdev.receive(into),
+            len => into.extend(self.early.drain(..len.min(into.remaining_capacity()))),
+        }
+    }
+}
+
+/// Other kinds of descriptors, such as those of UIO and mlx5, cannot be reset by reading a counter.
+fn is_eventfd(fd: RawFd) -> bool {
+    std::fs::read_link(format!("/proc/self/fd/{fd}"))
+        .is_ok_and(|target| target.as_os_str() == "anon_inode:[eventfd]")
+}
