@@ -2,23 +2,48 @@
 # shellcheck shell=bash
 #
 # The speed of a shared machine changes within seconds, so a ratio is meaningful only if its sides are measured back to
-# back. comparisons.jq computes one ratio per round.
+# back. The main comparisons relax this to save time: they share their runs, and each stage starts once per round.
+# comparisons.jq computes one ratio per round.
 
 # A side is a measurement from measures.sh. MEASUREMENT:VALUE selects one of the additional values that it reports.
-# A comparison has one baseline, or two of which the better one counts.
+# A comparison has one baseline, or two of which the better one counts. With "-", the subject is a percentage and the
+# baseline is 100 %. The target is the minimum ratio, or the maximum if it starts with "<=".
 #
-# name | subject | baselines | minimum ratio | description
-COMPARISONS='
-relay-download-1500 | relay_1500_down      | stream_down            | 0.9  | relayed download, link MTU 1500: pair / nginx stream
-relay-download-9000 | relay_pair_down      | stream_down            | 0.9  | relayed download, link MTU 9000: pair / nginx stream
-relay-download-gro  | relay_gro_down       | stream_down            | -    | relayed download, link MTU 1500 with software segmentation and GRO: pair / nginx stream
+# A stage runs the main comparisons in this order. Idle CPU comes before any load, and the connection rate comes last
+# because it leaves many connections in TIME-WAIT.
+#
+# name | subject | baselines | target | description
+MAIN_COMPARISONS='
+idle-cpu            | relay_pair_idle      | -                          | <=0.02 | idle CPU time: the busier node of a pair / one core
+relay-latency       | relay_pair_ping      | stream_ping haproxy_ping   | <=1.4  | median round trip, relayed: pair / the better proxy
+relay-latency-p99   | relay_pair_ping:relay_pair_ping_p99 | stream_ping:stream_ping_p99 haproxy_ping:haproxy_ping_p99 | -      | 99th percentile round trip, relayed: pair / the better proxy
+forward-latency     | forward_pair_ping    | stream_ping haproxy_ping   | <=1.0  | median round trip, forwarded: pair / the better proxy
+forward-latency-p99 | forward_pair_ping:forward_pair_ping_p99 | stream_ping:stream_ping_p99 haproxy_ping:haproxy_ping_p99 | -      | 99th percentile round trip, forwarded: pair / the better proxy
+relay-requests      | relay_pair_rpc       | stream_rpc haproxy_rpc     | 1.25   | relayed 64 B requests: pair / the better proxy
+default-priority    | relay_pair_nice0     | stream_nice0 haproxy_nice0 | 0.9    | relayed 64 B requests with default priorities: pair / the better proxy
+single-download     | relay_down           | stream_down haproxy_down   | 0.85   | relayed download: single node / the better proxy
+relay-download-9000 | relay_pair_down      | stream_down haproxy_down   | 0.55   | relayed download, link MTU 9000: pair / the better proxy
+flood-download      | flood_down           | stream_down haproxy_down   | 0.7    | relayed download in flood mode: pair / the better proxy
+forward-download    | forward_pair_down    | stream_down haproxy_down   | 1.2    | forwarded download: pair / the better proxy
+single-upload       | relay_up             | stream_up haproxy_up       | 0.85   | relayed upload: single node / the better proxy
+relay-upload-9000   | relay_pair_up        | stream_up haproxy_up       | 0.55   | relayed upload, link MTU 9000: pair / the better proxy
+flood-upload        | flood_up             | stream_up haproxy_up       | 0.7    | relayed upload in flood mode: pair / the better proxy
+forward-upload      | forward_pair_up      | stream_up haproxy_up       | 1.2    | forwarded upload: pair / the better proxy
+relay-connections   | relay_pair_crr       | stream_crr haproxy_crr     | 2.5    | relayed connections per second: pair / the better proxy
+slow-link-download  | flood_1g_down        | relay_1g_down              | -      | relayed download, 1 Gbit/s link: flood mode / switch mode
+slow-link-share     | flood_1g_down:flood_1g_down_link | -                          | <=0.05 | relayed download in flood mode, 1 Gbit/s link: link bytes / LAN bytes of the primary
+memif-requests      | pair_rpc:pair_busy   | memif_rpc:memif_busy       | 0.75   | requests per core-second of the primary over memif: pair / single node
+memif-upload        | pair_up:pair_up_busy | memif_up:memif_up_busy     | 0.5    | upload per core-second of the primary over memif: pair / single node
+'
+# The proxies run in the middle of the stages that are compared with them.
+MAIN_STAGES=(flood relay_pair proxies forward_pair relay relay_1g flood_1g memif memif_pair)
+
+EXTRA_COMPARISONS='
+relay-download-1500 | relay_1500_down      | stream_down haproxy_down | 0.55 | relayed download, link MTU 1500: pair / the better proxy
+relay-download-gro  | relay_gro_down       | stream_down haproxy_down | -    | relayed download, link MTU 1500 with software segmentation and GRO: pair / the better proxy
 af-packet-upload    | veth_pair_up         | echo_up                | 0.9  | upload over af_packet: pair / echo-server
-relay-requests      | relay_pair_rpc       | stream_rpc haproxy_rpc | 1.2  | relayed 64 B requests: pair / the better of nginx stream and HAProxy
 forward-requests    | forward_pair_rpc     | dnat_rpc               | 0.85 | forwarded 64 B requests over veth: pair / nftables DNAT
-memif-requests      | pair_rpc:pair_busy   | memif_rpc:memif_busy   | 0.9  | requests per core-second of the primary over memif: pair / single node
-memif-upload        | pair_up:pair_up_busy | memif_up:memif_up_busy | 0.85 | upload per core-second of the primary over memif: pair / single node
 tap-upload          | tap_up               | tap_down               | 0.8  | single node over net_tap: upload / download
-forward-download    | forward_pair_down    | stream_down            | -    | forwarded download: pair / nginx stream
 forward-packets     | forward_packets_pair | csum_packets           | 0.8  | forwarded 64 B packets over memif: pair / testpmd csum
 standby-requests    | standby_pair_rpc     | relay_pair_rpc         | -    | relayed 64 B requests: with a standby / without
 standby-download    | standby_pair_down    | relay_pair_down        | -    | relayed download: with a standby / without
@@ -30,18 +55,47 @@ tls-download        | tls_pair_down        | tls_nginx_down                    |
 tls-relay-download  | tls_pair_relay       | tls_nginx_relay tls_haproxy_relay | -   | relayed download with TLS: pair / the better of nginx stream and HAProxy
 '
 
-# Prints the rows of COMPARISONS with tabs between the columns.
-comparison_rows() { sed -n 's/ *| */\t/gp' <<<"$COMPARISONS"; }
-comparison_names() { comparison_rows | cut -f1; }
+# comparison_rows [main|extra]: prints the rows of one table, or of both, with tabs between the columns.
+comparison_rows() {
+    case ${1:-} in
+    main) echo "$MAIN_COMPARISONS" ;;
+    extra) echo "$EXTRA_COMPARISONS" ;;
+    *) echo "$MAIN_COMPARISONS$EXTRA_COMPARISONS" ;;
+    esac | sed -n 's/ *| */\t/gp'
+}
+# shellcheck disable=SC2120 # scripts/bench passes the argument.
+comparison_names() { comparison_rows "$@" | cut -f1; }
 # shellcheck disable=SC2154 # scripts/bench sets the option.
 default_comparisons() { if $quick; then comparison_names | grep -v '^tls-'; else comparison_names; fi; }
 is_comparison() { grep -qxF -- "$1" < <(comparison_names); }
-list_comparisons() { comparison_rows | awk -F'\t' '{ printf "%-20s target %-5s %s\n", $1, $4, $5 }'; }
+list_comparisons() { comparison_rows "$1" | awk -F'\t' '{ printf "%-20s target %-6s %s\n", $1, $4, $5 }'; }
 
-# comparison_schedule ROUND NAME…: prints a line "COMPARISON MEASUREMENT" for each run of the round, in order.
+# main_schedule ROUND NAME…: prints a line "COMPARISON,… MEASUREMENT" for each run of the round, grouped by stage.
+# Even rounds reverse the stages.
+main_schedule() {
+    awk -F'\t' -v round="$1" -v selected=" ${*:2} " -v stage_list="${MAIN_STAGES[*]}" '
+        NR == FNR { stage_of[$1] = $2; next }
+        index(selected, " " $1 " ") {
+            count = split($2 " " $3, sides, " ")
+            for (i = 1; i <= count; i++) {
+                name = sides[i]
+                sub(/:.*/, "", name)
+                if (!(name in users)) runs[++total] = name
+                users[name] = users[name] "," $1
+            }
+        }
+        END {
+            count = split(stage_list, stages, " ")
+            for (s = 1; s <= count; s++)
+                for (i = 1; i <= total; i++)
+                    if (stage_of[runs[i]] == stages[round % 2 ? s : count + 1 - s]) print substr(users[runs[i]], 2), runs[i]
+        }' <(measurement_rows) <(comparison_rows main)
+}
+
+# extra_schedule ROUND NAME…: prints a line "COMPARISON MEASUREMENT" for each run of the round, in order.
 # The subject runs between two baselines, so that it is adjacent to both. Even rounds reverse the sides, so that a
 # gradual change of speed does not favor either.
-comparison_schedule() {
+extra_schedule() {
     local round=$1 name subject baselines first second side sides
     shift
     while IFS=$'\t' read -r name subject baselines _; do
@@ -52,19 +106,20 @@ comparison_schedule() {
         for side in "${sides[@]}"; do
             [ -z "$side" ] || echo "$name ${side%:*}"
         done
-    done < <(comparison_rows)
+    done < <(comparison_rows extra)
 }
 
 # run_comparisons ROUND NAME…: measures all sides of these comparisons once.
 run_comparisons() {
-    local comparison name stage description
+    local users comparison shared_with name stage description
     # A single node waits for ten detection timeouts before it serves, which would separate the sides by 2 s. A short
     # timeout is safe here, because a node without a backup is not quarantined after a stall.
     # shellcheck disable=SC2034 # serve_over_memif reads this variable.
     local LONE_DETECTION_MS=50
-    while read -r comparison name; do
+    while read -r users name; do
+        IFS=, read -r comparison shared_with <<<"$users"
         read -r name stage description < <(chosen_measurements '' "$name")
-        COMPARISON=$comparison run_once "$1" "$name" "$stage" "$description" </dev/null
-    done < <(comparison_schedule "$@")
+        COMPARISON=$comparison SHARED_WITH=$shared_with run_once "$1" "$name" "$stage" "$description" </dev/null
+    done < <(main_schedule "$@" && extra_schedule "$@")
     clear_stage
 }

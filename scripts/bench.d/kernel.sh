@@ -47,8 +47,16 @@ prepare_client() {
     for last in {150..179}; do echo "address replace 10.77.0.$last/24 dev lan"; done | ip -netns hf-client -batch -
 }
 
-# Holdfast's default; the kernel's may be another.
-use_cubic() { in_ns "$1" sysctl -qw net.ipv4.tcp_congestion_control=cubic 2>/dev/null || true; }
+# use_cubic NAMESPACE: selects Holdfast's default congestion control for the subnets that the namespace already has.
+# This uses routes, because a namespace's sysctl accepts only the host's net.ipv4.tcp_allowed_congestion_control.
+use_cubic() {
+    local family
+    [ -n "$(in_ns "$1" ip -4 route show)" ] || die "cannot select CUBIC in hf-$1: the namespace has no route"
+    for family in -4 -6; do
+        in_ns "$1" ip "$family" route show | sed 's/ linkdown//; s/ congctl [^ ]*//; s/.*/route change & congctl cubic/' |
+            in_ns "$1" ip "$family" -batch - || die "cannot select CUBIC in hf-$1; try 'modprobe tcp_cubic'"
+    done
+}
 
 write_nginx_config() {
     cat >"$WORK/nginx.conf" <<CONF

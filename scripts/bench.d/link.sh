@@ -1,4 +1,4 @@
-# A replication link that splits and merges frames like a physical NIC. This file is sourced by scripts/bench.
+# A replication link with the segmentation or the rate limit of a physical NIC. This file is sourced by scripts/bench.
 # shellcheck shell=bash
 #
 # By default, a veth passes a GSO segment to its peer in one piece, which hides the cost of the individual frames.
@@ -35,4 +35,26 @@ verify_link_gro() {
     jq -e '.napi > 0.99 * .frames' <<<"$counted" >/dev/null ||
         die "the backup did not receive the link's frames through NAPI: $counted"
     jq -c 'select(.merged > 0) | {name: "relay_gro_merged", value: (.frames / .merged), unit: "frames/packet"}' <<<"$counted"
+}
+
+# limit_link RATE: limits both directions. The bucket holds several GSO segments, so that tbf does not split them.
+limit_link() {
+    local node
+    for node in a b; do
+        in_ns "$node" tc qdisc replace dev link0 root tbf rate "$1" burst 256kb latency 50ms ||
+            die "cannot limit the link to $1; try 'modprobe sch_tbf'"
+    done
+}
+
+# Prints the sum of the sent and received bytes for each interface of the primary, as JSON.
+primary_bytes() { in_ns a ip -json -stats link show | jq -c 'map({(.ifname): (.stats64 | .rx.bytes + .tx.bytes)}) | add'; }
+
+# with_link_share COMMAND…: runs a measurement, and also reports the link's bytes as a percentage of the primary's LAN
+# bytes. A relayed byte crosses the LAN interface twice, so replicating every byte yields about 50 %.
+with_link_share() {
+    local before
+    before=$(primary_bytes)
+    "$@"
+    primary_bytes | jq -c --argjson before "$before" --arg name "${NAME}_link" \
+        '{$name, value: (100 * (.link0 - $before.link0) / (.lan0 - $before.lan0)), unit: "%"}'
 }

@@ -40,7 +40,8 @@ note_run() {
         jq -nc --arg name "$NAME" --argjson run "$1" --arg error "$error" --arg description "$DESCRIPTION" \
             '{name: $name, run: $run, description: $description, error: $error}' >>"$WORK/noted"
     fi
-    jq -c --arg comparison "$COMPARISON" 'if $comparison == "" then . else . + {$comparison} end' "$WORK/noted" >>"$WORK/runs"
+    jq -c --arg comparison "$COMPARISON" --arg shared "$SHARED_WITH" 'if $comparison == "" then . else . + {$comparison} end
+        | if $shared == "" then . else .shared_with = ($shared | split(",")) end' "$WORK/noted" >>"$WORK/runs"
     jq -r --arg prefix "$label" "$ROUND"' select(.value)
         | "\($prefix): \(.description) [\(.name)]: \(.value | rounded) \(.unit)"' "$WORK/noted" >&2
 }
@@ -102,7 +103,7 @@ print_comparisons() {
     jq -r "$ROUND"' ["comparison", "subject", "baseline", "unit", "ratio", "range", "rounds", "target", "met", "relative to"],
         (.comparisons[] | [.name, (.subject.median | rounded), (.baseline.median | rounded), .unit // "-", (.ratio | rounded),
             (if .ratio then "\(.min | rounded) to \(.max | rounded)" else "-" end), (.ratios | length),
-            (if .target then ">= \(.target)" else "-" end), (if .met == null then "-" elif .met then "yes" else "NO" end),
+            (if .target then "\(.relation) \(.target)" else "-" end), (if .met == null then "-" elif .met then "yes" else "NO" end),
             .baseline.measurement + (if .errors == [] then "" else " (failed runs: \(.errors | length))" end)])
         | @tsv' "$WORK/document.json" |
         awk -F'\t' 'BEGIN { print "" }

@@ -93,14 +93,17 @@ http {
     server { listen $NGINX_ADDRESS:$TLS_RSA ssl backlog=4096; $rsa }
 }
 stream {
+    proxy_buffer_size $PROXY_BUFFER_BYTES;
     server { listen $NGINX_ADDRESS:$TLS_RELAY ssl; ssl_protocols TLSv1.3; $ecdsa proxy_pass $BACKEND_ADDRESS:80; }
 }
 CONF
     # HAProxy can serve only a file that fits in one buffer, so it has no counterpart to the download from a file.
+    # It cannot splice TLS traffic, so it gets the same buffer size as nginx.
     cat >"$WORK/haproxy-tls.cfg" <<CONF
 global
     nbthread 1
     maxconn 8000
+    tune.bufsize $PROXY_BUFFER_BYTES
 defaults
     timeout connect 5s
     timeout client 1h

@@ -32,5 +32,5 @@ mock_measurement() {
 
 while IFS=$'\t' read -r mocked_name mocked_stage _; do
     declare -F "measure_$mocked_name" "stage_$mocked_stage" >/dev/null || die "$mocked_name has no function or no stage"
-    eval "measure_$mocked_name() { mock_measurement; }; stage_$mocked_stage() { :; }"
+    eval "measure_$mocked_name() { mock_measurement; }; stage_$mocked_stage() { echo $mocked_stage >>stages; }"
 done < <(measurement_rows)
