@@ -42,10 +42,13 @@ fn parse(bytes: &[u8]) {
     let Ok(frame) = frame::parse(bytes) else { return };
     let payloads: Vec<_> = frame.data_frames().map(|data| data.payload).collect();
     assert_eq!(payloads.concat(), frame.data.map_or(&[][..], |data| data.payload));
-    let Frame { address, confirm, data, bundled_bytes: None } = frame else { return };
+    let Frame { address, confirm, data, bundled_bytes: None, references: None } = frame else {
+        return;
+    };
     let gaps: ArrayVec<_, { frame::MAX_GAPS }> =
         confirm.iter().flat_map(|confirm| confirm.gaps.clone()).collect();
-    assert!(gaps.iter().all(|gap| gap.missing > 0 && gap.held > 0));
+    assert!(gaps.iter().all(|gap| gap.missing > 0));
+    assert!(gaps.iter().rev().skip(1).all(|gap| gap.held > 0));
     let confirm: Option<Confirm> = confirm;
     let mut written = frame::encode(&address, confirm.as_ref(), data.as_ref()).to_vec();
     written.extend_from_slice(data.map_or(&[], |data: Data<'_>| data.payload));

@@ -16,6 +16,10 @@
 //! the flags BUNDLE and DATA. In place of a confirmation, 2 bytes give the length of each frame's payload; only the last
 //! one may be shorter. Release 0.3.0 cannot receive bundles.
 //!
+//! With the flag REFERENCES, the payload [encodes](crate::tap) consecutive frames of one batch. The last gap of a
+//! confirmation may have no held frames, which requests frames whose references could not be expanded. Releases with an
+//! earlier log version receive only snapshots, and therefore neither of these.
+//!
 //! The first 32 bytes are authenticated but not encrypted, so that a node can distinguish a datagram from an old epoch
 //! or incarnation from a forgery. The rest is encrypted.
 
@@ -36,7 +40,8 @@ const FLAG_DATA: u8 = 1;
 const FLAG_BATCH_END: u8 = 2;
 const FLAG_CONFIRM: u8 = 4;
 const FLAG_BUNDLE: u8 = 8;
-const FLAGS: u8 = FLAG_DATA | FLAG_BATCH_END | FLAG_CONFIRM | FLAG_BUNDLE;
+const FLAG_REFERENCES: u8 = 16;
+const FLAGS: u8 = FLAG_DATA | FLAG_BATCH_END | FLAG_CONFIRM | FLAG_BUNDLE | FLAG_REFERENCES;
 
 /// Maximum payload of a bundle in bytes. It fits into a GSO frame with all headers, and holds the batch of one received
 /// GSO segment.
@@ -83,7 +88,7 @@ pub struct Data<'a> {
     pub payload: &'a [u8],
 }
 
-/// A parsed datagram. At least one of `confirm` and `data` is present.
+/// A parsed datagram. At least one of `confirm`, `data` and `references` is present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame<'a> {
     pub address: Address,
@@ -91,6 +96,8 @@ pub struct Frame<'a> {
     pub data: Option<Data<'a>>,
     /// If `data` is a bundle, the payload length of its frames.
     pub bundled_bytes: Option<NonZeroU16>,
+    /// Frames that must be [expanded](crate::tap) first. They take the place of `data`.
+    pub references: Option<Data<'a>>,
 }
 
 impl<'a> Frame<'a> {
@@ -98,9 +105,16 @@ impl<'a> Frame<'a> {
     pub fn data_frames(&self) -> impl Iterator<Item = Data<'a>> + use<'a> {
         let frame_bytes = usize::from(self.bundled_bytes.unwrap_or(NonZeroU16::MAX).get());
         let all = self.data.unwrap_or(Data { sequence: 0, batch_end: false, payload: &[] });
-        all.payload.chunks(frame_bytes).enumerate().map(move |(index, payload)| Data {
-            sequence: all.sequence.saturating_add(index as u64),
-            batch_end: all.batch_end && (index + 1) * frame_bytes >= all.payload.len(),
+        all.split(frame_bytes)
+    }
+}
+
+impl<'a> Data<'a> {
+    /// Splits the concatenated payloads of consecutive frames.
+    pub(crate) fn split(self, frame_bytes: usize) -> impl Iterator<Item = Data<'a>> {
+        self.payload.chunks(frame_bytes).enumerate().map(move |(index, payload)| Data {
+            sequence: self.sequence.saturating_add(index as u64),
+            batch_end: self.batch_end && (index + 1) * frame_bytes >= self.payload.len(),
             payload,
         })
     }
@@ -115,6 +129,7 @@ pub(crate) struct Frames<'a> {
     pub batch_end: bool,
     /// If there are several frames, the payload length of all but the last one.
     pub bundled_bytes: Option<u16>,
+    pub has_references: bool,
     /// The concatenated payloads, in parts of any length.
     pub parts: &'a [&'a [u8]],
 }
@@ -152,6 +167,7 @@ pub fn encode(address: &Address, confirm: Option<&Confirm>, data: Option<&Data<'
         sequence: *sequence,
         batch_end: *batch_end,
         bundled_bytes: None,
+        has_references: false,
         parts: std::slice::from_ref(payload),
     });
     encode_frames(address, confirm, frames.as_ref())
@@ -171,8 +187,12 @@ pub(crate) fn encode_frames(
     let confirm_flag = if confirm.is_some() { FLAG_CONFIRM } else { 0 };
     let data_flags =
         data.map_or(0, |data| if data.batch_end { FLAG_DATA | FLAG_BATCH_END } else { FLAG_DATA });
+    let encoding_flag = match data {
+        Some(data) if data.has_references => FLAG_REFERENCES,
+        _ => bundle.map_or(0, |_| FLAG_BUNDLE),
+    };
     put(&MAGIC);
-    put(&[VERSION, confirm_flag | data_flags | bundle.map_or(0, |_| FLAG_BUNDLE)]);
+    put(&[VERSION, confirm_flag | data_flags | encoding_flag]);
     put(&address.channel.to_le_bytes());
     put(&address.epoch.0.to_le_bytes());
     put(&address.sender.0.to_le_bytes());
@@ -216,13 +236,17 @@ pub fn parse(frame: &[u8]) -> Result<Frame<'_>, FrameError> {
     let (flags, address) = parse_start(&mut reader)?;
     let has_data = flags & FLAG_DATA != 0;
     let batch_end = flags & FLAG_BATCH_END != 0;
-    if flags & !FLAGS != 0 || flags & (FLAG_DATA | FLAG_CONFIRM) == 0 || (batch_end && !has_data) {
+    let has_references = flags & FLAG_REFERENCES != 0;
+    if flags & !FLAGS != 0
+        || flags & (FLAG_DATA | FLAG_CONFIRM) == 0
+        || ((batch_end || has_references) && !has_data)
+    {
         return Err(FrameError::Flags(flags));
     }
     let (confirm, bundled_bytes) = match flags & (FLAG_CONFIRM | FLAG_BUNDLE) {
         0 => (None, None),
         FLAG_CONFIRM => (Some(parse_confirm(&mut reader)?), None),
-        FLAG_BUNDLE => {
+        FLAG_BUNDLE if !has_references => {
             let length = NonZeroU16::new(u16::from_le_bytes(reader.array()?));
             (None, Some(length.ok_or(FrameError::Range)?))
         }
@@ -233,7 +257,8 @@ pub fn parse(frame: &[u8]) -> Result<Frame<'_>, FrameError> {
     if left != 0 {
         return Err(FrameError::Length { stated: 0, actual: left });
     }
-    Ok(Frame { address, confirm, data, bundled_bytes })
+    let (data, references) = if has_references { (None, data) } else { (data, None) };
+    Ok(Frame { address, confirm, data, bundled_bytes, references })
 }
 
 fn parse_start(reader: &mut Reader<'_>) -> Result<(u8, Address), FrameError> {
@@ -261,9 +286,9 @@ fn parse_confirm(reader: &mut Reader<'_>) -> Result<Confirm, FrameError> {
         return Err(FrameError::TooManyGaps(count));
     }
     let mut gaps = ArrayVec::new();
-    for _ in 0..count {
+    for number in 1..=count {
         let gap = Gap { missing: reader.u32()?, held: reader.u32()? };
-        if gap.missing == 0 || gap.held == 0 {
+        if gap.missing == 0 || gap.held == 0 && number < count {
             return Err(FrameError::Range);
         }
         gaps.push(gap);
@@ -375,7 +400,7 @@ mod tests {
         ) {
             let bytes = [&MAGIC[..], &[VERSION, flags], &[0; 26], &tail].concat();
             prop_assert!(address_of(&bytes).is_ok());
-            if let Ok(Frame { address, confirm, data, bundled_bytes: None }) = parse(&bytes) {
+            if let Ok(Frame { address, confirm, data, bundled_bytes: None, references: None }) = parse(&bytes) {
                 let written = datagram(&address, confirm.as_ref(), data.as_ref());
                 prop_assert_eq!(written, bytes);
             }
@@ -394,6 +419,7 @@ mod tests {
                 sequence: 7,
                 batch_end: true,
                 bundled_bytes: Some(3),
+                has_references: false,
                 parts: &[b"abcd", b"ef", last],
             };
             let header = encode_frames(&ADDRESS, None, Some(&frames));

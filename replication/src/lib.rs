@@ -23,11 +23,12 @@ pub mod seal;
 pub mod session;
 pub mod snapshot;
 pub mod tail;
+pub mod tap;
 
 pub use contract::{
     Address, BatchNumber, Directive, Epoch, GateMode, Incarnation, KeyId, KeyRing, KeyRingError,
     LanResponses, Link, LinkSecret, LinkSecrets, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority,
-    Mismatch, Path, PeerIndex, PeerLog, Report, Role, Transfer, Votes, keys, majority_of,
+    Mismatch, Path, PeerIndex, PeerLog, Report, Role, Transfer, Votes, aead, keys, majority_of,
 };
 pub use gate::{Gate, GateCounters, GateQueue};
 pub use loans::{Loan, Loans, NO_LOANS};

@@ -23,7 +23,7 @@ mod window;
 
 use arrayvec::ArrayVec;
 
-use contract::aead::Aead;
+use contract::aead::{Aead, TAG_BYTES};
 use contract::{Address, KeyId, KeyRing};
 
 use crate::frame::{CLEAR_BYTES, Frames, KEY_ID_BYTES, NUMBER_BYTES, SEAL_BYTES};
@@ -97,14 +97,29 @@ impl Sealer {
     /// Panics if `frame` is shorter than the plaintext header.
     #[must_use]
     pub fn seal(&mut self, nonces: &mut Nonces, frame: &mut [u8]) -> Trailer {
-        let mut trailer = Trailer::new();
-        let mut put = |bytes: &[u8]| {
-            trailer.try_extend_from_slice(bytes).expect("the trailer has capacity for a full seal")
-        };
+        let mut trailer = Trailer::from([0; SEAL_BYTES]);
+        trailer.truncate(self.trailer_bytes());
+        self.seal_split(nonces, frame, &[], &mut trailer);
+        trailer
+    }
+
+    fn trailer_bytes(&self) -> usize {
+        match self.protection {
+            Protection::Sealed(_) => SEAL_BYTES,
+            Protection::Checksum => CHECKSUM_BYTES,
+        }
+    }
+
+    /// Seals the frame that consists of `head` and `tail`. `head` is encrypted in place, and `out` receives the rest of
+    /// the datagram.
+    fn seal_split(&mut self, nonces: &mut Nonces, head: &mut [u8], tail: &[u8], out: &mut [u8]) {
         let ring = match &self.protection {
             Protection::Checksum => {
-                put(&crc32fast::hash(frame).to_le_bytes());
-                return trailer;
+                let mut checksum = crc32fast::Hasher::new();
+                checksum.update(head);
+                checksum.update(tail);
+                out[..tail.len()].copy_from_slice(tail);
+                return out[tail.len()..].copy_from_slice(&checksum.finalize().to_le_bytes());
             }
             Protection::Sealed(ring) => ring,
         };
@@ -114,11 +129,11 @@ impl Sealer {
             self.cached = ring.log(id, &self.address, generation).map(|key| (generation, key));
         }
         let (_, key) = self.cached.as_ref().expect("the key ring contains its own sealing key");
-        let (clear, text) = frame.split_at_mut(CLEAR_BYTES);
-        put(&key.seal(nonce, clear, text));
-        put(&id.0.to_le_bytes());
-        put(&nonce.to_le_bytes());
-        trailer
+        let (clear, text) = head.split_at_mut(CLEAR_BYTES);
+        let (sealed, rest) = out.split_at_mut(tail.len() + TAG_BYTES);
+        key.seal_split(nonce, clear, text, tail, sealed);
+        rest[..KEY_ID_BYTES].copy_from_slice(&id.0.to_le_bytes());
+        rest[KEY_ID_BYTES..].copy_from_slice(&nonce.to_le_bytes());
     }
 }
 
@@ -220,7 +235,7 @@ fn verify_checksum(datagram: &[u8]) -> Result<(), SealError> {
     if received == computed { Ok(()) } else { Err(SealError::Checksum { received, computed }) }
 }
 
-/// An outgoing frame or bundle, in parts. The caller concatenates the parts and then seals the result.
+/// An outgoing frame or bundle that has not been sealed yet.
 #[derive(Debug)]
 pub struct OutgoingFrame<'a> {
     header: &'a [u8],
@@ -253,25 +268,33 @@ impl<'a> OutgoingFrame<'a> {
         self.is_bundle
     }
 
-    /// Returns the maximum size of the datagram in bytes, including the trailer.
+    /// Returns the size of the datagram in bytes, including the trailer.
     #[must_use]
-    pub fn max_bytes(&self) -> usize {
-        self.parts().map(<[u8]>::len).sum::<usize>() + SEAL_BYTES
+    pub fn datagram_bytes(&self) -> usize {
+        self.parts().map(<[u8]>::len).sum::<usize>() + self.sealer.trailer_bytes()
     }
 
-    /// Encrypts the concatenated parts in place, and returns the trailer.
-    #[must_use]
-    pub fn seal(self, frame: &mut [u8]) -> Trailer {
-        debug_assert_eq!(frame.len() + SEAL_BYTES, self.max_bytes());
-        self.sealer.seal(self.nonces, frame)
+    /// Writes the sealed datagram. The cipher accepts only two inputs, so all parts except the last one are copied first.
+    /// In a bulk transfer, the last part has nearly all of the bytes.
+    ///
+    /// # Panics
+    /// Panics unless `out` has the [size of the datagram](Self::datagram_bytes).
+    pub fn write(self, out: &mut [u8]) {
+        let (tail, others) = self.payload.split_last().unwrap_or((&(&[] as &[u8]), &[]));
+        let mut length = 0;
+        for part in std::iter::once(&self.header).chain(others) {
+            out[length..][..part.len()].copy_from_slice(part);
+            length += part.len();
+        }
+        let (head, rest) = out.split_at_mut(length);
+        self.sealer.seal_split(self.nonces, head, tail, rest);
     }
 
     /// Builds the complete datagram in a new buffer.
     #[must_use]
     pub fn to_vec(self) -> Vec<u8> {
-        let mut datagram = self.parts().collect::<Vec<_>>().concat();
-        let trailer = self.seal(&mut datagram);
-        datagram.extend_from_slice(&trailer);
+        let mut datagram = vec![0; self.datagram_bytes()];
+        self.write(&mut datagram);
         datagram
     }
 }

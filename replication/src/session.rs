@@ -14,16 +14,21 @@
 mod bundling;
 mod config;
 mod counters;
+mod expander;
 mod flight;
 mod receiver;
 mod rtt;
 mod sender;
+mod tap_health;
 #[cfg(test)]
 mod tests;
 
 pub use config::{AppendError, SessionConfig};
 pub use counters::{Rejected, SessionCounters};
 
+use std::ops::Range;
+
+use contract::aead::Aead;
 use contract::{Address, BatchNumber, Epoch, Incarnation};
 
 use crate::frame;
@@ -31,6 +36,8 @@ use crate::loans::{Loan, Loans};
 use crate::received::ReceivedLog;
 use crate::record::RecordKind;
 use crate::seal::{Nonces, Opener, OutgoingFrame, Protection, Sealer};
+use crate::tap::Origin;
+use expander::Expander;
 use receiver::Receiver;
 use sender::Sender;
 
@@ -53,6 +60,8 @@ struct OpenState {
     address: Address,
     sealer: Sealer,
     opener: Opener,
+    /// `None` unless this node has a tap.
+    expander: Option<Expander>,
 }
 
 impl Session {
@@ -100,7 +109,7 @@ impl Session {
         let address = Address { channel, epoch, sender: local, receiver: peer };
         let sealer = Sealer::new(address, protection);
         let opener = Opener::new(address.reversed(), protection);
-        self.open_state = Some(OpenState { address, sealer, opener });
+        self.open_state = Some(OpenState { address, sealer, opener, expander: None });
         self.sender.reset(&self.config);
         self.receiver.reset();
         self.last_received_us = None;
@@ -130,6 +139,49 @@ impl Session {
     /// Sets whether the link can carry [bundles](crate::frame). The session verifies that they reach the peer.
     pub fn allow_bundles(&mut self, allowed: bool) {
         self.sender.allow_bundles(allowed);
+    }
+
+    /// Lets an open session send [references](crate::tap). It verifies that the peer can expand them. `key` must be
+    /// secret, and unique to this session. This allocates.
+    pub fn send_references(&mut self, key: Aead) {
+        self.sender.enable_references(key);
+    }
+
+    /// Lets an open session accept references, which requires calls to [`expand`](Self::expand). This allocates.
+    pub fn accept_references(&mut self, key: Aead) {
+        if let Some(open_state) = &mut self.open_state {
+            open_state.expander = Some(Expander::new(key, self.config.payload_bytes()));
+        }
+    }
+
+    /// Marks the bytes that the peer may have tapped in the record that was just appended. For each large one of its
+    /// `parts`, `locate` returns the origin of those bytes and their range in the part.
+    #[inline]
+    pub fn mark_tapped(
+        &mut self,
+        parts: &[&[u8]],
+        locate: impl Fn(&[u8]) -> Option<(Origin, Range<usize>)>,
+    ) {
+        self.sender.mark_tapped(parts, locate);
+    }
+
+    /// Expands the received references, and appends complete batches to `log`. Call this after each poll of the tap.
+    /// `read` fills a buffer with the tapped bytes that start at an origin, or returns `false` if any are missing.
+    pub fn expand(
+        &mut self,
+        now_us: u64,
+        log: &mut ReceivedLog,
+        mut read: impl FnMut(Origin, &mut [u8]) -> bool,
+    ) {
+        if let Some(OpenState { expander: Some(expander), .. }) = &mut self.open_state {
+            expander.poll(now_us, &mut read, &mut self.receiver, log, &mut self.counters);
+        }
+    }
+
+    /// If references are waiting for the tap, returns when their bytes will be requested from the peer instead.
+    #[must_use]
+    pub fn tap_deadline_us(&self) -> Option<u64> {
+        self.open_state.as_ref()?.expander.as_ref()?.next_deadline_us()
     }
 
     /// Schedules all unconfirmed frames and a confirmation for retransmission. Call this when the link has failed.
@@ -273,6 +325,10 @@ impl Session {
             self.sender.confirm(now_us, confirm, &mut self.counters)?;
         }
         self.last_received_us = Some(now_us);
+        if let Some(references) = &frame.references {
+            let expander = open_state.expander.as_mut().ok_or(Rejected::NoTap)?;
+            return expander.push(now_us, references, &mut self.receiver);
+        }
         // A rejected frame, such as a duplicate, does not affect the rest of its bundle.
         let mut result = Ok(());
         for data in frame.data_frames() {
@@ -327,7 +383,10 @@ impl Session {
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.open_state.as_ref()?;
         let confirm_us = self.receiver.confirm_deadline_us(&self.config);
-        [confirm_us, self.sender.next_deadline_us()].into_iter().flatten().min()
+        [confirm_us, self.tap_deadline_us(), self.sender.next_deadline_us()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 

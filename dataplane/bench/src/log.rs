@@ -45,10 +45,8 @@ impl Queue {
             self.datagrams.push(Vec::with_capacity(LINK_MTU.into()));
         }
         let datagram = &mut self.datagrams[self.used];
-        datagram.clear();
-        sending.parts().for_each(|part| datagram.extend_from_slice(part));
-        let trailer = sending.seal(datagram);
-        datagram.extend_from_slice(&trailer);
+        datagram.resize(sending.datagram_bytes(), 0);
+        sending.write(datagram);
         self.used += 1;
         true
     }

@@ -26,6 +26,8 @@ pub enum Rejected {
         "frame payload of {length} bytes exceeds the limit of {limit}: the nodes have different link MTUs"
     )]
     FrameTooLong { length: usize, limit: usize },
+    #[error("frame has references, but this node is not in flood mode")]
+    NoTap,
     #[error("duplicate frame {0}")]
     Duplicate(u64),
     #[error("frame {sequence} is beyond the window, which ends at {end}")]
@@ -77,6 +79,12 @@ counters! {
     bundles_sent,
     /// Bundles whose frames had to be retransmitted.
     bundles_lost,
+    /// Log bytes sent as references that a backup expanded from the traffic that it tapped.
+    tap_hit_bytes,
+    /// Log bytes sent as references that had to be retransmitted in full.
+    tap_miss_bytes,
+    /// Datagrams with references for which this node had tapped different bytes than the primary received.
+    tap_mismatches,
     /// Log frames retransmitted.
     frames_retransmitted,
     /// Expirations of the log's retransmission timer.
@@ -144,9 +152,9 @@ impl SessionCounters {
         let counter = match reason {
             Rejected::Closed => &mut self.rejected_closed,
             Rejected::Malformed(FrameError::Version(_)) => &mut self.rejected_version,
-            Rejected::Malformed(_) | Rejected::Seal(SealError::Truncated { .. }) => {
-                &mut self.rejected_malformed
-            }
+            Rejected::Malformed(_)
+            | Rejected::NoTap
+            | Rejected::Seal(SealError::Truncated { .. }) => &mut self.rejected_malformed,
             Rejected::Seal(SealError::UnknownKey(_)) => &mut self.rejected_unknown_key,
             Rejected::Seal(SealError::Unauthentic) => &mut self.rejected_unauthentic,
             Rejected::Seal(SealError::Replayed(_)) => &mut self.rejected_replayed,

@@ -7,10 +7,17 @@
 const MAX_QUEUE_DELAY_US: u64 = 4_000;
 /// The lower bound of the limit, which is about 2 ms at 1 Gbit/s.
 const MIN_LIMIT_BYTES: u64 = 256 << 10;
+/// The limit for frames that were sent as references. If the tap fails, the link must carry all of them, which
+/// takes 8 ms at 1 Gbit/s.
+const MAX_TAPPED_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Flight {
     bytes: u64,
+    /// The unconfirmed bytes that were sent as references. They say nothing about the link's rate.
+    pub(super) tapped_bytes: u64,
+    /// The part of those bytes that has since been sent in full.
+    pub(super) repaired_bytes: u64,
     /// The bytes confirmed in the previous period, and so far in the current one.
     previous_bytes: u64,
     confirmed_bytes: u64,
@@ -20,6 +27,11 @@ pub(super) struct Flight {
 impl Flight {
     pub(super) fn has_room(&self) -> bool {
         self.bytes < MIN_LIMIT_BYTES.max(self.previous_bytes).max(self.confirmed_bytes)
+            && self.tapped_bytes < MAX_TAPPED_BYTES
+    }
+
+    pub(super) fn has_room_for_repair(&self) -> bool {
+        self.repaired_bytes < MIN_LIMIT_BYTES
     }
 
     pub(super) fn on_sent(&mut self, bytes: u64) {

@@ -28,6 +28,8 @@ pub(super) struct Receiver {
     payloads: Box<[u8]>,
     payload_bytes: usize,
     highest: u64,
+    /// The first frame that is waiting for the tap, or `u64::MAX`. Gaps from there on are not reported yet.
+    first_unresolved: u64,
     delivery: Delivery,
     /// The credit limit in the last confirmation. Frames below this sequence number are guaranteed space.
     advertised_limit: u64,
@@ -45,6 +47,7 @@ impl Receiver {
             payloads: vec![0; config.window_frames * payload_bytes].into_boxed_slice(),
             payload_bytes,
             highest: 0,
+            first_unresolved: u64::MAX,
             delivery: Delivery::new(config.max_batch_bytes),
             advertised_limit: config.window_frames as u64,
             unconfirmed_bytes: 0,
@@ -58,6 +61,7 @@ impl Receiver {
     pub(super) fn reset(&mut self) {
         self.slots.fill(Slot::default());
         self.highest = 0;
+        self.first_unresolved = u64::MAX;
         self.delivery = Delivery::new(self.delivery.max_batch_bytes);
         self.advertised_limit = self.slots.len() as u64;
         self.unconfirmed_bytes = 0;
@@ -123,7 +127,7 @@ impl Receiver {
         counters.bytes_received += data.payload.len() as u64;
         self.unconfirmed_bytes += data.payload.len();
         self.unconfirmed_since_us.get_or_insert(now_us);
-        self.urgent |= self.delivery.expected < self.highest;
+        self.urgent |= self.delivery.expected < self.reported_end();
         Ok(())
     }
 
@@ -188,6 +192,24 @@ impl Receiver {
         [delayed_us, urgent_us].into_iter().flatten().min()
     }
 
+    pub(super) fn add_unresolved(&mut self, sequence: u64) {
+        self.first_unresolved = self.first_unresolved.min(sequence);
+    }
+
+    pub(super) fn set_first_unresolved(&mut self, sequence: u64) {
+        let has_changed = std::mem::replace(&mut self.first_unresolved, sequence) != sequence;
+        self.urgent |= has_changed && self.delivery.expected < self.reported_end();
+    }
+
+    /// Reports the absent frames below `end` as missing, even if no later frame arrives.
+    pub(super) fn request_through(&mut self, end: u64) {
+        self.highest = self.highest.max(end.min(self.delivery.expected + self.slots.len() as u64));
+    }
+
+    fn reported_end(&self) -> u64 {
+        self.highest.min(self.first_unresolved)
+    }
+
     /// Schedules an immediate confirmation, because the last one may have been lost.
     pub(super) fn resend_confirmation(&mut self) {
         self.urgent = true;
@@ -214,7 +236,7 @@ impl Receiver {
     fn gaps(&self) -> ArrayVec<Gap, MAX_GAPS> {
         let mut gaps = ArrayVec::new();
         let mut sequence = self.delivery.expected;
-        while sequence < self.highest && !gaps.is_full() {
+        while sequence < self.reported_end() && !gaps.is_full() {
             let missing = self.run_length(sequence, false);
             let held = self.run_length(sequence + u64::from(missing), true);
             sequence += u64::from(missing) + u64::from(held);
@@ -225,7 +247,7 @@ impl Receiver {
 
     /// Returns the length of the run of present or absent frames that starts at `sequence`.
     fn run_length(&self, sequence: u64, present: bool) -> u32 {
-        let run = (sequence..self.highest)
+        let run = (sequence..self.reported_end())
             .take_while(|&sequence| (self.slots[self.index(sequence)].length != 0) == present)
             .count();
         run as u32

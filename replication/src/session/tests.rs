@@ -3,6 +3,7 @@
 mod bundles;
 mod loans;
 mod pair;
+mod tap;
 
 use proptest::prelude::*;
 

@@ -97,7 +97,7 @@ impl Sender {
         parts: &mut Parts<'a>,
     ) {
         if !self.holes.is_empty() {
-            return self.gather_with_holes(frames, loans, parts);
+            return self.visit(self.positions_of(frames), loans, &mut |part| parts.push(part));
         }
         for sequence in frames {
             let slot = &self.slots[self.index(sequence)];
@@ -107,41 +107,62 @@ impl Sender {
         }
     }
 
-    fn gather_with_holes<'a>(
+    /// Returns the bytes at `positions`. They are copied to `scratch` only if they are in several buffers.
+    pub(super) fn contiguous<'a>(
         &'a self,
-        frames: Range<u64>,
+        positions: Range<u64>,
         loans: &'a Loans<impl AsRef<[u8]>>,
-        parts: &mut Parts<'a>,
+        scratch: &'a mut Vec<u8>,
+    ) -> &'a [u8] {
+        let (length, mut whole) = (positions.end - positions.start, None);
+        scratch.clear();
+        self.visit(positions, loans, &mut |part| match part.len() as u64 == length {
+            true => whole = Some(part),
+            false => scratch.extend_from_slice(part),
+        });
+        whole.unwrap_or(scratch)
+    }
+
+    /// Passes the bytes at a range of positions to `each`, in parts.
+    fn visit<'a>(
+        &'a self,
+        Range { start: mut at, end }: Range<u64>,
+        loans: &'a Loans<impl AsRef<[u8]>>,
+        each: &mut impl FnMut(&'a [u8]),
     ) {
-        let last = frames.end - 1;
-        let end = self.position_of(last) + u64::from(self.slots[self.index(last)].length);
-        let mut at = self.position_of(frames.start);
         let first = self.holes.partition_point(|hole| hole.positions.end <= at);
         for Hole { positions, loan } in self.holes.range(first..) {
             if positions.start >= end {
                 break;
             }
-            self.gather_own(at..positions.start, parts);
+            self.visit_own(at..positions.start, each);
             let from = at.max(positions.start) - positions.start;
             at = positions.end.min(end);
-            parts.push(&loans.bytes(*loan)[from as usize..(at - positions.start) as usize]);
+            each(&loans.bytes(*loan)[from as usize..(at - positions.start) as usize]);
         }
-        self.gather_own(at..end, parts);
+        self.visit_own(at..end, each);
     }
 
-    /// Adds the bytes at `positions`, which must not overlap a hole, to `parts`.
-    fn gather_own<'a>(&'a self, mut positions: Range<u64>, parts: &mut Parts<'a>) {
+    /// Like [`visit`](Self::visit), for positions that do not overlap a hole.
+    fn visit_own<'a>(&'a self, mut positions: Range<u64>, each: &mut impl FnMut(&'a [u8])) {
         let frame_bytes = self.payload_bytes as u64;
         while !positions.is_empty() {
             let (sequence, offset) = (positions.start / frame_bytes, positions.start % frame_bytes);
             let length = (positions.end - positions.start).min(frame_bytes - offset);
             let start = u64::from(self.slots[self.index(sequence)].buffer) * frame_bytes + offset;
-            parts.push(&self.payloads[start as usize..][..length as usize]);
+            each(&self.payloads[start as usize..][..length as usize]);
             positions.start += length;
         }
     }
 
-    fn position_of(&self, sequence: u64) -> u64 {
+    /// Returns the positions of `frames`, which must be finished and belong to one batch.
+    pub(super) fn positions_of(&self, frames: Range<u64>) -> Range<u64> {
+        let last = frames.end - 1;
+        let end = self.position_of(last) + u64::from(self.slots[self.index(last)].length);
+        self.position_of(frames.start)..end
+    }
+
+    pub(super) fn position_of(&self, sequence: u64) -> u64 {
         sequence * self.payload_bytes as u64
     }
 }

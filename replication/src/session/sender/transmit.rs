@@ -1,4 +1,4 @@
-//! Sends new frames, singly or in bundles, and retransmits lost ones.
+//! Sends new frames, singly, in bundles or with references, and retransmits lost ones.
 
 use std::ops::Range;
 
@@ -9,6 +9,21 @@ use crate::loans::Loans;
 
 /// Maximum number of frames in a bundle. With an MTU of 1500, this is enough for [`MAX_BUNDLE_BYTES`].
 pub(super) const MAX_BUNDLE_FRAMES: usize = 48;
+
+/// Returns a function that emits a range of frames in full.
+fn in_full(
+    loans: &Loans<impl AsRef<[u8]>>,
+    emit: &mut impl FnMut(&Frames<'_>) -> bool,
+) -> impl FnMut(&Sender, Range<u64>) -> bool {
+    |sender, frames| {
+        let (sequence, is_bundle) = (frames.start, frames.end - frames.start > 1);
+        let batch_end = sender.slots[sender.index(frames.end - 1)].batch_end;
+        let bundled_bytes = is_bundle.then_some(sender.payload_bytes as u16);
+        let mut parts = Parts::new();
+        sender.gather(frames, loans, &mut parts);
+        emit(&Frames { sequence, batch_end, bundled_bytes, has_references: false, parts: &parts })
+    }
+}
 
 impl Sender {
     /// Returns whether [`poll`](Self::poll) has frames to send for the first time.
@@ -38,20 +53,12 @@ impl Sender {
         counters: &mut SessionCounters,
         emit: &mut impl FnMut(&Frames<'_>) -> bool,
     ) {
-        let send = &mut |sender: &Sender, frames: Range<u64>| {
-            let (sequence, is_bundle) = (frames.start, frames.end - frames.start > 1);
-            let batch_end = sender.slots[sender.index(frames.end - 1)].batch_end;
-            let bundled_bytes = is_bundle.then_some(sender.payload_bytes as u16);
-            let mut parts = Parts::new();
-            sender.gather(frames, loans, &mut parts);
-            emit(&Frames { sequence, batch_end, bundled_bytes, parts: &parts })
-        };
         if self.oldest == self.unsent && self.unsent < self.finished {
             let index = self.index(self.unsent);
             self.slots[index].due_since_us.get_or_insert(now_us);
         }
-        let all_accepted =
-            self.send_missing(now_us, counters, send) && self.send_new(now_us, counters, send);
+        let all_accepted = self.send_missing(now_us, counters, &mut in_full(loans, emit))
+            && self.send_new(now_us, loans, counters, emit);
         if !all_accepted {
             return;
         }
@@ -64,7 +71,7 @@ impl Sender {
                 self.timer_us = Some(now_us);
                 self.backoff = self.backoff.saturating_add(1);
                 counters.timeouts += 1;
-                self.send_on_timeout(now_us, counters, send);
+                self.send_on_timeout(now_us, counters, &mut in_full(loans, emit));
             }
             _ => {}
         }
@@ -87,7 +94,10 @@ impl Sender {
                 continue;
             }
             let due_us = slot.sent_us.saturating_add(delay_us);
-            if now_us < due_us {
+            let is_new_repair = slot.is_tapped && !slot.is_repaired && sequence > self.oldest;
+            if is_new_repair && !self.flight.has_room_for_repair() {
+                next_due_us = next_due_us.min(now_us + delay_us);
+            } else if now_us < due_us {
                 next_due_us = next_due_us.min(due_us);
             } else if !self.send_one(now_us, sequence, counters, send) {
                 return false;
@@ -100,12 +110,21 @@ impl Sender {
     fn send_new(
         &mut self,
         now_us: u64,
+        loans: &Loans<impl AsRef<[u8]>>,
         counters: &mut SessionCounters,
-        send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
+        emit: &mut impl FnMut(&Frames<'_>) -> bool,
     ) -> bool {
         while self.has_new() {
-            let sent = self.may_bundle(now_us) && self.send_bundle(now_us, counters, send)
-                || self.send_one(now_us, self.unsent, counters, send);
+            let tapped = self.next_tapped(now_us).unwrap_or(u64::MAX);
+            let sent = if tapped == self.unsent
+                && let Some(sent) = self.send_references(now_us, loans, counters, emit)
+            {
+                sent
+            } else {
+                let send = &mut in_full(loans, emit);
+                self.may_bundle(now_us) && self.send_bundle(now_us, tapped, counters, send)
+                    || self.send_one(now_us, self.unsent, counters, send)
+            };
             if !sent {
                 return false;
             }
@@ -113,15 +132,17 @@ impl Sender {
         true
     }
 
-    /// Sends the next new frames of one batch as a bundle. Returns `false` if there is only one, or `send` refuses.
+    /// Sends the next new frames of one batch, below `end`, as a bundle. Returns `false` if there is only one, or
+    /// `send` refuses.
     fn send_bundle(
         &mut self,
         now_us: u64,
+        end: u64,
         counters: &mut SessionCounters,
         send: &mut impl FnMut(&Sender, Range<u64>) -> bool,
     ) -> bool {
         let (first, mut count, mut bytes) = (self.unsent, 0, 0);
-        for sequence in (first..self.finished.min(self.limit)).take(MAX_BUNDLE_FRAMES) {
+        for sequence in (first..self.finished.min(self.limit).min(end)).take(MAX_BUNDLE_FRAMES) {
             let slot = &self.slots[self.index(sequence)];
             bytes += slot.length as usize;
             count += u64::from(bytes <= MAX_BUNDLE_BYTES);
@@ -133,7 +154,7 @@ impl Sender {
             return false;
         }
         (first..first + count).for_each(|sequence| self.record_sent(now_us, sequence, counters));
-        self.slots[self.index(first + count / 2)].marks_bundle = true;
+        self.slots[self.index(first + count / 2)].marks_datagram = true;
         self.bundling.iter_mut().for_each(|bundling| bundling.on_sent(now_us));
         counters.bundles_sent += 1;
         true
@@ -168,7 +189,12 @@ impl Sender {
         sent
     }
 
-    fn record_sent(&mut self, now_us: u64, sequence: u64, counters: &mut SessionCounters) {
+    pub(super) fn record_sent(
+        &mut self,
+        now_us: u64,
+        sequence: u64,
+        counters: &mut SessionCounters,
+    ) {
         let index = self.index(sequence);
         let slot = &mut self.slots[index];
         slot.sent_us = now_us;
@@ -177,7 +203,10 @@ impl Sender {
         if sequence == self.unsent {
             slot.due_since_us.get_or_insert(now_us);
             self.unsent += 1;
-            self.flight.on_sent(slot.length.into());
+            match slot.is_tapped {
+                true => self.flight.tapped_bytes += u64::from(slot.length),
+                false => self.flight.on_sent(slot.length.into()),
+            }
             counters.frames_sent += 1;
             counters.bytes_sent += u64::from(slot.length);
             if sequence == self.oldest {
@@ -185,6 +214,9 @@ impl Sender {
             }
         } else {
             counters.frames_retransmitted += 1;
+            if slot.is_tapped && !std::mem::replace(&mut slot.is_repaired, true) {
+                self.flight.repaired_bytes += u64::from(slot.length);
+            }
         }
     }
 }

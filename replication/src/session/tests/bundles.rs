@@ -92,7 +92,7 @@ fn saturate(bytes_per_us: u64, rtt_us: u64) -> (u64, u64) {
         }
         a.session.poll_transmit(now_us, true, &a.log, NO_LOANS, &mut a.nonces, &mut |sending| {
             longest_us = longest_us.max(free_us.max(now_us) - now_us);
-            free_us = free_us.max(now_us) + sending.max_bytes() as u64 / bytes_per_us;
+            free_us = free_us.max(now_us) + sending.datagram_bytes() as u64 / bytes_per_us;
             to_b.push_back((free_us + rtt_us, sending.to_vec()));
             true
         });

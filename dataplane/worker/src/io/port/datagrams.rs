@@ -66,18 +66,12 @@ impl<N: Nic> Port<N> {
         sending: OutgoingFrame<'_>,
         counters: &mut Counters,
     ) -> bool {
-        let (is_bundle, max_len) = (sending.is_bundle(), sending.max_bytes());
-        let fill = |frame: &mut N::Frame| {
-            let start = frame.bytes().len();
-            sending.parts().all(|part| frame.append(part)) && {
-                let trailer = sending.seal(&mut frame.bytes_mut()[start..]);
-                frame.append(&trailer)
-            }
-        };
+        let (is_bundle, len) = (sending.is_bundle(), sending.datagram_bytes());
+        let fill = |frame: &mut N::Frame| frame.grow(len).map(|out| sending.write(out)).is_some();
         match is_bundle {
             true => self.send_bundle(now_us, to, fill, counters),
             // The authentication tag is stronger than the UDP checksum, so the checksum is omitted.
-            false => self.send_udp(now_us, to, UdpChecksum::Zero, max_len, fill, counters),
+            false => self.send_udp(now_us, to, UdpChecksum::Zero, len, fill, counters),
         }
     }
 
