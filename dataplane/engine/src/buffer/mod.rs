@@ -8,6 +8,7 @@
 
 mod assembler;
 mod chain;
+mod leases;
 pub mod pattern;
 mod pool;
 mod send;
@@ -15,6 +16,7 @@ mod slab;
 
 pub use assembler::{Assembler, MAX_RANGES};
 pub use chain::Chain;
+pub use leases::{Lease, Leases};
 pub use pool::{BLOCK_BYTES, Pool};
 pub use send::{MAX_PARTS, Part, SendQueue, resolve};
 

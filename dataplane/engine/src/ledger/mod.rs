@@ -43,8 +43,9 @@ impl Ledger {
         }
     }
 
+    /// Returns the number of [notifications](Self::notify) so far.
     #[inline]
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.version.load(SeqCst)
     }
 

@@ -259,6 +259,12 @@ impl Shard {
     pub fn work_done(&self) -> u64 {
         self.shared.work.total()
     }
+
+    /// Gives access to the payloads of [leased](crate::egress::Egress::emit_leased) packets.
+    #[inline]
+    pub fn leases(&mut self) -> crate::buffer::Leases<'_> {
+        self.shared.buffers.blocks.leases()
+    }
 }
 
 #[cfg(test)]

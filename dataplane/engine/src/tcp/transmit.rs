@@ -96,7 +96,7 @@ fn emit<E: Egress, const PARTS: usize>(
     set_ttl_and_dscp(&mut bytes, cx.config.tcp.ttl, dscp);
     let header = &bytes[..header_len];
     shared.digest.fold_bytes(header);
-    let mut outgoing = Outgoing {
+    let bare = Outgoing {
         remote: tcb.flow.remote.addr,
         header,
         ip_header_len: ip_header_len(tcb.flow.local.addr) as u8,
@@ -105,15 +105,31 @@ fn emit<E: Egress, const PARTS: usize>(
         swfr,
         quorum,
     };
-    let slices;
-    if E::WANTS_PAYLOAD && len > 0 {
+    let is_gso = PARTS == MAX_LONG_PARTS && len > tcb.mss;
+    let mut lease = None;
+    let slices: ArrayVec<&[u8], PARTS>;
+    let payload: &[&[u8]] = if is_gso
+        && egress.wants_lease(&bare)
+        && let Some(locations) = shared.buffers.blocks.locate(&parts)
+    {
+        drop(parts);
+        lease = shared.buffers.blocks.lease(&locations);
+        slices = locations.into_iter().map(|location| shared.buffers.blocks.at(location)).collect();
+        &slices
+    } else if E::WANTS_PAYLOAD && len > 0 {
         let file = |file, offset, len| cx.files.bytes(tcb.service, file, offset, len);
         slices = resolve_up_to::<PARTS>(&parts, file, &mut shared.scratch);
-        outgoing.payload = &slices;
-    }
-    if PARTS == MAX_LONG_PARTS && len > tcb.mss {
+        &slices
+    } else {
+        &[]
+    };
+    let outgoing = Outgoing { payload, ..bare };
+    if is_gso {
         shared.counters.packets_out += u64::from(len.div_ceil(tcb.mss));
-        egress.emit_long(&outgoing, tcb.mss);
+        match lease {
+            Some(lease) => egress.emit_leased(&outgoing, tcb.mss, lease),
+            None => egress.emit_long(&outgoing, tcb.mss),
+        }
     } else {
         shared.counters.packets_out += 1;
         egress.emit(&outgoing);
