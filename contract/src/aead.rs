@@ -32,7 +32,14 @@ impl Aead {
     ///
     /// # Panics
     /// Panics unless `out` is [`TAG_BYTES`] longer than `tail`.
-    pub fn seal_split(&self, counter: u64, aad: &[u8], head: &mut [u8], tail: &[u8], out: &mut [u8]) {
+    pub fn seal_split(
+        &self,
+        counter: u64,
+        aad: &[u8],
+        head: &mut [u8],
+        tail: &[u8],
+        out: &mut [u8],
+    ) {
         let sealed = self.0.seal_in_place_scatter(nonce(counter), Aad::from(aad), head, tail, out);
         sealed.expect("the output has the length of the tail and the tag");
     }

@@ -154,7 +154,7 @@ pub enum IdleStrategy {
     Spin,
     /// Spins, then yields the core after each poll.
     Yield,
-    /// Spins, then yields, then sleeps.
+    /// Spins, then yields, then blocks until a frame arrives or work is due.
     Sleep,
 }
 
@@ -167,9 +167,11 @@ pub struct Idle {
     pub spin_polls: u32,
     /// Number of yielding polls before the first sleep.
     pub yield_polls: u32,
+    /// Interval at which a device without receive interrupts is polled, in microseconds.
     pub sleep_us: u32,
     /// Delay before the next poll after a partial burst of two or more frames, in microseconds. This produces fewer,
     /// larger bursts on devices where each burst costs a system call and an interrupt. A single packet is not delayed.
+    /// On a shared core with many active connections, the `sleep` strategy multiplies it by their number, up to 32.
     #[serde(default)]
     pub coalesce_us: u32,
 }

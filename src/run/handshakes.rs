@@ -10,6 +10,7 @@ use handshake::StepRunner;
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
 use tracing::warn;
+use worker::Waker;
 
 /// The difference in nice values at which a thread gets a quarter of a core that it shares with a busy worker.
 const NICE_STEP: i32 = 5;
@@ -44,16 +45,19 @@ impl Placement {
 }
 
 /// Starts one thread for each worker. A thread exits once its worker has been dropped.
-pub fn start(runners: Vec<StepRunner>, workers: &[u16]) -> anyhow::Result<()> {
+pub fn start(
+    runners: impl Iterator<Item = (StepRunner, Waker)>,
+    workers: &[u16],
+) -> anyhow::Result<()> {
     let (affinity, nice) = (sched_getaffinity(None)?, getpriority_process(None)?);
     let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| affinity.is_set(*core)).collect();
-    for (index, (runner, core)) in runners.into_iter().zip(workers).enumerate() {
+    for (index, ((runner, waker), core)) in runners.zip(workers).enumerate() {
         let placement = Placement::new(&allowed, workers, *core, nice);
         Builder::new().name(format!("handshake-{index}")).spawn(move || {
             if let Err(error) = placement.apply() {
                 warn!(worker = index, "TLS handshakes may delay the poll loop: {error:#}");
             }
-            runner.run();
+            runner.run(|| waker.wake());
         })?;
     }
     Ok(())

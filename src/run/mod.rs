@@ -190,7 +190,10 @@ fn start(
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
     let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
-    handshakes::start(built.handshakes, &config.node.cores)
+    let to_main_worker = |sender| worker::WakingSender::new(sender, built.workers[0].waker());
+    let member_queries: Vec<_> = channels.queries.into_iter().map(to_main_worker).collect();
+    let wakers = built.workers.iter().map(|worker| worker.waker().clone());
+    handshakes::start(built.handshakes.into_iter().zip(wakers), &config.node.cores)
         .context("cannot start the TLS handshake threads")?;
 
     let history = Arc::new(api::EventLog::default());
@@ -208,9 +211,9 @@ fn start(
         .context("cannot start the DNS resolver thread")?;
     let health = register_task.as_ref().map(RegisterThread::health);
     let nic_status = nics::NicStatus::default();
-    let nics = nics::start(config, ports, channels.queries.clone(), nic_status.clone())
+    let nics = nics::start(config, ports, member_queries.clone(), nic_status.clone())
         .context("cannot start the NIC monitoring thread")?;
-    let queries = (channels.queries, built.queries);
+    let queries = (member_queries, built.queries);
     let sources = api::Sources::new(
         config,
         Arc::clone(&configs),

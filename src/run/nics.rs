@@ -17,6 +17,7 @@ use admin::PortStatus;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
 use tracing::{info, warn};
+use worker::WakingSender;
 
 use super::{member::MemberQuery, ports::Ports};
 use config::NodeConfig;
@@ -49,7 +50,7 @@ impl NicStatus {
 pub fn start(
     config: &NodeConfig,
     ports: Ports,
-    members: Vec<Sender<MemberQuery>>,
+    members: Vec<WakingSender<MemberQuery>>,
     latest: NicStatus,
 ) -> io::Result<NicMonitor> {
     let devices = [&config.node.lan.device].into_iter();
@@ -79,7 +80,7 @@ fn watch(
     nics: &mut [Nic],
     interval: Duration,
     stopped: &Receiver<()>,
-    members: &[Sender<MemberQuery>],
+    members: &[WakingSender<MemberQuery>],
     latest: &NicStatus,
 ) {
     let mut reported = ReportedCarrier::default();
@@ -95,7 +96,8 @@ fn watch(
         let carrier = nics.first().is_some_and(|lan| lan.status.carrier);
         let changed = reported.has_changed(carrier);
         // If a member's queue is full, the change is sent again on the next poll.
-        let notify = |member: &Sender<_>| member.try_send(MemberQuery::Carrier(carrier)).is_ok();
+        let notify =
+            |member: &WakingSender<_>| member.try_send(MemberQuery::Carrier(carrier)).is_ok();
         if changed && members.iter().all(notify) {
             reported.carrier = carrier;
         }

@@ -1,6 +1,6 @@
 //! One round of each kind of relay through a kill under load. A new scenario can start as a copy of one of these.
 
-use harness::{Backend, Client, Fault, Lab, Scenario, Service, VIP, count};
+use harness::{Backend, Client, Fault, Lab, Scenario, Service, VIP, count, wait_for};
 
 use crate::takeover::INTERACTIVE;
 
@@ -54,4 +54,34 @@ fn tls_session_continues_on_the_standby_after_the_loss_of_a_node_and_its_backend
     scenario.verify();
     assert!(client.received() == client.sent(), "the echo differs");
     assert!(lab.pool("mirrored")["backends"][0]["stale"].is_string());
+}
+
+#[test]
+fn tapped_bulk_load_survives_a_takeover() {
+    bulk_takeovers("flood", 1);
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn bulk_load_survives_twenty_takeovers_with_and_without_the_tap() {
+    bulk_takeovers("flood", 20);
+    bulk_takeovers("switch", 20);
+}
+
+fn bulk_takeovers(ingress: &str, rounds: usize) {
+    let lab = Lab::up_with(&["--backend", "--ingress", ingress]);
+    let _backend = Backend::echo(&lab, "backend", 9000);
+    let lab = lab.serving(Service::relay("relayed", 1001).to(&["backend"], 9000));
+    let client = lab.load("bulk", &format!("{VIP}:1001"), "echo -n 4 --size 1000000 --interval 1");
+    let scenario = Scenario::new(&lab, [&client]);
+    for _ in 0..rounds {
+        let primary = lab.primary();
+        let counter = if ingress == "flood" { "tap_hit_bytes" } else { "bytes_sent" };
+        let replicated = || count(&lab.status()[primary]["link"]["counters"][counter]);
+        wait_for("50 MB of replicated traffic", 30, || replicated() > 50_000_000);
+        let status = lab.holdfast("status", primary, &[]);
+        assert_eq!(status.contains("tap hit rate"), ingress == "flood", "{status}");
+        scenario.round(&[Fault::Kill(primary)]);
+    }
+    scenario.verify();
 }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crossbeam::channel::{Sender, TryRecvError, bounded, unbounded};
+use crossbeam::channel::{TryRecvError, bounded, unbounded};
 use dpdk::Steering;
 use engine::addr::Addr;
 use engine::content::{Content, SourceFile};
@@ -24,7 +24,7 @@ use worker::nic::Frame;
 use worker::query::Summary;
 use worker::{
     AddressConfig, At, ConfirmLimits, ControlPlane, Ingress, LINK_HASH_MODULUS, NetworkConfig,
-    Query, Shares, Worker, WorkerConfig, Workers, build, capture,
+    Query, Shares, WakingSender, Worker, WorkerConfig, Workers, build, capture,
 };
 
 use crate::clients;
@@ -191,7 +191,7 @@ pub struct Size {
 #[derive(Debug)]
 struct BenchNode {
     workers: Vec<Worker<PoolNic, StubControl>>,
-    queries: Vec<Sender<Query>>,
+    queries: Vec<WakingSender<Query>>,
     control: StubControl,
     lan: Queues,
     link: Queues,
@@ -327,7 +327,7 @@ impl BenchCluster {
         let nodes = [&self.primary].into_iter().chain(&self.backup);
         let (response, summaries) = unbounded();
         for queries in nodes.flat_map(|node| &node.queries) {
-            queries.send(Query::Summary(response.clone())).expect("the worker is alive");
+            queries.try_send(Query::Summary(response.clone())).expect("the worker is alive");
         }
         drop(response);
         let (mut handed_off, mut received) = (0, 0);
@@ -355,7 +355,7 @@ impl BenchCluster {
         let wanted = capture::CaptureConfig { condition, snap_len: 2000, capacity: 1 << 20 };
         let (response, receiver) = bounded(1);
         let query = Query::Capture(Some(Box::new(capture::channel(&wanted).0)), response);
-        self.primary.queries[0].send(query).expect("the worker is alive");
+        self.primary.queries[0].try_send(query).expect("the worker is alive");
         while receiver.is_empty() {
             self.poll(&mut Vec::new(), &mut Vec::new(), &mut Meter::default());
         }

@@ -137,11 +137,13 @@ impl StepRunner {
         true
     }
 
-    /// Performs steps on the calling thread until the queue is dropped.
-    pub fn run(mut self) {
+    /// Performs steps on the calling thread until the queue is dropped. Calls `wake` after each step.
+    pub fn run(mut self, wake: impl Fn()) {
         self.thread.get_or_init(thread::current);
         while !self.messages.is_abandoned() {
-            if !self.run_once() {
+            if self.run_once() {
+                wake();
+            } else {
                 thread::park_timeout(EXIT_CHECK_INTERVAL);
             }
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::thread::{Builder, JoinHandle};
 
 use arrayvec::ArrayVec;
-use crossbeam::channel::{Receiver, Sender};
+use crossbeam::channel::Receiver;
 use engine::addr::Addr;
 use engine::shard::ConnectionEnd;
 use engine::wire::ethernet::Mac;
@@ -22,6 +22,7 @@ use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::events::{self, Events, Stamped};
 use crate::group::Group;
+use crate::idle::waker::{Waker, WakingSender};
 use crate::io::classify::{Local, MAX_OWN, MAX_VIPS};
 use crate::io::port::Port;
 use crate::io::rings::Rings;
@@ -57,7 +58,7 @@ pub struct Workers<N: Nic, S: ControlPlane> {
     /// For each worker, the runner of its TLS handshake steps. The caller must run it on another thread.
     pub handshakes: Vec<StepRunner>,
     /// One query channel per group and worker, ordered by group and then by worker.
-    pub queries: Vec<Sender<Query>>,
+    pub queries: Vec<WakingSender<Query>>,
     pub events: Receiver<Stamped>,
     /// Records of closed connections, for services that have connection logging enabled.
     pub ends: Receiver<ConnectionEnd>,
@@ -184,6 +185,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             ports: Ports { lan, links: links.collect(), links_idle: true },
             rings,
             handoffs_left: false,
+            periods: 0,
             silent: true,
             probe: None,
             dispatches_from: None,
@@ -194,6 +196,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
         };
         parts.push((io, Vec::new()));
     }
+    let wakers: Arc<[Waker]> = (0..workers).map(|_| Waker::default()).collect();
     let mut queries = Vec::new();
     for ((group, config), control_plane) in (0..).zip(&configs).zip(control_planes) {
         let mut control_plane = Some(control_plane);
@@ -206,12 +209,12 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             let (sender, receiver) = query::channel();
             let replica = Replica::new(group, config.clone(), mailbox, Arc::clone(&ledger), io);
             groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
-            queries.push(sender);
+            queries.push(WakingSender::new(sender, &wakers[usize::from(io.index)]));
         }
     }
     let finish = |(io, groups): (_, Vec<_>)| {
         let (handshakes, runner) = Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor)));
-        (Worker::new(io, groups.into(), handshakes), runner)
+        (Worker::new(io, groups.into(), handshakes, Arc::clone(&wakers)), runner)
     };
     let (workers, handshakes) = parts.into_iter().map(finish).unzip();
     Ok(Workers { workers, handshakes, queries, events, ends })
@@ -283,10 +286,14 @@ where
     S: ControlPlane + Send + 'static,
     C: Clock + Send + 'static,
 {
+    worker.waker().open()?;
     let name = format!("worker-{}", worker.io.index);
     Builder::new().name(name).spawn(move || {
         let _guard = enter();
         if let Some(id) = core {
+            if let Err(error) = worker.watch_core(id) {
+                tracing::warn!(worker = worker.io.index, %error, "cannot read the core's usage; assuming that it is shared");
+            }
             let pinned = core_affinity::set_for_current(core_affinity::CoreId { id });
             if !pinned {
                 tracing::warn!(worker = worker.io.index, core = id, "cannot pin the worker to its core");

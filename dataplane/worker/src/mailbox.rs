@@ -24,6 +24,8 @@ pub(crate) struct Mailbox {
     worker: u16,
     shared: Arc<Shared>,
     report: WorkerReport,
+    has_new_directive: bool,
+    has_new_report: bool,
     /// On the main worker, the triple buffers to and from each of the other workers.
     others: Vec<(Input<Directive>, Output<WorkerReport>)>,
     /// On the main worker, the state of the other workers when it was last read.
@@ -57,6 +59,8 @@ struct Shared {
     owners: Box<[AtomicU16]>,
     /// Whether a reload may have left connections on ports where no service listens.
     keeps_ports: AtomicBool,
+    /// The latest version of the ledger for which the workers have been woken.
+    ledger_version: AtomicU64,
 }
 
 /// State that is written by one worker and read by the main worker.
@@ -158,6 +162,8 @@ impl Mailbox {
             worker,
             shared: Arc::clone(&shared),
             report,
+            has_new_directive: false,
+            has_new_report: false,
             others: Vec::new(),
             collected: None,
             main,
@@ -180,6 +186,7 @@ impl Mailbox {
     pub fn publish(&mut self, now_us: u64, directive: &Directive, previous: &Directive) {
         if !self.others.is_empty() && directive != previous {
             self.others.iter_mut().for_each(|(to, _)| to.write(*directive));
+            self.has_new_directive = true;
         }
         // A worker that has stalled must not trust a directive that was computed without knowing about the stall.
         if self.collected.as_ref().is_none_or(|collected| !collected.reused) {
@@ -214,10 +221,26 @@ impl Mailbox {
     }
 
     pub fn report(&mut self, report: &WorkerReport) {
-        if let Some((_, to)) = self.main.as_mut().filter(|_| *report != self.report) {
+        // These times change with every batch, and matter only once they are old.
+        let has_new_times = report.unconfirmed_since_us != self.report.unconfirmed_since_us;
+        self.report.unconfirmed_since_us = report.unconfirmed_since_us;
+        let is_new = *report != self.report;
+        if let Some((_, to)) = self.main.as_mut().filter(|_| is_new || has_new_times) {
             to.write(*report);
         }
+        self.has_new_report |= is_new;
         self.report = *report;
+    }
+
+    /// Returns whether this worker has published a directive, and whether its report has changed, since the last call.
+    pub fn take_news(&mut self) -> (bool, bool) {
+        (std::mem::take(&mut self.has_new_directive), std::mem::take(&mut self.has_new_report))
+    }
+
+    /// Returns whether no worker has announced this version of the ledger before.
+    pub fn announce_ledger(&self, version: u64) -> bool {
+        let announced = &self.shared.ledger_version;
+        announced.load(Relaxed) < version && announced.fetch_max(version, Relaxed) < version
     }
 
     /// Returns the merged report of all workers and their longest stall, ended or ongoing. Main worker only.

@@ -83,11 +83,14 @@ pub(super) fn config(
         protection: Protection::Sealed(keys(misconfig)),
         detection_timeout_us: machine.member.stall_threshold_us(),
         idle: hw_profiles::Idle {
-            strategy: hw_profiles::IdleStrategy::Spin,
+            strategy: match machine.has_sockets {
+                true => hw_profiles::IdleStrategy::Sleep,
+                false => hw_profiles::IdleStrategy::Spin,
+            },
             spin_polls: 0,
             yield_polls: 0,
-            sleep_us: 0,
-            coalesce_us: 0,
+            sleep_us: 30,
+            coalesce_us: 20,
         },
         pending_log_bytes: machine.pending_log_bytes,
         transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,

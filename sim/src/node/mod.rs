@@ -6,6 +6,7 @@ mod handshakes;
 mod member;
 pub mod nic;
 pub mod offloads;
+pub mod tap;
 pub mod trigger;
 
 use std::cell::{OnceCell, Ref};
@@ -13,13 +14,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use controlplane::{AnyRegister, Member, MemberConfig, Offer, RoleCommand, View};
-use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded};
+use crossbeam::channel::{Receiver, TryRecvError, bounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::query::{ListCursor, Summary};
-use worker::{Clock, Event, Group, Query, Revision, Shares, Worker, build};
+use worker::{Clock, Event, Group, Query, Revision, Shares, WakingSender, Worker, build};
 
 use crate::net;
 use crate::plan::misconfig::Misconfig;
@@ -49,7 +50,7 @@ const RESPONSE_LOOPS: u32 = 70;
 pub struct Process {
     workers: Vec<Worker<SimNic, LocalMember>>,
     handshakes: Vec<HandshakeThread>,
-    queries: Vec<Sender<Query>>,
+    queries: Vec<WakingSender<Query>>,
     events: Receiver<worker::events::Stamped>,
     /// One member per group.
     members: Vec<MemberView>,
@@ -80,6 +81,7 @@ pub struct Process {
     pub loop_ns: u64,
     /// Whether the world is idle. If so, timer wakeups are delayed until the next tick.
     pub is_idle: bool,
+    blocks: bool,
 }
 
 /// The externally visible effects of one iteration of the poll loop.
@@ -133,7 +135,7 @@ impl Process {
         let index = machine.index;
         let incarnation = Incarnation(id);
         let (lan, lan_end) = SimNic::new(mac(index, 1), machine.mtu, false, Rc::clone(&trigger));
-        let lan = lan.with_offloads(machine.offloads);
+        let lan = lan.on_lan(machine);
         let links = Link::ALL.into_iter().take(machine.links());
         let (links, link_ends): (Vec<_>, Vec<_>) = links
             .map(|link| {
@@ -192,6 +194,7 @@ impl Process {
             takeover_shards: Default::default(),
             loop_ns: machine.loop_ns,
             is_idle: false,
+            blocks: machine.has_sockets,
         }
     }
 
@@ -285,7 +288,7 @@ impl Process {
     pub fn run_once(&mut self, now_ns: u64, index: usize) -> Outcome {
         self.takeover_shards = Default::default();
         let mut outcome = Outcome::default();
-        let mut wake_ns = now_ns + MAX_SLEEP_NS;
+        let mut wake_ns = if self.blocks { u64::MAX } else { now_ns + MAX_SLEEP_NS };
         self.trigger.start_iteration();
         self.offer_reload();
         for (worker, handshakes) in self.workers.iter_mut().zip(&mut self.handshakes) {
@@ -297,7 +300,12 @@ impl Process {
                 step_ns: self.loop_ns / 2,
                 last_ns: &mut self.last_local_ns,
             };
-            let iteration = worker.run_once(&mut clock);
+            worker.waker().take();
+            let mut iteration = worker.run_once(&mut clock);
+            if self.blocks && !iteration.busy {
+                let timeout_us = worker.plan_wait(&iteration).timeout_us;
+                iteration.deadline_us = Some(iteration.ended_us + timeout_us);
+            }
             let deadline_ns = iteration.deadline_us.map(|at_us| self.clock.world_ns(at_us * US));
             let waits = deadline_ns.is_some_and(|at_ns| at_ns <= now_ns);
             let next_ns = match (iteration.busy, waits) {
@@ -307,6 +315,10 @@ impl Process {
             };
             wake_ns = wake_ns.min(next_ns).min(handshakes.run(now_ns));
         }
+        if self.blocks && self.workers.iter().any(|worker| worker.waker().take()) {
+            wake_ns = now_ns;
+        }
+        self.lan.set_backup((0..self.members.len()).all(|group| self.role(group) == Role::Backup));
         outcome.fired_at = self.trigger.fired_at();
         let end_ns = now_ns + self.loop_ns;
         let links = Link::ALL.into_iter().map(|link| net::Station::of_link(link, index));
@@ -331,7 +343,7 @@ impl Process {
     /// Queries each worker for its summary. The required iterations all run at the same simulated time, and their
     /// effects are as real as those of any other iteration.
     pub fn summaries(&mut self, now_ns: u64, index: usize) -> (Vec<Summary>, Vec<Outcome>) {
-        let query = |queries: &Sender<Query>| {
+        let query = |queries: &WakingSender<Query>| {
             let (sender, receiver) = bounded(1);
             let sent = queries.try_send(Query::Summary(sender));
             sent.ok().map(|()| receiver)
@@ -423,7 +435,7 @@ impl Process {
 
     /// Lists the memory usage of the node's shards, and its connections as the product reports them.
     pub fn listing(&mut self, now_ns: u64, index: usize) -> Vec<String> {
-        let query = |queries: &Sender<Query>| {
+        let query = |queries: &WakingSender<Query>| {
             let (sender, receiver) = bounded(1);
             queries
                 .try_send(Query::Connections(ListCursor::default(), sender))

@@ -13,6 +13,7 @@ use worker::nic::memory::MemoryFrame;
 use worker::nic::{BURST, Offloads};
 
 use super::offloads::{self, Capabilities};
+use super::tap::{Tap, TapFaults};
 use super::trigger::{Point, Trigger};
 use crate::net;
 
@@ -51,6 +52,8 @@ struct State {
     /// The frames sent, each with its delay within the iteration.
     sent: Vec<(u64, Vec<u8>)>,
     limits: Limits,
+    tap: Tap,
+    is_backup: bool,
 }
 
 /// The simulator's handle to a NIC.
@@ -67,7 +70,8 @@ impl NicHandle {
         let mut state = self.state.borrow_mut();
         let fits = state.received.len() < state.limits.receive_ring;
         if fits {
-            state.received.push_back(frame.bytes.clone());
+            let State { received, tap, is_backup, .. } = &mut *state;
+            received.extend(tap.pass(frame.bytes.clone(), *is_backup).into_iter().flatten());
         }
         fits
     }
@@ -82,6 +86,11 @@ impl NicHandle {
     #[must_use]
     pub fn has_input(&self) -> bool {
         !self.state.borrow().received.is_empty()
+    }
+
+    /// Sets whether the node is a backup in all groups, so that the faults of its tap apply.
+    pub fn set_backup(&self, is_backup: bool) {
+        self.state.borrow_mut().is_backup = is_backup;
     }
 
     pub fn set_limits(&self, limits: Limits) {
@@ -110,6 +119,7 @@ pub struct SimNic {
     has_queues: bool,
     is_link: bool,
     capabilities: Capabilities,
+    gathers: bool,
 }
 
 impl SimNic {
@@ -117,7 +127,13 @@ impl SimNic {
     #[must_use]
     pub fn new(mac: Mac, mtu: u16, is_link: bool, trigger: Rc<Trigger>) -> (SimNic, NicHandle) {
         let limits = Limits::NORMAL;
-        let state = State { received: VecDeque::new(), sent: Vec::new(), limits };
+        let state = State {
+            received: VecDeque::new(),
+            sent: Vec::new(),
+            limits,
+            tap: Tap::new(TapFaults::default()),
+            is_backup: false,
+        };
         let handle = NicHandle { state: Rc::new(RefCell::new(state)), in_use: Arc::default() };
         (
             SimNic {
@@ -128,6 +144,7 @@ impl SimNic {
                 has_queues: true,
                 is_link,
                 capabilities: Capabilities::default(),
+                gathers: false,
             },
             handle,
         )
@@ -137,6 +154,13 @@ impl SimNic {
     #[must_use]
     pub fn with_offloads(self, capabilities: Capabilities) -> SimNic {
         SimNic { capabilities, ..self }
+    }
+
+    /// Configures the NIC as a machine's LAN port.
+    #[must_use]
+    pub fn on_lan(self, machine: &crate::plan::Machine) -> SimNic {
+        self.handle.state.borrow_mut().tap = Tap::new(machine.tap_faults);
+        SimNic { gathers: machine.has_sockets, ..self.with_offloads(machine.offloads) }
     }
 
     /// Returns a share of the same NIC for a worker that has no queues on it.
@@ -188,6 +212,10 @@ impl Nic for SimNic {
 
     fn has_queues(&self) -> bool {
         self.has_queues
+    }
+
+    fn gathers(&self) -> bool {
+        self.gathers && self.has_queues
     }
 
     fn receive(&mut self, into: &mut ArrayVec<NicFrame, BURST>) {

@@ -24,7 +24,10 @@ const EFFECTS: &[(&str, &[&str])] = &[
     ("faults", &["divergence detected", "fenced while alive", "client permanently lost"]),
     ("backends", &["found down"]),
     ("service", &["forwarded segment", "segment dispatched to its group"]),
-    ("session counters", &["bundles_sent", "bundles_lost"]),
+    (
+        "session counters",
+        &["bundles_sent", "bundles_lost", "tap_hit_bytes", "tap_miss_bytes", "tap_mismatches"],
+    ),
     ("replay", &["replayed", "diverged", "ranges"]),
     (
         "TLS",

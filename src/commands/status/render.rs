@@ -272,8 +272,17 @@ fn log(status: &Status, previous: Option<&Status>) -> String {
     let received = volume(status, previous, counter("bytes_received"));
     let retransmitted = counter("frames_retransmitted")(status);
     let link = &status.link;
+    let [hits, misses] = ["tap_hit_bytes", "tap_miss_bytes"].map(|name| counter(name)(status));
+    let tap = match hits.saturating_add(misses) {
+        0 => String::new(),
+        all => format!(
+            "; tap hit rate {:.1} % of {}",
+            100.0 * hits as f64 / all as f64,
+            text::bytes(all)
+        ),
+    };
     format!(
-        "{sent} sent, {received} received, {} frames retransmitted; {} of {} sessions open",
+        "{sent} sent, {received} received, {} frames retransmitted; {} of {} sessions open{tap}",
         text::count(retransmitted),
         link.sessions_open,
         link.sessions

@@ -15,12 +15,11 @@ use admin::{
     CaptureRequest, CaptureStream, Filter, RequestError, Unavailable,
     filter::{Compare, Expression, Network, Side as End},
 };
-use crossbeam::channel::Sender;
 use engine::settings::ServiceSettings;
 use tokio::sync::mpsc::{self, error::TrySendError};
 use tracing::info;
 use worker::{
-    Clock, Counter, MonotonicClock, Query,
+    Clock, Counter, MonotonicClock, Query, WakingSender,
     capture::{
         self, CaptureConfig, Captured, Direction, Reader,
         condition::{self, Condition, Side},
@@ -64,7 +63,7 @@ impl Captures {
         &self,
         (filter, request): (&Filter, CaptureRequest),
         (device, services): (&str, &[ServiceSettings]),
-        workers: Vec<Sender<Query>>,
+        workers: Vec<WakingSender<Query>>,
         clock: MonotonicClock,
     ) -> Result<CaptureStream, RequestError> {
         let condition =
@@ -99,7 +98,7 @@ impl Captures {
 
 /// The workers that are copying frames. Dropping this value stops the copying.
 struct Taps {
-    workers: Vec<Sender<Query>>,
+    workers: Vec<WakingSender<Query>>,
     readers: Vec<Reader>,
     _running: Running,
 }

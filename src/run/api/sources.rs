@@ -22,7 +22,7 @@ use engine::addr::Endpoint;
 use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
 use tracing::info;
 use worker::{
-    Clock, MonotonicClock, Query, Revision,
+    Clock, MonotonicClock, Query, Revision, WakingSender,
     query::{AfterReading, ListCursor, Summary},
 };
 
@@ -47,9 +47,9 @@ pub struct Sources {
     cores: Vec<u16>,
     clock: MonotonicClock,
     /// One channel per group.
-    members: Vec<Sender<MemberQuery>>,
+    members: Vec<WakingSender<MemberQuery>>,
     /// One channel per worker and group, ordered by group.
-    workers: Vec<Sender<Query>>,
+    workers: Vec<WakingSender<Query>>,
     events: Arc<EventLog>,
     register: Option<Health>,
     captures: Captures,
@@ -63,7 +63,7 @@ impl Sources {
         config: &NodeConfig,
         configs: Arc<ConfigStore>,
         clock: MonotonicClock,
-        (members, workers): (Vec<Sender<MemberQuery>>, Vec<Sender<Query>>),
+        (members, workers): (Vec<WakingSender<MemberQuery>>, Vec<WakingSender<Query>>),
         events: Arc<EventLog>,
         register: Option<Health>,
         nics: NicStatus,
@@ -85,7 +85,7 @@ impl Sources {
     }
 
     /// Returns a group's worker channels. Those of the first group also serve queries about the whole poll loop.
-    fn workers_of(&self, group: usize) -> &[Sender<Query>] {
+    fn workers_of(&self, group: usize) -> &[WakingSender<Query>] {
         &self.workers[group * self.cores.len()..][..self.cores.len()]
     }
 
@@ -373,7 +373,7 @@ fn check_peer_keys(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
 
 /// Sends a query with a reply channel, and waits for the reply.
 pub fn send_query<Q, A>(
-    target: &Sender<Q>,
+    target: &WakingSender<Q>,
     query: impl FnOnce(Sender<A>) -> Q,
 ) -> Result<A, Unavailable> {
     let stuck = |_| {

@@ -22,6 +22,7 @@ use domain::base::Rtype;
 use engine::addr::Addr;
 use tokio::{runtime, sync::oneshot, task::JoinSet, time::sleep};
 use tracing::{info, warn};
+use worker::WakingSender;
 use worker::query::{Query, ShardSummary, Summary};
 
 use self::{
@@ -46,7 +47,7 @@ impl ResolverThread {
     /// Starts the thread. `workers` are the query channels of the poll loops.
     pub fn start(
         configs: &Arc<ConfigStore>,
-        workers: &[Sender<Query>],
+        workers: &[WakingSender<Query>],
     ) -> std::io::Result<ResolverThread> {
         let configs = Arc::clone(configs);
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -84,7 +85,7 @@ struct NameTable {
     is_fallback_logged: bool,
 }
 
-async fn run(configs: &ConfigStore, workers: &[Sender<Query>]) {
+async fn run(configs: &ConfigStore, workers: &[WakingSender<Query>]) {
     let mut table = NameTable::new(configs.current());
     let mut lookups: JoinSet<Lookup> = JoinSet::new();
     loop {
@@ -198,7 +199,7 @@ impl NameTable {
     }
 
     /// Sends changed addresses to the shards of one group, if this node is its primary.
-    fn update_shards(&mut self, summaries: &[Summary], workers: &[Sender<Query>]) {
+    fn update_shards(&mut self, summaries: &[Summary], workers: &[WakingSender<Query>]) {
         let shards: Vec<&ShardSummary> = summaries.iter().flat_map(|entry| &entry.shards).collect();
         let number = self.loaded.number;
         let serves = summaries.first().is_some_and(|main_worker| main_worker.serving);
@@ -288,7 +289,10 @@ fn advice(name: &str, hosts: &str) -> String {
     }
 }
 
-fn query_worker<A>(worker: &Sender<Query>, query: impl FnOnce(Sender<A>) -> Query) -> Option<A> {
+fn query_worker<A>(
+    worker: &WakingSender<Query>,
+    query: impl FnOnce(Sender<A>) -> Query,
+) -> Option<A> {
     let (reply_tx, reply_rx) = bounded(1);
     worker.send_timeout(query(reply_tx), QUERY_TIMEOUT).ok()?;
     reply_rx.recv_timeout(QUERY_TIMEOUT).ok()

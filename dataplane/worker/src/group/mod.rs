@@ -90,8 +90,13 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         busy
     }
 
+    pub(crate) fn has_queries(&self) -> bool {
+        !self.queries.is_empty()
+    }
+
     pub(crate) fn housekeeping(&mut self, now_us: u64, io: &mut Io<N>) {
         self.handle_queries(now_us, io);
+        self.replica.end_unused_leases();
         self.replica.log.resolve_peers(now_us, io);
         // All shards have the same backends, so the first shard is sufficient.
         let backends = self.shards().take(1).flat_map(|shard| shard.backends().flatten());
@@ -115,12 +120,13 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let Replica { ownership, log, shards, mailbox, .. } = &self.replica;
         let serves = ownership.serves();
         let sessions = log.channels.iter().map(|channel| channel.session.next_deadline_us());
+        let conflict = ownership.conflict.as_ref().filter(|_| !ownership.is_silent());
         let others = [
             shards.next_deadline_us().filter(|_| serves),
             mailbox.next_deadline_us(),
             self.main.as_ref().and_then(|main| main.control_plane.next_deadline_us()),
-            ownership.claim.map(|claim| claim.announcer.next_deadline_us()),
-            ownership.conflict.as_ref().map(|conflict| conflict.next_deadline_us(serves)),
+            ownership.claim.map(|claim| claim.announcer.next_deadline_us()).filter(|_| serves),
+            conflict.map(|conflict| conflict.next_deadline_us(serves)),
             self.monitor.next_deadline_us().filter(|_| !io.silent),
         ];
         sessions.chain(others).fold(None, earliest)

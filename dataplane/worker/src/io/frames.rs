@@ -60,7 +60,7 @@ pub fn segment_frame<N: Nic>(
     macs: (Mac, Mac),
 ) -> Option<N::Frame> {
     let offloads = nic.offloads().for_ip_header(packet.ip_header_len.into());
-    fill(nic.allocate()?, offloads, packet, macs, None)
+    with_payload(with_headers(nic.allocate()?, offloads, packet, macs, None)?, packet)
 }
 
 /// Builds the frame for a GSO segment. Returns `None` if TSO cannot be used and the caller must segment it.
@@ -71,11 +71,22 @@ pub fn gso_frame<N: Nic>(
     macs: (Mac, Mac),
     mss: u16,
 ) -> Option<N::Frame> {
+    with_payload(gso_headers(nic, packet, macs, mss)?, packet)
+}
+
+/// Like [`gso_frame`], but leaves out the payload.
+#[inline]
+pub(crate) fn gso_headers<N: Nic>(
+    nic: &mut N,
+    packet: &Outgoing<'_>,
+    macs: (Mac, Mac),
+    mss: u16,
+) -> Option<N::Frame> {
     let offloads = nic.offloads().for_ip_header(packet.ip_header_len.into());
     if !supports_tso(offloads, mss) {
         return None;
     }
-    fill(nic.allocate_gso()?, offloads, packet, macs, Some(mss))
+    with_headers(nic.allocate_gso()?, offloads, packet, macs, Some(mss))
 }
 
 /// Returns whether the NIC can segment a GSO segment with this MSS.
@@ -84,7 +95,7 @@ pub(super) fn supports_tso(offloads: Offloads, mss: u16) -> bool {
 }
 
 #[inline(always)]
-fn fill<F: Frame>(
+fn with_headers<F: Frame>(
     mut frame: F,
     offloads: Offloads,
     packet: &Outgoing<'_>,
@@ -104,6 +115,11 @@ fn fill<F: Frame>(
     if let Some(offload) = fill_checksums(header, ip_len, packet.payload, offloads, mss) {
         frame.request_tx_checksum(offload);
     }
+    Some(frame)
+}
+
+#[inline(always)]
+fn with_payload<F: Frame>(mut frame: F, packet: &Outgoing<'_>) -> Option<F> {
     packet.payload.iter().all(|part| frame.append(part)).then_some(frame)
 }
 

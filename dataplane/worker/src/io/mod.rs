@@ -53,6 +53,8 @@ pub(crate) struct Io<N: Nic> {
     pub rings: Rings<N::Frame>,
     /// Whether handoffs from other workers are still pending after this iteration.
     pub handoffs_left: bool,
+    /// The number of rounds of periodic work that are due in this iteration, which is usually 0.
+    pub periods: u64,
     /// Whether all groups are silenced, in which case the node sends on the LAN only to its peers.
     pub silent: bool,
     /// The LAN probe, present on the main worker while the control plane suspects that the LAN port has failed.

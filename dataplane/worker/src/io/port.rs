@@ -4,6 +4,7 @@
 //! Service frames are identified by their source IP address, because their source MAC may be the node's own.
 
 mod datagrams;
+mod gathered;
 mod received;
 mod resolution;
 
@@ -193,29 +194,35 @@ impl<N: Nic> Port<N> {
             set_destination(&mut frame, last.mac);
             return self.push(frame, counters);
         }
-        let mac = match self.neighbors.lookup(now_us, hop) {
-            Lookup::Known(mac) => mac,
-            Lookup::Stale(mac) => {
-                // Use a broadcast for IPv4, since a neighbor whose MAC address changed would miss a unicast.
-                self.send_request(hop, Some(mac).filter(|_| !hop.is_ipv4()), counters);
-                mac
-            }
-            Lookup::Unknown => {
-                let service = is_from_vip(&self.local.vips, frame.bytes());
-                match self.neighbors.wait(now_us, hop, service, frame) {
-                    Waiting::SendRequest => self.send_request(hop, None, counters),
-                    Waiting::Pending => {}
-                    Waiting::Dropped(frame) => {
-                        counters.drop_neighbour_waiting += 1;
-                        self.note_dropped(frame.bytes(), Counter::drop_neighbour_waiting);
-                    }
+        let Some(mac) = self.mac_of(now_us, hop, counters) else {
+            let service = is_from_vip(&self.local.vips, frame.bytes());
+            match self.neighbors.wait(now_us, hop, service, frame) {
+                Waiting::SendRequest => self.send_request(hop, None, counters),
+                Waiting::Pending => {}
+                Waiting::Dropped(frame) => {
+                    counters.drop_neighbour_waiting += 1;
+                    self.note_dropped(frame.bytes(), Counter::drop_neighbour_waiting);
                 }
-                return;
             }
+            return;
         };
         self.last = Some(Recipient { at_us: now_us, destination, hop, mac });
         set_destination(&mut frame, mac);
         self.push(frame, counters);
+    }
+
+    /// Returns a neighbor's MAC address, and refreshes it if it is stale.
+    #[inline]
+    fn mac_of(&mut self, now_us: u64, hop: Addr, counters: &mut Counters) -> Option<Mac> {
+        match self.neighbors.lookup(now_us, hop) {
+            Lookup::Known(mac) => Some(mac),
+            Lookup::Stale(mac) => {
+                // Use a broadcast for IPv4, since a neighbor whose MAC address changed would miss a unicast.
+                self.send_request(hop, Some(mac).filter(|_| !hop.is_ipv4()), counters);
+                Some(mac)
+            }
+            Lookup::Unknown => None,
+        }
     }
 
     /// Sends a segment with the source MAC address `source`.

@@ -30,14 +30,20 @@ pub struct Rings<F> {
     from: Vec<Consumer<Handoff<F>>>,
     /// The index in `from` of the ring that is served next.
     next: usize,
+    /// For each worker, whether it has been sent a handoff since it was last woken.
+    recipients: Vec<bool>,
 }
 
 impl<F> Rings<F> {
     /// Creates a full mesh of rings between `workers` workers. Element `w` of the result belongs to worker `w`.
     #[must_use]
     pub fn mesh(workers: usize) -> Vec<Rings<F>> {
-        let unconnected =
-            || Rings { to: (0..workers).map(|_| None).collect(), from: Vec::new(), next: 0 };
+        let unconnected = || Rings {
+            to: (0..workers).map(|_| None).collect(),
+            from: Vec::new(),
+            next: 0,
+            recipients: vec![false; workers],
+        };
         let mut mesh: Vec<Rings<F>> = (0..workers).map(|_| unconnected()).collect();
         for writer in 0..workers {
             for reader in (0..workers).filter(|&reader| reader != writer) {
@@ -52,17 +58,26 @@ impl<F> Rings<F> {
     /// Sends `handoff` to worker `to`. Returns it as the error if the ring is full or the worker does not exist.
     pub fn send(&mut self, to: u16, handoff: Handoff<F>) -> Result<(), Handoff<F>> {
         match self.to.get_mut(usize::from(to)) {
-            Some(Some(ring)) => ring.push(handoff).map_err(|PushError::Full(handoff)| handoff),
+            Some(Some(ring)) => {
+                self.recipients[usize::from(to)] = true;
+                ring.push(handoff).map_err(|PushError::Full(handoff)| handoff)
+            }
             _ => Err(handoff),
         }
     }
 
     /// Sends the result of `handoff` to every other worker whose ring has space.
     pub fn broadcast(&mut self, mut handoff: impl FnMut() -> Handoff<F>) {
-        for ring in self.to.iter_mut().flatten() {
+        for to in 0..self.to.len() {
             // A busy worker whose ring is full can learn the address from its own frames.
-            let _ = ring.push(handoff());
+            let _ = self.send(to as u16, handoff());
         }
+    }
+
+    /// Passes to `each` the workers that have been sent a handoff since the last call.
+    pub fn take_recipients(&mut self, each: impl FnMut(usize)) {
+        let workers = 0..self.recipients.len();
+        workers.filter(|worker| std::mem::take(&mut self.recipients[*worker])).for_each(each);
     }
 
     /// Takes one handoff. The rings are served in turn, so that a busy worker cannot starve the others.

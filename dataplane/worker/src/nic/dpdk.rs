@@ -1,5 +1,7 @@
 //! A worker's handle to a DPDK port.
 
+use std::os::fd::BorrowedFd;
+
 use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, QueuePair};
 use engine::wire::ethernet::Mac;
@@ -80,6 +82,27 @@ impl Nic for DpdkNic {
     fn transmit(&mut self, burst: &mut ArrayVec<Mbuf, BURST>) {
         if let Some(queues) = &mut self.queues {
             queues.tx.transmit(burst);
+        }
+    }
+
+    #[inline]
+    fn gathers(&self) -> bool {
+        self.gso_pool.is_some() && self.queues.as_ref().is_some_and(|queues| queues.tx.gathers())
+    }
+
+    fn transmit_gathered(&mut self, burst: &mut ArrayVec<Mbuf, BURST>, payload: &[&[u8]]) {
+        if let Some(queues) = &mut self.queues {
+            queues.tx.transmit_gathered(burst, payload);
+        }
+    }
+
+    fn arm(&mut self) -> Option<BorrowedFd<'_>> {
+        self.queues.as_mut()?.rx.arm()
+    }
+
+    fn disarm(&mut self, failed: bool) {
+        if let Some(queues) = &mut self.queues {
+            queues.rx.disarm(failed);
         }
     }
 }

@@ -102,6 +102,11 @@ impl Wire {
         self.lock().unplugged = !plugged;
     }
 
+    #[must_use]
+    pub fn has_input(&self) -> bool {
+        !self.lock().to_nic.is_empty()
+    }
+
     pub fn discard_input(&self) {
         self.lock().to_nic.clear();
     }

@@ -5,6 +5,8 @@
 pub mod dpdk;
 pub mod memory;
 
+use std::os::fd::BorrowedFd;
+
 use arrayvec::ArrayVec;
 use engine::wire::ethernet::Mac;
 use engine::wire::ipv6;
@@ -112,4 +114,26 @@ pub trait Nic {
     }
     /// Sends frames from the front of `burst`. Frames that do not fit into the transmit queue remain in `burst`.
     fn transmit(&mut self, burst: &mut ArrayVec<Self::Frame, BURST>);
+    /// Returns whether [`transmit_gathered`](Self::transmit_gathered) avoids a copy.
+    fn gathers(&self) -> bool {
+        false
+    }
+    /// Like [`transmit`](Self::transmit), but the last frame is a GSO frame that continues in `payload`. If it remains
+    /// in `burst`, the payload has been appended to it.
+    fn transmit_gathered(&mut self, burst: &mut ArrayVec<Self::Frame, BURST>, payload: &[&[u8]]) {
+        burst.last_mut().into_iter().for_each(|frame| append_payload(frame, payload));
+        self.transmit(burst);
+    }
+    /// Returns a descriptor that is readable while frames are pending, or `None` if the queue must be polled.
+    fn arm(&mut self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+    /// Must follow each call to [`arm`](Self::arm). `failed` is set if the descriptor has reported an error.
+    fn disarm(&mut self, _failed: bool) {}
+}
+
+/// Completes a GSO frame that contains only its headers.
+pub(crate) fn append_payload(frame: &mut impl Frame, payload: &[&[u8]]) {
+    let fits = payload.iter().all(|part| frame.append(part));
+    debug_assert!(fits, "a GSO frame should have space for the largest segment");
 }

@@ -2,6 +2,7 @@
 
 use super::apply::{Fault, apply_channel};
 use super::joining::RestoreContext;
+use super::log::channel::Channel;
 use super::{RECORDS_PER_ITERATION, Replica, State};
 use crate::events::Event;
 use crate::io::Io;
@@ -10,6 +11,7 @@ use crate::nic::Nic;
 impl<N: Nic> Replica<N> {
     /// Runs one iteration as a backup. Returns whether any work was done.
     pub fn follow(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        self.expand_references(now_us);
         // Confirm first, because a record is safe as soon as it has been received, even before it is applied.
         self.log.send(now_us, io);
         let applied = self.apply(now_us, RECORDS_PER_ITERATION, io);
@@ -57,6 +59,7 @@ impl<N: Nic> Replica<N> {
 
     /// Runs one iteration as a joining node. Returns whether any work was done.
     pub fn join(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        self.expand_references(now_us);
         self.log.send(now_us, io);
         if self.fault.is_some() {
             return false;
@@ -70,6 +73,12 @@ impl<N: Nic> Replica<N> {
             self.fail(now_us, fault, io);
             true
         })
+    }
+
+    fn expand_references(&mut self, now_us: u64) {
+        for Channel { session, log, .. } in &mut self.log.channels {
+            session.expand(now_us, log, |origin, out| self.flood_buffer.read(origin, out));
+        }
     }
 
     fn fail(&mut self, now_us: u64, fault: Fault, io: &mut Io<N>) {

@@ -1,6 +1,7 @@
 //! Builds frames from a shard's packets and queues them in the gate.
 
 use engine::addr::Addr;
+use engine::buffer::Lease;
 use engine::egress::{Egress, Outgoing, PlainOutgoing};
 use engine::wire::edit::{self, Acknowledgment};
 use engine::wire::ethernet::{self, Mac};
@@ -8,11 +9,14 @@ use engine::wire::{checksum, segment};
 use replication::{Gate, GateQueue, Lsn};
 
 use crate::counters::Counters;
-use crate::io::frames::{fast_path_frame, gso_frame, segment_frame};
+use crate::io::frames::{fast_path_frame, gso_frame, gso_headers, segment_frame};
 use crate::io::port::Port;
 use crate::nic::{Frame, Nic, Offloads};
 
 use super::early::{HeaderUpdate, LastSent, PacketInfo, SendDecision};
+
+/// The minimum payload that is sent without a copy. Each such packet ends a burst, which costs more than a short copy.
+const MIN_LEASED_BYTES: u16 = 8192;
 
 /// A gated frame. It is complete except for the destination MAC address, which is resolved on release.
 #[derive(Debug)]
@@ -21,15 +25,8 @@ pub(crate) struct Held<F> {
     pub remote: Addr,
     /// The packet's header fields, if the *early* commit rule applies.
     pub info: Option<PacketInfo>,
-}
-
-/// The destination of a step's packets.
-#[derive(Debug)]
-pub(crate) enum Output<'a, F> {
-    /// Hold the packets in the gate until the log is confirmed up to this LSN.
-    Gate(&'a mut Gate<Held<F>>, Lsn),
-    /// Send the packets to the port immediately.
-    Port,
+    /// If the frame has only its headers, the index of the shard that has the payload, and the lease on it.
+    pub payload: Option<(u16, Lease)>,
 }
 
 impl<F: Frame> Held<F> {
@@ -54,7 +51,11 @@ impl<F: Frame> Held<F> {
 pub(crate) struct FrameEgress<'a, N: Nic> {
     pub lan: &'a mut Port<N>,
     pub source: Mac,
-    pub output: Output<'a, N::Frame>,
+    pub gate: &'a mut Gate<Held<N::Frame>>,
+    /// The LSN that gated packets wait for.
+    pub lsn: Lsn,
+    /// Whether packets go into the gate, rather than directly to the port.
+    pub is_gated: bool,
     /// Index of the shard among the worker's shards.
     pub shard: usize,
     pub last_sent: &'a mut LastSent,
@@ -69,15 +70,15 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
         self.counters.packets += 1;
         let info =
             if self.last_sent.is_enabled() { PacketInfo::of(packet, self.shard) } else { None };
-        match (&self.output, info) {
-            (Output::Gate(..), Some(info)) => match self.last_sent.decide(packet, info) {
+        match (self.is_gated, info) {
+            (true, Some(info)) => match self.last_sent.decide(packet, info) {
                 SendDecision::Later(info) => self.hold(packet, Some(info)),
                 SendDecision::Now { acked, ack_update } => {
                     self.send_early(packet, acked, ack_update)
                 }
             },
-            (Output::Gate(..), None) => self.hold(packet, None),
-            (Output::Port, info) => {
+            (true, None) => self.hold(packet, None),
+            (false, info) => {
                 info.map(|info| self.last_sent.record_sent(&info));
                 self.send(packet);
             }
@@ -114,6 +115,28 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
         self.counters.long_segments += 1;
         self.enqueue(frame, packet.remote, packet.quorum);
     }
+
+    /// Leases must end in order, so only the packets of one gate queue use them.
+    fn wants_lease(&self, packet: &Outgoing<'_>) -> bool {
+        packet.payload_len >= MIN_LEASED_BYTES
+            && packet.swfr.is_none()
+            && !packet.quorum
+            && self.lan.nic.gathers()
+    }
+
+    fn emit_leased(&mut self, packet: &Outgoing<'_>, mss: u16, lease: Lease) {
+        let macs = (self.source, Mac::default());
+        let Some(frame) = gso_headers(&mut self.lan.nic, packet, macs, mss) else {
+            return self.emit_long(packet, mss);
+        };
+        self.counters.packets += u64::from(packet.payload_len.div_ceil(mss));
+        self.counters.long_segments += 1;
+        // The port queues only complete frames. Even an open gate therefore holds this packet, and all later ones,
+        // until the end of the iteration.
+        self.is_gated = true;
+        let payload = Some((self.shard as u16, lease));
+        self.add_to_gate(Held { frame, remote: packet.remote, info: None, payload }, false);
+    }
 }
 
 impl<N: Nic> FrameEgress<'_, N> {
@@ -122,22 +145,21 @@ impl<N: Nic> FrameEgress<'_, N> {
 
     #[inline(always)]
     fn enqueue(&mut self, frame: N::Frame, remote: Addr, majority: bool) {
-        match &mut self.output {
-            Output::Gate(gate, lsn) => {
-                let queue = if majority { GateQueue::Majority } else { GateQueue::All };
-                if gate.hold(queue, *lsn, Held { frame, remote, info: None }).is_err() {
-                    self.counters.drop_tx_full += 1;
-                }
-            }
-            Output::Port => self.lan.send_ip(self.now_us, frame, remote, self.counters),
+        match self.is_gated {
+            true => self.add_to_gate(Held { frame, remote, info: None, payload: None }, majority),
+            false => self.lan.send_ip(self.now_us, frame, remote, self.counters),
         }
     }
 
     fn hold(&mut self, packet: &Outgoing<'_>, info: Option<PacketInfo>) {
         let Some(frame) = self.build_frame(packet) else { return };
-        let Output::Gate(gate, lsn) = &mut self.output else { return };
-        let queue = if packet.quorum { GateQueue::Majority } else { GateQueue::All };
-        if gate.hold(queue, *lsn, Held { frame, remote: packet.remote, info }).is_err() {
+        self.add_to_gate(Held { frame, remote: packet.remote, info, payload: None }, packet.quorum);
+    }
+
+    #[inline(always)]
+    fn add_to_gate(&mut self, held: Held<N::Frame>, majority: bool) {
+        let queue = if majority { GateQueue::Majority } else { GateQueue::All };
+        if self.gate.hold(queue, self.lsn, held).is_err() {
             self.counters.drop_tx_full += 1;
         }
     }

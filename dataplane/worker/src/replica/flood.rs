@@ -59,8 +59,9 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    pub fn record_gap(&mut self, now_us: u64, gap_us: u64) {
-        if gap_us > LONG_GAP_US {
+    /// Records the time since the last iteration, of which the worker had planned to wait for `planned_us`.
+    pub fn record_gap(&mut self, now_us: u64, gap_us: u64, planned_us: u64) {
+        if gap_us > LONG_GAP_US + planned_us {
             self.flood_buffer.record_gap(now_us, gap_us);
             self.shards.slots.iter_mut().for_each(|slot| slot.clock_offset.allow_jump(gap_us));
         }

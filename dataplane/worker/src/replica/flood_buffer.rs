@@ -13,8 +13,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use engine::time::Instant;
+use replication::tap::Origin;
 
+use super::tap::TapIndex;
 use crate::config::FloodLimits;
+use crate::nic::Frame;
 
 /// Maximum drift between two clocks, as a divisor: one part in 5,000 is 200 ppm.
 const DRIFT_DIVISOR: u64 = 5_000;
@@ -22,7 +25,7 @@ const DRIFT_DIVISOR: u64 = 5_000;
 /// arrived less than this long before the last record may be missing from the log, and is checked by its fingerprint
 /// instead (`logged_packets.rs`).
 pub(crate) const SLACK_US: u64 = 10_000;
-/// Upper bound on a normal iteration, including the sleep after it. A longer gap may indicate a clock jump.
+/// Upper bound on a normal iteration, excluding the planned wait after it. A longer gap may indicate a clock jump.
 pub(crate) const LONG_GAP_US: u64 = 2_000;
 /// Time allowed for draining the frames that the NIC has queued during a long gap.
 const DRAIN_US: u64 = 2_000;
@@ -31,11 +34,16 @@ const FLOOD_TIMEOUT_US: u64 = 1_000_000;
 
 /// Maximum number of buffered GSO segments, which is half of the port's GSO frame pool.
 const MAX_GSO_FRAMES: usize = 256;
+/// The log refers to recent frames, so older ones are not worth a long iteration.
+const MAX_INDEXED_AT_ONCE: u64 = 2048;
 
 /// A bounded queue of frames with their arrival times.
 #[derive(Debug)]
 pub(crate) struct FloodBuffer<F> {
     frames: VecDeque<(u64, F)>,
+    /// The numbers of the frames that have not been indexed. They are indexed only once the log refers to any bytes.
+    unindexed: Range<u64>,
+    index: TapIndex,
     /// Arrival times of the most recent GSO segments.
     gso_arrivals_us: VecDeque<u64>,
     /// The buffer's limits, or `None` if buffering is disabled.
@@ -62,6 +70,8 @@ impl<F> FloodBuffer<F> {
         let gso_arrivals_us = VecDeque::with_capacity(limits.map_or(0, |_| MAX_GSO_FRAMES));
         FloodBuffer {
             frames,
+            unindexed: 1..1,
+            index: TapIndex::new(limits.map_or(0, |limits| limits.frames)),
             gso_arrivals_us,
             limits,
             backlog_us: 0..0,
@@ -104,6 +114,7 @@ impl<F> FloodBuffer<F> {
             self.frames.pop_front();
         }
         self.frames.push_back((at_us, frame));
+        self.unindexed.end += 1;
         full
     }
 
@@ -141,6 +152,20 @@ impl<F> FloodBuffer<F> {
     pub fn clear(&mut self) {
         self.frames.clear();
         self.reinjection = Reinjection::default();
+    }
+}
+
+impl<F: Frame> FloodBuffer<F> {
+    /// Fills `out` with the payload that starts at `origin`. Returns `false` if the buffer lacks some of it.
+    pub fn read(&mut self, origin: Origin, out: &mut [u8]) -> bool {
+        let Range { start, end } = self.unindexed;
+        let oldest = end - self.frames.len() as u64;
+        let frame = |number: u64| self.frames[(number - oldest) as usize].1.bytes();
+        for number in start.max(oldest).max(end.saturating_sub(MAX_INDEXED_AT_ONCE))..end {
+            self.index.insert(number, frame(number));
+        }
+        self.unindexed.start = end;
+        self.index.read(origin, out, oldest, frame)
     }
 }
 

@@ -11,6 +11,11 @@ use super::input::Input;
 use super::step::Now;
 
 impl<N: Nic> Replica<N> {
+    /// Returns whether this is the first worker to notice the ledger's latest notification.
+    pub fn take_ledger_change(&self) -> bool {
+        self.mailbox.announce_ledger(self.ledger.version())
+    }
+
     /// Logs and applies the pool updates that are due. Returns whether there were any.
     #[inline(never)]
     pub(super) fn update_pools(&mut self, now: Now, io: &mut Io<N>) -> bool {

@@ -11,9 +11,9 @@ use crate::events::Event;
 use crate::io::{Io, MAIN_WORKER};
 use crate::nic::Nic;
 
-use super::Replica;
 use super::input::Input;
 use super::step::Now;
+use super::{Replica, State};
 
 /// Interval at which a worker compares its shards' marks with those of the node.
 const SYNC_INTERVAL_US: u64 = 1_000;
@@ -25,9 +25,18 @@ impl<N: Nic> Replica<N> {
         let is_due = now_us >= self.next_staleness_us;
         if is_due {
             self.next_staleness_us = now_us + SYNC_INTERVAL_US;
+            self.steps_at_publish = io.counters.steps + io.counters.records_applied;
             self.publish_marks(now_us, io);
         }
         is_due
+    }
+
+    /// Returns when a blocked worker must run, because a step may have set a mark that is not published yet.
+    pub fn staleness_deadline_us(&self, io: &Io<N>) -> Option<u64> {
+        let has_stepped = io.counters.steps + io.counters.records_applied != self.steps_at_publish;
+        let publishes = self.ownership.serves() || self.state == State::Following;
+        (has_stepped && publishes && self.marks_of(0).next().is_some())
+            .then_some(self.next_staleness_us)
     }
 
     /// Returns the marks of the shard at `index`, each with the node's mark for the same address.

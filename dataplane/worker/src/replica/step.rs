@@ -12,7 +12,7 @@ use crate::nic::Nic;
 use super::Replica;
 use super::budget::Budget;
 use super::early::LastSent;
-use super::egress::{FrameEgress, Output};
+use super::egress::FrameEgress;
 use super::input::Input;
 use super::log::WorkerLog;
 use super::shards::{Slot, Waiting};
@@ -48,14 +48,21 @@ impl<N: Nic> Step<'_, N> {
     ) {
         let Step { index: slot_index, source, shard, last_sent, touched, budget, log } = self;
         let index = shard.index();
-        let output = match log.gate.mode() {
-            GateMode::Confirmed => Output::Gate(&mut log.gate, log.lsn),
-            GateMode::Open => Output::Port,
-        };
+        let (gate, lsn) = (&mut log.gate, log.lsn);
+        let is_gated = gate.mode() == GateMode::Confirmed || !gate.is_empty();
         let (lan, counters, now_us) = (&mut io.ports.lan, &mut io.counters, now.local_us);
         counters.steps += 1;
-        let mut egress =
-            FrameEgress { lan, source, output, shard: slot_index, last_sent, now_us, counters };
+        let mut egress = FrameEgress {
+            lan,
+            source,
+            gate,
+            lsn,
+            is_gated,
+            shard: slot_index,
+            last_sent,
+            now_us,
+            counters,
+        };
         let work = shard.work_done();
         let parsed = input.clone().step(now.shard, shard, &mut egress);
         budget.charge(shard.work_done() - work);
@@ -124,7 +131,7 @@ impl<N: Nic> Replica<N> {
                     && log.gate.free_slots() >= max_packets
                     && (!slots[index].last_sent.is_enabled() || lan.free_space() >= max_packets)
             }
-            GateMode::Open => lan.free_space() >= max_packets,
+            GateMode::Open => lan.free_space().min(log.gate.free_slots()) >= max_packets,
         }
     }
 }

@@ -69,9 +69,7 @@ impl<N: Nic> Replica<N> {
         self.ownership.in_service = true;
         self.serving_since_us = Some(now_us);
         self.shards.set_owners(self.mailbox.owners());
-        if self.log.begin(now_us, self.directive.logs, mode, io) && self.ownership.serves() {
-            self.release(now_us, io);
-        }
+        self.log.begin(now_us, self.directive.logs, mode, io);
         if self.uses_log_time {
             self.shards.resume_time_from_log(now_us);
             let now = self.shards.time(now_us);

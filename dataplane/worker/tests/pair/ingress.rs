@@ -46,6 +46,24 @@ fn healthy_pair_delivers_all_data_from_one_node() {
 }
 
 #[test]
+fn tapped_uploads_stay_off_the_link_until_the_switch_stops_flooding() {
+    let mut world = flooded(1, 1, [1, 1]);
+    let link_percent = |world: &mut World| {
+        let before = world.counters(0).link_tx_bytes;
+        world.start(0, Workload::Upload(1_000_000));
+        world.start_over_ipv6(0, Workload::Upload(1_000_000));
+        world.run_clients();
+        assert!(world.converges(0, 1));
+        (world.counters(0).link_tx_bytes - before) / 20_000
+    };
+    let tapped = link_percent(&mut world);
+    assert!(tapped < 25, "{tapped} %");
+    world.network.learn(VMAC, Location::Lan(0));
+    let untapped = link_percent(&mut world);
+    assert!((100..140).contains(&untapped), "{untapped} %");
+}
+
+#[test]
 fn all_data_survives_primary_failure_at_any_time() {
     for seed in 0..30 {
         let mut world = flooded(seed, 2, [1, 1]);

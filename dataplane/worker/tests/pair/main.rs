@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "panicking is how a test reports a failure")]
 
+mod blocking;
 mod capture;
 mod checks;
 mod client;

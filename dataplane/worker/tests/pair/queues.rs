@@ -49,7 +49,7 @@ fn rss_delivers_segments_to_the_owning_worker() {
     let counters: Vec<_> = (queries.iter())
         .map(|queries| {
             let (sender, receiver) = bounded(1);
-            queries.send(Query::Summary(sender)).unwrap();
+            queries.try_send(Query::Summary(sender)).unwrap();
             run(&mut built, 1_002_000);
             receiver.try_recv().unwrap().counters
         })

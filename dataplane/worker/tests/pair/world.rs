@@ -16,7 +16,7 @@ use worker::latency::Latency;
 use worker::query::{AfterReading, ShardSummary, Summary};
 use worker::{
     AddressConfig, At, ConfirmLimits, Counters, Event, Ingress, MemoryNic, NetworkConfig, Query,
-    Shares, Wire, Worker, WorkerConfig, Workers, build,
+    Shares, WakingSender, Wire, Worker, WorkerConfig, Workers, build,
 };
 
 use crate::client::{Client, Workload};
@@ -38,7 +38,7 @@ const MAX_STEP_US: u64 = 1_000;
 
 pub struct Node {
     pub workers: Vec<Worker<MemoryNic, AnyControl>>,
-    pub queries: Vec<Sender<Query>>,
+    pub queries: Vec<WakingSender<Query>>,
     pub events: Receiver<worker::events::Stamped>,
     /// Records of ended connections, for the connection log.
     pub ended: Receiver<ConnectionEnd>,
@@ -47,6 +47,8 @@ pub struct Node {
     links: Vec<Wire>,
     pub alive: bool,
     paused_until_us: u64,
+    /// If the workers block, when the wait of each one ends. Otherwise, all workers run in every step.
+    pub blocked_until_us: Vec<u64>,
     pub event_log: Vec<Event>,
     /// The pending command for the node's control plane.
     command: Arc<AtomicU8>,
@@ -218,6 +220,7 @@ fn node_of((built, lan, links): Built, command: Arc<AtomicU8>) -> Node {
         links,
         alive: true,
         paused_until_us: 0,
+        blocked_until_us: Vec::new(),
         event_log: Vec::new(),
         command,
         manual: None,
@@ -368,7 +371,19 @@ impl World {
         }
         let origin_us = CLOCK_ORIGIN_US[index];
         let mut next_us = u64::MAX;
-        for worker in &mut node.workers {
+        let mut has_input = node.lan.has_input() || node.links.iter().any(Wire::has_input);
+        for (worker, until_us) in node.workers.iter_mut().zip(&mut node.blocked_until_us) {
+            // Only the first worker has NIC queues.
+            if std::mem::take(&mut has_input) | worker.waker().take() || *until_us <= now_us {
+                let outcome = worker.run_once(&mut At(now_us + origin_us));
+                *until_us =
+                    now_us + if outcome.busy { 0 } else { worker.plan_wait(&outcome).timeout_us };
+                next_us = next_us.min(now_us + BUSY_ITERATION_US);
+            } else {
+                next_us = next_us.min(*until_us);
+            }
+        }
+        for worker in node.workers.iter_mut().skip(node.blocked_until_us.len()) {
             let outcome = worker.run_once(&mut At(now_us + origin_us));
             if outcome.busy {
                 next_us = next_us.min(now_us + BUSY_ITERATION_US);
@@ -529,9 +544,9 @@ impl World {
         nodes: [usize; N],
         query: impl Fn(Sender<T>) -> Query,
     ) -> [Vec<T>; N] {
-        let send = |queries: &Sender<Query>| {
+        let send = |queries: &WakingSender<Query>| {
             let (sender, receiver) = crossbeam::channel::bounded(1);
-            queries.send(query(sender)).unwrap();
+            queries.try_send(query(sender)).unwrap();
             receiver
         };
         let pending =

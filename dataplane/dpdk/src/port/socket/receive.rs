@@ -16,7 +16,7 @@ use crate::mempool::Mempool;
 use crate::port::{PortConfig, vlan};
 
 /// Maximum size of a burst in bytes, so that its frames are still in the CPU cache when they are processed.
-const BURST_BYTES: usize = 192 << 10;
+const BURST_BYTES: usize = 384 << 10;
 /// Defined in linux/if_packet.h.
 const PACKET_COPY_THRESH: libc::c_int = 7;
 

@@ -15,8 +15,6 @@ use crate::replica::input::{Input, MAX_CHANGES};
 use crate::replica::shards::{Slot, Waiting};
 use crate::replica::step::Now;
 
-const SCAN_ITERATIONS: u64 = 64;
-
 impl<N: Nic> Replica<N> {
     /// Handles a limited number of due notices. Returns whether more are pending.
     pub(in crate::replica) fn handle_notices(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
@@ -36,14 +34,13 @@ impl<N: Nic> Replica<N> {
 
     /// Logs the pending changes to forwarded connections. Returns whether any are blocked by a full log.
     pub(in crate::replica) fn log_forward_changes(&mut self, now: Now, io: &mut Io<N>) -> bool {
-        let should_scan = io.counters.loops.is_multiple_of(SCAN_ITERATIONS);
         let mut blocked = false;
         for index in 0..self.shards.slots.len() {
             let slot = &mut self.shards.slots[index];
             if !slot.shard.has_forwarded() {
                 continue;
             }
-            slot.tracker.poll(now.local_us, &slot.shard, should_scan);
+            slot.tracker.poll(now.local_us, &slot.shard, io.periods);
             let reported = self.log_reports(index, now, io);
             blocked |= !reported;
             if reported && !self.shards.slots[index].tracker.changes.is_empty() {

@@ -394,8 +394,8 @@ impl Tracker {
         self.changes.retain(|(other, _)| *other != id);
     }
 
-    /// Runs the timers. If `should_scan` is set, also scans the next part of the connection table.
-    pub fn poll(&mut self, now_us: u64, shard: &Shard, should_scan: bool) {
+    /// Runs the timers, and scans the next `scans` parts of the connection table.
+    pub fn poll(&mut self, now_us: u64, shard: &Shard, scans: u64) {
         while let Some(&id) = self.lingering.front() {
             let track = &self.tracks[id as usize];
             if track.state == State::Closed {
@@ -408,8 +408,8 @@ impl Tracker {
             self.lingering.pop_front();
         }
         self.poll_syn_copies(now_us, shard);
-        if should_scan && self.inherited.is_empty() {
-            self.scan(now_us, shard);
+        if self.inherited.is_empty() {
+            (0..scans).for_each(|_| self.scan(now_us, shard));
         }
     }
 

@@ -5,15 +5,15 @@
 
 use replication::tail::{TailReceiver, TailSender};
 use replication::{
-    Incarnation, Link, LinkSecrets, PeerIndex, PeerLog, Progress, Protection, ReceivedLog, Session,
-    SessionConfig, Tail,
+    Address, Incarnation, Link, LinkSecrets, PeerIndex, PeerLog, Progress, Protection, ReceivedLog,
+    Session, SessionConfig, Tail,
 };
 
 use crate::config::{ConfirmLimits, WorkerConfig};
 use crate::io::bundle::Reassembly;
 use crate::mailbox::worker_of_channel;
 
-use super::keys::Secrecy;
+use super::keys::{Secrecy, tap_key};
 
 #[derive(Debug)]
 pub(crate) struct Channel {
@@ -120,12 +120,16 @@ pub(crate) struct ChannelOpener<'a> {
     pub max_datagram: usize,
     /// Whether the NIC of the log's link can send bundles.
     pub bundles: bool,
+    pub group: u8,
+    /// In flood mode, the secret for the tags of references.
+    pub tap_secret: Option<&'a [u8; 16]>,
 }
 
 impl ChannelOpener<'_> {
     fn channel(&mut self, number: u16) -> Channel {
-        let ChannelOpener { node, protection, secrets, idle, peer, log, max_datagram, bundles } =
-            self;
+        let ChannelOpener {
+            node, protection, secrets, idle, peer, log, max_datagram, bundles, ..
+        } = self;
         let mut channel = Channel::acquire(idle, (*peer, number), node, *max_datagram);
         channel.secrecy = Secrecy::of(*peer, log, secrets, protection);
         let mut channel = channel.open(log, node.incarnation, protection);
@@ -135,7 +139,25 @@ impl ChannelOpener<'_> {
 
     /// Opens the channel to which one of the primary's workers writes its log.
     pub fn outgoing(&mut self, worker: u16) -> Channel {
-        self.channel(worker)
+        let mut channel = self.channel(worker);
+        if let Some(secret) = self.tap_secret {
+            channel.session.send_references(tap_key(secret, self.group, &self.address(worker)));
+        }
+        channel
+    }
+
+    fn followed(&mut self, number: u16) -> Channel {
+        let mut channel = self.channel(number);
+        if let Some(secret) = self.tap_secret {
+            let address = self.address(number).reversed();
+            channel.session.accept_references(tap_key(secret, self.group, &address));
+        }
+        channel
+    }
+
+    fn address(&self, channel: u16) -> Address {
+        let (sender, receiver) = (self.node.incarnation, self.log.incarnation);
+        Address { channel, epoch: self.log.epoch, sender, receiver }
     }
 
     /// Opens the channel on which two backups exchange their tails of the log with this `number`.
@@ -147,7 +169,7 @@ impl ChannelOpener<'_> {
     pub fn incoming(&mut self, worker: u16, workers: u16) -> Vec<Channel> {
         (0..self.log.workers)
             .filter(|&channel| worker_of_channel(channel, workers) == worker)
-            .map(|channel| self.channel(channel))
+            .map(|channel| self.followed(channel))
             .collect()
     }
 }

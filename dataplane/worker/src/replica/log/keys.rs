@@ -1,6 +1,7 @@
 //! Selects the keys of a log: the shared keys and, with forward secrecy, the secret agreed with the peer.
 
-use replication::{LinkSecret, LinkSecrets, PeerIndex, PeerLog, Protection};
+use replication::aead::Aead;
+use replication::{Address, LinkSecret, LinkSecrets, PeerIndex, PeerLog, Protection};
 
 /// The secret, if any, that a channel mixes into the shared keys. Fixed when the channel is opened.
 #[derive(Debug, Default)]
@@ -43,4 +44,15 @@ impl Secrecy {
             (_, shared) => shared,
         }
     }
+}
+
+/// Returns the key for the tags of a log's references. `secret` is common to all nodes and exists even if the link is
+/// unencrypted. The key only has to be unknown to clients, so it is not rotated.
+pub(super) fn tap_key(secret: &[u8; 16], group: u8, log: &Address) -> Aead {
+    let mut hasher = blake3::Hasher::new_derive_key("Holdfast tags of tapped bytes");
+    hasher.update(secret);
+    for word in [group.into(), log.channel.into(), log.epoch.0, log.sender.0, log.receiver.0] {
+        hasher.update(&word.to_le_bytes());
+    }
+    Aead::new(hasher.finalize().as_bytes())
 }

@@ -43,6 +43,8 @@ pub(crate) struct WorkerLog<F> {
     idle: Vec<Channel>,
     protection: Protection,
     pub secrets: LinkSecrets,
+    /// In flood mode, the secret for the tags of references.
+    tap_secret: Option<[u8; 16]>,
     /// Nonce source for all datagrams that this incarnation sends on session channels.
     nonces: Nonces,
     pub gate: Gate<Held<F>>,
@@ -87,6 +89,7 @@ impl<F: Frame> WorkerLog<F> {
                 unencrypted => unencrypted,
             },
             secrets: LinkSecrets::default(),
+            tap_secret: node.ingress.flood_limits().map(|_| config.shard.isn_key),
             nonces: Nonces::default(),
             gate: Gate::new(config.gate_packets(node), node.commit.waits),
             loans: Loans::new(MAX_LOANS / usize::from(groups)),
@@ -220,7 +223,7 @@ impl<F: Frame> WorkerLog<F> {
         peer: PeerIndex,
         log: &'a PeerLog,
     ) -> ChannelOpener<'a> {
-        let WorkerLog { protection, secrets, idle, .. } = self;
+        let WorkerLog { protection, secrets, idle, group, tap_secret, .. } = self;
         let max_datagram = io.ports.max_datagram(peer);
         let bundles = io.ports.sends_bundles(log.link, peer);
         ChannelOpener {
@@ -232,6 +235,8 @@ impl<F: Frame> WorkerLog<F> {
             log,
             max_datagram,
             bundles,
+            group: *group,
+            tap_secret: tap_secret.as_ref(),
         }
     }
 }

@@ -63,6 +63,10 @@ impl<F: Frame> WorkerLog<F> {
         }
     }
 
+    pub fn awaits_tap(&self) -> bool {
+        self.channels.iter().any(|channel| channel.session.tap_deadline_us().is_some())
+    }
+
     /// Returns whether all received records have been applied.
     pub fn is_applied(&self) -> bool {
         self.channels.iter().all(|channel| channel.log.is_empty())

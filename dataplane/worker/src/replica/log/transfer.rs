@@ -84,6 +84,10 @@ impl StateTransfer {
         (self.includes(index) && !self.failed).then_some(self.to)
     }
 
+    pub fn is_sending(&self) -> bool {
+        !self.failed && !self.complete
+    }
+
     pub fn has_failed(&self) -> bool {
         self.failed
     }
@@ -142,7 +146,7 @@ impl StateTransfer {
         parts: impl Fn(&mut S) -> (u16, &Shard, &mut bool),
         unthrottled: bool,
     ) -> u64 {
-        if self.failed || self.complete {
+        if !self.is_sending() {
             return 0;
         }
         self.bucket.refill(now_us);

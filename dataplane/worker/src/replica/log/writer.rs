@@ -19,6 +19,7 @@ use replication::{
 use crate::io::Io;
 use crate::nic::{Frame, Nic};
 use crate::replica::input::TIME_BYTES;
+use crate::replica::tap;
 
 use super::channel::Channel;
 use super::transfer::StateTransfer;
@@ -40,39 +41,26 @@ pub(crate) struct Overflow {
 }
 
 impl<F: Frame> WorkerLog<F> {
-    /// Ends the followed log and starts this node's own logs. Returns the result of [`change`](Self::change).
-    pub fn begin<N: Nic>(
-        &mut self,
-        now_us: u64,
-        logs: PeerLogs,
-        mode: GateMode,
-        io: &mut Io<N>,
-    ) -> bool {
+    /// Ends the followed log and starts this node's own logs.
+    pub fn begin<N: Nic>(&mut self, now_us: u64, logs: PeerLogs, mode: GateMode, io: &mut Io<N>) {
         self.retire(&mut io.recorder);
         self.transfer = None;
         self.watermarks.position = 0;
-        self.change(now_us, logs, mode, io)
+        self.change(now_us, logs, mode, io);
     }
 
-    /// Applies changes to the logs, and returns whether there were any. An open gate releases all packets. Packets do
+    /// Applies changes to the logs. An open gate releases all packets. Packets do
     /// not wait for a log that has ended, even if they are already in the gate.
-    pub fn change<N: Nic>(
-        &mut self,
-        now_us: u64,
-        logs: PeerLogs,
-        mode: GateMode,
-        io: &mut Io<N>,
-    ) -> bool {
+    pub fn change<N: Nic>(&mut self, now_us: u64, logs: PeerLogs, mode: GateMode, io: &mut Io<N>) {
         let old = self.logs;
         if old == logs && self.gate.mode() == mode {
-            return false;
+            return;
         }
         self.logs = logs;
         self.gate.set_mode(mode);
         for peer in PeerIndex::all() {
             self.change_peer(now_us, peer, old[peer.as_usize()], mode, io);
         }
-        true
     }
 
     fn change_peer<N: Nic>(
@@ -177,7 +165,13 @@ impl<F: Frame> WorkerLog<F> {
         let mut overflow = Overflow::default();
         for channel in &mut self.channels {
             if channel.required {
-                overflow.required |= channel.session.append_lent(shard, kind, parts, loan).is_err();
+                match channel.session.append_lent(shard, kind, parts, loan) {
+                    Ok(_) if kind == RecordKind::Input => {
+                        channel.session.mark_tapped(parts, tap::locate)
+                    }
+                    Ok(_) => {}
+                    Err(_) => overflow.required = true,
+                }
             } else if recipient == Some(channel.peer) {
                 overflow.joining |= channel.session.append(shard, kind, parts).is_err();
             }

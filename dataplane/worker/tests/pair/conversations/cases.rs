@@ -177,7 +177,7 @@ fn disable_resets_both_endpoints_after_a_failover() {
             let command =
                 ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
             let (sender, _receiver) = crossbeam::channel::bounded(1);
-            rig.world.nodes[1].queries[0].send(Query::Backend(command, sender)).unwrap();
+            rig.world.nodes[1].queries[0].try_send(Query::Backend(command, sender)).unwrap();
             rig.run_ms(500);
             assert_eq!(
                 [rig.client.end, rig.backend.end],

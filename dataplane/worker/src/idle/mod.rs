@@ -1,14 +1,14 @@
 //! The behavior of the poll loop when it is idle, or so lightly loaded that a pause would yield a larger burst. The
 //! hardware profile sets the strategy, and the next deadline limits every pause.
 
-use std::thread;
-use std::time::{Duration, Instant};
+pub(crate) mod moderation;
+pub(crate) mod sharing;
+pub(crate) mod spin;
+pub(crate) mod waker;
+
+use std::time::Duration;
 
 use hw_profiles::{Idle, IdleStrategy};
-
-/// Minimum sleep time. An idle loop sleeps rather than yields even past a deadline: on a busy core, Linux's fair
-/// scheduler delays a yielding thread by tens of milliseconds, but runs a waking thread immediately.
-const SHORTEST_SLEEP_US: u64 = 1;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Idler {
@@ -23,6 +23,8 @@ pub(crate) enum IdleAction {
     /// Busy-waits without giving up the core.
     Wait(Duration),
     Sleep(Duration),
+    /// Blocks until there is work.
+    Block,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,26 +64,7 @@ impl Idler {
             _ if self.empty_polls <= self.idle.spin_polls => IdleAction::Spin,
             IdleStrategy::Yield => IdleAction::Yield,
             IdleStrategy::Sleep if self.empty_polls <= yield_until => IdleAction::Yield,
-            IdleStrategy::Sleep => {
-                let sleep_us = left_us.min(self.idle.sleep_us.into()).max(SHORTEST_SLEEP_US);
-                IdleAction::Sleep(Duration::from_micros(sleep_us))
-            }
-        }
-    }
-}
-
-impl IdleAction {
-    pub fn perform(self) {
-        match self {
-            IdleAction::Spin => std::hint::spin_loop(),
-            IdleAction::Yield => thread::yield_now(),
-            IdleAction::Wait(time) => {
-                let start = Instant::now();
-                while start.elapsed() < time {
-                    std::hint::spin_loop();
-                }
-            }
-            IdleAction::Sleep(time) => thread::sleep(time),
+            IdleStrategy::Sleep => IdleAction::Block,
         }
     }
 }
@@ -95,25 +78,12 @@ mod tests {
     }
 
     #[test]
-    fn spins_then_yields_then_sleeps_until_work_arrives() {
+    fn spins_then_yields_then_blocks_until_work_arrives() {
         let mut idler = idler(IdleStrategy::Sleep);
         let actions: Vec<_> = (0..3).map(|_| idler.decide(Load::Nothing, 0, None)).collect();
-        let sleep = IdleAction::Sleep(Duration::from_micros(50));
-        assert_eq!(actions, [IdleAction::Spin, IdleAction::Yield, sleep]);
+        assert_eq!(actions, [IdleAction::Spin, IdleAction::Yield, IdleAction::Block]);
         assert_eq!(idler.decide(Load::Urgent, 0, None), IdleAction::Spin);
         assert_eq!(idler.decide(Load::Nothing, 0, None), IdleAction::Spin);
-    }
-
-    #[test]
-    fn sleep_ends_at_the_deadline() {
-        let mut idler = idler(IdleStrategy::Sleep);
-        for _ in 0..2 {
-            idler.decide(Load::Nothing, 0, None);
-        }
-        let short = IdleAction::Sleep(Duration::from_micros(7));
-        assert_eq!(idler.decide(Load::Nothing, 100, Some(107)), short);
-        let shortest = IdleAction::Sleep(Duration::from_micros(1));
-        assert_eq!(idler.decide(Load::Nothing, 100, Some(90)), shortest);
     }
 
     #[test]
