@@ -28,6 +28,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
         "session counters",
         &["bundles_sent", "bundles_lost", "tap_hit_bytes", "tap_miss_bytes", "tap_mismatches"],
     ),
+    ("worker counters", &["segments_gathered"]),
     ("replay", &["replayed", "diverged", "ranges"]),
     (
         "TLS",

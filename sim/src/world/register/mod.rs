@@ -111,6 +111,15 @@ impl Registers {
         }
     }
 
+    /// Returns whether the register may have left a node unaware of its successor.
+    pub fn may_be_unaware(&self, group: usize) -> bool {
+        match self {
+            Registers::Pair { .. } | Registers::Fenced(_) => true,
+            Registers::Model(_) => false,
+            Registers::Raft(raft) => raft.is_spreading(group),
+        }
+    }
+
     /// Returns the newest decided view of a binding register.
     pub fn decided(&self, group: usize) -> Option<&View> {
         match self {

@@ -136,6 +136,13 @@ impl Raft {
         arrival.map_or(self.tick_ns, |((at_ns, _), _)| self.tick_ns.min(*at_ns))
     }
 
+    /// Returns whether a node's voter has yet to learn the decided view. If Raft's messages are reordered, that can take
+    /// until the leader's next heartbeat.
+    pub fn is_spreading(&self, group: usize) -> bool {
+        let mut voters = self.machines[..self.nodes].iter().filter_map(|it| it.voter.as_ref());
+        voters.any(|voter| voter.view(group as u8).epoch < self.decided[group].epoch)
+    }
+
     /// Delivers changes, messages and ticks.
     pub fn poll(&mut self, now_ns: u64, is_idle: bool) {
         let witness = self.machines.get(self.nodes);
