@@ -62,9 +62,13 @@ fn eal_config(config: &NodeConfig) -> anyhow::Result<EalConfig> {
 /// # Errors
 /// Fails if a profile does not support its port's MTU.
 pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
+    // Without hugepages, DPDK reserves whole pages for each mbuf.
+    let alignment = if config.profiles.iter().any(|it| it.eal.hugepages) { 1 } else { 4096 };
     let mut bytes = 0;
     for spec in port_specs(config) {
-        bytes += spec.pool(&spec.port()?)?.bytes();
+        let pool = spec.pool(&spec.port()?)?;
+        let mbuf_bytes = MempoolConfig { mbufs: 1, ..pool }.bytes();
+        bytes += u64::from(pool.mbufs) * mbuf_bytes.next_multiple_of(alignment);
         bytes += match spec.is_lan() {
             true => LongFrames::bytes(spec.profile, spec.workers),
             false => LongFrames::small_bytes(spec.profile, spec.workers),

@@ -14,7 +14,7 @@ const MAX_TAPPED_BYTES: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(super) struct Flight {
     bytes: u64,
-    /// The unconfirmed bytes that were sent as references. They say nothing about the link's rate.
+    /// The unconfirmed bytes that were sent as references. They are not used to estimate the link's rate.
     pub(super) tapped_bytes: u64,
     /// The part of those bytes that has since been sent in full.
     pub(super) repaired_bytes: u64,
@@ -26,7 +26,8 @@ pub(super) struct Flight {
 
 impl Flight {
     pub(super) fn has_room(&self) -> bool {
-        self.bytes < MIN_LIMIT_BYTES.max(self.previous_bytes).max(self.confirmed_bytes)
+        self.bytes + self.repaired_bytes
+            < MIN_LIMIT_BYTES.max(self.previous_bytes).max(self.confirmed_bytes)
             && self.tapped_bytes < MAX_TAPPED_BYTES
     }
 

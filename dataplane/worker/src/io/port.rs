@@ -45,6 +45,8 @@ pub(crate) struct Port<N: Nic> {
     /// Number of frames at the start of `burst` that the NIC did not accept. The remaining frames have not been offered
     /// yet and count as queued.
     refused: usize,
+    /// Number of consecutive flushes in which the NIC accepted none of the waiting frames.
+    failed_flushes: u32,
     /// Control messages that are sent before all other queued frames.
     urgent: ArrayVec<N::Frame, BURST>,
     /// Number of bundles sent so far.
@@ -74,6 +76,8 @@ struct Recipient {
 
 /// Backlog, in wire-sized frames, at which a port counts as congested. This is about 3 ms at 1 Gbit/s.
 const BACKLOG_FRAMES: usize = 256;
+/// Number of failed flushes after which a port counts as stuck. They take longer than a working NIC needs for a frame.
+const STUCK_FLUSHES: u32 = 2_000;
 const RECENT: usize = 4;
 /// Rate limit on requests for possibly forged senders, since each request is a broadcast.
 const SINGLE_REQUESTS_PER_SECOND: u32 = 200;
@@ -98,6 +102,7 @@ impl<N: Nic> Port<N> {
             capacity,
             burst: ArrayVec::new(),
             refused: 0,
+            failed_flushes: 0,
             urgent: ArrayVec::new(),
             bundles: 0,
             last: None,
@@ -326,14 +331,21 @@ impl<N: Nic> Port<N> {
 
     /// Passes as many queued frames to the NIC as it accepts.
     pub fn flush(&mut self, rings: &mut Rings<N::Frame>) {
+        let unsent = self.urgent.len() + self.waiting();
         if !self.urgent.is_empty() {
             self.nic.transmit(&mut self.urgent);
-            if !self.urgent.is_empty() {
-                return;
-            }
         }
-        self.offer(rings);
-        self.refused = self.burst.len();
+        if self.urgent.is_empty() {
+            self.offer(rings);
+            self.refused = self.burst.len();
+        }
+        let has_failed = unsent > 0 && unsent == self.urgent.len() + self.waiting();
+        self.failed_flushes = if has_failed { self.failed_flushes.saturating_add(1) } else { 0 };
+    }
+
+    /// Returns whether the NIC has stopped accepting frames, as some do while their interface is down.
+    pub fn is_stuck(&self) -> bool {
+        self.failed_flushes >= STUCK_FLUSHES
     }
 
     fn offer(&mut self, rings: &mut Rings<N::Frame>) {

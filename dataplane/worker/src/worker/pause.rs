@@ -72,7 +72,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
     }
 
     fn block(&mut self, outcome: &LoopOutcome, spin: &mut Spin) {
-        if self.moderation.pause_us(outcome.ended_us) == 0 && spin.continues(outcome.ended_us) {
+        if self.lan_pause_us(outcome.ended_us) == 0 && spin.continues(outcome.ended_us) {
             return;
         }
         let Wait { timeout_us, watches_lan } = self.plan_wait(outcome);
@@ -101,12 +101,20 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             timeout_us = timeout_us.min(MAX_BUFFERING_WAIT_US);
         }
         let mut watches_lan = !self.any(|replica| !replica.can_accept_burst());
-        let delay_us = self.moderation.pause_us(outcome.ended_us);
+        let delay_us = self.lan_pause_us(outcome.ended_us);
         if delay_us > 0 {
             (timeout_us, watches_lan) = (timeout_us.min(delay_us), false);
         }
         self.planned_wait_us = timeout_us.max(MIN_WAIT_US);
         Wait { timeout_us: self.planned_wait_us, watches_lan }
+    }
+
+    /// Returns the remaining time for which the LAN port is not polled, so that a batch can form.
+    pub(super) fn lan_pause_us(&self, now_us: u64) -> u64 {
+        match self.moderation.pause_us(now_us) {
+            1.. if self.any(|replica| replica.log.awaits_tap()) => 0,
+            pause_us => pause_us,
+        }
     }
 
     /// Wakes the workers for which this iteration has left a handoff, a directive, a report or a change in a ledger.

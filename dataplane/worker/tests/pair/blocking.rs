@@ -1,10 +1,14 @@
 //! Tests workers that run only after a frame, a wake-up or the end of their wait. A lost wake-up shows as a delay.
 
 use hw_profiles::{Idle, IdleStrategy};
-use worker::{Event, FloodLimits, Ingress};
+use replication::Incarnation;
+use worker::{At, Event, FloodLimits, Ingress};
 
+use crate::OPEN;
 use crate::client::Workload;
-use crate::world::{World, shard_config};
+use crate::cluster::directive;
+use crate::manual::Manual;
+use crate::world::{World, build_from, config_of, shard_config};
 
 /// Returns a pair with two workers per node.
 fn pair(blocks: bool) -> World {
@@ -56,4 +60,17 @@ fn takeover_wakes_the_other_worker_and_keeps_the_frames_of_the_pause() {
         world.run(100, |world| world.is_serving(1));
         assert!(echo_us(&mut world) < 100_000, "a client had to retransmit its SYN");
     }
+}
+
+#[test]
+fn worker_stops_spinning_on_a_nic_that_accepts_nothing() {
+    let mut config = config_of(0, Incarnation(1), shard_config());
+    config.idle.strategy = IdleStrategy::Sleep;
+    let (mut built, lan, _) = build_from(config, 0, 1, Manual::new(directive(OPEN)).plane());
+    lan.set_plugged(false);
+    let mut is_busy = |now_us| built.workers[0].run_once(&mut At(now_us)).busy;
+    assert!((0..100).all(&mut is_busy) && !(100..5_000).all(&mut is_busy));
+    lan.set_plugged(true);
+    is_busy(5_000);
+    assert!(lan.take().is_some());
 }

@@ -147,6 +147,9 @@ fn failure_of_the_tap_does_not_overload_a_slow_link() {
     // The link delivers one frame in 12 µs, which is 1 Gbit/s.
     for now_us in (200..10_000).step_by(12) {
         queue.extend(primary.transmit(now_us, true));
+        assert!(
+            primary.session.unconfirmed_since_us().is_none_or(|since_us| now_us < since_us + 1_000)
+        );
         assert!(queue.len() < 250, "{} frames are queued", queue.len());
         queue.pop_front().iter().for_each(|datagram| _ = backup.receive(now_us, datagram));
         backup.session.expand(now_us, &mut backup.log, |_, _| false);

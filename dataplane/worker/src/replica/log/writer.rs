@@ -164,16 +164,17 @@ impl<F: Frame> WorkerLog<F> {
         let recipient = self.transfer.as_ref().and_then(|transfer| transfer.recipient(index));
         let mut overflow = Overflow::default();
         for channel in &mut self.channels {
-            if channel.required {
-                match channel.session.append_lent(shard, kind, parts, loan) {
-                    Ok(_) if kind == RecordKind::Input => {
-                        channel.session.mark_tapped(parts, tap::locate)
-                    }
-                    Ok(_) => {}
-                    Err(_) => overflow.required = true,
+            let (loan, is_full) = match channel.required {
+                true => (loan, &mut overflow.required),
+                false if recipient == Some(channel.peer) => (None, &mut overflow.joining),
+                false => continue,
+            };
+            match channel.session.append_lent(shard, kind, parts, loan) {
+                Ok(_) if kind == RecordKind::Input => {
+                    channel.session.mark_tapped(parts, tap::locate)
                 }
-            } else if recipient == Some(channel.peer) {
-                overflow.joining |= channel.session.append(shard, kind, parts).is_err();
+                Ok(_) => {}
+                Err(_) => *is_full = true,
             }
         }
         overflow
