@@ -39,9 +39,14 @@ impl Flight {
         self.bytes += bytes;
     }
 
+    /// Counts bytes when the peer first reports them, even behind a gap. Otherwise, closing the gap would make the link
+    /// look faster than it is.
+    pub(super) fn on_delivered(&mut self, bytes: u64) {
+        self.confirmed_bytes += bytes;
+    }
+
     pub(super) fn on_confirmed(&mut self, now_us: u64, bytes: u64, min_rtt_us: u64) {
         self.bytes -= bytes;
-        self.confirmed_bytes += bytes;
         // A period of two round trips lets the limit double until a queue builds up.
         let period_us = MAX_QUEUE_DELAY_US.max(2 * min_rtt_us);
         let elapsed_us = now_us.saturating_sub(self.period_start_us);

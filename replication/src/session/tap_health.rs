@@ -2,6 +2,10 @@
 //!
 //! The sender starts with a single trial datagram, and returns to trials if more than about one datagram in nine misses.
 
+use crate::tap::MAX_EXPANDED_BYTES;
+
+/// A trial is small, because its repair adds to a link that may be full already.
+const MAX_TRIAL_BYTES: usize = 16 << 10;
 /// What a miss adds to the penalty. A hit subtracts 1.
 const MISS_PENALTY: u32 = 8;
 /// The penalty at which only trials are sent.
@@ -29,6 +33,11 @@ impl TapHealth {
 
     pub fn allows_references(&self, now_us: u64) -> bool {
         self.penalty < MAX_PENALTY || now_us >= self.next_trial_us
+    }
+
+    /// Returns how many bytes the next datagram may expand to.
+    pub fn max_bytes(&self) -> usize {
+        if self.penalty < MAX_PENALTY { MAX_EXPANDED_BYTES } else { MAX_TRIAL_BYTES }
     }
 
     pub fn on_sent(&mut self, now_us: u64, sequence: u64) {

@@ -122,7 +122,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let sessions = log.channels.iter().map(|channel| channel.session.next_deadline_us());
         let conflict = ownership.conflict.as_ref().filter(|_| !ownership.is_silent());
         let others = [
-            shards.next_deadline_us().filter(|_| serves),
+            shards.next_deadline_us().filter(|_| serves && !self.replica.blocked),
             mailbox.next_deadline_us(),
             self.main.as_ref().and_then(|main| main.control_plane.next_deadline_us()),
             ownership.claim.map(|claim| claim.announcer.next_deadline_us()).filter(|_| serves),

@@ -23,6 +23,8 @@ const MIN_WAIT_US: u64 = 1;
 const MAX_WAIT_US: u64 = 8_000;
 /// The limit while frames are flooded to a backup, whose arrival times are uncertain by the length of a wait.
 const MAX_BUFFERING_WAIT_US: u64 = 1_000;
+/// The polling interval while the LAN port accepts no frames.
+const STUCK_POLL_US: u64 = 1_000;
 /// A wait counts toward a stall, so it is limited to this fraction of the detection timeout.
 const WAITS_PER_TIMEOUT: u64 = 5;
 
@@ -77,6 +79,7 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
         }
         let Wait { timeout_us, watches_lan } = self.plan_wait(outcome);
         let poll_us = match self.any(Replica::awaits_confirmation) {
+            _ if self.io.ports.lan.is_stuck() => STUCK_POLL_US,
             true => MIN_WAIT_US,
             false => self.io.node.idle.sleep_us.into(),
         };
@@ -95,7 +98,9 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             timeout_us = timeout_us.min(deadline_us.saturating_sub(outcome.ended_us));
         }
         if self.any(Replica::needs_polling) {
-            timeout_us = timeout_us.min(node.idle.sleep_us.into());
+            let is_stuck = self.io.ports.lan.is_stuck();
+            timeout_us =
+                timeout_us.min(if is_stuck { STUCK_POLL_US } else { node.idle.sleep_us.into() });
         }
         if self.any(|replica| !replica.flood_buffer.is_empty()) {
             timeout_us = timeout_us.min(MAX_BUFFERING_WAIT_US);

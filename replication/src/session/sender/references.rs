@@ -9,9 +9,7 @@ use super::{Sender, SessionCounters};
 use crate::frame::Frames;
 use crate::loans::Loans;
 use crate::session::tap_health::TapHealth;
-use crate::tap::{
-    HEADER_BYTES, Header, ITEM_BYTES, Item, MAX_EXPANDED_BYTES, MIN_TAPPED_BYTES, Origin, Tag,
-};
+use crate::tap::{HEADER_BYTES, Header, ITEM_BYTES, Item, MIN_TAPPED_BYTES, Origin, Tag};
 
 #[derive(Debug)]
 pub(super) struct References {
@@ -90,7 +88,7 @@ impl Sender {
         counters: &mut SessionCounters,
         emit: &mut impl FnMut(&Frames<'_>) -> bool,
     ) -> Option<bool> {
-        let positions = self.fitting_positions(&self.references.as_ref()?.spans)?;
+        let positions = self.fitting_positions(self.references.as_ref()?)?;
         let frames = self.unsent..positions.end.div_ceil(self.payload_bytes as u64);
         let mut references = self.references.take()?;
         self.encode(&mut references, positions, loans);
@@ -114,8 +112,9 @@ impl Sender {
     }
 
     /// Returns the positions of as many new frames of one batch as fit into a datagram, if that is at least one.
-    fn fitting_positions(&self, spans: &VecDeque<Span>) -> Option<Range<u64>> {
-        let max_frames = (MAX_EXPANDED_BYTES / self.payload_bytes) as u64;
+    fn fitting_positions(&self, references: &References) -> Option<Range<u64>> {
+        let References { spans, health, .. } = references;
+        let max_frames = (health.max_bytes() / self.payload_bytes).max(1) as u64;
         let last = self.finished.min(self.limit).min(self.unsent + max_frames) - 1;
         let ends_batch = |sequence: &u64| self.slots[self.index(*sequence)].batch_end;
         let last = (self.unsent..last).find(ends_batch).unwrap_or(last);

@@ -1,5 +1,7 @@
 //! Tests of references. A "packet" is a four-byte offset in a stream, followed by that part of the stream.
 
+use std::collections::VecDeque;
+
 use super::*;
 use crate::loans::is_lent;
 use pair::{Applied, Random};
@@ -137,28 +139,45 @@ fn equal_changes_to_two_ranges_are_detected() {
 
 #[test]
 fn failure_of_the_tap_does_not_overload_a_slow_link() {
-    let mut pair = Pair::new(SessionConfig::for_datagrams(0, 1_472), LinkFaults::default(), 1);
-    pair.nodes[0].session.send_references(Aead::new(&[7; 32]));
-    pair.nodes[1].session.accept_references(Aead::new(&[7; 32]));
-    log_packets(&mut pair, &[2_000], &mut Vec::new());
-    run(&mut pair, 20, stream);
-    log_packets(&mut pair, &[60_000; 16], &mut Vec::new());
-    let ([primary, backup], mut queue) = (&mut pair.nodes, std::collections::VecDeque::new());
-    // The link delivers one frame in 12 µs, which is 1 Gbit/s.
-    for now_us in (200..10_000).step_by(12) {
-        queue.extend(primary.transmit(now_us, true));
+    // 1 Gbit/s and 100 Mbit/s.
+    for (max_datagram, bytes_per_us, max_wait_us) in [(1_472, 125, 15_000), (8_972, 12, 35_000)] {
+        let mut pair =
+            Pair::new(SessionConfig::for_datagrams(0, max_datagram), LinkFaults::default(), 1);
+        pair.nodes[0].session.send_references(Aead::new(&[7; 32]));
+        pair.nodes[1].session.accept_references(Aead::new(&[7; 32]));
+        log_packets(&mut pair, &[2_000], &mut Vec::new());
+        run(&mut pair, 20, stream);
+        pair.nodes[0].session.allow_bundles(true);
+        (0..25).for_each(|_| log_packets(&mut pair, &[60_000; 3], &mut Vec::new()));
+        let ([primary, backup], mut queue, mut free_us) = (&mut pair.nodes, VecDeque::new(), 0);
+        for now_us in (200..6_000_000 / bytes_per_us).step_by(10) {
+            for datagram in primary.transmit(now_us, true) {
+                free_us = now_us.max(free_us) + datagram.len() as u64 / bytes_per_us;
+                queue.push_back((free_us, datagram));
+            }
+            let waited_us = now_us - primary.session.unconfirmed_since_us().unwrap_or(now_us);
+            assert!(waited_us < max_wait_us, "at {now_us}: {:?}", primary.session.counters());
+            assert!(free_us < now_us + max_wait_us, "the link is busy from {now_us} to {free_us}");
+            // The backup is preempted now and then, which causes needless timeouts.
+            if now_us % 10_000 > 7_500 {
+                continue;
+            }
+            while let Some((_, datagram)) = queue.pop_front_if(|(at_us, _)| *at_us <= now_us) {
+                _ = backup.receive(now_us, &datagram);
+            }
+            backup.session.expand(now_us, &mut backup.log, |_, _| false);
+            while backup.log.pop_record().is_some() {}
+            backup
+                .transmit(now_us, true)
+                .iter()
+                .for_each(|datagram| _ = primary.receive(now_us, datagram));
+        }
+        let counters = primary.session.counters();
         assert!(
-            primary.session.unconfirmed_since_us().is_none_or(|since_us| now_us < since_us + 1_000)
+            primary.session.all_confirmed() && counters.tap_miss_bytes > 900_000,
+            "{counters:?}"
         );
-        assert!(queue.len() < 250, "{} frames are queued", queue.len());
-        queue.pop_front().iter().for_each(|datagram| _ = backup.receive(now_us, datagram));
-        backup.session.expand(now_us, &mut backup.log, |_, _| false);
-        backup
-            .transmit(now_us, true)
-            .iter()
-            .for_each(|datagram| _ = primary.receive(now_us, datagram));
     }
-    assert!(primary.session.all_confirmed() && primary.session.counters().tap_miss_bytes > 900_000);
 }
 
 proptest! {
