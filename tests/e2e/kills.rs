@@ -77,7 +77,7 @@ fn bulk_takeovers(ingress: &str, rounds: usize) {
     for _ in 0..rounds {
         let primary = lab.primary();
         let counter = if ingress == "flood" { "tap_hit_bytes" } else { "bytes_sent" };
-        let replicated = || count(&lab.status()[primary]["link"]["counters"][counter]);
+        let replicated = || count(&lab.status()[primary]["details"]["link"]["counters"][counter]);
         wait_for("50 MB of replicated traffic", 30, || replicated() > 50_000_000);
         let status = lab.holdfast("status", primary, &[]);
         assert_eq!(status.contains("tap hit rate"), ingress == "flood", "{status}");
