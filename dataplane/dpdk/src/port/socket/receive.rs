@@ -15,8 +15,9 @@ use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 use crate::port::{PortConfig, vlan};
 
-/// Maximum size of a burst in bytes, so that its frames are still in the CPU cache when they are processed.
-const BURST_BYTES: usize = 384 << 10;
+/// A burst ends at this size, so that its frames stay in the CPU cache. It is also about half of a default send buffer,
+/// so that a single connection can fill one batch while the backup confirms another.
+const BURST_BYTES: usize = 120 << 10;
 /// Defined in linux/if_packet.h.
 const PACKET_COPY_THRESH: libc::c_int = 7;
 
