@@ -72,16 +72,21 @@ fn bulk_takeovers(ingress: &str, rounds: usize) {
     let lab = Lab::up_with(&["--backend", "--ingress", ingress]);
     let _backend = Backend::echo(&lab, "backend", 9000);
     let lab = lab.serving(Service::relay("relayed", 1001).to(&["backend"], 9000));
-    let client = lab.load("bulk", &format!("{VIP}:1001"), "echo -n 4 --size 1000000 --interval 1");
-    let scenario = Scenario::new(&lab, [&client]);
+    let target = format!("{VIP}:1001");
+    let counter = if ingress == "flood" { "tap_hit_bytes" } else { "bytes_sent" };
     for _ in 0..rounds {
         let primary = lab.primary();
-        let counter = if ingress == "flood" { "tap_hit_bytes" } else { "bytes_sent" };
         let replicated = || count(&lab.status()[primary]["details"]["link"]["counters"][counter]);
-        wait_for("50 MB of replicated traffic", 30, || replicated() > 50_000_000);
+        let before = replicated();
+        let client =
+            lab.probe(&["upload-echo", "--target", &target, "-n", "4", "--bytes", "100000000"]);
+        wait_for("10 MB of replicated traffic", 30, || replicated() > before + 10_000_000);
         let status = lab.holdfast("status", primary, &[]);
         assert_eq!(status.contains("tap hit rate"), ingress == "flood", "{status}");
-        scenario.round(&[Fault::Kill(primary)]);
+        lab.run(&["kill", primary]);
+        assert!(client.is_running(), "the transfer ended too early");
+        lab.run(&["start", primary]);
+        client.must_succeed();
+        lab.settle();
     }
-    scenario.verify();
 }
