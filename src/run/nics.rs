@@ -59,8 +59,8 @@ pub fn start(
     let nics = NAMES.into_iter().zip(devices).zip(ports);
     let nics = nics.map(|((name, device), port)| Nic::new(name, device, port));
     let mut nics: Vec<Nic> = nics.collect();
-    // Poll several times within the period for which the carrier must be down to count as lost.
-    let interval = Duration::from_micros(config.member().detection_timeout_us / 10);
+    // Poll at least twice within the period for which the carrier must be down to count as lost.
+    let interval = Duration::from_micros(config.member().detection_timeout_us / 5);
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
     let (stop, stopped) = bounded(0);
     let watch = move || watch(&mut nics, interval, &stopped, &members, &latest);
