@@ -1,14 +1,50 @@
-//! AES-256-GCM (NIST SP 800-38D, RFC 5116 5.2). Only the creation of a key allocates.
+//! AES-256-GCM (NIST SP 800-38D, RFC 5116 5.2).
 
 use std::fmt;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use zeroize::Zeroizing;
 
 /// Length of the authentication tag, in bytes.
 pub const TAG_BYTES: usize = 16;
 /// Length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 
+/// A key that is expanded on the stack for each message. Unlike [`Aead`], it never allocates, so it suits keys that an
+/// unauthenticated datagram selects.
+pub struct Key(pub(crate) Zeroizing<[u8; KEY_BYTES]>);
+
+impl Key {
+    /// Like [`Aead::seal`].
+    #[must_use]
+    pub fn seal(&self, counter: u64, aad: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
+        let (key, nonce) = self.on_stack(counter);
+        let tag = key.seal_in_place_separate_tag(nonce, ring::aead::Aad::from(aad), text);
+        let tag = tag.expect("a datagram never exceeds the AES-GCM length limit");
+        tag.as_ref().try_into().expect("an AES-GCM tag is 16 bytes long")
+    }
+
+    /// Like [`Aead::open`].
+    #[must_use]
+    pub fn open<'s>(&self, counter: u64, aad: &[u8], sealed: &'s mut [u8]) -> Option<&'s [u8]> {
+        let (key, nonce) = self.on_stack(counter);
+        Some(key.open_in_place(nonce, ring::aead::Aad::from(aad), sealed).ok()?)
+    }
+
+    #[must_use]
+    pub fn expand(&self) -> Aead {
+        Aead::new(&self.0)
+    }
+
+    fn on_stack(&self, counter: u64) -> (ring::aead::LessSafeKey, ring::aead::Nonce) {
+        use ring::aead::{AES_256_GCM, LessSafeKey, Nonce, UnboundKey};
+        let key =
+            UnboundKey::new(&AES_256_GCM, &*self.0).expect("KEY_BYTES is the AES-256 key length");
+        (LessSafeKey::new(key), Nonce::assume_unique_for_key(*nonce(counter).as_ref()))
+    }
+}
+
+/// An expanded key for many messages. Only its creation allocates.
 pub struct Aead(LessSafeKey);
 
 impl Aead {
@@ -59,6 +95,12 @@ fn nonce(counter: u64) -> Nonce {
     Nonce::assume_unique_for_key(bytes)
 }
 
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Key(hidden)")
+    }
+}
+
 impl fmt::Debug for Aead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Aead(hidden)")
@@ -71,13 +113,17 @@ mod tests {
 
     #[test]
     fn round_trips_and_detects_any_modification() {
-        let aead = Aead::new(&[7; KEY_BYTES]);
+        let key = Key([7; KEY_BYTES].into());
+        let aead = key.expand();
         let mut sealed = b"confidential".to_vec();
         let tag = aead.seal(9, b"header", &mut sealed);
+        assert_eq!(key.seal(9, b"header", &mut b"confidential".to_owned()), tag);
         assert_ne!(sealed, b"confidential");
         sealed.extend_from_slice(&tag);
         let open = |counter, aad: &[u8], mut sealed: Vec<u8>| {
-            aead.open(counter, aad, &mut sealed).map(<[u8]>::to_vec)
+            let text = aead.open(counter, aad, &mut sealed.clone()).map(<[u8]>::to_vec);
+            assert_eq!(key.open(counter, aad, &mut sealed), text.as_deref());
+            text
         };
         assert_eq!(open(9, b"header", sealed.clone()).as_deref(), Some(&b"confidential"[..]));
         assert_eq!(open(10, b"header", sealed.clone()), None);

@@ -13,7 +13,7 @@ use std::fmt;
 use arrayvec::ArrayVec;
 use zeroize::Zeroizing;
 
-use crate::aead::{Aead, KEY_BYTES};
+use crate::aead::{KEY_BYTES, Key};
 use crate::ids::{Address, Incarnation};
 use crate::secret::LinkSecret;
 
@@ -109,15 +109,15 @@ impl KeyRing {
         self.shared.iter().map(|key| key.id)
     }
 
-    /// Returns the cipher for the control messages of `sender`, or `None` if the key is unknown.
+    /// Returns the key for the control messages of `sender`, or `None` if `id` is unknown.
     #[must_use]
-    pub fn control(&self, id: KeyId, sender: Incarnation) -> Option<Aead> {
+    pub fn control(&self, id: KeyId, sender: Incarnation) -> Option<Key> {
         self.derive(id, &[CONTROL, &sender.0.to_le_bytes()])
     }
 
-    /// Returns the cipher for the datagrams of a log, or `None` if the key is unknown.
+    /// Returns the key for the datagrams of a log, or `None` if `id` is unknown.
     #[must_use]
-    pub fn log(&self, id: KeyId, address: &Address, generation: u64) -> Option<Aead> {
+    pub fn log(&self, id: KeyId, address: &Address, generation: u64) -> Option<Key> {
         let Address { channel, epoch, sender, receiver } = address;
         let (channel, epoch) = (channel.to_le_bytes(), epoch.0.to_le_bytes());
         let (sender, receiver) = (sender.0.to_le_bytes(), receiver.0.to_le_bytes());
@@ -140,13 +140,13 @@ impl KeyRing {
         self
     }
 
-    fn derive(&self, id: KeyId, purpose: &[&[u8]]) -> Option<Aead> {
+    fn derive(&self, id: KeyId, purpose: &[&[u8]]) -> Option<Key> {
         let shared = self.shared.iter().find(|key| key.id == id)?;
         let mut hasher = Zeroizing::new(blake3::Hasher::new_keyed(&shared.key));
         purpose.iter().for_each(|part| {
             hasher.update(part);
         });
-        Some(Aead::new(Zeroizing::new(hasher.finalize()).as_bytes()))
+        Some(Key(Zeroizing::new(hasher.finalize().into())))
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// Returns whether data sealed with `seal` can be opened with `open`.
-    fn opens(seal: &Aead, open: &Aead) -> bool {
+    fn opens(seal: &Key, open: &Key) -> bool {
         let mut text = *b"text";
         let tag = seal.seal(1, b"", &mut text);
         open.open(1, b"", &mut [&text[..], &tag].concat()).is_some()

@@ -126,7 +126,8 @@ impl Sealer {
         let (id, nonce) = (ring.sealing_id(), nonces.allocate());
         let generation = nonce / DATAGRAMS_PER_KEY;
         if self.cached.as_ref().is_none_or(|(key_generation, _)| *key_generation != generation) {
-            self.cached = ring.log(id, &self.address, generation).map(|key| (generation, key));
+            self.cached =
+                ring.log(id, &self.address, generation).map(|key| (generation, key.expand()));
         }
         let (_, key) = self.cached.as_ref().expect("the key ring contains its own sealing key");
         let (clear, text) = head.split_at_mut(CLEAR_BYTES);
@@ -198,31 +199,26 @@ impl Opener {
         if !self.window.admits(nonce) {
             return Err(SealError::Replayed(nonce));
         }
-        let key = self.key(id, nonce / DATAGRAMS_PER_KEY)?;
-        let (clear, sealed) = sealed.split_at_mut(CLEAR_BYTES);
-        key.open(nonce, clear, sealed).ok_or(SealError::Unauthentic)?;
+        let (generation, (clear, sealed)) =
+            (nonce / DATAGRAMS_PER_KEY, sealed.split_at_mut(CLEAR_BYTES));
+        if let Some(cached) =
+            self.cached.iter().find(|it| it.id == id && it.generation == generation)
+        {
+            cached.key.open(nonce, clear, sealed).ok_or(SealError::Unauthentic)?;
+        } else {
+            let Protection::Sealed(ring) = &self.protection else {
+                return Err(SealError::UnknownKey(id));
+            };
+            let key = ring.log(id, &self.address, generation).ok_or(SealError::UnknownKey(id))?;
+            // A forged datagram must neither cause an allocation nor evict a key.
+            key.open(nonce, clear, sealed).ok_or(SealError::Unauthentic)?;
+            if self.cached.is_full() {
+                self.cached.remove(0);
+            }
+            self.cached.push(CachedKey { id, generation, key: key.expand() });
+        }
         self.window.mark_received(nonce);
         Ok(())
-    }
-
-    fn key(&mut self, id: KeyId, generation: u64) -> Result<&Aead, SealError> {
-        let same = |cached: &CachedKey| cached.id == id && cached.generation == generation;
-        let at = match self.cached.iter().position(same) {
-            Some(at) => at,
-            None => {
-                let Protection::Sealed(ring) = &self.protection else {
-                    return Err(SealError::UnknownKey(id));
-                };
-                let key = ring.log(id, &self.address, generation);
-                let key = key.ok_or(SealError::UnknownKey(id))?;
-                if self.cached.is_full() {
-                    self.cached.remove(0);
-                }
-                self.cached.push(CachedKey { id, generation, key });
-                self.cached.len() - 1
-            }
-        };
-        Ok(&self.cached[at].key)
     }
 }
 

@@ -159,3 +159,14 @@ fn key_generation_advances_and_previous_one_still_opens() {
         "forged datagrams must not grow the key cache"
     );
 }
+
+#[test]
+fn only_an_authentic_datagram_adds_a_key_to_the_cache() {
+    let protection = sealed_with(&[b"secret"]);
+    let (mut opener, mut forged) = (Opener::new(address(), &protection), first(&protection));
+    *forged.last_mut().unwrap() ^= 1;
+    assert_eq!(open(&mut opener, &forged), Err(SealError::Unauthentic));
+    assert!(opener.cached.is_empty());
+    assert!(open(&mut opener, &first(&protection)).is_ok());
+    assert_eq!(opener.cached.len(), 1);
+}
