@@ -79,7 +79,6 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
         }
         let Wait { timeout_us, watches_lan } = self.plan_wait(outcome);
         let poll_us = match self.any(Replica::awaits_confirmation) {
-            _ if self.io.ports.lan.is_stuck() => STUCK_POLL_US,
             true => MIN_WAIT_US,
             false => self.io.node.idle.sleep_us.into(),
         };
@@ -106,7 +105,10 @@ impl<N: Nic, S: ControlPlane> Worker<N, S> {
             timeout_us = timeout_us.min(MAX_BUFFERING_WAIT_US);
         }
         let mut watches_lan = !self.any(|replica| !replica.can_accept_burst());
-        let delay_us = self.lan_pause_us(outcome.ended_us);
+        let delay_us = match self.io.ports.lan.is_stuck() {
+            true => STUCK_POLL_US,
+            false => self.lan_pause_us(outcome.ended_us),
+        };
         if delay_us > 0 {
             (timeout_us, watches_lan) = (timeout_us.min(delay_us), false);
         }
