@@ -56,9 +56,10 @@ impl RelayContext<'_> {
             remote.port = vip.port;
         }
         let halves = self.division.halves_of(self.index, config.shards);
-        let (direct, sources) = (config.pools[pool].is_direct(), &config.pools[pool].sources);
+        let settings = &config.pools[pool];
         // With direct server return the backend also has the VIP, so it drops packets from that address.
-        let sources = std::iter::once(&vip.addr).chain(sources).skip(usize::from(direct));
+        let skips_vip = settings.is_direct() || settings.sources_only;
+        let sources = std::iter::once(&vip.addr).chain(&settings.sources).skip(skips_vip.into());
         for &source in sources.filter(|source| source.is_same_version(&remote.addr)) {
             for tried in 0..(2 * SEQUENTIAL_PORTS).min(halves.count) {
                 self.shared.work.charge(16 * work::ENTRY);

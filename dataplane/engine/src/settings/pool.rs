@@ -18,6 +18,8 @@ pub struct PoolSettings {
     /// Additional source addresses for backend connections. They are used if the VIP that the client connected to has
     /// no free port or has the wrong IP version.
     pub sources: Vec<Addr>,
+    /// Whether backend connections use only `sources`, rather than the VIP that the client connected to.
+    pub sources_only: bool,
     /// The PROXY header sent to backends.
     pub proxy_header: ProxyHeader,
     /// Whether a version 2 PROXY header includes the properties of the client's TLS session.
@@ -301,6 +303,7 @@ impl PoolSettings {
             sources: Vec::new(),
             proxy_header: ProxyHeader::default(),
             proxy_tls: false,
+            sources_only: false,
             mode: PoolMode::default(),
             connect_timeout_us: 5_000_000,
             queue_us: 10_000_000,

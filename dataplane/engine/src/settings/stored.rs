@@ -31,6 +31,8 @@ pub(crate) struct Extension {
     single_writer: bool,
     #[serde(skip_serializing_if = "is_default")]
     failback: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    source_only: bool,
 }
 
 impl Extension {
@@ -48,6 +50,7 @@ impl Extension {
             surplus: _,
             balance,
             proxy_tls,
+            sources_only,
         } = *pool;
         Extension {
             replay_validators: pool.replay_limits().compares_validators,
@@ -56,6 +59,7 @@ impl Extension {
             proxy_tls,
             single_writer: pool.has_single_writer(),
             failback: balance == Balance::SingleWriter { failback: true },
+            source_only: sources_only,
         }
     }
 
@@ -67,7 +71,9 @@ impl Extension {
             proxy_tls,
             single_writer,
             failback,
+            source_only,
         } = self;
+        pool.sources_only = source_only;
         PoolOptions { replay_validators, replay_pause_us, standby, proxy_tls }.apply(pool);
         if single_writer {
             pool.balance = Balance::SingleWriter { failback };
