@@ -1,6 +1,6 @@
 //! Command-line definitions and help text.
 
-use std::path::PathBuf;
+use std::{net::IpAddr, path::PathBuf};
 
 use admin::capture;
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -18,6 +18,7 @@ const MAIN_HELP: &str = "\
 To see a demo on a single machine, run as root: holdfast try
 
 Getting started:
+  holdfast init --help             set up a pair on two ordinary machines
   holdfast doctor -c node.toml     check this machine and suggest fixes
   holdfast check -c node.toml      validate the configuration and print a summary
   holdfast run -c node.toml        run the node in the foreground
@@ -40,6 +41,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    Init(InitArgs),
     Doctor(DoctorArgs),
     Check(CheckArgs),
     Run(RunArgs),
@@ -72,6 +74,51 @@ pub enum Command {
     Lab(LabArgs),
     Completions(CompletionsArgs),
     Man(ManArgs),
+    /// Maintain the routes of a node in host mode or, without a plan, clean up after a killed one
+    #[command(hide = true)]
+    HostAgent {
+        /// The node's device and addresses, as JSON
+        plan: Option<String>,
+    },
+}
+
+/// Write the configuration of a new pair in host mode
+///
+/// Detects this machine's address and network, generates a secret, and prints what to run on the other machines.
+/// Never overwrites a file.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  holdfast init --vip 192.0.2.100 --peer 192.0.2.12 --port 5432 --backend 192.0.2.21 --start
+  holdfast init --join node.toml --start     on the peer or the witness, with the first node's file")]
+pub struct InitArgs {
+    /// Unused address to which clients connect; repeat it for IPv4 and IPv6
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "file")]
+    pub vip: Vec<String>,
+    /// Address of the second machine
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "file")]
+    pub peer: Option<IpAddr>,
+    /// TCP port of the service
+    #[arg(long, required_unless_present = "file", value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Address or host name of each backend; its port defaults to --port
+    #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "file", num_args = 1.., value_delimiter = ',')]
+    pub backend: Vec<String>,
+    /// Address of a third machine, whose vote prevents split brain
+    #[arg(long, value_name = "ADDRESS")]
+    pub witness: Option<IpAddr>,
+    /// The first node's file, or - for standard input, from which this machine's file is derived
+    #[arg(long, value_name = "FILE", group = "file", conflicts_with_all = ["vip", "peer", "port", "backend", "witness"])]
+    pub join: Option<PathBuf>,
+    /// An existing node.toml or witness.toml, for which only the Raft voter's state is created
+    #[arg(long, value_name = "FILE", group = "file", exclusive = true)]
+    pub voter: Option<PathBuf>,
+    /// Directory for the new file, instead of /etc/holdfast; without --join, voters also keep their state there
+    #[arg(long, conflicts_with = "start")]
+    pub directory: Option<PathBuf>,
+    /// Also enable and start the systemd service
+    #[arg(long)]
+    pub start: bool,
 }
 
 /// Run a test cluster on this machine

@@ -55,7 +55,7 @@ impl BackendAddress {
             "" => InvalidBackend::of(self.ip, vips, &[]),
             // These names always resolve to the loopback address (RFC 6761 section 6.3).
             host => (host == "localhost" || host.ends_with(".localhost"))
-                .then_some(InvalidBackend::Unreachable),
+                .then_some(InvalidBackend::Loopback),
         }
     }
 }
@@ -110,8 +110,9 @@ fn url_hint(scheme: &str, rest: &str) -> String {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidBackend {
-    /// The address is not a unicast host address, such as loopback or multicast.
+    /// The address is not a unicast host address, such as a multicast address.
     Unreachable,
+    Loopback,
     Vip,
     /// The cluster has no VIP of the same IP version to use as the source address.
     OtherVersion,
@@ -122,6 +123,9 @@ pub enum InvalidBackend {
 impl InvalidBackend {
     /// Validates `ip` against the VIPs, which are `None` if invalid, and the nodes' own addresses.
     pub fn of(ip: IpAddr, vips: Option<&[Cidr]>, nodes: &[IpAddr]) -> Option<InvalidBackend> {
+        if ip.is_loopback() {
+            return Some(InvalidBackend::Loopback);
+        }
         if !is_host_address(ip) || !Addr::from(ip).is_host() {
             return Some(InvalidBackend::Unreachable);
         }
@@ -137,7 +141,7 @@ impl InvalidBackend {
 
     pub fn message(self, address: &str) -> String {
         match self {
-            InvalidBackend::Unreachable => {
+            InvalidBackend::Unreachable | InvalidBackend::Loopback => {
                 format!("{address} is not the address of a remote host")
             }
             InvalidBackend::Vip => format!("{address} is a VIP of this cluster"),
@@ -154,6 +158,10 @@ impl InvalidBackend {
         match self {
             InvalidBackend::Unreachable => {
                 "expected the backend's address on the service LAN or behind its gateway"
+            }
+            InvalidBackend::Loopback => {
+                "a loopback connection cannot fail over, because the other node would reach its own machine; make the \
+                 backend listen on its machine's address on the service LAN, and use that"
             }
             InvalidBackend::Vip => "use the backend's own address",
             InvalidBackend::OtherVersion => {

@@ -25,7 +25,7 @@ pub fn validate(file: &NodeFile) -> Result<(), Vec<Problem>> {
         ("cluster.service", cluster.services.len(), 0, MAX_INDEXED, "services"),
         ("cluster.pool", cluster.pools.len(), 0, MAX_INDEXED, "pools"),
         ("cluster.pool", backends, 0, MAX_BACKENDS, "backends in all pools"),
-        ("node.link", file.node.link.0.len(), 1, MAX_LINKS, "links"),
+        ("node.link", file.node.link.0.len().max(1), 1, MAX_LINKS, "links"),
         ("peer", file.peer.0.len(), 1, MAX_PEERS, "other nodes"),
     ] {
         let hint = match min {

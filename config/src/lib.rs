@@ -15,6 +15,7 @@ mod error;
 mod etcd;
 mod groups;
 mod hints;
+mod host;
 mod keys;
 mod limits;
 mod older;
@@ -55,6 +56,7 @@ pub use backend_address::InvalidBackend;
 pub use error::{ConfigError, Problem, printable};
 pub use etcd::Etcd;
 pub use groups::GroupBy;
+pub use host::Host;
 pub use keys::KeySource;
 pub use parts::content_manifest;
 pub use profiles::Profiles;
@@ -205,6 +207,11 @@ pub struct Node {
     pub forward_secrecy: bool,
     /// The program and arguments that make the network route the VIP to this node.
     pub claim: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vip_probe: Option<bool>,
+    /// Present in host mode, where `lan`, `links` and the peers have only internal addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<Host>,
     pub cores: Vec<u16>,
     pub lan: Lan,
     /// The replication links, of which there are one or two.
@@ -297,12 +304,13 @@ pub fn parse(
     path: &Path,
     warnings: &mut Vec<String>,
 ) -> Result<NodeConfig, ConfigError> {
-    let (file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
+    let (mut file, lines) = deserialize::<schema::NodeFile>(text, path, warnings)?;
     let invalid = |problems| ConfigError::invalid(path, &lines, problems);
     counts::validate(&file).map_err(invalid)?;
+    let host = host::expand(&mut file).map_err(invalid)?;
     let base = path.parent().unwrap_or(Path::new(""));
     let profiles = Profiles::load(&file.node, base, warnings).map_err(invalid)?;
-    let config = validate::validate(&file, base, profiles).map_err(invalid)?;
+    let config = validate::validate(&file, host, base, profiles).map_err(invalid)?;
     let unsafe_pools = standby::warnings(&config.cluster.pools);
     warnings.extend(unsafe_pools.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();

@@ -21,6 +21,7 @@ use super::{
 
 /// The factor by which the failure detector may extend its timeout when heartbeats arrive irregularly.
 const DETECTION_CEILING: u64 = 2;
+const VIP_PROBE_US: u64 = 300_000;
 
 /// The settings that must be identical on all nodes.
 #[derive(Serialize)]
@@ -110,7 +111,26 @@ impl NodeConfig {
             home_after_us: Some(us(self.node.home_after_s) * 1000).filter(|after| *after > 0),
             backup_timeout_us: self.node.backup_timeout_ms.map(us),
             forward_secrecy: self.has_forward_secrecy(),
+            vip_probe_us: self.probes_vips().then_some(VIP_PROBE_US),
+            shared_path: self.node.host.is_some(),
         }
+    }
+
+    /// Returns whether a response for a VIP indicates a conflict. Clouds and routers with proxy ARP respond for any address.
+    pub fn probes_vips(&self) -> bool {
+        let node = &self.node;
+        let is_on_link =
+            |vip: &Cidr| node.lan.addresses.iter().any(|own| own.contains(vip.address));
+        // In host mode, the subnets are known only at run time.
+        node.vip_probe.unwrap_or(
+            node.claim.is_none()
+                && (node.host.is_some() || self.cluster.vips.iter().all(is_on_link)),
+        )
+    }
+
+    /// In host mode, the host's end of the node's device has the virtual MAC address.
+    fn router(&self) -> Option<Mac> {
+        self.node.host.as_ref().map(|_| Mac(self.cluster.vmac.0))
     }
 
     /// Returns the identity of this incarnation of the node, including the manifests that its peers must match.
@@ -186,7 +206,10 @@ impl NodeConfig {
             pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
             acceptor: Arc::default(),
             transfer_bytes_per_second: self.handover_bytes_per_second(),
-            gate_frames: worker::WorkerConfig::DEFAULT_GATE_FRAMES,
+            gate_frames: match self.node.host {
+                Some(_) => super::Host::GATE_FRAMES as usize,
+                None => worker::WorkerConfig::DEFAULT_GATE_FRAMES,
+            },
             vmac: Mac(self.cluster.vmac.0),
             split: self.cluster.layout().split,
             groups: (0..self.cluster.groups).map(group).collect(),
@@ -208,13 +231,20 @@ impl NodeConfig {
         let addresses =
             lan.addresses.iter().map(|address| on_network(address, gateway_for(address)));
         let peers = self.peers.iter().map(|peer| peer.lan.into());
-        NetworkConfig { addresses: addresses.collect(), peers: peers.collect() }
+        NetworkConfig {
+            addresses: addresses.collect(),
+            peers: peers.collect(),
+            router: self.router(),
+        }
     }
 
     fn link_ports(&self) -> impl Iterator<Item = NetworkConfig> {
         self.node.links.iter().enumerate().map(|(index, link)| {
             let peers = self.peers.iter().map(|peer| peer.links[index]);
-            NetworkConfig::new(on_network(&link.address, None), peers)
+            NetworkConfig {
+                router: self.router(),
+                ..NetworkConfig::new(on_network(&link.address, None), peers)
+            }
         })
     }
 }

@@ -93,6 +93,14 @@ pub fn pools(
         let hint = "give at least one backend a positive weight, e.g. weight = 1";
         check.require(!all_zero, &format!("{key}.backend"), message, hint);
         pool.sources = sources(section, &key, vips, check);
+        pool.sources_only = section.source_only;
+        let has_sources = !section.source_only || !section.source.is_empty();
+        check.require(
+            has_sources,
+            &format!("{key}.source_only"),
+            "needs source addresses",
+            "list VIPs in source",
+        );
         if let Some(word) = &section.balance {
             let choices = [
                 ("round_robin", Balance::RoundRobin),

@@ -27,7 +27,12 @@ impl Profiles {
         base: &Path,
         warnings: &mut Vec<String>,
     ) -> Result<Self, Vec<Problem>> {
-        let lan = load("node", &section.profile, section.profile_file.as_deref(), base, warnings)?;
+        let mut lan =
+            load("node", &section.profile, section.profile_file.as_deref(), base, warnings)?;
+        if section.address.is_some() && section.profile_file.is_none() {
+            // Every mbuf is resident from the start. The node computes how much memory EAL needs.
+            (lan.mempool.mbufs, lan.eal.memory_mib) = (3 * super::Host::GATE_FRAMES, 0);
+        }
         let link = |(index, link): (usize, &LinkSection)| match (
             &link.profile,
             link.profile_file.as_deref(),

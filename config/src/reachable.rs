@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Cidr, Lan, addresses::is_host_address, checker::Checker, schema::PoolSection};
+use super::{
+    Cidr, Cluster, Lan, addresses::is_host_address, checker::Checker, schema::PoolSection,
+};
 
 /// Reports each off-link backend that has no gateway. This is nonfatal, because existing deployments may have such
 /// backends and must still start.
@@ -20,6 +22,29 @@ pub fn backends(pools: &[PoolSection], lan: &Lan, vips: &[Cidr], check: &mut Che
             let hint = format!("set node.lan.gateway to the {version} address of the LAN's router");
             check.fail_nonfatal(&key, message, hint);
         }
+    }
+}
+
+/// Checks that in every group, each pool with `source_only` has a source address for each of its backends.
+pub fn sources(cluster: &Cluster, check: &mut Checker) {
+    for (index, (pool, vips)) in
+        cluster.pools_with_vips().enumerate().filter(|(_, it)| it.0.sources_only)
+    {
+        let is_served = |group: &u8| {
+            let sources = cluster.pool_of(*group, pool, &vips).sources;
+            let mut known =
+                pool.backends.iter().map(|it| it.endpoint.addr).filter(|addr| addr.is_host());
+            known.all(|addr| sources.iter().any(|source| source.is_same_version(&addr)))
+        };
+        let is_complete = cluster.groups_at(|vip| vips.contains(&vip)).iter().all(is_served);
+        let hint =
+            "expected a VIP for each IP version of the backends, in each group that uses the pool";
+        check.require(
+            is_complete,
+            &format!("cluster.pool[{index}].source"),
+            "cannot reach all backends",
+            hint,
+        );
     }
 }
 

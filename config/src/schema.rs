@@ -79,15 +79,17 @@ pub struct ClusterSection {
     #[serde(default = "default::buffer_mib")]
     pub buffer_mib: u32,
     /// How long heartbeats must be missing on all paths before a peer is considered dead, 5 to 60000 ms. The timeout
-    /// can double if heartbeats arrive irregularly. Default: 20 or 50, by profile.
+    /// can double if heartbeats arrive irregularly. Default: 20 or 50, by profile; 500 in host mode.
     pub detection_timeout_ms: Option<u32>,
-    /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile.
+    /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile;
+    /// a tenth of the timeout in host mode.
     pub heartbeat_ms: Option<u32>,
-    /// Whether the primary switches over when it loses its service LAN. Default: true.
+    /// Whether the primary switches over when it loses its service LAN, and whether an isolated node in host mode
+    /// waits. Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
     /// UDP port for heartbeats, 1 to 65000. The replication log uses the port numbers directly above it, over both UDP
-    /// and TCP. Default: 7400.
+    /// and TCP, or only the next UDP port in host mode. Default: 7400.
     #[serde(default = "default::control_port")]
     pub control_port: u16,
     /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.
@@ -156,6 +158,9 @@ pub struct PerSourceSection {
 pub struct NodeSection {
     /// Node name, unique in the cluster. Required.
     pub name: String,
+    /// An IP address of this host, without a prefix length. It selects [host mode](host-mode.md), which replaces
+    /// `profile`, `[node.lan]` and `[node.link]`. Default: none.
+    pub address: Option<String>,
     /// Node priority, 0 to 65535. When nodes start together, the one with the highest value becomes primary. Default:
     /// 100.
     #[serde(default = "default::priority")]
@@ -173,7 +178,8 @@ pub struct NodeSection {
     /// How long packets wait for an unresponsive backup, in ms: at least two heartbeats, and below the detection
     /// timeout. Needs `raft` or `etcd`. Default: off.
     pub backup_timeout_ms: Option<u32>,
-    /// [Hardware profile](nics.md) of the ports. Required.
+    /// [Hardware profile](nics.md) of the ports. Required except in host mode.
+    #[serde(default)]
     pub profile: String,
     /// TOML file that overrides keys of the profile. Default: none.
     pub profile_file: Option<String>,
@@ -188,12 +194,16 @@ pub struct NodeSection {
     /// Default: none.
     #[serde(default)]
     pub claim: Vec<String>,
+    /// Whether a cold start waits while another host responds for a VIP. Default: true, except with `claim` or a VIP
+    /// outside the LAN's subnets.
+    pub vip_probe: Option<bool>,
     /// CPU cores to use, with one worker per core. Unless the number of cores is a power of two, RSS delivers many
     /// frames to the wrong worker. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,
-    pub lan: LanSection,
+    pub lan: Option<LanSection>,
     /// The replication link: one `[node.link]` table, or two `[[node.link]]` tables.
+    #[serde(default)]
     pub link: OneOrMore<LinkSection>,
 }
 
@@ -236,9 +246,13 @@ pub struct LinkSection {
 pub struct PeerSection {
     /// The peer's `node.name`. Required.
     pub name: String,
-    /// The peer's LAN address, which also selects the IP version for LAN heartbeats. Required.
+    /// The peer's `node.address`. Required in host mode.
+    pub address: Option<String>,
+    /// The peer's LAN address, which also selects the IP version for LAN heartbeats. Required except in host mode.
+    #[serde(default)]
     pub lan: String,
-    /// The peer's address on each link, in the order of `node.link`. Required.
+    /// The peer's address on each link, in the order of `node.link`. Required except in host mode.
+    #[serde(default)]
     pub link: OneOrMore<String>,
 }
 

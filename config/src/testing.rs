@@ -57,3 +57,14 @@ pub fn config_with_profile(profile: &str) -> NodeConfig {
     with("profile = \"af_packet\"", &format!("profile = \"{profile}\""))
         .expect("the profile is valid")
 }
+
+/// Returns a valid file for host mode, with a backend on the node's own host.
+pub fn in_host_mode() -> String {
+    let secret = "5a".repeat(32);
+    format!(
+        "[cluster]\nname = 'lab'\nsecret = '{secret}'\nvip = ['10.77.0.100/24', 'fd77::100/64']\n\
+         [[cluster.service]]\nname = 'web'\nkind = 'relay'\nport = 80\npool = 'web'\n\
+         [[cluster.pool]]\nname = 'web'\nbackend = [{{ name = 'a', address = '10.77.0.1:80' }}]\n\
+         [node]\nname = 'a'\naddress = '10.77.0.1'\n[peer]\nname = 'b'\naddress = '10.77.0.2'\n"
+    )
+}

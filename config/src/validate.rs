@@ -10,13 +10,13 @@ use hw_profiles::Profile;
 use replication::KeyRing;
 
 use super::{
-    Cluster, CommitSettings, ContentRoot, IngressSettings, KeySource, Lan, LinkSettings, Log,
+    Cluster, CommitSettings, ContentRoot, Host, IngressSettings, KeySource, Lan, LinkSettings, Log,
     LogFormat, Node, NodeConfig, Peer, Profiles, Register, Rule,
     addresses::{self, ADDRESS, link_key, peer_key},
     checker::Checker,
     checks, direct,
     error::Problem,
-    groups, limits, older, pools, reachable, register,
+    groups, host, limits, older, pools, reachable, register,
     schema::{
         ClusterSection, CommitSection, LogSection, NodeFile, NodeSection, PeerSection, TcpSection,
     },
@@ -33,12 +33,13 @@ const MIN_MTU_IPV6: u16 = 1280;
 /// Returns all problems found, in file order.
 pub fn validate(
     file: &NodeFile,
+    host: Option<Host>,
     base: &Path,
     profiles: Profiles,
 ) -> Result<NodeConfig, Vec<Problem>> {
     let mut check = Checker::default();
     let cluster = cluster(&file.cluster, file.peer.0.len(), base, &profiles, &mut check);
-    let node = node(&file.node, &mut check);
+    let node = node(&file.node, host, &mut check);
     let peers = peers(&file.peer.0, &mut check);
     let metrics = file.metrics.listen.as_ref().and_then(|text| {
         let address = text.parse().ok();
@@ -80,8 +81,15 @@ pub fn validate(
         let key = format!("{}.mtu", link_key(index, node.links.len()));
         check_mtu(&key, link.mtu, profile, &mut check);
     }
-    reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, &mut check);
-    direct::pools(&cluster, &node.lan, &mut check);
+    if let Some(host) = &node.host {
+        host::cross_check(host, &cluster, &mut check);
+    } else {
+        reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, &mut check);
+        direct::pools(&cluster, &node.lan, &mut check);
+    }
+    if check.problems.is_empty() {
+        reachable::sources(&cluster, &mut check);
+    }
     tls::cross_check(&file.cluster.services, (&cluster, &node, &register), &mut check);
     if !check.problems.is_empty() {
         return Err(check.all());
@@ -315,16 +323,17 @@ fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
     tcp
 }
 
-fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
+fn node(section: &NodeSection, host: Option<Host>, check: &mut Checker) -> Option<Node> {
+    let lan = section.lan.as_ref()?;
     let name = check.name("node.name", &section.name);
     let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
     let handover_mbit = check.range("node.handover_mbit", section.handover_mbit, 1, 1_000_000);
     let home_after_s = section.home_after_s.unwrap_or(groups::HOME_AFTER_S);
     let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
-    let lan_device = device(&section.lan.device, "node.lan.device", check);
-    let vlan = vlan(section.lan.vlan, &lan_device, "node.lan", check);
-    let addresses = addresses::lan_addresses(&section.lan.address.0, check);
-    let gateways = addresses::gateways(&section.lan.gateway.0, check);
+    let lan_device = device(&lan.device, "node.lan.device", check);
+    let vlan = vlan(lan.vlan, &lan_device, "node.lan", check);
+    let addresses = addresses::lan_addresses(&lan.address.0, check);
+    let gateways = addresses::gateways(&lan.gateway.0, check);
     let links = links(section, &lan_device, check);
     let lan = Lan { device: lan_device, vlan, addresses: addresses?, gateways: gateways? };
     let (priority, cores) = (section.priority, section.cores.clone());
@@ -342,6 +351,8 @@ fn node(section: &NodeSection, check: &mut Checker) -> Option<Node> {
         backup_timeout_ms: section.backup_timeout_ms,
         forward_secrecy: section.forward_secrecy,
         claim,
+        vip_probe: section.vip_probe,
+        host,
         cores,
         lan,
         links: links?,

@@ -29,7 +29,8 @@ pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<WitnessConfig, Co
     parse(&read_file(path)?, path, warnings)
 }
 
-fn parse(
+/// Like [`load`], but parses `text`.
+pub fn parse(
     text: &str,
     path: &Path,
     warnings: &mut Vec<String>,

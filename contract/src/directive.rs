@@ -112,7 +112,7 @@ pub struct Directive {
     pub forward_to: Option<PeerIndex>,
     /// The service LAN may have failed, so probe its neighbors and report whether any respond.
     pub probe_lan: bool,
-    /// This node will start serving alone unless another node responds for the VIPs, so probe them at least this often.
+    /// This node will start serving unless another host responds for the VIPs, so probe them at least this often.
     pub vip_probe_interval_us: Option<u64>,
     pub majority: Majority,
     /// The number that identifies the configuration in effect, or 0 until the first reload.
@@ -225,6 +225,8 @@ pub struct Report {
     pub lan: Option<LanResponses>,
     /// When another host last used the VIP with the cluster's MAC address, which shows that it is serving.
     pub served_elsewhere_us: Option<u64>,
+    /// When another host last claimed a VIP with any other MAC address.
+    pub conflict_us: Option<u64>,
     /// The first group's [`Directive::differs`]. The incompatible peer may serve all traffic and have no other groups.
     pub first_group_differs: bool,
 }

@@ -41,6 +41,10 @@ pub struct MemberConfig {
     /// Whether the keys of all logs and snapshots must include an ephemeral key exchange. Nodes may differ in this
     /// setting. It requires an encrypted link.
     pub forward_secrecy: bool,
+    /// How long a cold start probes for another host that uses the VIPs. `None` disables the probe.
+    pub vip_probe_us: Option<u64>,
+    /// Whether both paths to a peer use the same network, as in host mode.
+    pub shared_path: bool,
 }
 
 impl Default for MemberConfig {
@@ -60,6 +64,8 @@ impl Default for MemberConfig {
             home_after_us: Some(60_000_000),
             backup_timeout_us: None,
             forward_secrecy: false,
+            vip_probe_us: None,
+            shared_path: false,
         }
     }
 }

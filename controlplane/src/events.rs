@@ -65,6 +65,8 @@ pub enum Event {
     LanLost { reason: LanLoss },
     /// This node's service LAN works again.
     LanRegained,
+    /// This node reaches neither its peer nor any other host, so it waits instead of continuing alone.
+    Isolated,
     /// This primary is switching over because it lost its service LAN. Action: See `lan_lost`.
     LanSwitchover { to: NodeName },
     /// A group is switching back to its home node.
@@ -200,6 +202,8 @@ table! {
     LanLost { reason: LanLoss::Unanswered { neighbors } } => "lan_lost", Warning,
         "none of the {neighbors} neighbors on the service LAN responded to probes; check this node's cable, NIC and \
          switch port";
+    Isolated => "isolated", Warning,
+        "neither the peer nor the gateway is reachable; waiting for the network instead of continuing alone";
     LanRegained => "lan_regained", Info, "service LAN connectivity was restored on this node";
     LanSwitchover { to } => "leaves_lan", Warning,
         "clients cannot reach this node: switching over to {to}, whose service LAN is working";

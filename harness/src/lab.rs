@@ -180,9 +180,13 @@ impl Lab {
 
     /// Starts a [shell command](Self::shell) on the client's host. The file `$STOP` appears when it should end.
     pub fn spawn(&self, name: &str, line: &str) -> Client {
+        self.spawn_on("client", name, line)
+    }
+
+    pub fn spawn_on(&self, host: &str, name: &str, line: &str) -> Client {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let stop = self.scratch(&format!("stop-{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
-        let mut command = self.shell("client", line);
+        let mut command = self.shell(host, line);
         command.env("STOP", &stop);
         Client::start(name, command).stopped_by(stop)
     }

@@ -16,6 +16,7 @@ command_loss() {
             die "loss: invalid node '$3' for '$where': expected one of '${NODES[*]}', with 'link' or 'link2' only"
         senders=("$3")
     fi
+    [ "$where" = lan ] || ! is_host_mode || die "loss: a lab with --host has only the network 'lan'"
     case $where in
     lan) loss_on_lan "$share" ;;
     link) for node in "${senders[@]}"; do loss_on_link "$node" "${LINKS[0]}" "$share"; done ;;
@@ -89,7 +90,10 @@ cut_link() { # cut_link LINK NODE: a cable is cut at both its ends
 
 cut_apart() { # cut_apart NODE NODE|w
     local link
-    if [ "$2" = w ]; then
+    if is_host_mode; then
+        cut_ports client "$PORT" "$1" "$2"
+        return
+    elif [ "$2" = w ]; then
         drop_on_bridge w input "iifname mgmt-$1"
         drop_on_bridge w output "oifname mgmt-$1"
         return
@@ -105,6 +109,7 @@ command_cut() {
     need_up
     local node=${1:-} from=${2:-}
     is_node "$node" || die "cut: invalid node '$node': expected one of '${NODES[*]}'"
+    [[ $from != @(link*|management) ]] || ! is_host_mode || die "cut: a lab with --host has only the network 'lan'"
     case $from in
     lan) cut_port client "$PORT$node" ;;
     link) cut_link "${LINKS[0]}" "$node" ;;

@@ -155,36 +155,15 @@ fn register(register: &Register) -> String {
 
 fn render(config: &NodeConfig, content: &Content, tls: &TlsServices) -> String {
     let (cluster, node) = (&config.cluster, &config.node);
-    let (lan, profiles) = (&node.lan, &config.profiles);
-    let vips: Vec<String> = cluster.vips.iter().map(ToString::to_string).collect();
     let cores: Vec<String> = node.cores.iter().map(ToString::to_string).collect();
     let mut table = text::Table::default();
     let mut line = |name: &str, value: String| table.row([name.into(), value]);
     line("node", format!("{} of cluster {}, priority {}", node.name, cluster.name, node.priority));
-    for peer in &config.peers {
-        let links: Vec<String> = peer.links.iter().map(ToString::to_string).collect();
-        let links = links.join(", ");
-        line("peer", format!("{} at {} (LAN) and {links} (link)", peer.name, peer.lan));
+    match &node.host {
+        Some(host) => host_lines(config, host, &mut line),
+        None => port_lines(config, &mut line),
     }
-    let vmacs: Vec<String> = cluster.vmacs().map(|vmac| vmac.to_string()).collect();
-    line("vip", format!("{} with MAC {}", vips.join(", "), vmacs.join(", ")));
-    for number in (0..cluster.groups).filter(|_| cluster.groups > 1) {
-        line(&format!("group {number}"), group(config, number));
-    }
-    cluster.copies.into_iter().for_each(|copies| line("copies", copies.to_string()));
-    line("ingress", ingress(cluster.ingress));
     line("commit", commit(cluster));
-    let addresses: Vec<String> = lan.addresses.iter().map(ToString::to_string).collect();
-    let addresses = addresses.join(", ");
-    let vlan = |vlan: Option<u16>| vlan.map_or(String::new(), |vlan| format!("VLAN {vlan} of "));
-    let device = vlan(lan.vlan) + &lan.device;
-    line("lan", format!("{device} (profile {}), {addresses}", profiles.lan.name));
-    for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
-        let LinkSettings { device, address, mtu, .. } = link;
-        let device = vlan(link.vlan) + device;
-        let description = format!("{device} (profile {}), {address}, MTU {mtu}", profile.name);
-        line(LinkSettings::name(index), description);
-    }
     let workers = format!("{} on core {}", node.cores.len(), cores.join(","));
     let each = if cluster.groups > 1 { " in each group" } else { "" };
     line("workers", format!("{workers}, {} shards{each}", cluster.shards));
@@ -213,6 +192,45 @@ fn render(config: &NodeConfig, content: &Content, tls: &TlsServices) -> String {
     ));
     text.push_str("Both digests must be identical on all nodes.\n");
     text
+}
+
+fn host_lines(config: &NodeConfig, host: &config::Host, mut line: impl FnMut(&str, String)) {
+    let port = config.cluster.control_port;
+    line("host", format!("{}, UDP ports {port} and {}", host.address, port + 1));
+    for (peer, address) in config.peers.iter().zip(&host.peers) {
+        line("peer", format!("{} at {address}", peer.name));
+    }
+    let vips: Vec<String> = config.cluster.vips.iter().map(ToString::to_string).collect();
+    line("vip", format!("{}, routed to {}", vips.join(", "), config.node.lan.device));
+}
+
+fn port_lines(config: &NodeConfig, mut line: impl FnMut(&str, String)) {
+    let (cluster, node, lan, profiles) =
+        (&config.cluster, &config.node, &config.node.lan, &config.profiles);
+    let vips: Vec<String> = cluster.vips.iter().map(ToString::to_string).collect();
+    for peer in &config.peers {
+        let links: Vec<String> = peer.links.iter().map(ToString::to_string).collect();
+        let links = links.join(", ");
+        line("peer", format!("{} at {} (LAN) and {links} (link)", peer.name, peer.lan));
+    }
+    let vmacs: Vec<String> = cluster.vmacs().map(|vmac| vmac.to_string()).collect();
+    line("vip", format!("{} with MAC {}", vips.join(", "), vmacs.join(", ")));
+    for number in (0..cluster.groups).filter(|_| cluster.groups > 1) {
+        line(&format!("group {number}"), group(config, number));
+    }
+    cluster.copies.into_iter().for_each(|copies| line("copies", copies.to_string()));
+    line("ingress", ingress(cluster.ingress));
+    let addresses: Vec<String> = lan.addresses.iter().map(ToString::to_string).collect();
+    let addresses = addresses.join(", ");
+    let vlan = |vlan: Option<u16>| vlan.map_or(String::new(), |vlan| format!("VLAN {vlan} of "));
+    let device = vlan(lan.vlan) + &lan.device;
+    line("lan", format!("{device} (profile {}), {addresses}", profiles.lan.name));
+    for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
+        let LinkSettings { device, address, mtu, .. } = link;
+        let device = vlan(link.vlan) + device;
+        let description = format!("{device} (profile {}), {address}, MTU {mtu}", profile.name);
+        line(LinkSettings::name(index), description);
+    }
 }
 
 fn group(config: &NodeConfig, group: u8) -> String {

@@ -19,12 +19,13 @@ use signal_hook::{
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 11] = [
+const SCRIPTS: [(&str, &str); 12] = [
     ("lab", include_str!("../../scripts/lab")),
     ("demo", include_str!("../../scripts/demo")),
     ("lib.sh", include_str!("../../scripts/lib.sh")),
     ("clients.sh", include_str!("../../scripts/clients.sh")),
     ("servers.sh", include_str!("../../scripts/servers.sh")),
+    ("lab.d/host.sh", include_str!("../../scripts/lab.d/host.sh")),
     ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
     ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),

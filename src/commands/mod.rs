@@ -7,6 +7,7 @@ pub mod conns;
 pub mod docs;
 pub mod doctor;
 pub mod events;
+pub mod init;
 pub mod keys;
 pub mod lab;
 mod node_socket;

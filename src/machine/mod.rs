@@ -16,6 +16,7 @@ use std::path::Path;
 
 use anyhow::bail;
 use config::{LinkSettings, NodeConfig};
+use host::Blackhole;
 use hw_profiles::Profile;
 use tracing::{info, warn};
 
@@ -47,16 +48,18 @@ pub struct Refusal {
     pub fix: String,
 }
 
-/// Prepares the machine for a node that is starting with the configuration in `file`.
+/// Prepares the machine for a node that is starting with the configuration in `file`. Returns the routing rules that must
+/// exist while it runs.
 ///
 /// # Errors
 /// Fails if one of the node's NICs is in use by the host or cannot be bound.
-pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
+pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<Vec<Blackhole>> {
     let system = System::default();
     let mut outcome = Outcome::default();
     pages::reserve(config, &system, &mut outcome);
     prepare_ports(config, &system, &mut outcome);
     softirq::match_priority(&config.node.cores, &system, &mut outcome);
+    let rules = block_forwarding(config, &mut outcome);
     outcome.done.iter().for_each(|done| info!("{done}"));
     outcome.warnings.iter().for_each(|warning| warn!("{}", with_config_path(warning, file)));
     if let Some((area, Refusal { message, fix })) = outcome.refused.first() {
@@ -65,7 +68,27 @@ pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<()> {
             with_config_path(&fix.replace('\n', "; "), file)
         );
     }
-    Ok(())
+    Ok(rules)
+}
+
+/// Stops the kernel, which also receives the frames of a shared interface, from routing them. Forwarding may be enabled
+/// at any time, for example when Docker starts.
+fn block_forwarding(config: &NodeConfig, outcome: &mut Outcome) -> Vec<Blackhole> {
+    let on_lan = [&config.node.lan.addresses[..], &config.cluster.vips].concat();
+    let addresses =
+        [on_lan].into_iter().chain(config.node.links.iter().map(|link| vec![link.address]));
+    let mut rules = Vec::new();
+    for (Port { device, .. }, addresses) in
+        ports(config).zip(addresses).filter(|(port, _)| port.profile.device.is_interface())
+    {
+        for address in addresses.iter().map(|it| it.address) {
+            match Blackhole::add(device, address) {
+                Ok(rule) => rules.push(rule),
+                Err(error) => outcome.warnings.push(format!("cannot stop the kernel from forwarding packets for {address}: {error}; keep IP forwarding off on {device}")),
+            }
+        }
+    }
+    rules
 }
 
 /// The settings of a node's port that are relevant to machine setup.
@@ -78,7 +101,7 @@ pub struct Port<'a> {
     pub profile: &'a Profile,
 }
 
-/// Returns all ports of a node: the service LAN port first, then the links.
+/// Returns all ports of a node: the service LAN port first, then the links. There are none in host mode.
 pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let (device, mtu) = (node.lan.device.as_str(), config.cluster.mtu);
@@ -88,7 +111,7 @@ pub fn ports(config: &NodeConfig) -> impl Iterator<Item = Port<'_>> {
         let LinkSettings { device, mtu, .. } = link;
         Port { area: LinkSettings::name(index), device, mtu: *mtu, profile }
     });
-    [lan].into_iter().chain(links)
+    [lan].into_iter().chain(links).filter(|_| node.host.is_none())
 }
 
 /// Prepares the node's ports, changing only the settings that do not already meet its requirements.

@@ -119,6 +119,16 @@ pub fn utc_ms(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
+/// Quotes `text` as one word of a shell command, if necessary.
+pub fn shell_word(text: &str) -> String {
+    match !text.is_empty()
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it))
+    {
+        true => text.into(),
+        false => format!("'{}'", printable(text).replace('\'', r"'\''")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

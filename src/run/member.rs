@@ -5,9 +5,11 @@ use controlplane::{
     RoleCommandError,
 };
 use crossbeam::channel::{Receiver, Sender, bounded};
+use engine::{addr::Addr, wire::ethernet::Mac};
 use replication::{Directive, KeyRing, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
+use super::host_mode::HostPlane;
 use crate::certificates::TrustDigest;
 
 /// Capacity of the event queue to the logging thread. When it is full, the member buffers events itself.
@@ -29,6 +31,7 @@ pub struct LocalMember {
     /// The reply channel for this node's pending command.
     outcome: Option<Sender<bool>>,
     trust: TrustDigest,
+    pub host: Option<HostPlane>,
 }
 
 /// An operator command that was forwarded by another node.
@@ -47,6 +50,8 @@ pub enum MemberQuery {
     RoleCommand(RoleCommand, Sender<Result<Accepted, RoleCommandError>>),
     /// Reports the carrier state of the service LAN NIC. There is no reply.
     Carrier(bool),
+    /// Reports the state of the host agent. There is no reply.
+    Host(host::Status),
     Keys(KeyRing, Sender<()>),
     /// Offers a configuration that this node has reloaded.
     Offer(Offer, Sender<()>),
@@ -78,7 +83,10 @@ impl LocalMember {
         let local = |(group, member)| {
             let (their_queries, queries) = bounded(QUERIES);
             let (events, commands, trust) = (events.clone(), commands.clone(), trust.clone());
-            (Self { member, group, events, queries, commands, outcome: None, trust }, their_queries)
+            (
+                Self { member, group, events, queries, commands, outcome: None, trust, host: None },
+                their_queries,
+            )
         };
         let (members, queries) = (0..).zip(members).map(local).unzip();
         (members, MemberChannels { events: their_events, queries, commands: their_commands })
@@ -136,13 +144,22 @@ impl ControlPlane for LocalMember {
                     self.member.note_carrier(now_us, is_up);
                     false
                 }
+                MemberQuery::Host(status) => {
+                    self.host
+                        .iter_mut()
+                        .for_each(|host| host.note_status(now_us, status, &mut self.member));
+                    false
+                }
                 MemberQuery::Keys(keys, reply) => {
                     self.member.change_keys(keys);
                     reply.try_send(()).is_err()
                 }
             };
         }
-        let directive = self.member.poll(now_us, report, emit);
+        let directive = match &mut self.host {
+            Some(host) => host.poll(now_us, &mut self.member, report, emit),
+            None => self.member.poll(now_us, report, emit),
+        };
         self.exchange_commands();
         while !self.events.is_full()
             && let Some((at_us, event)) = self.member.next_event()
@@ -155,6 +172,10 @@ impl ControlPlane for LocalMember {
 
     fn link_secrets(&self) -> &LinkSecrets {
         self.member.link_secrets()
+    }
+
+    fn take_conflict(&mut self) -> Option<(Addr, Mac)> {
+        self.host.as_mut()?.take_conflict()
     }
 
     fn next_deadline_us(&self) -> Option<u64> {

@@ -11,6 +11,7 @@ mod connection_log;
 mod events;
 mod fence;
 mod handshakes;
+pub mod host_mode;
 mod lines;
 mod logging;
 mod marks;
@@ -43,7 +44,7 @@ use dpdk::{Eal, ThreadRegistration};
 use engine::{content::Content, wire::ethernet::Mac};
 use replication::Incarnation;
 use tracing::{info, warn};
-use worker::{Clock, DpdkNic, MonotonicClock, Shares, Worker};
+use worker::{Clock, DpdkNic, MonotonicClock, Shares, Worker, nic::tunnel::Tunnel};
 
 use crate::{
     certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
@@ -53,7 +54,7 @@ use marks::{MarkStore, MarkThreads};
 use member::LocalMember;
 use names::ResolverThread;
 use ports::{OpenPort, Ports};
-pub use process::{Signals, incarnation};
+pub use process::{Signals, incarnation, random_bytes};
 use register::RegisterThread;
 use reload::ConfigStore;
 
@@ -85,9 +86,12 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     // Do this before EAL starts, because EAL pins this thread, and any thread spawned from it later, to one core.
     let (registers, register_task) = register::open(&config, incarnation.0, args.init)?;
 
-    machine::prepare(&config, &args.config)?;
+    let _rules = machine::prepare(&config, &args.config)?;
+    let attached = config.node.host.as_ref().map(|host| host_mode::attach(&config, host));
+    let (attachment, host) = attached.transpose()?.unzip();
     let eal = Arc::new(ports::start_eal(&config)?);
-    let ports = ports::open(&eal, &config)?;
+    let open = || ports::open(&eal, &config);
+    let ports = attachment.as_ref().map_or_else(open, |attachment| attachment.enter(open)?)?;
     let assumed_ended = args.assume_ended.clone();
     let configs = ConfigStore::new(
         args.config.clone(),
@@ -97,8 +101,17 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         marks,
         &log,
     );
-    let core =
-        Core { incarnation, registers, register_task, assumed_ended, content, configs, socket };
+    let core = Core {
+        incarnation,
+        registers,
+        register_task,
+        assumed_ended,
+        content,
+        configs,
+        socket,
+        attachment,
+        host,
+    };
     let node = start(&config, core, &eal, ports)?;
     info!(
         node = config.node.name,
@@ -142,6 +155,8 @@ struct Core {
     content: Arc<Content>,
     configs: Arc<ConfigStore>,
     socket: AdminSocket,
+    attachment: Option<host::Attachment>,
+    host: Option<(host_mode::HostPlane, Tunnel<dpdk::Mbuf>)>,
 }
 
 struct Node {
@@ -156,6 +171,7 @@ struct Node {
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Notifier>,
     register: Option<RegisterThread>,
+    attachment: Option<host::Attachment>,
 }
 
 fn start(
@@ -164,8 +180,17 @@ fn start(
     eal: &Arc<Eal>,
     mut ports: Ports,
 ) -> anyhow::Result<Node> {
-    let Core { incarnation, registers, register_task, assumed_ended, content, configs, socket } =
-        core;
+    let Core {
+        incarnation,
+        registers,
+        register_task,
+        assumed_ended,
+        content,
+        configs,
+        socket,
+        attachment,
+        host,
+    } = core;
     let mut clock = MonotonicClock::since(Instant::now());
     let mut members = Vec::new();
     for (group, register) in (0..).zip(registers) {
@@ -176,12 +201,16 @@ fn start(
         assumed_ended.iter().for_each(|ended| member.assume_ended(*ended));
         members.push(member);
     }
-    let (members, channels) = LocalMember::for_groups(members, &configs.certificates.trust);
+    let (mut members, channels) = LocalMember::for_groups(members, &configs.certificates.trust);
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
     let mut links: Vec<_> =
         links.map(|link| Ok(link?.into_iter())).collect::<anyhow::Result<_>>()?;
+    if let Some((plane, tunnel)) = host {
+        members[0].host = Some(plane);
+        links.push(ports::tunnel_shares(eal, config, tunnel)?.into_iter());
+    }
     let with_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
     let shares = lan.into_iter().map(with_links).collect();
@@ -192,6 +221,7 @@ fn start(
     let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
     let to_main_worker = |sender| worker::WakingSender::new(sender, built.workers[0].waker());
     let member_queries: Vec<_> = channels.queries.into_iter().map(to_main_worker).collect();
+    attachment.iter().try_for_each(|it| host_mode::watch(it, member_queries[0].clone()))?;
     let wakers = built.workers.iter().map(|worker| worker.waker().clone());
     handshakes::start(built.handshakes.into_iter().zip(wakers), &config.node.cores)
         .context("cannot start the TLS handshake threads")?;
@@ -253,6 +283,7 @@ fn start(
         claims,
         supervisor,
         register,
+        attachment,
     })
 }
 
@@ -288,6 +319,7 @@ impl Node {
             // queues, and closes its channels to the logging thread.
             drop(worker.join());
         }
+        drop(self.attachment);
         self.marks.stop();
         // The logging threads exit on their own once the last worker has been dropped.
         for log in self.logs {

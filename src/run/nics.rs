@@ -62,6 +62,12 @@ pub fn start(
     // Poll at least twice within the period for which the carrier must be down to count as lost.
     let interval = Duration::from_micros(config.member().detection_timeout_us / 5);
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
+    // In host mode, the agent watches the carrier.
+    let (interval, members) = if config.node.host.is_some() {
+        (FULL_POLL_INTERVAL, Vec::new())
+    } else {
+        (interval, members)
+    };
     let (stop, stopped) = bounded(0);
     let watch = move || watch(&mut nics, interval, &stopped, &members, &latest);
     let thread = thread::Builder::new().name("nics".into()).spawn(watch)?;

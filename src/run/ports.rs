@@ -3,13 +3,14 @@
 use anyhow::Context;
 use config::{IngressSettings, NodeConfig};
 use dpdk::{
-    Eal, EalConfig, LongFrames, MacFilter, Mempool, MempoolConfig, Port, PortConfig, PortError,
-    Steering,
+    Eal, EalConfig, LongFrames, MacFilter, Mbuf, Mempool, MempoolConfig, Port, PortConfig,
+    PortError, Steering,
 };
 use engine::hash::RSS_KEY;
 use hw_profiles::{Attach, IdleStrategy, Profile};
 use replication::MAX_LINKS;
 use tracing::{info, warn};
+use worker::{DpdkNic, nic::tunnel::Tunnel};
 
 use crate::{machine::nic::is_cloud_nic, machine::system::System};
 
@@ -81,6 +82,9 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
 
 /// Memory for queues, driver tables and alignment overhead, in MiB.
 const DRIVERS_MIB: u32 = 128;
+/// The sizes of the tunnel's pools per worker. It never retains a frame, so they only cover the transmit queue.
+const TUNNEL_FRAMES: u32 = 1152;
+const TUNNEL_BUNDLES: u32 = 192;
 /// The names of the link ports in log messages and pool names.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 
@@ -95,6 +99,10 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
     });
     let mut lan = ports.next().context("the node has no service LAN port")??;
     let vmac = config.cluster.vmac.0;
+    if config.node.host.is_some() {
+        // The device delivers every frame, and the service's frames never leave it.
+        return Ok(Ports { lan, links: Vec::new(), service_mac: vmac });
+    }
     let service_mac = match lan.port.add_mac(vmac) {
         // With `node.claim`, the network delivers service traffic to the port's own MAC address.
         Err(PortError::OneAddress { .. }) if config.node.claim.is_some() => lan.port.mac()?,
@@ -113,6 +121,30 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
         lan.port.add_mac(vmac.0).with_context(advice)?;
     }
     Ok(Ports { lan, links: ports.collect::<anyhow::Result<_>>()?, service_mac })
+}
+
+/// Returns each worker's share of the link in host mode.
+///
+/// # Errors
+/// Fails if EAL has too little memory.
+pub fn tunnel_shares(
+    eal: &Eal,
+    config: &NodeConfig,
+    tunnel: Tunnel<Mbuf>,
+) -> anyhow::Result<Vec<DpdkNic>> {
+    let spec = port_specs(config).nth(1).context("the node has no link")?;
+    let sized = |per_worker: u32, data_room| MempoolConfig {
+        mbufs: per_worker * u32::from(spec.workers),
+        cache: 32,
+        data_room,
+    };
+    let pool =
+        Mempool::new(eal, "link", &sized(TUNNEL_FRAMES, spec.pool(&spec.port()?)?.data_room))?;
+    let bundles = Mempool::new(eal, "bundles", &sized(TUNNEL_BUNDLES, u16::MAX))?;
+    let mut tunnel = Some(tunnel);
+    Ok((0..spec.workers)
+        .map(|_| DpdkNic::for_tunnel(tunnel.take(), spec.mtu, pool, Some(bundles)))
+        .collect())
 }
 
 /// Returns whether the LAN delivers only to each NIC's own MAC address and `node.claim` moves the service address.

@@ -16,6 +16,10 @@ pub struct PoolSection {
     /// wrong IP version. Default: all; none for direct pools.
     #[serde(default)]
     pub source: Vec<String>,
+    /// Whether backend connections use only `source`, as backends on [another network](host-mode.md#two-networks) need.
+    /// Default: false.
+    #[serde(default)]
+    pub source_only: bool,
     /// Balancing algorithm: `round_robin`, `least` (fewest connections relative to weight), `source` (client address
     /// hash; few clients move when the pool changes) or [`single_writer`](load-balancing.md#single-writer). Default:
     /// `round_robin`.

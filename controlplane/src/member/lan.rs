@@ -87,13 +87,14 @@ impl<R: Register> Member<R> {
     }
 
     /// Returns when the debounce delay for the loss of carrier ends. Returns `None` if there is a carrier, or if the
-    /// NIC's report is spurious because heartbeats keep arriving on the LAN.
+    /// NIC's report is spurious because heartbeats keep arriving on the LAN. With a shared path, such heartbeats show
+    /// instead that another NIC has failed, and that a switchover is possible.
     fn carrier_lost_us(&self) -> Option<u64> {
         let since_us = self.lan.no_carrier_since_us?;
         let debounce_us = MIN_CARRIER_DEBOUNCE_US.max(self.config.detection_timeout_us / 2);
         let seen_us = self.peers.iter().filter_map(|peer| peer.detector(Path::Lan).last_seen_us());
-        let is_spurious = seen_us.max().is_some_and(|at_us| at_us > since_us + debounce_us / 2);
-        (!is_spurious).then_some(since_us + debounce_us)
+        let keeps_contact = seen_us.max().is_some_and(|at_us| at_us > since_us + debounce_us / 2);
+        (keeps_contact == self.config.shared_path).then_some(since_us + debounce_us)
     }
 
     /// Returns when the carrier debounce delay ends, or `u64::MAX` if none is running.
@@ -109,6 +110,7 @@ impl<R: Register> Member<R> {
     pub(super) fn should_probe_lan(&self, now_us: u64) -> bool {
         let silent = |index: PeerIndex| self.peers.two_way_paths(index, now_us) == (true, false);
         self.config.lan_watch
+            && !self.config.shared_path
             && match self.phase {
                 Phase::Primary(serving) => {
                     serving.backups.iter().any(|backup| silent(backup.index))

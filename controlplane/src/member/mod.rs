@@ -22,7 +22,8 @@
 //! [`Member::poll`] makes all decisions; [`Member::receive`] only records incoming messages. The rules for each phase
 //! are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`. `change.rs` handles register
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
-//! `partners.rs` the nodes that share a log, and `holders.rs` the incarnations that may still hold connections.
+//! `isolation.rs` loss of the only network, `partners.rs` the nodes that share a log, and `holders.rs` the
+//! incarnations that may still hold connections.
 
 mod admission;
 mod backup;
@@ -30,6 +31,7 @@ mod change;
 mod client_trust;
 mod commands;
 mod holders;
+mod isolation;
 mod lan;
 mod majority;
 mod partners;
@@ -65,6 +67,7 @@ use admission::Joins;
 use backup::Takeover;
 use change::{Intent, PendingChange};
 use holders::Holders;
+use isolation::Isolation;
 use lan::Lan;
 use majority::MajorityState;
 use partners::{Partner, Partners};
@@ -97,6 +100,9 @@ pub struct Member<R = PairRegister> {
     holders: Holders,
     joins: Joins,
     lan: Lan,
+    isolation: Isolation,
+    /// When this node became ready for a cold start, and began to probe the VIPs.
+    vip_probe_since_us: Option<u64>,
     majority: MajorityState,
     reloads: Reloads,
     client_trust: Option<u64>,
@@ -215,6 +221,8 @@ impl<R: Register> Member<R> {
             holders: Holders::new(now_us),
             joins: Joins::default(),
             lan: Lan::default(),
+            isolation: Isolation::default(),
+            vip_probe_since_us: None,
             majority: MajorityState::default(),
             reloads: Reloads::default(),
             client_trust: None,
@@ -283,9 +291,13 @@ impl<R: Register> Member<R> {
         self.poll_change(now_us);
         self.reconcile(now_us);
         self.note_peer_serves(now_us);
+        self.note_isolation(now_us);
+        let probe_since_us = self.vip_probe_since_us.take().unwrap_or(now_us);
         match self.phase {
-            _ if self.pending_change.is_some() => {}
-            Phase::Starting { unpaired_since_us } => self.poll_starting(now_us, unpaired_since_us),
+            _ if self.pending_change.is_some() || self.isolation.defers_decisions(now_us) => {}
+            Phase::Starting { unpaired_since_us } => {
+                self.poll_starting(now_us, unpaired_since_us, probe_since_us)
+            }
             Phase::Forming(partners) => self.poll_forming(now_us, partners),
             Phase::Primary(serving) => self.poll_primary(now_us, serving, report),
             Phase::Backup(primary) => self.poll_backup(now_us, primary, report),
@@ -409,7 +421,9 @@ impl<R: Register> Member<R> {
         Directive {
             epoch: self.register.view().epoch,
             role,
-            silent: self.quarantine.is_some() || self.may_be_replaced(now_us),
+            silent: self.quarantine.is_some()
+                || self.may_be_replaced(now_us)
+                || self.isolation.was_recent(now_us),
             logs,
             quiesce: if quiesce { self.switchovers.attempts } else { 0 },
             forward_to: self.forward_to(now_us),
@@ -473,7 +487,7 @@ impl<R: Register> Member<R> {
     }
 
     fn send(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
-        if self.peers.take_heartbeat_due(now_us) {
+        if self.peers.take_heartbeat_due(now_us) && !self.withholds_heartbeats() {
             for to in self.peers.indices() {
                 let heartbeat = Body::Heartbeat(self.heartbeat(now_us, to));
                 self.peers.transmit(now_us, to, self.config.paths(), heartbeat, emit);

@@ -13,9 +13,17 @@ use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
 /// Several probes fit into the lone-start time, so that a lost one does not start a second primary.
 const PROBES_PER_LONE_START: u64 = 4;
+const PROBES_PER_COLD_START: u64 = 3;
+/// How long another host must have stopped responding for a VIP before a cold start.
+const CONFLICT_HOLD_US: u64 = 1_000_000;
 
 impl<R: Register> Member<R> {
-    pub(super) fn poll_starting(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
+    pub(super) fn poll_starting(
+        &mut self,
+        now_us: u64,
+        unpaired_since_us: Option<u64>,
+        probe_since_us: u64,
+    ) {
         let mut holders =
             self.peers.reachable(now_us).filter(|(_, beat)| beat.state.holds_service());
         let differs = |beat: &Heartbeat| !self.peers.differences(beat).is_empty();
@@ -34,14 +42,14 @@ impl<R: Register> Member<R> {
             return;
         }
         if self.peers.reachable(now_us).next().is_none() {
-            if self.lone_start_elapsed(now_us) {
+            if self.lone_start_elapsed(now_us) && self.probe_vips(now_us, probe_since_us) {
                 self.propose(now_us, &[], Intent::StartAlone { unpaired_peer: None });
             }
             return;
         }
         let (partners, first) = self.ready_peers(now_us);
         if !partners.is_empty() {
-            if first {
+            if self.probe_vips(now_us, probe_since_us) && first {
                 self.propose(now_us, &partners.ids(), Intent::Form(partners));
             }
             return;
@@ -53,7 +61,25 @@ impl<R: Register> Member<R> {
         if self.peers.reachable(now_us).any(|(_, beat)| is_forming(beat)) {
             return;
         }
-        self.start_unpaired(now_us, unpaired_since_us);
+        self.start_unpaired(now_us, unpaired_since_us, probe_since_us);
+    }
+
+    /// Continues to probe the VIPs (RFC 5227 2.1), and returns whether they are unused. Only a cold start waits for this.
+    fn probe_vips(&mut self, now_us: u64, since_us: u64) -> bool {
+        let Some(probe_us) = self.config.vip_probe_us else { return true };
+        self.vip_probe_since_us = Some(since_us);
+        now_us >= since_us.max(self.peers.stall_end_us()) + probe_us
+            && self
+                .last_poll
+                .report
+                .conflict_us
+                .is_none_or(|at_us| now_us > at_us + CONFLICT_HOLD_US)
+    }
+
+    /// Returns whether a cold start is waiting for the probes of the VIPs.
+    #[must_use]
+    pub fn probes_vips(&self) -> bool {
+        self.vip_probe_since_us.is_some() && matches!(self.phase, Phase::Starting { .. })
     }
 
     /// Returns the compatible peers that have also just started, and whether this node outranks all of them.
@@ -81,7 +107,7 @@ impl<R: Register> Member<R> {
     }
 
     /// Handles startup when peers are reachable, but no pair can be formed with any of them.
-    fn start_unpaired(&mut self, now_us: u64, unpaired_since_us: Option<u64>) {
+    fn start_unpaired(&mut self, now_us: u64, unpaired_since_us: Option<u64>, probe_since_us: u64) {
         let Some(since_us) = unpaired_since_us else {
             self.phase = Phase::Starting { unpaired_since_us: Some(now_us) };
             return;
@@ -95,7 +121,10 @@ impl<R: Register> Member<R> {
         };
         let has_precedence =
             self.peers.reachable(now_us).all(|(index, beat)| has_precedence(index, beat));
-        if !has_precedence || now_us.saturating_sub(since_us) <= self.config.lone_start_us {
+        if !has_precedence
+            || now_us.saturating_sub(since_us) <= self.config.lone_start_us
+            || !self.probe_vips(now_us, probe_since_us)
+        {
             return;
         }
         let Some((index, beat)) = self.peers.reachable(now_us).next() else { return };
@@ -118,6 +147,9 @@ impl<R: Register> Member<R> {
     /// Returns how often to probe the VIPs while the lone-start timer runs. A peer whose heartbeats do not arrive, or
     /// cannot be decrypted, is detected only by these probes.
     pub(super) fn vip_probe_interval_us(&self, now_us: u64) -> Option<u64> {
+        if self.probes_vips() {
+            return self.config.vip_probe_us.map(|probe_us| probe_us / PROBES_PER_COLD_START);
+        }
         let has_no_role = matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_));
         (has_no_role && self.peers.all_are_silent(now_us))
             .then_some(self.config.lone_start_us / PROBES_PER_LONE_START)

@@ -19,6 +19,7 @@ use crate::status::{Gate, MemberStatus};
 mod client_trust;
 mod commands;
 mod fence;
+mod host;
 mod lan;
 mod links;
 mod pair;

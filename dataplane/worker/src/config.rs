@@ -24,6 +24,8 @@ pub struct NetworkConfig {
     /// The peers' addresses, ordered by [`PeerIndex`](replication::PeerIndex). For each peer, this node must have an
     /// address of the same IP version.
     pub peers: ArrayVec<Addr, MAX_PEERS>,
+    /// The MAC address to which all frames are sent. If it is set, the port resolves no addresses.
+    pub router: Option<Mac>,
 }
 
 /// An address of this node, with its prefix length and gateway.
@@ -46,7 +48,7 @@ impl NetworkConfig {
         peers: impl IntoIterator<Item = impl Into<Addr>>,
     ) -> NetworkConfig {
         let peers = peers.into_iter().map(Into::into).collect();
-        NetworkConfig { addresses: ArrayVec::from_iter([address]), peers }
+        NetworkConfig { addresses: ArrayVec::from_iter([address]), peers, router: None }
     }
 
     #[must_use]

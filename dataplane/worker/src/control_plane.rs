@@ -1,5 +1,7 @@
 //! The worker's interface to the control plane, which determines the node's role.
 
+use engine::addr::Addr;
+use engine::wire::ethernet::Mac;
 use replication::{Directive, LinkSecrets, MAX_PEERS, Path, PeerIndex, Report};
 
 /// Determines the node's role. The main worker polls it in every iteration, so it must not block.
@@ -20,6 +22,11 @@ pub trait ControlPlane {
     fn link_secrets(&self) -> &LinkSecrets {
         static NONE: LinkSecrets = [const { None }; MAX_PEERS];
         &NONE
+    }
+
+    /// Returns another host's claim on a VIP that the worker cannot see, because its port is behind a router.
+    fn take_conflict(&mut self) -> Option<(Addr, Mac)> {
+        None
     }
 
     /// Returns the latest time at which `poll` must be called next.

@@ -113,6 +113,11 @@ impl Line {
         change(&mut self.conditions);
     }
 
+    #[must_use]
+    pub fn is_cut(&self) -> bool {
+        self.conditions.cut
+    }
+
     /// Restores the normal conditions.
     pub fn reset(&mut self) {
         self.conditions = self.base;

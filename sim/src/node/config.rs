@@ -60,6 +60,7 @@ pub(super) fn config(
             gateway: None,
         };
         NetworkConfig {
+            router: None,
             addresses: versions.iter().map(address).collect(),
             peers: machine
                 .others()

@@ -1,6 +1,6 @@
 //! Runs the control plane's member on the main worker, as in production.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -23,6 +23,8 @@ pub struct MemberView {
     pub commands: Rc<RefCell<VecDeque<RoleCommand>>>,
     /// A reloaded configuration that the node's workers have already received.
     pub offer: Rc<RefCell<Option<Offer>>>,
+    /// Whether probes of the gateway would fail.
+    pub is_unplugged: Rc<Cell<bool>>,
 }
 
 /// A member that exposes its state to the simulator.
@@ -44,6 +46,7 @@ impl LocalMember {
             register: Rc::default(),
             commands: Rc::default(),
             offer: Rc::default(),
+            is_unplugged: Rc::default(),
         };
         (LocalMember { member, view: view.clone(), trigger }, view)
     }
@@ -69,6 +72,7 @@ impl ControlPlane for LocalMember {
         if let Some(offer) = self.view.offer.take() {
             self.member.offer(now_us, offer);
         }
+        self.member.note_connectivity(now_us, !self.view.is_unplugged.get());
         let directive = self.member.poll(now_us, report, emit);
         if !self.trigger.is_dead() {
             let mut events = self.view.events.borrow_mut();

@@ -223,6 +223,15 @@ impl Process {
         matches!(directive.role, Role::Primary(_)) && !directive.silent
     }
 
+    pub fn set_unplugged(&self, is_unplugged: bool) {
+        self.members[0].is_unplugged.set(is_unplugged);
+    }
+
+    #[must_use]
+    pub fn is_unplugged(&self) -> bool {
+        self.members[0].is_unplugged.get()
+    }
+
     /// Queues an operator command for the next iteration.
     pub fn command(&self, group: usize, command: RoleCommand) {
         self.members[group].commands.borrow_mut().push_back(command);

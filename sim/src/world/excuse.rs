@@ -83,8 +83,10 @@ impl World {
 
     /// Returns whether `primary` may serve alone while `other` is running and has not dropped the state.
     pub(super) fn may_serve_alone(&self, primary: usize, other: usize) -> bool {
+        let is_isolated = self.plan.machines[primary].member.shared_path
+            && self.nodes[primary].process.as_ref().is_some_and(|it| it.is_unplugged());
         match self.plan.register {
-            Register::Pair => self.is_silenced(other, primary, self.now_ns),
+            Register::Pair => !is_isolated && self.is_silenced(other, primary, self.now_ns),
             Register::Fenced(_) => false,
             Register::Binding { .. } | Register::Raft { .. } => true,
         }

@@ -185,6 +185,10 @@ impl World {
             fuse.set_paused(fuse.pending() == Some(Halt::Crash) && self.must_defer_crash(index))
         });
         let Some(run) = &mut self.nodes[index].process else { return Ok(()) };
+        let is_cut = |direction| {
+            self.network.line((Station::Lan(index), direction)).is_some_and(|it| it.is_cut())
+        };
+        run.set_unplugged([Direction::In, Direction::Out].into_iter().any(is_cut));
         run.is_idle = self.now_ns >= self.idle_from_ns;
         run.was_primary =
             self.plan.groups().map(|it| matches!(run.role(it), Role::Primary(_))).collect();

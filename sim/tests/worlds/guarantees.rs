@@ -129,6 +129,26 @@ fn loss_of_the_link_then_of_all_paths() {
     assert_eq!(outcomes(&faults), [lost[0], lost[1], SURVIVES, SURVIVES]);
 }
 
+fn host_outcomes(faults: &Faults) -> [Option<Excuse>; 4] {
+    [PAIR, FENCE, ETCD, RAFT].map(|register| run(pair(register, [1, 1]).in_host_mode(), faults)[0])
+}
+
+#[test]
+fn host_mode_with_either_or_both_machines_unplugged() {
+    for nodes in [0..1, 1..2, 0..2] {
+        let faults = nodes.flat_map(|node| Fault::unplug_host(node, 2 * S));
+        assert_eq!(host_outcomes(&faults.map(|fault| (500, fault)).collect()), [SURVIVES; 4]);
+    }
+}
+
+#[test]
+fn host_mode_with_a_partition_that_probes_do_not_detect() {
+    let lose =
+        |it| (500, Fault::Loss { line: (Station::Lan(1), it), permille: 1000, for_ns: 2 * S });
+    let faults = [cut_link(500), [Direction::In, Direction::Out].map(lose).into()].concat();
+    assert_eq!(host_outcomes(&faults), [Some(Excuse::Partition), SURVIVES, SURVIVES, SURVIVES]);
+}
+
 #[test]
 fn crash_of_both_nodes() {
     assert_eq!(outcomes(&vec![(500, crash(0)), (900, crash(1))]), [Some(Excuse::AllKilled); 4]);

@@ -7,8 +7,10 @@ mod cpu;
 mod devices;
 mod dpdk;
 mod finding;
+mod firewall;
 mod fix;
 mod flooding;
+mod host_mode;
 mod memory;
 mod network;
 mod offloads;
@@ -77,11 +79,16 @@ fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report)
             report.error("configuration", message, &issue.hint);
         }
         memory::available(config, system, report);
-        devices::ports(config, system, report);
-        offloads::lan(config, system, report);
-        flooding::lan(config, system, report);
-        network::addresses(config, system, report);
-        network::peer(config, system, report);
+        if let Some(host) = &config.node.host {
+            host_mode::network(config, host, system, report);
+        } else {
+            devices::ports(config, system, report);
+            offloads::lan(config, system, report);
+            flooding::lan(config, system, report);
+            network::addresses(config, system, report);
+            network::peer(config, system, report);
+            firewall::bypassed(system, report);
+        }
         register::voter(config, report);
         register::etcd(config, report);
         process::admin_socket(config, report);
@@ -125,7 +132,7 @@ fn render(report: &Report, with_config: bool, lines: Option<&str>) -> String {
     let (errors, warnings) = (report.count(Severity::Error), report.count(Severity::Warning));
     text.push_str(&match (errors, warnings) {
         (0, _) if !with_config && lines.is_none() => {
-            "\nThis machine does not have enough free ports for a node.\n".to_owned()
+            "\nThis machine does not have enough free ports for an appliance; `holdfast init` sets up host mode.\n".to_owned()
         }
         (0, 0) => "\nNo problems found.\n".to_owned(),
         (0, _) => format!("\nA node can run; warnings: {warnings}.\n"),

@@ -39,9 +39,6 @@ pub fn addresses(config: &NodeConfig, system: &System, report: &mut Report) {
     let (profiles, node) = (&config.profiles, &config.node);
     let is_shared = |profile: &Profile| profile.device.is_interface();
     let ipv6 = node.lan.addresses.iter().any(|address| address.address.is_ipv6());
-    if is_shared(&profiles.lan) {
-        forwarding(ipv6, system, report);
-    }
     let links = node.links.iter().map(|link| (&link.device, link.address.address.is_ipv6()));
     let ports = profiles.iter().zip([(&node.lan.device, ipv6)].into_iter().chain(links));
     for (_, (device, _)) in ports.filter(|(port, (_, ipv6))| is_shared(port) && *ipv6) {
@@ -56,17 +53,6 @@ fn setting(version: &str, key: &str, system: &System) -> Option<u64> {
 /// Returns a command that applies a sysctl setting immediately and at every boot.
 fn persist_sysctl(setting: &str) -> String {
     format!("sysctl -w {setting} | tee -a /etc/sysctl.d/81-holdfast.conf")
-}
-
-/// Checks that the kernel does not forward the frames that it also receives on a shared interface.
-fn forwarding(ipv6: bool, system: &System, report: &mut Report) {
-    let message = "IP forwarding is enabled: the kernel may forward packets addressed to the node";
-    if setting("ipv4", "ip_forward", system) == Some(1) {
-        report.warn(ADDRESSES, message, persist_sysctl("net.ipv4.ip_forward=0"));
-    }
-    if ipv6 && setting("ipv6", "conf/all/forwarding", system) == Some(1) {
-        report.warn(ADDRESSES, message, persist_sysctl("net.ipv6.conf.all.forwarding=0"));
-    }
 }
 
 /// Checks that kernel IPv6 is disabled, since the kernel and the node would claim the same link-local address.

@@ -27,6 +27,7 @@ use worker::{
 };
 
 use super::{EventLog, capture::Captures, groups, health, latency, rows, tls};
+use crate::run::host_mode;
 use crate::run::{
     member::MemberQuery,
     nics::NicStatus,
@@ -119,7 +120,9 @@ impl AdminSource for Sources {
                 main_worker.conflict.filter(|conflict| conflict.address == vip.address.into());
             VipStatus {
                 address: vip.to_string(),
-                mac: cluster.vmac_of(group).to_string(),
+                mac: host_mode::mac_of(&loaded.config, vip.address)
+                    .unwrap_or(cluster.vmac_of(group))
+                    .to_string(),
                 owned: main_worker.serving,
                 conflict: conflict.map(|conflict| conflict.mac.to_string()),
             }

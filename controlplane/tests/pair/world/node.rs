@@ -79,6 +79,7 @@ impl Node {
             last_kick_us: serves.then_some(now_us),
             lan: None,
             served_elsewhere_us: None,
+            conflict_us: None,
             removal_ready: 0,
             exchanged: [None; 3],
         }

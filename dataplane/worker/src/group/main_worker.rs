@@ -32,6 +32,9 @@ impl<S: ControlPlane> MainWorker<S> {
         io: &mut Io<N>,
     ) -> replication::Directive {
         replica.check_flooding(now_us, io);
+        if let Some((address, mac)) = self.control_plane.take_conflict() {
+            io.handle_claim(&mut replica.ownership, now_us, address, mac);
+        }
         let (report, stalled_us) = replica.mailbox.collect_reports(now_us);
         // Require two consecutive reports, so that frames handed off to the main worker have been sent in between.
         let quiesced = report.quiesce_id != 0 && report.quiesce_id == replica.directive.quiesce;
@@ -55,6 +58,7 @@ impl<S: ControlPlane> MainWorker<S> {
             first_packet_us: report.first_packet_us,
             last_kick_us: report.last_kick_us,
             lan: io.probe.as_ref().map(LanProbe::report),
+            conflict_us: conflict.as_ref().and_then(|conflict| conflict.last_seen_us()),
             served_elsewhere_us: conflict
                 .as_ref()
                 .and_then(|conflict| conflict.served_elsewhere_us),

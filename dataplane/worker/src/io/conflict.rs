@@ -44,6 +44,10 @@ impl Conflict {
         !known
     }
 
+    pub fn last_seen_us(&self) -> Option<u64> {
+        self.host.map(|host| host.last_seen_us)
+    }
+
     pub fn record_probe(&mut self, now_us: u64) {
         self.probed_us = now_us;
     }

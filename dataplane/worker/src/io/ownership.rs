@@ -94,7 +94,7 @@ impl<N: Nic> Io<N> {
         let Io { ports: Ports { lan, .. }, counters, .. } = self;
         let (serves, silent) = (ownership.serves(), ownership.is_silent());
         // If each node serves from its own MAC address, the network moves the VIP and replies to probes itself.
-        let moved = ownership.vmac == lan.local.mac;
+        let moved = ownership.vmac == lan.local.mac || lan.net.router.is_some();
         let Some(conflict) = &mut ownership.conflict else { return };
         if now_us < conflict.next_deadline_us(serves) || silent {
             return;

@@ -219,6 +219,9 @@ impl<N: Nic> Port<N> {
     /// Returns a neighbor's MAC address, and refreshes it if it is stale.
     #[inline]
     fn mac_of(&mut self, now_us: u64, hop: Addr, counters: &mut Counters) -> Option<Mac> {
+        if self.net.router.is_some() {
+            return self.net.router;
+        }
         match self.neighbors.lookup(now_us, hop) {
             Lookup::Known(mac) => Some(mac),
             Lookup::Stale(mac) => {

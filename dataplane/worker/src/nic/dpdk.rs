@@ -4,8 +4,9 @@ use std::os::fd::BorrowedFd;
 
 use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, QueuePair};
-use engine::wire::ethernet::Mac;
+use engine::wire::ethernet::{self, Mac};
 
+use super::tunnel::{self, Tunnel};
 use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 use crate::counters::Counters;
 
@@ -14,6 +15,8 @@ use crate::counters::Counters;
 #[derive(Debug)]
 pub struct DpdkNic {
     queues: Option<QueuePair>,
+    /// Replaces the queues on a link that goes through the host's network.
+    tunnel: Option<Box<Tunnel<Mbuf>>>,
     pool: Mempool,
     gso_pool: Option<Mempool>,
     mac: Mac,
@@ -31,7 +34,27 @@ impl DpdkNic {
             tso: gso_pool.is_some(),
             ipv4_only: !port.offloads_ipv6(),
         };
-        DpdkNic { queues, pool, gso_pool, mac, mtu: port.mtu(), offloads }
+        DpdkNic { queues, tunnel: None, pool, gso_pool, mac, mtu: port.mtu(), offloads }
+    }
+
+    /// Creates a share of a link without a port. Only the main worker has the `tunnel`.
+    #[must_use]
+    pub fn for_tunnel(
+        tunnel: Option<Tunnel<Mbuf>>,
+        mtu: u16,
+        pool: Mempool,
+        gso_pool: Option<Mempool>,
+    ) -> DpdkNic {
+        let offloads = Offloads { tso: gso_pool.is_some(), ..tunnel::OFFLOADS };
+        DpdkNic {
+            queues: None,
+            tunnel: tunnel.map(Box::new),
+            pool,
+            gso_pool,
+            mac: tunnel::MAC,
+            mtu,
+            offloads,
+        }
     }
 }
 
@@ -51,10 +74,11 @@ impl Nic for DpdkNic {
     }
 
     fn has_queues(&self) -> bool {
-        self.queues.is_some()
+        self.queues.is_some() || self.tunnel.is_some()
     }
 
     fn add_drops(&self, counters: &mut Counters) {
+        self.tunnel.iter().for_each(|tunnel| tunnel.add_drops(counters));
         let Some(QueuePair { rx, tx }) = &self.queues else { return };
         counters.drop_vlan += rx.foreign_frames();
         counters.drop_too_long += rx.counters().chains_dropped + tx.counters().too_long;
@@ -65,6 +89,11 @@ impl Nic for DpdkNic {
     fn receive(&mut self, into: &mut ArrayVec<Mbuf, BURST>) {
         if let Some(queues) = &mut self.queues {
             queues.rx.receive(into);
+        } else if let Some(tunnel) = &mut self.tunnel {
+            tunnel.receive(into, |len| match len <= ethernet::HEADER_LEN + usize::from(self.mtu) {
+                true => self.pool.allocate(),
+                false => self.gso_pool?.allocate(),
+            });
         }
     }
 
@@ -82,6 +111,8 @@ impl Nic for DpdkNic {
     fn transmit(&mut self, burst: &mut ArrayVec<Mbuf, BURST>) {
         if let Some(queues) = &mut self.queues {
             queues.tx.transmit(burst);
+        } else if let Some(tunnel) = &mut self.tunnel {
+            tunnel.transmit(burst);
         }
     }
 
@@ -97,7 +128,10 @@ impl Nic for DpdkNic {
     }
 
     fn arm(&mut self) -> Option<BorrowedFd<'_>> {
-        self.queues.as_mut()?.rx.arm()
+        match &self.tunnel {
+            Some(tunnel) => tunnel.descriptor(),
+            None => self.queues.as_mut()?.rx.arm(),
+        }
     }
 
     fn disarm(&mut self, failed: bool) {

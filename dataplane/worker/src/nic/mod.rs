@@ -4,6 +4,7 @@
 #[cfg(feature = "dpdk")]
 pub mod dpdk;
 pub mod memory;
+pub mod tunnel;
 
 use std::os::fd::BorrowedFd;
 

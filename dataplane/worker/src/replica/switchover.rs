@@ -80,7 +80,9 @@ impl<N: Nic> Replica<N> {
             return forward_to_peer(now_us, self.ownership.vmac, peer, frame, io);
         }
         let is_taking_over = matches!(self.state, State::Applying { .. } | State::Ready);
-        let should_queue = self.holds_segments || is_taking_over && !silent;
+        // Behind a router, a new primary is silent until it learns that the route exists.
+        let may_serve = !silent || io.ports.lan.net.router.is_some();
+        let should_queue = self.holds_segments || is_taking_over && may_serve;
         if !should_queue || !self.may_be_ours(port) {
             io.counters.drop_not_serving += 1;
             return;

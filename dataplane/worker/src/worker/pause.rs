@@ -20,7 +20,7 @@ use crate::replica::Replica;
 /// Even past a deadline, an idle loop sleeps rather than yields: on a busy core, Linux's fair scheduler delays a yielding
 /// thread by tens of milliseconds, but runs a waking thread immediately.
 const MIN_WAIT_US: u64 = 1;
-const MAX_WAIT_US: u64 = 8_000;
+const MAX_WAIT_US: u64 = 20_000;
 /// The limit while frames are flooded to a backup, whose arrival times are uncertain by the length of a wait.
 const MAX_BUFFERING_WAIT_US: u64 = 1_000;
 /// The polling interval while the LAN port accepts no frames.

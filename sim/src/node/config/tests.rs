@@ -150,6 +150,7 @@ impl Values {
             &[
                 ("name", &pool.name),
                 ("source", &pool.sources),
+                ("source_only", &pool.sources_only),
                 ("balance", &pool.balance),
                 ("failback", &(pool.balance == Balance::SingleWriter { failback: true })),
                 ("proxy_header", &pool.proxy_header),

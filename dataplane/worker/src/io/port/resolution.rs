@@ -42,7 +42,7 @@ impl<N: Nic> Port<N> {
 
     /// Returns whether `address` is reached without a gateway, and if so, records it as recently seen.
     fn is_neighbor(&mut self, address: Addr) -> bool {
-        if self.net.next_hop(address) != address {
+        if self.net.router.is_some() || self.net.next_hop(address) != address {
             return false;
         }
         if !self.net.is_peer(address) {
@@ -72,7 +72,7 @@ impl<N: Nic> Port<N> {
 
     /// Returns the MAC address of the next hop to `destination`, if known. Never sends a request.
     pub fn next_hop_mac(&self, destination: Addr) -> Option<Mac> {
-        self.neighbors.known_mac(self.net.next_hop(destination))
+        self.net.router.or_else(|| self.neighbors.known_mac(self.net.next_hop(destination)))
     }
 
     /// Sends a single request for the next hop to a possibly forged sender, without queuing a packet or keeping state.
@@ -149,7 +149,7 @@ impl<N: Nic> Port<N> {
     /// Resolves the next hop to `destination` ahead of time.
     pub fn warm_up(&mut self, now_us: u64, destination: Addr, counters: &mut Counters) {
         let hop = self.net.next_hop(destination);
-        if self.neighbors.prefetch(now_us, hop) {
+        if self.net.router.is_none() && self.neighbors.prefetch(now_us, hop) {
             self.send_request(hop, None, counters);
         }
     }

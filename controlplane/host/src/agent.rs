@@ -1,0 +1,303 @@
+//! The agent: a process that attracts the VIPs' traffic only while its node renews a lease.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read, Write};
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use rustix::event::{PollFd, PollFlags, poll};
+use socket2::Socket;
+
+use crate::connectivity::{ConnectivityTest, Neighbor};
+use crate::neighbors::{self, Message, Neighbors};
+use crate::{Interface, Lease, Plan, Request, Status, Topology, forwarding, netlink};
+
+/// The interval for rereading the topology and restoring deleted routes, and the longest one between announcements.
+const PERIOD: Duration = Duration::from_secs(1);
+const FIRST_REPEAT: Duration = Duration::from_millis(15);
+const COLD_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const ACTIVE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a switchover waits for the successor's announcement, which never arrives from another subnet.
+const SUCCESSOR_WAIT: Duration = Duration::from_millis(50);
+const RECENT_NEIGHBORS: usize = 4;
+
+/// Runs the agent until the node, which is connected to its standard input, has ended. `plan` is a [`Plan`] as JSON.
+///
+/// # Errors
+/// Fails if the host's settings cannot be changed. The node then exits too, so that its peer takes over.
+pub fn run(plan: &str) -> anyhow::Result<()> {
+    let plan: Plan = serde_json::from_str(plan)?;
+    // A signal to all processes named `holdfast` must not stop the lease from expiring.
+    rustix::thread::set_name(c"hf-agent")?;
+    let result = Agent::new(plan.clone()).and_then(Agent::serve);
+    result.and(forwarding::unregister(&plan))
+}
+
+struct Agent {
+    plan: Plan,
+    device: u32,
+    node: UnixStream,
+    neighbors: Neighbors,
+    topology: Topology,
+    /// The interface index of each VIP. It is kept while the interface has lost its address along with its carrier.
+    interfaces: BTreeMap<IpAddr, u32>,
+    groups: Vec<Socket>,
+    recent: VecDeque<Neighbor>,
+    request: Request,
+    holding: Option<Holding>,
+    successor_due: Option<Instant>,
+    test: Option<ConnectivityTest>,
+    conflict: Option<(IpAddr, [u8; 6])>,
+    next_period: Instant,
+    next_probe: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct Holding {
+    since: Instant,
+    expires: Instant,
+    next_announcement: Instant,
+}
+
+impl Agent {
+    fn new(plan: Plan) -> anyhow::Result<Agent> {
+        let (node, now) =
+            (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), Instant::now());
+        node.set_nonblocking(true)?;
+        Ok(Agent {
+            device: nix::net::if_::if_nametoindex(&*plan.device)?,
+            plan,
+            node,
+            neighbors: Neighbors::open().context("cannot open a packet socket")?,
+            topology: Topology::default(),
+            interfaces: BTreeMap::new(),
+            groups: Vec::new(),
+            recent: VecDeque::new(),
+            request: Request::default(),
+            holding: None,
+            successor_due: None,
+            test: None,
+            conflict: None,
+            next_period: now,
+            next_probe: now,
+        })
+    }
+
+    fn serve(mut self) -> anyhow::Result<()> {
+        // Running `nft` can take seconds on a host with many rules.
+        thread::Builder::new().name("hf-forwarding".into()).spawn(forwarding::watch()?)?;
+        let mut reported = None;
+        loop {
+            let now = Instant::now();
+            if now >= self.next_period {
+                (self.next_period, reported) = (now + PERIOD, None);
+                self.read_topology();
+                self.add_routes()?;
+            }
+            let mut requests = [0; 4096];
+            match self.node.read(&mut requests).map(|len| requests[..len].last_chunk()) {
+                Ok(Some(latest)) => self.apply(now, Request::from_bytes(*latest))?,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return Ok(()),
+            }
+            if self.holding.is_some_and(|it| now >= it.expires) {
+                self.release(now)?;
+            }
+            self.neighbors.receive().iter().for_each(|message| self.handle(now, message));
+            self.send_due(now);
+            let status = self.take_status();
+            if reported != Some(status) {
+                // The queue of a frozen node fills up.
+                let is_sent = self
+                    .node
+                    .write_all((serde_json::to_string(&status)? + "\n").as_bytes())
+                    .is_ok();
+                reported = is_sent.then_some(Status { conflict: None, ..status });
+            }
+            self.wait();
+        }
+    }
+
+    fn wait(&self) {
+        let deadlines = [
+            self.holding.map(|it| it.expires.min(it.next_announcement)),
+            self.test.as_ref().map(|test| test.next_round),
+            self.probe_interval().map(|_| self.next_probe),
+            self.successor_due,
+        ];
+        let timeout =
+            deadlines.into_iter().flatten().fold(self.next_period, Instant::min) - Instant::now();
+        let [arp, ndp] = self.neighbors.sockets.each_ref().map(AsFd::as_fd);
+        let mut descriptors =
+            [self.node.as_fd(), arp, ndp].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        let _interrupted = poll(&mut descriptors, Some(&timeout.try_into().unwrap_or_default()));
+    }
+
+    fn read_topology(&mut self) {
+        let Some(topology) = Topology::read().ok().filter(|it| *it != self.topology) else {
+            return;
+        };
+        for vip in &self.plan.vips {
+            let previous = self.interfaces.get(vip).and_then(|index| topology.at(*index));
+            let current =
+                topology.facing(*vip).or(previous).or(topology.owner_of(self.plan.address));
+            self.interfaces.extend(current.map(|it| (*vip, it.index)));
+        }
+        self.topology = topology;
+        let join = |(vip, on)| match vip {
+            IpAddr::V4(_) => None,
+            IpAddr::V6(vip) => neighbors::join_solicited_group(on, vip).ok(),
+        };
+        self.groups = self.vips().filter_map(join).collect();
+    }
+
+    fn interface_of(&self, vip: IpAddr) -> Option<&Interface> {
+        self.topology.at(*self.interfaces.get(&vip)?)
+    }
+
+    fn vips(&self) -> impl Iterator<Item = (IpAddr, &Interface)> {
+        self.plan.vips.iter().filter_map(|vip| Some((*vip, self.interface_of(*vip)?)))
+    }
+
+    fn apply(&mut self, now: Instant, request: Request) -> anyhow::Result<()> {
+        if !request.tests_connectivity {
+            self.test = None;
+        } else if self.test.is_none() {
+            self.test = Some(ConnectivityTest::new(now, self.plan.timeout));
+        }
+        if request.probes_vips && !self.request.probes_vips {
+            self.next_probe = now;
+        }
+        self.request = request;
+        let expires = now + self.plan.timeout;
+        match (request.lease, &mut self.holding) {
+            (Lease::Renew, Some(holding)) => holding.expires = expires,
+            (Lease::Renew, None) => {
+                self.holding = Some(Holding { since: now, expires, next_announcement: now });
+                self.next_probe = now + ACTIVE_PROBE_INTERVAL;
+                self.add_routes()?;
+            }
+            (Lease::Release, Some(_)) => self.release(now)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add_routes(&self) -> anyhow::Result<()> {
+        for &address in
+            self.plan.vips.iter().filter(|_| self.holding.is_some()).chain(&self.plan.internal)
+        {
+            // A local client needs a source address that the peer's host can reach after a failover.
+            let source = self.interface_of(address).and_then(|on| on.source_for(address));
+            netlink::add_route(self.device, address, source)
+                .with_context(|| format!("cannot route {address} to {}", self.plan.device))?;
+        }
+        Ok(())
+    }
+
+    fn release(&mut self, now: Instant) -> anyhow::Result<()> {
+        (self.holding, self.successor_due) = (None, Some(now + SUCCESSOR_WAIT));
+        self.plan.vips.iter().try_for_each(|vip| {
+            netlink::delete_route(self.device, *vip)
+                .with_context(|| format!("cannot withdraw the route to {vip}"))
+        })
+    }
+
+    fn handle(&mut self, now: Instant, message: &Message) {
+        let Some(on) = self.topology.at(message.interface) else { return };
+        let is_vip = |address: &IpAddr| self.interfaces.get(address) == Some(&on.index);
+        let neighbor = (on.index, message.sender);
+        if is_vip(&message.sender) {
+            self.successor_due = None;
+            // The previous primary's last announcement may arrive just after a takeover.
+            let is_unexpected =
+                self.request.probes_vips || self.holding.is_some_and(|it| now - it.since > PERIOD);
+            if is_unexpected && on.mac() != Some(message.mac.0) {
+                self.conflict = Some((message.sender, message.mac.0));
+            }
+        } else if let Some(vip) = message.target.filter(is_vip) {
+            if self.holding.is_some() && self.request.lease == Lease::Renew {
+                self.neighbors.advertise(on, vip, Some(message));
+            }
+            if !self.recent.contains(&neighbor) && !message.sender.is_unspecified() {
+                self.recent.truncate(RECENT_NEIGHBORS - 1);
+                self.recent.push_front(neighbor);
+            }
+        } else if message.target.is_none() && message.is_unicast {
+            self.test.iter_mut().for_each(|test| test.record_reply(neighbor));
+        }
+    }
+
+    fn probe_interval(&self) -> Option<Duration> {
+        match self.holding {
+            Some(_) => self.plan.detects_conflicts.then_some(ACTIVE_PROBE_INTERVAL),
+            None => self.request.probes_vips.then_some(COLD_PROBE_INTERVAL),
+        }
+    }
+
+    fn send_due(&mut self, now: Instant) {
+        self.successor_due.take_if(|due| now >= *due);
+        if let Some(holding) = self.holding.as_mut().filter(|it| now >= it.next_announcement) {
+            holding.next_announcement =
+                now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
+            if self.request.lease == Lease::Renew {
+                self.vips().for_each(|(vip, on)| self.neighbors.advertise(on, vip, None));
+            }
+        }
+        if let Some(interval) = self.probe_interval().filter(|_| now >= self.next_probe) {
+            self.next_probe = now + interval;
+            // A router with proxy ARP would respond for a VIP outside the subnet.
+            let on_link = self.vips().filter(|(vip, on)| on.subnet_of(*vip).is_some());
+            on_link.for_each(|(vip, on)| self.neighbors.solicit(on, vip));
+            // No probe finds this host itself, where keepalived may still have the address.
+            let assigned = |vip: &IpAddr| {
+                Some((*vip, self.topology.owner_of(*vip)?.mac().unwrap_or_default()))
+            };
+            self.conflict = self.conflict.or(self.plan.vips.iter().find_map(assigned));
+        }
+        if let Some(mut test) = self.test.take_if(|test| now >= test.next_round) {
+            self.read_topology();
+            let peers = self
+                .plan
+                .peers
+                .iter()
+                .filter_map(|peer| Some((self.topology.facing(*peer)?.index, *peer)));
+            let all = self.gateways().chain(peers).chain(self.recent.iter().copied()).collect();
+            for (index, address) in test.start_round(now, all) {
+                self.topology
+                    .at(*index)
+                    .into_iter()
+                    .for_each(|on| self.neighbors.solicit(on, *address));
+            }
+            self.test = Some(test);
+        }
+    }
+
+    /// Returns the gateways on the VIPs' interfaces. One on a management network would prove nothing.
+    fn gateways(&self) -> impl Iterator<Item = Neighbor> {
+        let all = self
+            .topology
+            .default_routes
+            .iter()
+            .filter_map(|route| Some((route.interface, route.gateway?)));
+        all.filter(|(index, _)| self.vips().any(|(_, on)| on.index == *index && on.link.is_some()))
+    }
+
+    fn take_status(&mut self) -> Status {
+        let has_carrier =
+            self.vips().filter(|(_, on)| on.has_carrier).count() == self.plan.vips.len();
+        let has_gateway = self.gateways().next().is_some();
+        Status {
+            serial: self.request.serial,
+            holds_vips: self.holding.is_some(),
+            can_redirect: self.holding.is_none() && self.successor_due.is_none(),
+            has_carrier,
+            is_connected: self.test.as_ref().and_then(|test| test.result(has_gateway, has_carrier)),
+            conflict: self.conflict.take(),
+        }
+    }
+}

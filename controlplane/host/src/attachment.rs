@@ -1,0 +1,153 @@
+//! Creates a node's device, and starts its agent.
+//!
+//! The device is a veth pair, since a packet socket batches its frames and a tap does not. The node's end is in a
+//! private network namespace, so the kernel removes the pair and its routes however the node ends.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::net::{Ipv4Addr, Shutdown};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Context;
+use nix::sched::{CloneFlags, setns, unshare};
+
+use crate::forwarding::{self, Setting};
+use crate::{Blackhole, Plan, Status, netlink};
+
+const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
+/// The host's address on the device. Without one, even a loose reverse path filter drops redirected segments.
+const HOST_ADDRESS: Ipv4Addr = Ipv4Addr::new(254, 73, 0, 1);
+/// The number of seconds without a status after which the agent has failed. A pause of the machine counts only once.
+const MAX_SILENT_S: u32 = 10;
+
+/// A node's connection to its host. Dropping it waits until the host's settings have been restored.
+#[derive(Debug)]
+pub struct Attachment {
+    namespace: File,
+    stream: UnixStream,
+    agent: Child,
+    /// Absent once the agent is expected to exit.
+    in_use: Option<Arc<()>>,
+}
+
+impl Attachment {
+    /// Prepares the host. The agent is this executable with the arguments `subcommand` and the plan.
+    ///
+    /// # Errors
+    /// Fails if another node uses the device, or if the host's settings cannot be changed.
+    pub fn new(plan: &Plan, subcommand: &str) -> anyhow::Result<Attachment> {
+        let registration = forwarding::register(plan)?;
+        let attach = || {
+            let namespace = create_device(plan).with_context(|| format!("cannot create the device {}; host mode needs CAP_NET_ADMIN and CAP_SYS_ADMIN, and IPv6 if a VIP uses it", plan.device))?;
+            plan.vips.iter().copied().for_each(Blackhole::delete);
+            forwarding::update(true)?;
+            let (stream, theirs) = UnixStream::pair()?;
+            let mut command = Command::new("/proc/self/exe");
+            command.arg0("holdfast").args([subcommand, &serde_json::to_string(plan)?]);
+            // The agent inherits the lock on the registration, and must not be stopped along with the node by Ctrl-Z.
+            command.stdin(OwnedFd::from(theirs)).stdout(registration).process_group(0);
+            Ok(Attachment {
+                namespace,
+                stream,
+                agent: command.spawn().context("cannot start the host agent")?,
+                in_use: Some(Arc::default()),
+            })
+        };
+        attach().inspect_err(|_| drop(forwarding::unregister(plan)))
+    }
+
+    /// Runs `work` in the network namespace of the node's end of the device.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot change its namespace.
+    pub fn enter<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
+        within(&self.namespace, work)
+    }
+
+    /// Returns the stream to which the node writes its [`Request`](crate::Request)s.
+    ///
+    /// # Errors
+    /// Fails if the process has too many open files.
+    pub fn requests(&self) -> io::Result<UnixStream> {
+        self.stream.try_clone()
+    }
+
+    /// Starts a thread that passes each status to `report`, and finally `None` if the agent fails.
+    ///
+    /// # Errors
+    /// Fails if the thread cannot be started.
+    pub fn watch(&self, report: impl Fn(Option<Status>) + Send + 'static) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(Duration::from_secs(1)))?;
+        let mut reader = BufReader::new(self.stream.try_clone()?);
+        let in_use = self.in_use.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let work = move || {
+            let (mut line, mut silent_s) = (String::new(), 0);
+            while silent_s < MAX_SILENT_S {
+                silent_s += 1;
+                if let Ok(1..) = reader.read_line(&mut line) {
+                    report(serde_json::from_str(&std::mem::take(&mut line)).ok());
+                    silent_s = 0;
+                }
+            }
+            if in_use.strong_count() > 0 {
+                report(None);
+            }
+        };
+        thread::Builder::new().name("host".into()).spawn(work).map(drop)
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.in_use = None;
+        let _ended = (self.stream.shutdown(Shutdown::Both), self.agent.wait());
+    }
+}
+
+fn within<T>(namespace: &File, work: impl FnOnce() -> T) -> io::Result<T> {
+    let own = File::open(OWN_NAMESPACE)?;
+    setns(namespace, CloneFlags::CLONE_NEWNET)?;
+    let result = work();
+    setns(own, CloneFlags::CLONE_NEWNET)?;
+    Ok(result)
+}
+
+/// Creates the device, and returns the namespace of the node's end.
+fn create_device(plan: &Plan) -> anyhow::Result<File> {
+    let name = &*plan.device;
+    let namespace = within(&File::open(OWN_NAMESPACE)?, || {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        File::open(OWN_NAMESPACE)
+    })??;
+    // The kernel removes the previous incarnation's device asynchronously.
+    netlink::delete_link(name)?;
+    netlink::add_veth(plan, namespace.as_fd())?;
+    within(&namespace, || {
+        let _no_ipv6 = Setting::ipv6(name, "disable_ipv6").set(1);
+        // A new namespace inherits this from the host.
+        Setting::ipv4(name, "forwarding").set(0)?;
+        anyhow::Ok(netlink::set_up(name)?)
+    })??;
+    // After a switchover, the node sends its clients' late segments back through the host.
+    Setting::ipv4(name, "rp_filter").set(2)?;
+    Setting::ipv4(name, "accept_local").set(1)?;
+    if plan.vips.iter().any(|vip| vip.is_ipv6()) {
+        // Without a link-local address and a router's multicast groups, the kernel sends nothing of its own.
+        for (key, value) in
+            [("addr_gen_mode", 1), ("accept_ra", 0), ("forwarding", 0), ("disable_ipv6", 0)]
+        {
+            Setting::ipv6(name, key).set(value)?;
+        }
+    } else {
+        let _no_ipv6 = Setting::ipv6(name, "disable_ipv6").set(1);
+    }
+    netlink::set_up(name)?;
+    netlink::add_address(nix::net::if_::if_nametoindex(name)?, HOST_ADDRESS.into())?;
+    Ok(namespace)
+}

@@ -1,0 +1,254 @@
+//! Enables IP forwarding for the nodes of this host, without making it a router for other traffic.
+//!
+//! The settings are shared by all nodes in a network namespace, and must be restored even if their agents are killed.
+//! So each node has a locked file with its plan, another file records what has been changed, and [`update`] derives the
+//! settings from those files.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use rustix::net::{
+    self, AddressFamily, RecvFlags, SocketFlags, SocketType, netlink::SocketAddrNetlink, sockopt,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Plan, Topology, netlink, ruleset};
+
+const DIRECTORY: &str = "/run/holdfast-host";
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for the agent of its previous incarnation to exit.
+const PREDECESSOR_WAIT: Duration = Duration::from_secs(10);
+
+/// The forwarding that the host did not do before.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Changes {
+    /// The indices of the interfaces from which IPv4 is forwarded.
+    pub ipv4: BTreeSet<u32>,
+    /// IPv6 forwarding has one switch for all interfaces.
+    pub ipv6: bool,
+    ruleset: String,
+}
+
+/// A sysctl of an interface, or of `all` or `default`.
+#[derive(Debug)]
+pub struct Setting(String);
+
+impl Setting {
+    pub fn ipv4(interface: &str, key: &str) -> Setting {
+        Setting(format!("/proc/sys/net/ipv4/conf/{interface}/{key}"))
+    }
+
+    pub fn ipv6(interface: &str, key: &str) -> Setting {
+        Setting(format!("/proc/sys/net/ipv6/conf/{interface}/{key}"))
+    }
+
+    fn is(&self, value: u8) -> bool {
+        fs::read_to_string(&self.0).is_ok_and(|text| text.trim().parse() == Ok(value))
+    }
+
+    pub fn set(&self, value: u8) -> anyhow::Result<()> {
+        fs::write(&self.0, value.to_string()).with_context(|| format!("cannot write {}", self.0))
+    }
+
+    /// Changes the value if it is `old`. An interface that has disappeared is ignored.
+    fn replace(&self, old: u8, new: u8) -> anyhow::Result<()> {
+        if self.is(old) { self.set(new) } else { Ok(()) }
+    }
+}
+
+/// The locked directory of this network namespace.
+struct Files {
+    directory: PathBuf,
+    _lock: File,
+}
+
+impl Files {
+    fn lock() -> anyhow::Result<Files> {
+        let open = || {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(DIRECTORY)?;
+            let lock = File::open(DIRECTORY)?;
+            lock.lock()?;
+            let namespace = fs::metadata("/proc/thread-self/ns/net")?.ino();
+            io::Result::Ok(Files {
+                directory: format!("{DIRECTORY}/{namespace}").into(),
+                _lock: lock,
+            })
+        };
+        open().with_context(|| format!("cannot lock {DIRECTORY}; host mode must run as root"))
+    }
+
+    fn of_node(&self, plan: &Plan) -> PathBuf {
+        self.directory.join(&plan.device).with_extension("node")
+    }
+
+    /// Returns the plans of the running nodes.
+    fn plans(&self) -> anyhow::Result<Vec<Plan>> {
+        let paths: BTreeSet<_> =
+            fs::read_dir(&self.directory)?.flatten().map(|entry| entry.path()).collect();
+        let mut plans = Vec::new();
+        for path in paths.iter().filter(|path| path.extension() == Some("node".as_ref())) {
+            if File::open(path)?.try_lock().is_err() {
+                plans.push(serde_json::from_slice(&fs::read(path)?)?);
+            }
+        }
+        Ok(plans)
+    }
+
+    fn load(&self) -> Changes {
+        let bytes = fs::read(self.directory.join("changes")).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn store(&self, changes: &Changes) -> io::Result<()> {
+        fs::write(self.directory.join("new"), serde_json::to_vec(changes)?)?;
+        fs::rename(self.directory.join("new"), self.directory.join("changes"))
+    }
+}
+
+/// Registers a node for as long as the returned file is open.
+pub fn register(plan: &Plan) -> anyhow::Result<File> {
+    let deadline = Instant::now() + PREDECESSOR_WAIT;
+    while Instant::now() < deadline {
+        let files = Files::lock()?;
+        fs::create_dir_all(&files.directory)?;
+        let mut file = File::options().create(true).append(true).open(files.of_node(plan))?;
+        if file.try_lock().is_ok() {
+            file.set_len(0)?;
+            file.write_all(&serde_json::to_vec(plan)?)?;
+            return Ok(file);
+        }
+        drop(files);
+        thread::sleep(Duration::from_millis(20));
+    }
+    anyhow::bail!(
+        "another node on this host uses the device {}; give each cluster its own cluster.control_port",
+        plan.device
+    )
+}
+
+/// Removes a node's device and registration, and restores the settings if it was the last node.
+pub fn unregister(plan: &Plan) -> anyhow::Result<()> {
+    let deleted = netlink::delete_link(&plan.device);
+    fs::remove_file(Files::lock()?.of_node(plan))?;
+    update(false).and(deleted.map_err(Into::into))
+}
+
+/// Restores the settings that killed agents have left behind.
+///
+/// # Errors
+/// Fails if the settings cannot be changed.
+pub fn clean_up() -> anyhow::Result<()> {
+    if fs::exists(DIRECTORY)? { update(false) } else { Ok(()) }
+}
+
+/// Makes the host's settings match the running nodes. With `reloads`, even an unchanged ruleset is loaded.
+pub fn update(reloads: bool) -> anyhow::Result<()> {
+    let files = Files::lock()?;
+    if !files.directory.exists() {
+        return Ok(());
+    }
+    let (plans, topology, old) = (files.plans()?, Topology::read()?, files.load());
+    let ipv4 = |name: &str| Setting::ipv4(name, "forwarding");
+    let mut new = old.clone();
+    // Another program, such as Docker, may have made the host a router in the meantime.
+    let routes_ipv4 = ipv4("all").is(1);
+    new.ipv4.retain(|index| !routes_ipv4 && topology.at(*index).is_some());
+    new.ipv6 &= Setting::ipv6("default", "forwarding").is(0);
+    if plans.is_empty() {
+        new.ipv4
+            .iter()
+            .filter_map(|index| topology.at(*index))
+            .try_for_each(|it| ipv4(&it.name).replace(1, 0))?;
+        if new.ipv6 {
+            Setting::ipv6("all", "forwarding").set(0)?;
+        }
+        let deleted = ruleset::load("");
+        return deleted.and(fs::remove_dir_all(&files.directory).map_err(Into::into));
+    }
+    let uses =
+        |is_ipv4| plans.iter().flat_map(|plan| &plan.vips).any(|vip| vip.is_ipv4() == is_ipv4);
+    if uses(true) && !routes_ipv4 {
+        new.ipv4.extend(
+            topology
+                .interfaces
+                .iter()
+                .filter(|it| it.name != "lo" && ipv4(&it.name).is(0))
+                .map(|it| it.index),
+        );
+    }
+    let enables_ipv6 = uses(false) && Setting::ipv6("all", "forwarding").is(0);
+    new.ipv6 |= enables_ipv6;
+    new.ruleset = ruleset::build(&plans, &topology, &new);
+    // The restrictions and the record must exist before forwarding is enabled.
+    if reloads || new != old {
+        ruleset::load(&new.ruleset)?;
+        files.store(&new)?;
+    }
+    let names = new.ipv4.iter().filter_map(|index| topology.at(*index)).map(|it| &it.name);
+    names
+        .chain(plans.iter().map(|plan| &plan.device))
+        .try_for_each(|name| ipv4(name).replace(0, 1))?;
+    if enables_ipv6 { enable_ipv6(&topology) } else { Ok(()) }
+}
+
+/// Enables IPv6 forwarding, but leaves each interface in the role of a host, so that it keeps its default route.
+fn enable_ipv6(topology: &Topology) -> anyhow::Result<()> {
+    let having = |key, value| -> Vec<Setting> {
+        topology
+            .interfaces
+            .iter()
+            .map(|it| Setting::ipv6(&it.name, key))
+            .filter(|it| it.is(value))
+            .collect()
+    };
+    let (hosts, learners) = (having("forwarding", 0), having("accept_ra", 1));
+    // With any other value, the kernel would purge the routes from router advertisements.
+    learners.iter().try_for_each(|it| it.replace(1, 2))?;
+    Setting::ipv6("all", "forwarding").set(1)?;
+    Setting::ipv6("default", "forwarding").set(0)?;
+    hosts.iter().try_for_each(|it| it.replace(1, 0))?;
+    learners.iter().try_for_each(|it| it.replace(2, 1))
+}
+
+/// Returns a task that calls [`update`] periodically, and as soon as a firewall reload has deleted the ruleset.
+pub fn watch() -> io::Result<impl FnOnce()> {
+    const TABLE_DELETED: [u8; 2] =
+        ((libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_DELTABLE) as u16).to_ne_bytes();
+    let socket = net::socket_with(
+        AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        Some(net::netlink::NETFILTER),
+    )?;
+    net::bind(&socket, &SocketAddrNetlink::new(0, 1 << (libc::NFNLGRP_NFTABLES - 1)))?;
+    sockopt::set_socket_timeout(&socket, sockopt::Timeout::Recv, Some(UPDATE_INTERVAL))?;
+    Ok(move || {
+        let (mut events, mut updated, mut has_failed) = (vec![0; 1 << 16], Instant::now(), false);
+        loop {
+            // A false match only costs a query.
+            let may_be_deleted = match net::recv(&socket, &mut events[..], RecvFlags::empty()) {
+                Ok((len, _)) => {
+                    events[..len].chunks(4).any(|word| word.starts_with(&TABLE_DELETED))
+                }
+                Err(error) => error == rustix::io::Errno::NOBUFS,
+            };
+            let is_deleted = may_be_deleted && !ruleset::exists();
+            if is_deleted || updated.elapsed() >= UPDATE_INTERVAL / 2 {
+                let result = update(is_deleted || has_failed);
+                if let (Err(error), false) = (&result, has_failed) {
+                    eprintln!(
+                        "holdfast: cannot update the host's forwarding settings; retrying: {error:#}"
+                    );
+                }
+                (updated, has_failed) = (Instant::now(), result.is_err());
+            }
+        }
+    })
+}

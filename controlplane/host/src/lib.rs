@@ -1,0 +1,55 @@
+//! Host mode: the node sits behind its host's kernel, which routes the VIPs to it while it is the primary.
+//!
+//! ```text
+//!  LAN --- NIC --- host's kernel --- veth --- node
+//!           |           | routes                | renews the lease
+//!           '------- agent (ARP, NDP) ----------'
+//! ```
+//!
+//! [`Attachment`] creates the device and starts the [`agent`], a separate process that outlives a frozen or killed
+//! node. The agent installs the routes and announces the VIPs for as long as the node renews its lease. It also keeps
+//! the host's `forwarding` settings up to date, and restores them at the end.
+
+pub mod agent;
+mod attachment;
+mod connectivity;
+mod forwarding;
+mod neighbors;
+mod netlink;
+mod protocol;
+mod ruleset;
+mod topology;
+
+use std::net::{SocketAddr, UdpSocket};
+
+use anyhow::Context;
+use nix::sys::socket::{setsockopt, sockopt};
+
+pub use attachment::Attachment;
+pub use forwarding::clean_up;
+pub use netlink::Blackhole;
+pub use protocol::{Lease, Plan, Request, Status};
+pub use topology::{Interface, Topology};
+
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+
+/// Opens a nonblocking socket for traffic between nodes. The host sends the datagrams of an `urgent` socket first.
+///
+/// # Errors
+/// Fails if the host does not have the address, or if the port is in use.
+pub fn bind(address: SocketAddr, urgent: bool) -> anyhow::Result<UdpSocket> {
+    let socket = UdpSocket::bind(address).with_context(|| {
+        format!("cannot listen on UDP {address}: node.address must belong to this host, and cluster.control_port and the next port must be free")
+    })?;
+    socket.set_nonblocking(true)?;
+    // In a container, the forced variants may not be permitted.
+    setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES)
+        .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &SOCKET_BUFFER_BYTES))?;
+    setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES)
+        .or_else(|_| setsockopt(&socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES))?;
+    if urgent {
+        // This is `TC_PRIO_INTERACTIVE` (tc-prio(8)).
+        setsockopt(&socket, sockopt::Priority, &6)?;
+    }
+    Ok(socket)
+}

@@ -1,0 +1,200 @@
+//! Changes and queries devices, routes and routing rules (rtnetlink(7)).
+
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+
+use netlink_packet_core::{
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
+use netlink_packet_route::link::{
+    InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
+use rustix::net::{self, RecvFlags, SendFlags, SocketFlags, SocketType};
+
+use crate::Plan;
+
+const CREATE: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
+/// The node's routes take precedence over those that a routing daemon has learned from the peer.
+const METRIC: u32 = 1;
+/// The last priority before the main table.
+const RULE_PRIORITY: u32 = 32_765;
+/// The kernel's default exceeds the node's buffers.
+const GSO_MAX_SIZE: u32 = 65_000;
+
+/// Sends a request in the calling thread's network namespace, and returns its single response.
+fn request(message: Message, flags: u16) -> io::Result<Option<Message>> {
+    let socket: OwnedFd =
+        net::socket_with(net::AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let mut message = NetlinkMessage::from(message);
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.finalize();
+    let mut buffer = [0; 4096];
+    message.serialize(&mut buffer[..message.buffer_len()]);
+    net::send(&socket, &buffer[..message.buffer_len()], SendFlags::empty())?;
+    // The kernel queues its response before `send` returns.
+    let (len, _) = net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
+    match NetlinkMessage::deserialize(&buffer[..len]).map_err(io::Error::other)?.payload {
+        NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
+        NetlinkPayload::InnerMessage(response) => Ok(Some(response)),
+        _ => Ok(None),
+    }
+}
+
+/// Makes a change. The error `done` means that it has already been made.
+fn change(message: Message, flags: u16, done: i32) -> io::Result<()> {
+    request(message, flags)
+        .map(drop)
+        .or_else(|error| if error.raw_os_error() == Some(done) { Ok(()) } else { Err(error) })
+}
+
+fn family_and_length(address: IpAddr) -> (AddressFamily, u8) {
+    if address.is_ipv4() { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) }
+}
+
+fn link(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes.push(LinkAttribute::IfName(name.into()));
+    link.attributes.extend(attributes);
+    link
+}
+
+/// Creates a veth pair whose other end has the same name in `namespace`.
+pub fn add_veth(plan: &Plan, namespace: BorrowedFd<'_>) -> io::Result<()> {
+    let mtu = LinkAttribute::Mtu(plan.mtu.into());
+    let peer = link(&plan.device, [mtu.clone(), LinkAttribute::NetNsFd(namespace.as_raw_fd())]);
+    let kind =
+        vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
+    let attributes = [
+        mtu,
+        LinkAttribute::Address(plan.mac.into()),
+        LinkAttribute::GsoMaxSize(GSO_MAX_SIZE),
+        LinkAttribute::LinkInfo(kind),
+    ];
+    request(Message::NewLink(link(&plan.device, attributes)), CREATE).map(drop)
+}
+
+/// Brings a device up without multicast and ARP. The kernel then sends all frames to the device's own MAC address.
+pub fn set_up(name: &str) -> io::Result<()> {
+    let mut link = link(name, []);
+    link.header.flags = LinkFlags::Up | LinkFlags::Noarp;
+    link.header.change_mask = link.header.flags | LinkFlags::Multicast;
+    request(Message::SetLink(link), NLM_F_ACK).map(drop)
+}
+
+pub fn delete_link(name: &str) -> io::Result<()> {
+    change(Message::DelLink(link(name, [])), NLM_F_ACK, libc::ENODEV)
+}
+
+/// Adds an address that the host never chooses as a source.
+pub fn add_address(device: u32, address: IpAddr) -> io::Result<()> {
+    let mut message = AddressMessage::default();
+    (message.header.family, message.header.prefix_len) = family_and_length(address);
+    (message.header.index, message.header.scope) = (device, AddressScope::Host);
+    message.attributes.push(AddressAttribute::Local(address));
+    request(Message::NewAddress(message), CREATE).map(drop)
+}
+
+fn route_to(address: IpAddr) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    (route.header.address_family, route.header.destination_prefix_length) =
+        family_and_length(address);
+    route.attributes.push(RouteAttribute::Destination(address.into()));
+    route
+}
+
+fn route_through(device: u32, address: IpAddr) -> RouteMessage {
+    let mut route = route_to(address);
+    (route.header.table, route.header.protocol) =
+        (RouteHeader::RT_TABLE_MAIN, RouteProtocol::Static);
+    (route.header.scope, route.header.kind) = (RouteScope::Link, RouteType::Unicast);
+    route.attributes.extend([RouteAttribute::Oif(device), RouteAttribute::Priority(METRIC)]);
+    route
+}
+
+/// Routes `address` to a device. Local clients connect from `source`, if it is usable.
+pub fn add_route(device: u32, address: IpAddr, source: Option<IpAddr>) -> io::Result<()> {
+    let mut route = route_through(device, address);
+    route.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
+    match change(Message::NewRoute(route), CREATE, libc::EEXIST) {
+        Err(_) if source.is_some() => add_route(device, address, None),
+        result => result,
+    }
+}
+
+pub fn delete_route(device: u32, address: IpAddr) -> io::Result<()> {
+    change(Message::DelRoute(route_through(device, address)), NLM_F_ACK, libc::ESRCH)
+}
+
+/// How the host reaches an address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Route {
+    pub interface: u32,
+    pub gateway: Option<IpAddr>,
+}
+
+pub fn look_up(address: IpAddr) -> Option<Route> {
+    let Message::NewRoute(found) = request(Message::GetRoute(route_to(address)), 0).ok()?? else {
+        return None;
+    };
+    let mut route = Route::default();
+    for attribute in found.attributes {
+        match attribute {
+            RouteAttribute::Oif(index) => route.interface = index,
+            RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => {
+                route.gateway = Some(gateway.into())
+            }
+            RouteAttribute::Gateway(RouteAddress::Inet6(gateway)) => {
+                route.gateway = Some(gateway.into())
+            }
+            _ => {}
+        }
+    }
+    Some(route)
+}
+
+/// A routing rule that stops the kernel from forwarding the packets that a node receives through a packet socket. It is
+/// deleted on drop.
+#[derive(Debug)]
+pub struct Blackhole(RuleMessage);
+
+impl Blackhole {
+    /// # Errors
+    /// Fails without `CAP_NET_ADMIN`, or if the kernel lacks policy routing.
+    pub fn add(interface: &str, destination: IpAddr) -> io::Result<Blackhole> {
+        let mut rule = Blackhole::rule(destination);
+        rule.attributes.push(RuleAttribute::Iifname(interface.into()));
+        change(Message::NewRule(rule.clone()), CREATE, libc::EEXIST).map(|()| Blackhole(rule))
+    }
+
+    /// Deletes a rule that a killed node has left behind.
+    pub(crate) fn delete(destination: IpAddr) {
+        drop(Blackhole(Blackhole::rule(destination)));
+    }
+
+    fn rule(destination: IpAddr) -> RuleMessage {
+        let mut rule = RuleMessage::default();
+        (rule.header.family, rule.header.dst_len) = family_and_length(destination);
+        rule.header.action = RuleAction::Blackhole;
+        // systemd-networkd deletes foreign rules with any other protocol.
+        let protocol = RuleAttribute::Protocol(RouteProtocol::Kernel);
+        rule.attributes = vec![
+            RuleAttribute::Destination(destination),
+            RuleAttribute::Priority(RULE_PRIORITY),
+            protocol,
+        ];
+        rule
+    }
+}
+
+impl Drop for Blackhole {
+    fn drop(&mut self) {
+        let _absent = request(Message::DelRule(self.0.clone()), NLM_F_ACK);
+    }
+}

@@ -1,0 +1,97 @@
+//! The nftables table `inet holdfast`. It only adds restrictions: a packet must also pass the host's other tables.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::net::IpAddr;
+use std::process::{Command, Stdio};
+
+use anyhow::Context;
+use engine::wire::ethernet::Mac;
+
+use crate::forwarding::Changes;
+use crate::{Plan, Topology};
+
+/// Returns the chains of the table. Interfaces appear by index, because their names can contain quotes.
+pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
+    let [mut raw, mut forward, mut remote, mut local] = [const { String::new() }; 4];
+    for Plan { device, vips, internal, address, .. } in plans {
+        let facing =
+            vips.iter().filter_map(|vip| topology.interface_for(*vip, *address)).map(|it| it.index);
+        let uplinks =
+            set(facing.chain(topology.default_routes.iter().map(|route| route.interface)));
+        forward += &format!("iifname {device} accept\noifname {device} accept\n");
+        for vip in vips {
+            let ip = family(vip);
+            // A previous primary's host passes late packets on.
+            forward += &format!("{ip} daddr {vip} accept\n");
+            // A host sees only part of a connection that fails over, so conntrack would find its packets invalid.
+            // Connections of local programs and containers remain tracked, because they may depend on NAT.
+            if let Some(uplinks) = &uplinks {
+                raw += &format!("{ip} daddr {vip} iif {uplinks} notrack\n");
+                raw += &format!("{ip} daddr {vip} iifname {device} notrack\n");
+                raw +=
+                    &format!("{ip} saddr {vip} iifname {device} fib daddr oif {uplinks} notrack\n");
+            }
+        }
+        for source in internal {
+            let ip = family(source);
+            remote += &format!("{ip} saddr {source} iifname {device} masquerade\n");
+            local += &format!("{ip} saddr {source} iifname {device} snat {ip} to {ip} daddr\n");
+        }
+    }
+    let mut drops =
+        set(&changes.ipv4).map_or(String::new(), |it| format!("meta nfproto ipv4 iif {it} drop\n"));
+    drops += if changes.ipv6 { "meta nfproto ipv6 drop\n" } else { "" };
+    let macs = set(topology.interfaces.iter().filter_map(|it| it.mac().map(Mac)));
+    if let Some(macs) = macs.filter(|_| !drops.is_empty()) {
+        // With br_netfilter, bridged frames pass this hook too.
+        forward += &format!("meta iifkind \"bridge\" ether daddr != {macs} accept\n");
+    }
+    format!(
+        "chain untracked {{ type filter hook prerouting priority raw;\n{raw}}}\n\
+         chain only_vips {{ type filter hook forward priority filter;\n{forward}{drops}}}\n\
+         chain remote_checks {{ type nat hook postrouting priority 99;\n{remote}}}\n\
+         chain local_checks {{ type nat hook input priority 99;\n{local}}}\n"
+    )
+}
+
+fn family(address: &IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// Formats a set, which nftables does not allow to be empty.
+fn set(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+    let items: BTreeSet<String> = items.into_iter().map(|item| item.to_string()).collect();
+    (!items.is_empty()).then(|| format!("{{ {} }}", Vec::from_iter(items).join(", ")))
+}
+
+/// Replaces the table atomically, or deletes it if there are no chains.
+pub fn load(chains: &str) -> anyhow::Result<()> {
+    let table = if chains.is_empty() {
+        String::new()
+    } else {
+        format!("table inet holdfast {{\n{chains}}}\n")
+    };
+    nft(&format!("add table inet holdfast\ndelete table inet holdfast\n{table}"))
+}
+
+pub fn exists() -> bool {
+    nft("list table inet holdfast\n").is_ok()
+}
+
+fn nft(script: &str) -> anyhow::Result<()> {
+    let mut command = Command::new("nft");
+    command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .context("cannot run nft, which host mode needs; install the package nftables")?;
+    // If nft exits early, its own message is the more useful one.
+    let _closed = child.stdin.take().map(|mut input| input.write_all(script.as_bytes()));
+    let output = child.wait_with_output()?;
+    anyhow::ensure!(
+        output.status.success(),
+        "cannot load the nftables rules: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(())
+}

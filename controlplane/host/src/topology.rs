@@ -1,0 +1,141 @@
+//! A snapshot of the host's interfaces, addresses and default routes.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use nix::net::if_::InterfaceFlags;
+use nix::sys::socket::{LinkAddr, SockaddrStorage};
+
+use crate::netlink::{self, Route};
+
+/// Addresses for documentation (RFC 5737, RFC 9637), whose lookup finds the default routes without a dump of the table.
+const REMOTE: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)),
+    IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 1)),
+];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Interface {
+    pub name: String,
+    pub index: u32,
+    /// The addresses with their prefix lengths.
+    pub addresses: Vec<(IpAddr, u32)>,
+    pub(crate) has_carrier: bool,
+    /// The link-layer address, if this is an Ethernet interface that uses ARP.
+    pub(crate) link: Option<LinkAddr>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    pub(crate) interfaces: Vec<Interface>,
+    pub(crate) default_routes: Vec<Route>,
+}
+
+impl Interface {
+    /// Returns the address, with its prefix length, whose subnet contains `other`.
+    #[must_use]
+    pub fn subnet_of(&self, other: IpAddr) -> Option<(IpAddr, u32)> {
+        let contains = |(own, prefix): &(IpAddr, u32)| {
+            own.is_ipv4() == other.is_ipv4()
+                && (bits(*own) ^ bits(other)).leading_zeros() >= *prefix
+        };
+        self.addresses.iter().copied().filter(|(own, _)| *own != other).find(contains)
+    }
+
+    /// Returns the address from which this interface sends to `other`.
+    pub(crate) fn source_for(&self, other: IpAddr) -> Option<IpAddr> {
+        let any =
+            || self.addresses.iter().copied().find(|(own, _)| own.is_ipv4() == other.is_ipv4());
+        self.subnet_of(other).or_else(any).map(|(own, _)| own)
+    }
+
+    #[must_use]
+    pub fn mac(&self) -> Option<[u8; 6]> {
+        self.link?.addr()
+    }
+}
+
+impl Topology {
+    /// # Errors
+    /// Fails if the kernel does not list its interfaces.
+    pub fn read() -> io::Result<Topology> {
+        let mut interfaces: Vec<Interface> = Vec::new();
+        // All interfaces are listed before the first IP address.
+        for entry in nix::ifaddrs::getifaddrs()? {
+            if let Some((address, mask)) =
+                entry.address.and_then(ip).zip(entry.netmask.and_then(ip))
+            {
+                // An IPv4 address can have a label, such as `eth0:1`.
+                let name = entry.interface_name.split(':').next();
+                let owner = interfaces.iter_mut().find(|it| Some(&*it.name) == name);
+                owner
+                    .into_iter()
+                    .for_each(|it| it.addresses.push((address, bits(mask).count_ones())));
+                continue;
+            }
+            let link = entry.address.and_then(|address| address.as_link_addr().copied());
+            let by_name = || nix::net::if_::if_nametoindex(&*entry.interface_name).ok();
+            let Some(index) = link.map(|link| link.ifindex() as u32).or_else(by_name) else {
+                continue;
+            };
+            interfaces.push(Interface {
+                name: entry.interface_name,
+                index,
+                addresses: Vec::new(),
+                has_carrier: entry.flags.contains(InterfaceFlags::IFF_LOWER_UP),
+                link: link.filter(|link| {
+                    link.hatype() == libc::ARPHRD_ETHER
+                        && !entry.flags.contains(InterfaceFlags::IFF_NOARP)
+                }),
+            });
+        }
+        Ok(Topology {
+            interfaces,
+            default_routes: REMOTE.into_iter().filter_map(netlink::look_up).collect(),
+        })
+    }
+
+    /// Returns the interface that has `address`.
+    #[must_use]
+    pub fn owner_of(&self, address: IpAddr) -> Option<&Interface> {
+        self.interfaces.iter().find(|it| it.addresses.iter().any(|(own, _)| *own == address))
+    }
+
+    /// Returns the first interface with the smallest subnet that contains `address`.
+    #[must_use]
+    pub fn facing(&self, address: IpAddr) -> Option<&Interface> {
+        let candidates =
+            self.interfaces.iter().rev().filter_map(|it| Some((it, it.subnet_of(address)?.1)));
+        candidates.max_by_key(|(_, prefix)| *prefix).map(|(interface, _)| interface)
+    }
+
+    /// Returns the interface on which a VIP is announced. Outside all subnets, that is the one with the address `own`.
+    #[must_use]
+    pub fn interface_for(&self, vip: IpAddr, own: IpAddr) -> Option<&Interface> {
+        self.facing(vip).or_else(|| self.owner_of(own))
+    }
+
+    #[must_use]
+    pub fn has_gateway(&self) -> bool {
+        self.default_routes.iter().any(|route| route.gateway.is_some())
+    }
+
+    pub(crate) fn at(&self, index: u32) -> Option<&Interface> {
+        self.interfaces.iter().find(|it| it.index == index)
+    }
+}
+
+fn ip(address: SockaddrStorage) -> Option<IpAddr> {
+    address
+        .as_sockaddr_in()
+        .map(|it| it.ip().into())
+        .or(address.as_sockaddr_in6().map(|it| it.ip().into()))
+}
+
+/// Returns an address's bits, starting at the most significant one.
+fn bits(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}

@@ -1,0 +1,77 @@
+//! Distinguishes a failed peer from a failed cable, in a pair whose nodes share a single network.
+//!
+//! Without a third vote, a node that is unplugged would continue alone, and could win the tie when it returns. So once
+//! the peer's heartbeats are overdue, the node tests its own connectivity, and changes nothing unless that works. It
+//! keeps its role and state, so a pair also survives an outage of the switch.
+
+use crate::events::Event;
+use crate::register::Register;
+
+use super::{Member, Phase};
+
+/// How long a node waits for its peer after its network has returned. The hosts may first have to resolve each other's
+/// addresses, which Linux retries once per second.
+const GRACE_US: u64 = 3_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Isolation {
+    is_testing: bool,
+    /// The latest result of the current test.
+    is_connected: Option<bool>,
+    grace_until_us: u64,
+}
+
+impl Isolation {
+    /// Returns whether the peer may have continued without this node, and has had no chance to report it.
+    pub fn was_recent(&self, now_us: u64) -> bool {
+        now_us < self.grace_until_us
+    }
+
+    pub fn defers_decisions(&self, now_us: u64) -> bool {
+        self.is_testing && self.is_connected != Some(true) || self.was_recent(now_us)
+    }
+}
+
+impl<R: Register> Member<R> {
+    /// Returns whether the caller must test the node's network, and pass the results to [`Self::note_connectivity`].
+    #[must_use]
+    pub fn tests_connectivity(&self) -> bool {
+        self.isolation.is_testing
+    }
+
+    pub fn note_connectivity(&mut self, now_us: u64, is_connected: bool) {
+        if !self.isolation.is_testing || self.isolation.is_connected == Some(is_connected) {
+            return;
+        }
+        if !is_connected {
+            if !self.isolation.was_recent(now_us) {
+                self.events.push(now_us, Event::Isolated);
+            }
+            self.isolation.grace_until_us = u64::MAX;
+        } else if self.isolation.was_recent(now_us) {
+            self.isolation.grace_until_us = now_us + GRACE_US;
+        }
+        (self.isolation.is_connected, self.dirty) = (Some(is_connected), true);
+    }
+
+    /// Starts the test halfway through the detection timeout, so that it does not delay a takeover.
+    pub(super) fn note_isolation(&mut self, now_us: u64) {
+        if !self.config.shared_path || !self.config.lan_watch || self.register.is_binding() {
+            return;
+        }
+        let serves_alone =
+            matches!(self.phase, Phase::Primary(serving) if serving.logs().next().is_none());
+        let seen_us = self.peers.iter().filter_map(|peer| peer.last_seen_us()).max();
+        let silent_us = now_us.saturating_sub(seen_us.unwrap_or(self.role_since_us));
+        if !serves_alone && silent_us > self.config.detection_timeout_us / 2 {
+            self.isolation.is_testing = true;
+        } else {
+            self.isolation = Isolation::default();
+        }
+    }
+
+    /// A backup that can send but not receive would never acknowledge its removal, so it lets the primary time it out.
+    pub(super) fn withholds_heartbeats(&self) -> bool {
+        self.isolation.is_connected == Some(false) && matches!(self.phase, Phase::Backup(_))
+    }
+}

@@ -1,0 +1,72 @@
+//! Isolation on a shared path, and the probe of the VIPs at a cold start.
+
+use super::*;
+
+fn shared() -> Pair {
+    Pair::with_configs(
+        [(); 2].map(|()| MemberConfig { shared_path: true, ..MemberConfig::default() }),
+    )
+    .form()
+}
+
+fn run(pair: &mut Pair, ms: u64, connected: [bool; 2]) {
+    for _ in 0..ms {
+        pair.run_ms(1);
+        for (member, is_connected) in pair.members.iter_mut().zip(connected) {
+            member.iter_mut().for_each(|it| it.note_connectivity(pair.now_us, is_connected));
+        }
+    }
+}
+
+#[test]
+fn unplugged_node_yields_although_the_gateway_returns_before_the_peer() {
+    for side in 0..2 {
+        let mut pair = shared();
+        pair.cut = [ALL; 2];
+        run(&mut pair, 60, [side != 0, side != 1]);
+        assert_eq!(pair.role(1 - side), OPEN);
+        run(&mut pair, 5_000, [side != 0, side != 1]);
+        run(&mut pair, 1_500, [true; 2]);
+        assert!(pair.directive(side).silent && pair.role(side) != OPEN);
+        pair.cut = [NONE; 2];
+        run(&mut pair, 50, [true; 2]);
+        assert!(matches!(pair.role(side), Role::Spare | Role::Joining));
+    }
+}
+
+#[test]
+fn switch_outage_changes_no_role() {
+    let mut pair = shared();
+    pair.cut = [ALL; 2];
+    (0..2).for_each(|side| pair.note_carrier(side, false));
+    run(&mut pair, 5_000, [false; 2]);
+    pair.cut = [NONE; 2];
+    (0..2).for_each(|side| pair.note_carrier(side, true));
+    run(&mut pair, 50, [true; 2]);
+    assert!(matches!(pair.role(0), Role::Primary(_)) && !pair.directive(0).silent);
+    assert!(!pair.happened(1, |event| matches!(event, Event::TookOver { .. })));
+}
+
+#[test]
+fn backup_that_cannot_receive_does_not_block_the_primary() {
+    let mut pair = shared();
+    pair.cut = [ALL, NONE];
+    run(&mut pair, 200, [true, false]);
+    assert_eq!(pair.roles(), (OPEN, Role::Backup));
+}
+
+#[test]
+fn conflict_delays_a_cold_start_but_not_a_takeover() {
+    let config = MemberConfig { vip_probe_us: Some(300_000), ..MemberConfig::default() };
+    let mut pair = Pair::with_configs([config.clone(), config]);
+    for _ in 0..50 {
+        pair.run_ms(100);
+        pair.reports[0].conflict_us = Some(pair.now_us);
+    }
+    assert_eq!(pair.roles(), (Role::Spare, Role::Spare));
+    pair.run_ms(1_000);
+    let mut pair = pair.form();
+    (pair.members[0], pair.reports[1].conflict_us) = (None, Some(pair.now_us));
+    pair.run_ms(60);
+    assert_eq!(pair.role(1), OPEN);
+}

@@ -1,0 +1,305 @@
+//! Carries a link's packets through a UDP socket of the host, so that routing and firewalls treat them as any others.
+//!
+//! The IP payload of a packet, which may be a 64 KB [bundle](crate::io::bundle), is cut into fragments that fit the
+//! MTU. Each is a UDP datagram with this header, in network byte order:
+//!
+//! ```text
+//! | version (1) | IP protocol | packet number | packet length | fragment offset | fragment length |
+//! | u8          | u8          | u16           | u16           | u16             | u16             |
+//! ```
+//!
+//! With UDP GSO and GRO, the kernels pass all fragments of a packet at once. The receiver builds a new IP header, so
+//! the link's addresses are private to each node. The payload is authenticated later, as on any link.
+
+use std::io::{self, IoSlice};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use arrayvec::ArrayVec;
+use engine::wire::ethernet::{self, Mac};
+use engine::wire::{ipv4, ipv6, udp};
+use nix::sys::socket::{setsockopt, sockopt};
+use rustix::io::Errno;
+use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg_addr};
+
+use super::{BURST, Frame, Offloads};
+use crate::counters::Counters;
+
+pub const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
+/// The outer UDP checksum replaces the inner ones.
+pub const OFFLOADS: Offloads =
+    Offloads { tx_ipv4_checksum: true, tx_tcp_checksum: true, tso: true, ipv4_only: false };
+/// The number of bytes by which the tunnel lengthens a packet, at most.
+pub const OVERHEAD: u16 =
+    (ipv6::HEADER_LEN + udp::HEADER_LEN + HEADER_LEN - ipv4::HEADER_LEN) as u16;
+
+const VERSION: u8 = 1;
+const HEADER_LEN: usize = 10;
+const INNER_HEADERS_LEN: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
+/// All fragments but the last have at least this length, so a packet has at most 64.
+const MIN_FRAGMENT_LEN: usize = 1024;
+const MAX_FRAGMENTS: usize = 64;
+const MAX_UDP_PAYLOAD: usize = 65_507;
+/// Limits on the work of one burst.
+const BURST_FRAGMENTS: usize = 4 * MAX_FRAGMENTS;
+const BURST_BYTES: usize = 120 << 10;
+
+#[derive(Debug)]
+pub struct Tunnel<F> {
+    socket: UdpSocket,
+    own: Ipv4Addr,
+    peers: Vec<Peer<F>>,
+    fragment_len: usize,
+    /// This is 1 if the path does not support UDP GSO.
+    fragments_per_call: usize,
+    sent: u16,
+    buffer: Box<[u8]>,
+    /// The fragments in `buffer` that have not been processed, and the index of their sender.
+    unread: (Range<usize>, usize),
+    invalid: u64,
+    refused: u64,
+}
+
+#[derive(Debug)]
+struct Peer<F> {
+    inner: Ipv4Addr,
+    outer: SocketAddr,
+    partial: Option<Partial<F>>,
+}
+
+#[derive(Debug)]
+struct Partial<F> {
+    /// The packet's number and length.
+    id: (u16, u16),
+    frame: F,
+    /// One bit for each received fragment.
+    received: u64,
+    missing_bytes: usize,
+}
+
+impl<F: Frame> Tunnel<F> {
+    /// Creates a tunnel on a nonblocking socket. Each peer has an address on the link, and that of its socket.
+    pub fn new(
+        socket: UdpSocket,
+        mtu: u16,
+        own: Ipv4Addr,
+        peers: impl IntoIterator<Item = (Ipv4Addr, SocketAddr)>,
+    ) -> Tunnel<F> {
+        let fragment_len = usize::from(mtu).saturating_sub(ipv4::HEADER_LEN).max(MIN_FRAGMENT_LEN);
+        let datagram_len = HEADER_LEN + fragment_len;
+        let has_gso = setsockopt(&socket, sockopt::UdpGsoSegment, &(datagram_len as i32)).is_ok();
+        let _unsupported = setsockopt(&socket, sockopt::UdpGroSegment, &true);
+        Tunnel {
+            socket,
+            own,
+            peers: peers
+                .into_iter()
+                .map(|(inner, outer)| Peer { inner, outer, partial: None })
+                .collect(),
+            fragment_len,
+            fragments_per_call: if has_gso { MAX_UDP_PAYLOAD / datagram_len } else { 1 },
+            sent: 0,
+            buffer: vec![0; 1 << 16].into(),
+            unread: (0..0, 0),
+            invalid: 0,
+            refused: 0,
+        }
+    }
+
+    pub fn add_drops(&self, counters: &mut Counters) {
+        counters.drop_session_datagram += self.invalid;
+        counters.drop_nic_refused += self.refused;
+    }
+
+    /// Returns the socket, unless fragments are pending that it would not signal.
+    #[must_use]
+    pub fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        self.unread.0.is_empty().then(|| self.socket.as_fd())
+    }
+
+    /// Sends all frames. One that the kernel refuses is lost, so that an unreachable peer cannot block the others.
+    pub fn transmit(&mut self, burst: &mut ArrayVec<F, BURST>) {
+        for frame in burst.drain(..) {
+            let mut result = self.send(frame.bytes());
+            // GSO needs checksum offload, and datagrams that fit the path's MTU.
+            if self.fragments_per_call > 1
+                && matches!(result, Err(Errno::IO | Errno::INVAL | Errno::MSGSIZE))
+            {
+                let _unsupported = setsockopt(&self.socket, sockopt::UdpGsoSegment, &0);
+                self.fragments_per_call = 1;
+                result = self.send(frame.bytes());
+            }
+            self.refused += u64::from(result.is_err());
+        }
+    }
+
+    fn send(&mut self, frame: &[u8]) -> Result<(), Errno> {
+        let (headers, payload) = frame.split_at_checked(INNER_HEADERS_LEN).ok_or(Errno::PROTO)?;
+        let ip = &headers[ethernet::HEADER_LEN..];
+        let (protocol, destination) = (ip[9], &ip[16..]);
+        let peer = self.peers.iter().find(|peer| peer.inner.octets() == destination);
+        let to = peer.ok_or(Errno::HOSTUNREACH)?.outer;
+        self.sent = self.sent.wrapping_add(1);
+        let mut fragments = ArrayVec::<_, MAX_FRAGMENTS>::new();
+        for (index, bytes) in payload.chunks(self.fragment_len).enumerate() {
+            let (kind, offset) =
+                (u16::from_be_bytes([VERSION, protocol]), index * self.fragment_len);
+            let header = [kind, self.sent, payload.len() as u16, offset as u16, bytes.len() as u16];
+            fragments.push((header.map(u16::to_be_bytes), bytes));
+        }
+        for call in fragments.chunks(self.fragments_per_call) {
+            let parts = call.iter().flat_map(|(header, bytes)| [header.as_flattened(), bytes]);
+            let parts: ArrayVec<_, { 2 * MAX_FRAGMENTS }> = parts.map(IoSlice::new).collect();
+            sendmsg_addr(
+                &self.socket,
+                &to,
+                &parts,
+                &mut SendAncillaryBuffer::default(),
+                SendFlags::empty(),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Receives a burst. `allocate` returns an empty frame with space for the given number of bytes.
+    pub fn receive(
+        &mut self,
+        into: &mut ArrayVec<F, BURST>,
+        mut allocate: impl FnMut(usize) -> Option<F>,
+    ) {
+        let mut bytes = 0;
+        for _ in 0..BURST_FRAGMENTS {
+            if into.is_full()
+                || self.unread.0.is_empty() && (bytes >= BURST_BYTES || self.read().is_err())
+            {
+                return;
+            }
+            match self.take_fragment(into, &mut allocate) {
+                Some(len) => bytes += len,
+                None => (self.unread.0, self.invalid) = (0..0, self.invalid + 1),
+            }
+        }
+    }
+
+    fn read(&mut self) -> io::Result<()> {
+        let (len, from) = self.socket.recv_from(&mut self.buffer)?;
+        let sender = self.peers.iter().position(|peer| peer.outer.ip() == from.ip());
+        self.unread = sender.map_or((0..0, 0), |sender| (0..len, sender));
+        Ok(())
+    }
+
+    /// Adds the next fragment to its packet, and returns its length. Returns `None` if it is unusable.
+    fn take_fragment(
+        &mut self,
+        into: &mut ArrayVec<F, BURST>,
+        allocate: impl FnOnce(usize) -> Option<F>,
+    ) -> Option<usize> {
+        let (unread, sender) = &mut self.unread;
+        let (header, rest) = self.buffer[unread.clone()].split_first_chunk::<HEADER_LEN>()?;
+        let [number, total, offset, len] =
+            [2, 4, 6, 8].map(|at| u16::from_be_bytes([header[at], header[at + 1]]));
+        // An ICMP reply could echo bytes that overlapping fragments have left unwritten.
+        let is_known = matches!(header, [VERSION, ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP, ..]);
+        let frame_len = total.checked_add(INNER_HEADERS_LEN as u16).filter(|_| is_known)?;
+        let (bytes, offset, peer) =
+            (rest.get(..len.into())?, usize::from(offset), &mut self.peers[*sender]);
+        unread.start += HEADER_LEN + bytes.len();
+        let mut partial = match peer.partial.take_if(|partial| partial.id == (number, total)) {
+            Some(partial) => partial,
+            None => {
+                let mut frame = allocate(frame_len.into())?;
+                let link = ethernet::Header {
+                    destination: MAC,
+                    source: MAC,
+                    ethertype: ethernet::ETHERTYPE_IPV4,
+                };
+                let ip = ipv4::Header {
+                    source: peer.inner,
+                    destination: self.own,
+                    protocol: header[1],
+                    ttl: 1,
+                };
+                let out = frame.grow(frame_len.into())?;
+                out[..ethernet::HEADER_LEN].copy_from_slice(&link.to_bytes());
+                out[ethernet::HEADER_LEN..INNER_HEADERS_LEN].copy_from_slice(&ip.to_bytes(total));
+                Partial { id: (number, total), frame, received: 0, missing_bytes: total.into() }
+            }
+        };
+        let bit = 1 << (offset / MIN_FRAGMENT_LEN);
+        if partial.received & bit == 0 {
+            let payload = &mut partial.frame.bytes_mut()[INNER_HEADERS_LEN..];
+            payload.get_mut(offset..offset + bytes.len())?.copy_from_slice(bytes);
+            partial.received |= bit;
+            partial.missing_bytes = partial.missing_bytes.checked_sub(bytes.len())?;
+        }
+        match partial.missing_bytes {
+            0 => into.push(partial.frame),
+            _ => peer.partial = Some(partial),
+        }
+        Some(bytes.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+    use crate::nic::memory::MemoryFrame;
+
+    const OWN: Ipv4Addr = Ipv4Addr::new(241, 0, 0, 1);
+    const PEER: Ipv4Addr = Ipv4Addr::new(241, 0, 0, 2);
+
+    /// Returns a tunnel that is its own peer.
+    fn looped() -> Tunnel<MemoryFrame> {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let address = socket.local_addr().unwrap();
+        Tunnel::new(socket, 1462, OWN, [(PEER, address)])
+    }
+
+    fn next_payload(tunnel: &mut Tunnel<MemoryFrame>) -> Vec<u8> {
+        let (mut frames, deadline) = (ArrayVec::new(), Instant::now() + Duration::from_secs(10));
+        while frames.is_empty() && Instant::now() < deadline {
+            tunnel.receive(&mut frames, |len| Some(MemoryFrame::new(Vec::new(), len, ())));
+        }
+        let ip =
+            ipv4::Packet::parse(&frames[0].bytes[14..], engine::wire::Checksums::Verify).unwrap();
+        assert_eq!((ip.header.source, ip.header.destination, frames.len()), (PEER, OWN, 1));
+        ip.payload.to_vec()
+    }
+
+    #[test]
+    fn packets_of_any_length_arrive_unchanged() {
+        let mut tunnel = looped();
+        for len in [1, 1441, 1442, 1443, 2884, 65_400] {
+            let payload: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+            let ip = ipv4::Header { source: OWN, destination: PEER, protocol: 17, ttl: 1 };
+            tunnel.send(&[&[0; 14], &ip.to_bytes(len)[..], &payload].concat()).unwrap();
+            assert_eq!(next_payload(&mut tunnel), payload);
+        }
+    }
+
+    #[test]
+    fn reordered_and_duplicated_fragments_are_reassembled_and_invalid_ones_counted() {
+        let mut tunnel = looped();
+        let send = |header: [u16; 5], bytes: &[u8]| {
+            let datagram = [header.map(u16::to_be_bytes).as_flattened(), bytes].concat();
+            tunnel.socket.send_to(&datagram, tunnel.peers[0].outer).unwrap();
+        };
+        let invalid = [
+            [0x211, 1, 1, 0, 1],
+            [0x101, 1, 1, 0, 1],
+            [0x111, 1, 2, 0, 2],
+            [0x111, 1, 1, 65_535, 1],
+            [0x111, 1, 65_535, 0, 1],
+        ];
+        invalid.into_iter().for_each(|header| send(header, &[0]));
+        for (offset, byte) in [(1024, 2), (1024, 2), (0, 1)] {
+            send([0x111, 7, 2048, offset, 1024], &[byte; 1024]);
+        }
+        assert_eq!(next_payload(&mut tunnel), [[1; 1024], [2; 1024]].concat());
+        assert_eq!(tunnel.invalid, invalid.len() as u64);
+    }
+}

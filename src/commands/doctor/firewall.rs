@@ -1,0 +1,242 @@
+//! Finds the host's firewall, and the rules that it lacks. It does not evaluate rules: it only looks for chains that can
+//! drop packets, and for any mention of what they must accept.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use config::{Host, NodeConfig, Register};
+use serde_json::Value;
+
+use super::finding::Report;
+use crate::{
+    machine::{netdev, system::System},
+    output::text::shell_word,
+};
+
+const AREA: &str = "firewall";
+const HOOKS: [&str; 3] = ["input", "forward", "output"];
+
+/// A base chain that can drop packets.
+struct Chain {
+    hook: &'static str,
+    /// The command that inserts a rule at the top of the chain.
+    insert: String,
+    is_nft: bool,
+    /// `None` if the chain sees both IP versions.
+    is_ipv4: Option<bool>,
+    /// The rules of the chain, and of those that it jumps to.
+    rules: String,
+}
+
+/// Traffic that the firewall must accept.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    FromDevice(String),
+    ToDevice(String),
+    From(IpAddr, &'static str, u16),
+    To(IpAddr, &'static str, u16),
+}
+
+impl Chain {
+    /// Returns the command that makes the chain accept the traffic, unless it seems to do so already.
+    fn command(&self, need: &Need) -> Option<String> {
+        let by_address = |address: &IpAddr, side, protocol, port: &u16| {
+            let ip = if address.is_ipv4() { "ip" } else { "ip6" };
+            let nft = format!("{ip} {side}addr {address} {protocol} dport {port}");
+            let applies = self.is_ipv4.is_none_or(|is_ipv4| is_ipv4 == address.is_ipv4());
+            applies.then(|| {
+                (port.to_string(), nft, format!("-{side} {address} -p {protocol} --dport {port}"))
+            })
+        };
+        let (mention, nft, iptables) = match need {
+            Need::FromDevice(name) => {
+                (name.clone(), format!("iifname {name}"), format!("-i {name}"))
+            }
+            Need::ToDevice(name) => (name.clone(), format!("oifname {name}"), format!("-o {name}")),
+            Need::From(address, protocol, port) => by_address(address, 's', protocol, port)?,
+            Need::To(address, protocol, port) => by_address(address, 'd', protocol, port)?,
+        };
+        let rule = if self.is_nft { nft + " accept" } else { iptables + " -j ACCEPT" };
+        (!mentions(&self.rules, &mention)).then(|| format!("{} {rule}", self.insert))
+    }
+}
+
+fn mentions(rules: &str, word: &str) -> bool {
+    rules.split([' ', '\n', '"', ',', ':', '[', ']', '{', '}']).any(|it| it == word)
+}
+
+/// Returns the text of the chain `base` and of all chains that it reaches. `rules` pairs each rule with its chain's name.
+fn reachable(base: &str, mut rules: Vec<(&str, String)>) -> String {
+    let mut text = format!("{base}\n");
+    loop {
+        let names: BTreeSet<&str> = rules.iter().map(|(chain, _)| *chain).collect();
+        let reached: BTreeSet<&str> =
+            names.into_iter().filter(|name| mentions(&text, name)).collect();
+        if reached.is_empty() {
+            return text;
+        }
+        text.extend(
+            rules.extract_if(.., |(chain, _)| reached.contains(chain)).map(|(_, rule)| rule + "\n"),
+        );
+    }
+}
+
+fn chains(system: &System) -> Vec<Chain> {
+    let mut chains = Vec::new();
+    for (tool, is_ipv4) in [("iptables", Some(true)), ("ip6tables", Some(false))] {
+        let Ok(listing) = system.run(tool, &["-S"]) else { continue };
+        let rules: Vec<_> = listing
+            .lines()
+            .filter_map(|line| Some((line.split(' ').nth(1)?, line.into())))
+            .collect();
+        chains.extend(HOOKS.map(|hook| {
+            let name = hook.to_uppercase();
+            Chain {
+                hook,
+                insert: format!("{tool} -I {name}"),
+                is_nft: false,
+                is_ipv4,
+                rules: reachable(&name, rules.clone()),
+            }
+        }));
+    }
+    let has_iptables = !chains.is_empty();
+    let listing: Value =
+        netdev::query(system, None, &["nft", "-j", "-t", "list", "ruleset"]).unwrap_or_default();
+    let items = |kind| {
+        listing["nftables"].as_array().into_iter().flatten().filter_map(move |item| item.get(kind))
+    };
+    for chain in items("chain") {
+        let [family, table, name] =
+            ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
+        let Some(hook) = HOOKS.into_iter().find(|hook| chain["hook"] == *hook) else { continue };
+        let is_of_iptables = has_iptables && family != "inet" && name == hook.to_uppercase();
+        if is_of_iptables || table == "holdfast" || !["ip", "ip6", "inet"].contains(&family) {
+            continue;
+        }
+        let rules = items("rule").filter(|rule| rule["family"] == family && rule["table"] == table);
+        let rules =
+            rules.filter_map(|rule| Some((rule["chain"].as_str()?, rule["expr"].to_string())));
+        chains.push(Chain {
+            hook,
+            insert: format!("nft insert rule {family} {} {}", shell_word(table), shell_word(name)),
+            is_nft: true,
+            is_ipv4: (family != "inet").then_some(family == "ip"),
+            rules: reachable(name, rules.collect()) + &chain["policy"].to_string(),
+        });
+    }
+    chains.retain(|chain| {
+        ["drop", "reject", "DROP", "REJECT"].iter().any(|verdict| mentions(&chain.rules, verdict))
+    });
+    chains
+}
+
+/// Warns that a node with its own ports receives packets before the host's firewall does.
+pub fn bypassed(system: &System, report: &mut Report) {
+    if chains(system).iter().any(|chain| chain.hook == "input") {
+        report.warn(
+            AREA,
+            "the host's firewall does not apply to the VIP",
+            "restrict clients with the services' allow and deny keys",
+        );
+    }
+}
+
+/// Reports the rules that a node in host mode needs.
+pub fn needed_rules(
+    config: &NodeConfig,
+    host: &Host,
+    is_local: impl Fn(IpAddr) -> bool,
+    system: &System,
+    report: &mut Report,
+) {
+    let (chains, needs) = (chains(system), needs(config, host, is_local));
+    let commands = chains.iter().flat_map(|chain| {
+        needs
+            .iter()
+            .filter(|(hook, _)| *hook == chain.hook)
+            .filter_map(|(_, need)| chain.command(need))
+    });
+    match Vec::from_iter(commands).join("\n") {
+        commands if commands.is_empty() => report.ok(AREA, "found no missing rule"),
+        commands => report.warn(AREA, "the firewall may block the node; run these commands, and add the rules to its configuration", commands),
+    }
+    let filters = |hook| chains.iter().any(|chain| chain.hook == hook);
+    if filters("input") && !filters("forward") {
+        let message =
+            "the host's input rules do not apply to the VIP, because its traffic is forwarded";
+        report.warn(
+            AREA,
+            message,
+            "restrict clients in a forward chain, or with the services' allow and deny keys",
+        );
+    }
+}
+
+fn needs(
+    config: &NodeConfig,
+    host: &Host,
+    is_local: impl Fn(IpAddr) -> bool,
+) -> BTreeSet<(&'static str, Need)> {
+    let (cluster, lan) = (&config.cluster, &config.node.lan);
+    let mut needs = BTreeSet::from(
+        [Need::FromDevice, Need::ToDevice].map(|need| ("forward", need(lan.device.clone()))),
+    );
+    let mut exchange = |other, own_port, their_port| {
+        needs.extend([
+            ("input", Need::From(other, "udp", own_port)),
+            ("output", Need::To(other, "udp", their_port)),
+        ])
+    };
+    for port in [cluster.control_port, cluster.control_port + 1] {
+        host.peers.iter().for_each(|peer| exchange(*peer, port, port));
+    }
+    if let Register::Raft(raft) = &config.register {
+        raft.others
+            .iter()
+            .for_each(|(_, other)| exchange(other.ip(), raft.address.port(), other.port()));
+    }
+    let backends = cluster
+        .pools
+        .iter()
+        .flat_map(|pool| &pool.backends)
+        .map(|backend| (backend.endpoint.addr.to_ip(), backend.endpoint.port));
+    for (address, port) in backends.filter(|(address, port)| is_local(*address) && *port != 0) {
+        let sources = cluster
+            .vips
+            .iter()
+            .chain(&lan.addresses)
+            .map(|it| it.address)
+            .chain(host.peers.iter().copied());
+        needs.extend(
+            sources
+                .filter(|it| it.is_ipv4() == address.is_ipv4())
+                .map(|source| ("input", Need::From(source, "tcp", port))),
+        );
+    }
+    needs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn iptables_gets_only_the_missing_rules_and_an_appliance_gets_a_warning() {
+        let system = System::with_tools("/".as_ref(), |tool, _| match tool {
+            "iptables" => {
+                Ok("-P INPUT ACCEPT\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n-A INPUT -j site\n\
+                              -A site -p udp --dport 7400 -j ACCEPT\n-A site -j REJECT\n"
+                    .into())
+            }
+            _ => Err("not installed".into()),
+        });
+        let (config, mut report) =
+            (config::testing::read(&config::testing::in_host_mode()).unwrap(), Report::default());
+        needed_rules(&config, config.node.host.as_ref().unwrap(), |_| false, &system, &mut report);
+        let expected = "iptables -I INPUT -s 10.77.0.2 -p udp --dport 7401 -j ACCEPT\n\
+                        iptables -I FORWARD -i holdfast7400 -j ACCEPT\niptables -I FORWARD -o holdfast7400 -j ACCEPT";
+        assert_eq!(report.findings[0].fix.as_deref(), Some(expected));
+        bypassed(&system, &mut report);
+        assert!(report.findings[1].message.contains("does not apply to the VIP"));
+    }
+}

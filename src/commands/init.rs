@@ -1,0 +1,284 @@
+//! `holdfast init`: writes the files of a new pair in host mode, and of its optional witness.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    net::{IpAddr, SocketAddr, UdpSocket},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::Path,
+    process::ExitCode,
+};
+
+use anyhow::{Context, bail, ensure};
+use config::{Cidr, Host, Raft, Register, Secret};
+use host::Topology;
+use quorum::thread::Prepared;
+
+use crate::{
+    cli::InitArgs,
+    machine::{netdev, system::System},
+    output::text::shell_word,
+    run::{random_bytes, register},
+};
+
+const VOTER_PORT: u16 = 7500;
+const MAX_INPUT_BYTES: u64 = 1 << 20;
+
+/// The contents of this machine's file.
+enum Draft {
+    Node(String),
+    Witness(String),
+}
+
+pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
+    if let Some(file) = &args.voter {
+        let text = strict_toml::read_text(file)
+            .with_context(|| format!("cannot read {}", file.display()))?;
+        let is_witness = text.parse::<toml::Table>().is_ok_and(|it| it.contains_key("witness"));
+        let draft = if is_witness { Draft::Witness(text) } else { Draft::Node(text) };
+        create_voter(
+            validate(&draft, file)?
+                .context("--voter needs a file whose register.kind is \"raft\"")?,
+        )?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let topology = Topology::read().context("cannot list this machine's addresses")?;
+    let draft = match &args.join {
+        Some(file) => derive(file, &topology)?,
+        None => Draft::Node(first_node(args, &topology)?),
+    };
+    let (text, name, unit, subcommand) = match &draft {
+        Draft::Node(text) => (text, "node.toml", "holdfast", "run"),
+        Draft::Witness(text) => (text, "witness.toml", "holdfast-witness", "witness"),
+    };
+    let path = args.directory.as_deref().unwrap_or(Path::new("/etc/holdfast")).join(name);
+    let voter = validate(&draft, &path)
+        .context("the configuration would be invalid, so nothing was written")?;
+    write_new(&path, text).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => anyhow::anyhow!(
+            "{} already exists; edit it, or remove it to start over",
+            path.display()
+        ),
+        _ => anyhow::anyhow!("cannot write {}: {error}", path.display()),
+    })?;
+    voter.map_or(Ok(()), create_voter).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    let (file, mut out) = (shell_word(&path.display().to_string()), io::stdout());
+    writeln!(out, "Wrote {file}.")?;
+    if args.start {
+        // The node becomes ready only once the other machines have started.
+        System::default()
+            .run("systemctl", &["enable", "--now", "--no-block", unit])
+            .map_err(anyhow::Error::msg)?;
+        // The service must still be enabled after a power cut, which is what users test next.
+        rustix::fs::sync();
+        writeln!(out, "Enabled and started the service {unit}.")?;
+    } else if args.directory.is_none() {
+        writeln!(out, "Start it with: systemctl enable --now --no-block {unit}")?;
+    } else {
+        writeln!(out, "Start it with: holdfast {subcommand} -c {file}")?;
+    }
+    if let Some(peer) = args.peer {
+        writeln!(
+            out,
+            "\nPass this file, which contains the secret, to `holdfast init --join` on each other machine:"
+        )?;
+        for address in args.witness.into_iter().chain([peer]) {
+            writeln!(out, "  ssh root@{address} holdfast init --join - --start <{file}")?;
+        }
+    }
+    if let Draft::Node(_) = draft {
+        writeln!(
+            out,
+            "\nIf this machine has a firewall or Docker, `holdfast doctor -c {file}` prints the rules to add."
+        )?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the settings of this machine's voter, if it has one.
+fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Option<(Raft, String, Secret)>> {
+    Ok(match draft {
+        Draft::Witness(text) => {
+            let config = config::witness::parse(text, path, &mut Vec::new())?;
+            Some((config.raft, config.cluster, config.secret))
+        }
+        Draft::Node(text) => {
+            let config = config::parse(text, path, &mut Vec::new())?;
+            let Register::Raft(raft) = config.register else { return Ok(None) };
+            Some((raft, config.cluster.name, config.cluster.secret))
+        }
+    })
+}
+
+fn create_voter((raft, cluster, secret): (Raft, String, Secret)) -> anyhow::Result<()> {
+    // A failure after the state has been written would make the next attempt fail too.
+    UdpSocket::bind(raft.address).with_context(|| {
+        format!("cannot use UDP {} for the voter; stop any running node first", raft.address)
+    })?;
+    Prepared::new(register::setup(&raft, (&cluster, &secret), 1, true)?)
+        .map(drop)
+        .context("cannot create the voter's state")
+}
+
+fn write_new(path: &Path, text: &str) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(Path::new("."));
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .inspect_err(|_| drop(fs::remove_file(path)))?;
+    File::open(directory)?.sync_all()
+}
+
+fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
+    let (peer, port) = args.peer.zip(args.port).context("--peer and --port are required")?;
+    for other in args.witness.into_iter().chain([peer]) {
+        ensure!(
+            topology.owner_of(other).is_none(),
+            "{other} is this machine's own address; expected that of another machine"
+        );
+    }
+    let own =
+        source_for(peer).with_context(|| format!("cannot find a route to the peer {peer}"))?;
+    let vips: Vec<Cidr> =
+        args.vip.iter().map(|text| vip(text, topology)).collect::<Result<_, _>>()?;
+    let interfaces =
+        vips.iter().filter_map(|vip| topology.facing(vip.address)).chain(topology.owner_of(own));
+    let links = interfaces.filter_map(|it| netdev::link(&System::default(), None, &it.name).ok());
+    let mtu = links.map(|link| link.mtu).fold(1500, u32::min);
+    let vips = toml::Value::from(Vec::from_iter(vips.iter().map(ToString::to_string)));
+    let backends: String = (1..)
+        .zip(&args.backend)
+        .map(|(number, text)| {
+            format!(
+                "    {{ name = \"backend{number}\", address = {} }},\n",
+                toml::Value::from(with_port(text, port))
+            )
+        })
+        .collect();
+    let secret: String = random_bytes::<32>()?.iter().map(|byte| format!("{byte:02x}")).collect();
+    let register = args.witness.map_or(String::new(), |witness| {
+        let [a, b, witness] = [own, peer, witness].map(|address| SocketAddr::new(address, VOTER_PORT));
+        let directory = if args.directory.is_some() { "folder = \"register\"\n" } else { "" };
+        format!("\n[register]\nkind = \"raft\"\nvoters = {{ a = \"{a}\", b = \"{b}\", witness = \"{witness}\" }}\n{directory}")
+    });
+    let timeout = Host::DETECTION_TIMEOUT_MS;
+    Ok(format!(
+        r#"# Both nodes have the same file, except that [node] and [peer] are swapped.
+# All keys: /usr/share/doc/holdfast/configuration.md
+
+[cluster]
+name = "holdfast"
+secret = "{secret}"
+# Clients connect to this address. Do not assign it to an interface.
+vip = {vips}
+mtu = {mtu}
+# Traffic pauses for this long after a crash. A longer stall of a machine causes a failover.
+detection_timeout_ms = {timeout}
+
+[[cluster.service]]
+name = "port-{port}"
+kind = "relay"
+port = {port}
+pool = "backends"
+
+# Backends see connections from the VIP, and health checks from both machines.
+[[cluster.pool]]
+name = "backends"
+check = "connect"
+backend = [
+{backends}]
+
+[node]
+name = "a"
+address = "{own}"
+
+[peer]
+name = "b"
+address = "{peer}"
+{register}"#
+    ))
+}
+
+/// Returns the address from which the kernel would send to `peer`. Nothing is sent.
+fn source_for(peer: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    socket.connect((peer, VOTER_PORT))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+/// Parses a VIP. One without a prefix length must be in a local subnet, which catches most typing errors.
+fn vip(text: &str, topology: &Topology) -> anyhow::Result<Cidr> {
+    text.parse().or_else(|()| {
+        let address: IpAddr = text.parse().with_context(|| format!("invalid --vip {text:?}"))?;
+        let subnet = topology.facing(address).and_then(|interface| interface.subnet_of(address));
+        let length = if address.is_ipv4() { 32 } else { 128 };
+        let (_, prefix) = subnet.with_context(|| format!("{address} is not a spare address in a subnet of this machine; if it is routed here, write {address}/{length}"))?;
+        Ok(Cidr { address, prefix: prefix as u8 })
+    })
+}
+
+fn with_port(backend: &str, port: u16) -> String {
+    match backend.parse() {
+        Ok(address) => SocketAddr::new(address, port).to_string(),
+        Err(_) if backend.contains(':') && !backend.ends_with(']') => backend.into(),
+        Err(_) => format!("{backend}:{port}"),
+    }
+}
+
+/// Derives this machine's file from the first node's. Its addresses determine whether it is the peer or the witness.
+fn derive(file: &Path, topology: &Topology) -> anyhow::Result<Draft> {
+    let text = match file == "-" {
+        true => io::read_to_string(io::Read::take(io::stdin(), MAX_INPUT_BYTES)),
+        false => strict_toml::read_text(file),
+    };
+    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
+    ensure!(
+        file != "-" || (text.len() as u64) < MAX_INPUT_BYTES,
+        "the input is too long; pass it as a file"
+    );
+    let first = config::parse(&text, file, &mut Vec::new()).context("invalid configuration")?;
+    let Some(&[peer]) = first.node.host.as_ref().map(|host| &host.peers[..]) else {
+        bail!(
+            "{} does not describe a pair in host mode; write this machine's file by hand",
+            file.display()
+        );
+    };
+    if topology.owner_of(peer).is_some() {
+        return Ok(Draft::Node(swap_identities(&text).context(
+            "cannot find the keys of [node] and [peer]; write this machine's file by hand",
+        )?));
+    }
+    if let Register::Raft(raft) = &first.register
+        && let Some((name, _)) =
+            raft.others.iter().find(|(_, address)| topology.owner_of(address.ip()).is_some())
+    {
+        let all: toml::Table = text.parse()?;
+        let (cluster, name) = (&all["cluster"], toml::Value::from(&**name));
+        let register = toml::Table::from_iter([("register".into(), all["register"].clone())]);
+        return Ok(Draft::Witness(format!(
+            "[cluster]\nname = {}\nsecret = {}\n\n[witness]\nname = {name}\n\n{register}",
+            cluster["name"], cluster["secret"]
+        )));
+    }
+    bail!(
+        "this machine has neither the peer's address {peer} nor a witness's; run this command on one of those machines"
+    )
+}
+
+/// Swaps the names and addresses of `[node]` and `[peer]`, and keeps all other text.
+fn swap_identities(text: &str) -> Option<String> {
+    let document = toml::de::DeTable::parse(text).ok()?.into_inner();
+    let span = |table: &str, key: &str| Some(document.get(table)?.get_ref().get(key)?.span());
+    let mut edits = Vec::new();
+    for key in ["name", "address"] {
+        edits.extend([
+            (span("node", key)?, span("peer", key)?),
+            (span("peer", key)?, span("node", key)?),
+        ]);
+    }
+    edits.sort_by_key(|(old, _)| old.start);
+    let mut swapped = text.to_owned();
+    edits.into_iter().rev().for_each(|(old, new)| swapped.replace_range(old, &text[new]));
+    Some(swapped)
+}
