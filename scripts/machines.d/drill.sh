@@ -1,4 +1,4 @@
-# Pairs that are installed as docs/getting-started.md says, and what can befall their machines. Sourced by machines.
+# Pairs that are installed as docs/appliance.md says, and what can befall their machines. Sourced by machines.
 # shellcheck shell=bash disable=SC2154
 
 CASES='
@@ -11,6 +11,7 @@ kernel     NICs with kernel drivers (af_packet); each machine shuts down and boo
 cable      the LAN cable of the primary is temporarily unplugged
 power      both machines lose power simultaneously, without having been prepared by `doctor --fix`
 groups     two groups with forwarding and replay; one machine loses power while an HTTP backend is killed
+host       host mode as in docs/getting-started.md; a PostgreSQL session survives a power cut of each machine
 package    the package is installed, then upgraded and removed while the node is serving clients
 '
 VIP=192.0.2.100 HTTP_PORT=80

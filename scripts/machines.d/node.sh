@@ -1,4 +1,4 @@
-# node.toml of a machine, as docs/getting-started.md has it. Sourced by machines.
+# node.toml of a machine, as docs/appliance.md has it. Sourced by machines.
 # shellcheck shell=bash disable=SC2154
 
 SERVER_PORT=5432 FORWARD_PORT=5433

@@ -1,0 +1,67 @@
+# The case that follows docs/getting-started.md. Each machine uses one NIC, and the client's host runs PostgreSQL and the
+# witness. This file is sourced by scripts/machines.
+# shellcheck shell=bash disable=SC2154
+
+case_host() {
+    local node pid
+    install_missing postgresql
+    up --no-iommu "$PACKAGE"
+    for node in "${NODES[@]}"; do configure_network "$node"; done
+    start_postgres
+    both apt-get install -y --no-install-recommends /root/holdfast.deb
+    remote left "$(grep '^holdfast init --vip' "$REPO/docs/getting-started.md")"
+    remote left cat /etc/holdfast/node.toml >"$WORK/first.toml"
+    sed 's/^kind = "raft"/&\nfolder = "register"/' "$WORK/first.toml" |
+        ip netns exec "$CLIENT_SPACE" "$HOLDFAST" init --join - --directory "$WORK"
+    in_background "$HOLDFAST" witness -c "$WORK/witness.toml"
+    put right "$WORK/first.toml" /root/
+    remote right 'holdfast init --join - --start </root/first.toml'
+    until_true 120 "the pair to be in sync" in_sync
+
+    coproc PSQL { exec ip netns exec "$CLIENT_SPACE" psql -XqAt -v ON_ERROR_STOP=1 -h "$VIP" -U postgres; }
+    SERVERS+=("$PSQL_PID")
+    query_pid
+    pid=$REPLY
+    for _ in "${NODES[@]}"; do
+        node=$(server)
+        cut_power "$node"
+        query_pid
+        [ "$REPLY" = "$pid" ] || die "the session did not survive the power cut of $node"
+        boot "$node"
+        until_true 120 "$node to be in sync after it lost power" in_sync
+        say "power loss and reboot of $node: the session still has PID $pid"
+    done
+
+    # This kills the agent too.
+    remote "$(server)" systemctl kill -s KILL holdfast
+    query_pid
+    both systemctl stop holdfast
+    both '! { ip link; nft list tables; } | grep holdfast && ! grep 1 /proc/sys/net/ipv4/conf/*/forwarding'
+}
+
+query_pid() {
+    echo 'SELECT pg_backend_pid();' >&"${PSQL[1]}"
+    read -r -t 60 -u "${PSQL[0]}" || die "the PostgreSQL session does not respond"
+}
+
+configure_network() { # configure_network NODE
+    printf '[Match]\nName=%s\n[Network]\nAddress=192.0.2.1%s/24\n' "$(interface_of lan virtio)" "$(number "$1")" >"$WORK/20-lan.network"
+    put "$1" "$WORK/20-lan.network" /etc/systemd/network/
+    remote "$1" networkctl reload
+    until_true 30 "$1 to reach the LAN" remote "$1" ping -c 1 "$CLIENT"
+}
+
+start_postgres() {
+    local programs=(/usr/lib/postgresql/*/bin) user=(setpriv --reuid postgres --regid postgres --clear-groups env -C /)
+    ip -n "$CLIENT_SPACE" address add 192.0.2.21/24 dev lan0
+    chmod 711 "$WORK"
+    install -d -o postgres "$WORK/pg"
+    quietly "${user[@]}" "${programs[-1]}/initdb" --no-sync -A trust "$WORK/pg"
+    echo "host all all $VIP/32 trust" >>"$WORK/pg/pg_hba.conf"
+    in_background "${user[@]}" "${programs[-1]}/postgres" -D "$WORK/pg" -h 192.0.2.21 -p 5432 -k "$WORK/pg"
+}
+
+in_background() { # in_background COMMAND…: runs it on the client's host until the case ends
+    ip netns exec "$CLIENT_SPACE" "$@" >>"$WORK/servers.log" 2>&1 &
+    SERVERS+=($!)
+}

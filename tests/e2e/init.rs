@@ -1,0 +1,60 @@
+//! `holdfast init` sets up a pair and a witness that start cleanly and fail over.
+
+use harness::{Backend, Lab, Scenario, VIP, items, wait_for};
+
+use crate::host::{echo_client, verify};
+
+#[test]
+fn one_command_on_each_machine_makes_a_pair() {
+    let lab = Lab::up_with(&["--host", "--backend", "--register", "raft"]);
+    let _backend = Backend::echo(&lab, "backend", 9000);
+    let init = "holdfast init --directory a --vip $VIP --vip fd77::100 --peer 10.77.0.2 --witness 10.77.0.9 --port 9000 --backend";
+    let error = |host, line: &str| lab.sh_on(host, &format!("! {line} 2>&1"));
+    assert!(error("a", &format!("{init} 127.0.0.1")).contains("cannot fail over"));
+    assert!(
+        lab.sh_on("a", &format!("{init} 10.77.0.20"))
+            .contains("ssh root@10.77.0.2 holdfast init --join")
+    );
+    let file = lab.read("a/node.toml");
+    assert!(
+        error("a", &format!("{init} 10.77.0.21")).contains("already exists")
+            && lab.read("a/node.toml") == file
+    );
+    assert!(
+        error("backend", "holdfast init --directory x --join a/node.toml").contains("has neither")
+    );
+    for host in ["b", "w"] {
+        lab.sh_on(host, &format!("holdfast init --directory {host} --join - <a/node.toml"));
+    }
+    lab.sh_on("w", "rm -r w/register; holdfast init --voter w/witness.toml");
+    assert!(error("b", "holdfast init --voter b/node.toml").contains("cannot create"));
+    assert_eq!(lab.sh("stat -c %a ?/*.toml | uniq"), "600");
+
+    let _witness =
+        lab.spawn_on("w", "witness", "exec nice -n -20 holdfast witness -c w/witness.toml");
+    let [first, _second] = ["a", "b"].map(|it| {
+        lab.sh(&format!("printf '[admin]\\nsocket = \"%s\"' $LAB_DIR/{it}.sock >>{it}/node.toml"));
+        lab.spawn_on(
+            it,
+            "node",
+            &format!("exec nice -n -20 holdfast run -c {it}/node.toml 2>$LAB_DIR/{it}.log"),
+        )
+    });
+    lab.settle();
+    lab.await_backends("");
+    let clients = [echo_client(&lab, "client", &format!("TCP:{VIP}:9000"))];
+    Scenario::new(&lab, &clients).await_progress();
+    for node in lab.nodes() {
+        assert!(!lab.log(node).contains("WARN"));
+        let details = lab.node(node).details;
+        let counters = items(&details["workers"])[0]["counters"].as_object().unwrap();
+        let drops: Vec<_> = counters
+            .iter()
+            .filter(|(name, count)| name.starts_with("drop_") && **count != 0)
+            .collect();
+        assert!(drops.is_empty(), "{drops:?}");
+    }
+    first.kill();
+    wait_for("the takeover", 10, || lab.node("b").serving);
+    verify(&lab, &clients);
+}
