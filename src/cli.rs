@@ -107,7 +107,8 @@ pub struct InitArgs {
     /// Address of a third machine, whose vote prevents split brain
     #[arg(long, value_name = "ADDRESS")]
     pub witness: Option<IpAddr>,
-    /// The first node's file, or - for standard input, from which this machine's file is derived
+    /// The first node's file, or - for standard input, from which this machine's file is derived. With a witness,
+    /// use it only for a new cluster, since a voter must not forget its votes
     #[arg(long, value_name = "FILE", group = "file", conflicts_with_all = ["vip", "peer", "port", "backend", "witness"])]
     pub join: Option<PathBuf>,
     /// An existing node.toml or witness.toml, for which only the Raft voter's state is created

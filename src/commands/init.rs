@@ -111,6 +111,12 @@ fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Option<(Raft, String, 
 }
 
 fn create_voter((raft, cluster, secret): (Raft, String, Secret)) -> anyhow::Result<()> {
+    let state = raft.directory.join("register.state");
+    ensure!(
+        !state.exists(),
+        "cannot create {}: it already exists; to start a new cluster, stop all voters and delete that file on each",
+        state.display()
+    );
     // A failure after the state has been written would make the next attempt fail too.
     UdpSocket::bind(raft.address).with_context(|| {
         format!("cannot use UDP {} for the voter; stop any running node first", raft.address)

@@ -67,6 +67,7 @@ pub fn attach(
         next_request_us: 0,
         renewal_us: config.member().detection_timeout_us / RENEWALS_PER_LEASE,
         status: Status::default(),
+        served_elsewhere_us: None,
     };
     Ok((attachment, (plane, tunnel)))
 }
@@ -105,11 +106,14 @@ pub struct HostPlane {
     next_request_us: u64,
     renewal_us: u64,
     status: Status,
+    served_elsewhere_us: Option<u64>,
 }
 
 impl HostPlane {
     pub fn note_status(&mut self, now_us: u64, status: Status, member: &mut Member<AnyRegister>) {
         member.note_carrier(now_us, status.has_carrier);
+        self.served_elsewhere_us =
+            status.saw_announcement.then_some(now_us).or(self.served_elsewhere_us);
         if status.serial == self.request.serial {
             status.is_connected.into_iter().for_each(|it| member.note_connectivity(now_us, it));
             self.status = Status { conflict: status.conflict.or(self.status.conflict), ..status };
@@ -131,6 +135,7 @@ impl HostPlane {
         if now_us >= self.read_us + READ_INTERVAL_US {
             self.read_heartbeats(now_us, member);
         }
+        let report = &Report { served_elsewhere_us: self.served_elsewhere_us, ..*report };
         let mut directive =
             member.poll(now_us, report, &mut |path, peer: PeerIndex, datagram: &[u8]| match path {
                 // The peer reports a path on which nothing arrives.

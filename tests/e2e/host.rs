@@ -120,7 +120,7 @@ fn rules_from_doctor_suffice_for_a_strict_firewall_and_docker() {
     lab.write("firewall", "table inet site {
         chain early { type filter hook prerouting priority mangle; ct state invalid drop; }
         chain input { type filter hook input priority 0; policy drop; ct state established,related accept; meta l4proto icmpv6 accept; }
-        chain forward { type filter hook forward priority 0; ct state established accept; reject; }
+        chain forward { type filter hook forward priority 0; ct state established accept; meta l4proto tcp reject with tcp reset; }
     }\n");
     for node in ["a", "b"] {
         let rules = format!(

@@ -45,6 +45,8 @@ struct Agent {
     topology: Topology,
     /// The interface index of each VIP. It is kept while the interface has lost its address along with its carrier.
     interfaces: BTreeMap<IpAddr, u32>,
+    /// The last known gateways, for the same reason.
+    gateways: Vec<Neighbor>,
     groups: Vec<Socket>,
     recent: VecDeque<Neighbor>,
     request: Request,
@@ -52,6 +54,7 @@ struct Agent {
     successor_due: Option<Instant>,
     test: Option<ConnectivityTest>,
     conflict: Option<(IpAddr, [u8; 6])>,
+    saw_announcement: bool,
     next_period: Instant,
     next_probe: Instant,
 }
@@ -75,7 +78,9 @@ impl Agent {
             neighbors: Neighbors::open().context("cannot open a packet socket")?,
             topology: Topology::default(),
             interfaces: BTreeMap::new(),
+            gateways: Vec::new(),
             groups: Vec::new(),
+            saw_announcement: false,
             recent: VecDeque::new(),
             request: Request::default(),
             holding: None,
@@ -96,6 +101,7 @@ impl Agent {
             if now >= self.next_period {
                 (self.next_period, reported) = (now + PERIOD, None);
                 self.read_topology();
+                self.find_local_conflict();
                 self.add_routes()?;
             }
             let mut requests = [0; 4096];
@@ -116,7 +122,8 @@ impl Agent {
                     .node
                     .write_all((serde_json::to_string(&status)? + "\n").as_bytes())
                     .is_ok();
-                reported = is_sent.then_some(Status { conflict: None, ..status });
+                reported =
+                    is_sent.then_some(Status { conflict: None, saw_announcement: false, ..status });
             }
             self.wait();
         }
@@ -146,6 +153,10 @@ impl Agent {
             let current =
                 topology.facing(*vip).or(previous).or(topology.owner_of(self.plan.address));
             self.interfaces.extend(current.map(|it| (*vip, it.index)));
+        }
+        let gateways = topology.gateways(&self.plan.vips, self.plan.address);
+        if !gateways.is_empty() {
+            self.gateways = gateways;
         }
         self.topology = topology;
         let join = |(vip, on)| match vip {
@@ -213,6 +224,10 @@ impl Agent {
         let neighbor = (on.index, message.sender);
         if is_vip(&message.sender) {
             self.successor_due = None;
+            // Without probes, only this reveals a primary whose heartbeats do not arrive.
+            self.saw_announcement |= !self.plan.detects_conflicts
+                && !message.is_unicast
+                && message.target.is_none_or(|it| it == message.sender);
             // The previous primary's last announcement may arrive just after a takeover.
             let is_unexpected =
                 self.request.probes_vips || self.holding.is_some_and(|it| now - it.since > PERIOD);
@@ -223,7 +238,11 @@ impl Agent {
             if self.holding.is_some() && self.request.lease == Lease::Renew {
                 self.neighbors.advertise(on, vip, Some(message));
             }
-            if !self.recent.contains(&neighbor) && !message.sender.is_unspecified() {
+            // A guest on the host's own bridge would reply even if the cable were unplugged.
+            if !self.recent.contains(&neighbor)
+                && !message.sender.is_unspecified()
+                && !on.is_bridge()
+            {
                 self.recent.truncate(RECENT_NEIGHBORS - 1);
                 self.recent.push_front(neighbor);
             }
@@ -253,11 +272,7 @@ impl Agent {
             // A router with proxy ARP would respond for a VIP outside the subnet.
             let on_link = self.vips().filter(|(vip, on)| on.subnet_of(*vip).is_some());
             on_link.for_each(|(vip, on)| self.neighbors.solicit(on, vip));
-            // No probe finds this host itself, where keepalived may still have the address.
-            let assigned = |vip: &IpAddr| {
-                Some((*vip, self.topology.owner_of(*vip)?.mac().unwrap_or_default()))
-            };
-            self.conflict = self.conflict.or(self.plan.vips.iter().find_map(assigned));
+            self.find_local_conflict();
         }
         if let Some(mut test) = self.test.take_if(|test| now >= test.next_round) {
             self.read_topology();
@@ -266,7 +281,13 @@ impl Agent {
                 .peers
                 .iter()
                 .filter_map(|peer| Some((self.topology.facing(*peer)?.index, *peer)));
-            let all = self.gateways().chain(peers).chain(self.recent.iter().copied()).collect();
+            let all = self
+                .gateways
+                .iter()
+                .copied()
+                .chain(peers)
+                .chain(self.recent.iter().copied())
+                .collect();
             for (index, address) in test.start_round(now, all) {
                 self.topology
                     .at(*index)
@@ -277,27 +298,29 @@ impl Agent {
         }
     }
 
-    /// Returns the gateways on the VIPs' interfaces. One on a management network would prove nothing.
-    fn gateways(&self) -> impl Iterator<Item = Neighbor> {
-        let all = self
-            .topology
-            .default_routes
-            .iter()
-            .filter_map(|route| Some((route.interface, route.gateway?)));
-        all.filter(|(index, _)| self.vips().any(|(_, on)| on.index == *index && on.link.is_some()))
+    /// No probe finds this host itself, where keepalived may still have a VIP.
+    fn find_local_conflict(&mut self) {
+        let assigned =
+            |vip: &IpAddr| Some((*vip, self.topology.owner_of(*vip)?.mac().unwrap_or_default()));
+        self.conflict = self.conflict.or(self.plan.vips.iter().find_map(assigned));
     }
 
     fn take_status(&mut self) -> Status {
         let has_carrier =
             self.vips().filter(|(_, on)| on.has_carrier).count() == self.plan.vips.len();
-        let has_gateway = self.gateways().next().is_some();
+        let is_configured = self.topology.owner_of(self.plan.address).is_some();
+        let has_gateway = !self.gateways.is_empty();
         Status {
             serial: self.request.serial,
             holds_vips: self.holding.is_some(),
             can_redirect: self.holding.is_none() && self.successor_due.is_none(),
             has_carrier,
-            is_connected: self.test.as_ref().and_then(|test| test.result(has_gateway, has_carrier)),
+            is_connected: self
+                .test
+                .as_ref()
+                .and_then(|test| test.result(has_gateway, has_carrier && is_configured)),
             conflict: self.conflict.take(),
+            saw_announcement: std::mem::take(&mut self.saw_announcement),
         }
     }
 }

@@ -195,6 +195,8 @@ pub fn update(reloads: bool) -> anyhow::Result<()> {
     names
         .chain(plans.iter().map(|plan| &plan.device))
         .try_for_each(|name| ipv4(name).replace(0, 1))?;
+    // udev applies the host's sysctls to a new device some time after its creation.
+    plans.iter().try_for_each(|plan| Setting::ipv4(&plan.device, "rp_filter").replace(1, 2))?;
     if enables_ipv6 { enable_ipv6(&topology) } else { Ok(()) }
 }
 

@@ -70,4 +70,6 @@ pub struct Status {
     pub is_connected: Option<bool>,
     /// A VIP that another host has claimed since the previous status, and that host's MAC address.
     pub conflict: Option<(IpAddr, [u8; 6])>,
+    /// Whether another host has announced a VIP since the previous status, although conflicts are ignored.
+    pub saw_announcement: bool,
 }

@@ -49,6 +49,10 @@ impl Interface {
         self.subnet_of(other).or_else(any).map(|(own, _)| own)
     }
 
+    pub(crate) fn is_bridge(&self) -> bool {
+        std::fs::exists(format!("/sys/class/net/{}/bridge", self.name)).unwrap_or(false)
+    }
+
     #[must_use]
     pub fn mac(&self) -> Option<[u8; 6]> {
         self.link?.addr()
@@ -115,9 +119,15 @@ impl Topology {
         self.facing(vip).or_else(|| self.owner_of(own))
     }
 
+    /// Returns the gateways on the VIPs' interfaces, with the interface indices. One on a management network would prove
+    /// nothing about the service.
     #[must_use]
-    pub fn has_gateway(&self) -> bool {
-        self.default_routes.iter().any(|route| route.gateway.is_some())
+    pub fn gateways(&self, vips: &[IpAddr], own: IpAddr) -> Vec<(u32, IpAddr)> {
+        let interfaces = || vips.iter().filter_map(|vip| self.interface_for(*vip, own));
+        let all =
+            self.default_routes.iter().filter_map(|route| Some((route.interface, route.gateway?)));
+        all.filter(|(index, _)| interfaces().any(|it| it.index == *index && it.link.is_some()))
+            .collect()
     }
 
     pub(crate) fn at(&self, index: u32) -> Option<&Interface> {

@@ -1,6 +1,6 @@
 //! Distinguishes a failed peer from a failed cable, in a pair whose nodes share a single network.
 //!
-//! Without a third vote, a node that is unplugged would continue alone, and could win the tie when it returns. So once
+//! Without a third vote or a fence, an unplugged node would continue alone, and could win the tie on its return. So once
 //! the peer's heartbeats are overdue, the node tests its own connectivity, and changes nothing unless that works. It
 //! keeps its role and state, so a pair also survives an outage of the switch.
 
@@ -56,7 +56,11 @@ impl<R: Register> Member<R> {
 
     /// Starts the test halfway through the detection timeout, so that it does not delay a takeover.
     pub(super) fn note_isolation(&mut self, now_us: u64) {
-        if !self.config.shared_path || !self.config.lan_watch || self.register.is_binding() {
+        if !self.config.shared_path
+            || !self.config.lan_watch
+            || self.register.is_binding()
+            || self.register.has_fence()
+        {
             return;
         }
         let serves_alone =

@@ -91,6 +91,10 @@ impl FencedRegister {
 }
 
 impl Register for FencedRegister {
+    fn has_fence(&self) -> bool {
+        true
+    }
+
     fn view(&self) -> &View {
         self.pair.view()
     }

@@ -63,6 +63,10 @@ pub trait Register {
         false
     }
 
+    fn has_fence(&self) -> bool {
+        false
+    }
+
     /// Ensures that the unresponsive peer is powered off before a change excludes it.
     fn fence(&mut self, _: FencePriority) -> FenceStatus {
         FenceStatus::Cleared
@@ -121,6 +125,10 @@ impl AnyRegister {
 }
 
 impl Register for AnyRegister {
+    fn has_fence(&self) -> bool {
+        matches!(self, AnyRegister::Fenced(_))
+    }
+
     fn view(&self) -> &View {
         self.inner().view()
     }

@@ -1,9 +1,10 @@
 //! Finds the host's firewall, and the rules that it lacks. It does not evaluate rules: it only looks for chains that can
-//! drop packets, and for any mention of what they must accept.
+//! drop packets, and for a rule that mentions what they must accept.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use config::{Host, NodeConfig, Register};
+use config::{Cluster, Host, NodeConfig, Register};
+use engine::settings::ServiceKind;
 use serde_json::Value;
 
 use super::finding::Report;
@@ -18,13 +19,18 @@ const HOOKS: [&str; 3] = ["input", "forward", "output"];
 /// A base chain that can drop packets.
 struct Chain {
     hook: &'static str,
-    /// The command that inserts a rule at the top of the chain.
-    insert: String,
-    is_nft: bool,
+    tool: Tool,
     /// `None` if the chain sees both IP versions.
     is_ipv4: Option<bool>,
     /// The rules of the chain, and of those that it jumps to.
     rules: String,
+}
+
+/// The program that manages a chain, with the command that inserts a rule at its top.
+enum Tool {
+    Iptables(String),
+    Nft(String),
+    Firewalld,
 }
 
 /// Traffic that the firewall must accept.
@@ -32,32 +38,99 @@ struct Chain {
 enum Need {
     FromDevice(String),
     ToDevice(String),
+    /// Late packets that a previous primary's host passes on. Rejecting them could reset their connections.
+    ToVip(IpAddr),
     From(IpAddr, &'static str, u16),
     To(IpAddr, &'static str, u16),
+}
+
+impl Need {
+    fn address(&self) -> Option<IpAddr> {
+        match self {
+            Need::FromDevice(_) | Need::ToDevice(_) => None,
+            Need::ToVip(address) | Need::From(address, ..) | Need::To(address, ..) => {
+                Some(*address)
+            }
+        }
+    }
+
+    /// Returns whether a rule, in the syntax of iptables or nftables, seems to accept this traffic.
+    fn is_met_by(&self, rule: &str) -> bool {
+        let has = |words: &[&str]| words.iter().any(|word| mentions(rule, word));
+        let has_address = self
+            .address()
+            .is_some_and(|it| rule.split([' ', '"', '/']).any(|word| word.parse() == Ok(it)));
+        match self {
+            Need::FromDevice(name) => has(&[name]) && has(&["-i", "iifname"]),
+            Need::ToDevice(name) => has(&[name]) && has(&["-o", "oifname"]),
+            Need::ToVip(_) => {
+                has_address
+                    && has(&["-d", "daddr"])
+                    && has(&["accept", "ACCEPT"])
+                    && !has(&["--dport", "dport"])
+            }
+            Need::From(_, _, port) | Need::To(_, _, port) => {
+                has(&[&port.to_string()])
+                    && (has_address
+                        || !has(&["-s", "-d", "-i", "saddr", "daddr", "iif", "iifname"]))
+            }
+        }
+    }
 }
 
 impl Chain {
     /// Returns the command that makes the chain accept the traffic, unless it seems to do so already.
     fn command(&self, need: &Need) -> Option<String> {
-        let by_address = |address: &IpAddr, side, protocol, port: &u16| {
-            let ip = if address.is_ipv4() { "ip" } else { "ip6" };
-            let nft = format!("{ip} {side}addr {address} {protocol} dport {port}");
-            let applies = self.is_ipv4.is_none_or(|is_ipv4| is_ipv4 == address.is_ipv4());
-            applies.then(|| {
-                (port.to_string(), nft, format!("-{side} {address} -p {protocol} --dport {port}"))
-            })
+        let is_ipv4 = need.address().map(|it| it.is_ipv4());
+        if self.is_ipv4.zip(is_ipv4).is_some_and(|(own, needed)| own != needed)
+            || self.rules.lines().any(|rule| need.is_met_by(rule))
+        {
+            return None;
+        }
+        let (ip, family) = if is_ipv4 == Some(false) { ("ip6", "ipv6") } else { ("ip", "ipv4") };
+        let rich = |rule| format!("--add-rich-rule 'rule family={family} {rule} accept'");
+        let (iptables, nft, firewalld) = match need {
+            Need::FromDevice(name) => (
+                format!("-i {name}"),
+                format!("iifname {name}"),
+                Some(format!("--zone trusted --add-interface {name}")),
+            ),
+            Need::ToDevice(name) => (format!("-o {name}"), format!("oifname {name}"), None),
+            Need::ToVip(vip) => (
+                format!("-d {vip}"),
+                format!("{ip} daddr {vip}"),
+                Some("--policy holdfast ".to_owned() + &rich(format!("destination address={vip}"))),
+            ),
+            Need::From(other, protocol, port) => (
+                format!("-s {other} -p {protocol} --dport {port}"),
+                format!("{ip} saddr {other} {protocol} dport {port}"),
+                Some(rich(format!("source address={other} port port={port} protocol={protocol}"))),
+            ),
+            Need::To(other, protocol, port) => (
+                format!("-d {other} -p {protocol} --dport {port}"),
+                format!("{ip} daddr {other} {protocol} dport {port}"),
+                None,
+            ),
         };
-        let (mention, nft, iptables) = match need {
-            Need::FromDevice(name) => {
-                (name.clone(), format!("iifname {name}"), format!("-i {name}"))
-            }
-            Need::ToDevice(name) => (name.clone(), format!("oifname {name}"), format!("-o {name}")),
-            Need::From(address, protocol, port) => by_address(address, 's', protocol, port)?,
-            Need::To(address, protocol, port) => by_address(address, 'd', protocol, port)?,
-        };
-        let rule = if self.is_nft { nft + " accept" } else { iptables + " -j ACCEPT" };
-        (!mentions(&self.rules, &mention)).then(|| format!("{} {rule}", self.insert))
+        Some(match &self.tool {
+            Tool::Iptables(insert) => format!("{insert} {iptables} -j ACCEPT"),
+            Tool::Nft(insert) => format!("{insert} {nft} accept"),
+            Tool::Firewalld => format!("firewall-cmd --permanent {}", firewalld?),
+        })
     }
+}
+
+/// Adds the commands that must surround those for firewalld.
+fn completed(mut commands: String) -> String {
+    if commands.contains("--policy holdfast") {
+        let steps = [
+            "--new-policy holdfast",
+            "--policy holdfast --add-ingress-zone ANY --add-egress-zone ANY",
+        ];
+        commands
+            .insert_str(0, &steps.map(|it| format!("firewall-cmd --permanent {it}\n")).concat());
+    }
+    if commands.contains("firewall-cmd") { commands + "\nfirewall-cmd --reload" } else { commands }
 }
 
 fn mentions(rules: &str, word: &str) -> bool {
@@ -92,8 +165,7 @@ fn chains(system: &System) -> Vec<Chain> {
             let name = hook.to_uppercase();
             Chain {
                 hook,
-                insert: format!("{tool} -I {name}"),
-                is_nft: false,
+                tool: Tool::Iptables(format!("{tool} -I {name}")),
                 is_ipv4,
                 rules: reachable(&name, rules.clone()),
             }
@@ -118,8 +190,14 @@ fn chains(system: &System) -> Vec<Chain> {
             rules.filter_map(|rule| Some((rule["chain"].as_str()?, rule["expr"].to_string())));
         chains.push(Chain {
             hook,
-            insert: format!("nft insert rule {family} {} {}", shell_word(table), shell_word(name)),
-            is_nft: true,
+            tool: match table {
+                "firewalld" => Tool::Firewalld,
+                _ => Tool::Nft(format!(
+                    "nft insert rule {family} {} {}",
+                    shell_word(table),
+                    shell_word(name)
+                )),
+            },
             is_ipv4: (family != "inet").then_some(family == "ip"),
             rules: reachable(name, rules.collect()) + &chain["policy"].to_string(),
         });
@@ -156,7 +234,7 @@ pub fn needed_rules(
             .filter(|(hook, _)| *hook == chain.hook)
             .filter_map(|(_, need)| chain.command(need))
     });
-    match Vec::from_iter(commands).join("\n") {
+    match completed(Vec::from_iter(commands).join("\n")) {
         commands if commands.is_empty() => report.ok(AREA, "found no missing rule"),
         commands => report.warn(AREA, "the firewall may block the node; run these commands, and add the rules to its configuration", commands),
     }
@@ -181,6 +259,7 @@ fn needs(
     let mut needs = BTreeSet::from(
         [Need::FromDevice, Need::ToDevice].map(|need| ("forward", need(lan.device.clone()))),
     );
+    needs.extend(cluster.vips.iter().map(|vip| ("forward", Need::ToVip(vip.address))));
     let mut exchange = |other, own_port, their_port| {
         needs.extend([
             ("input", Need::From(other, "udp", own_port)),
@@ -195,12 +274,9 @@ fn needs(
             .iter()
             .for_each(|(_, other)| exchange(other.ip(), raft.address.port(), other.port()));
     }
-    let backends = cluster
-        .pools
-        .iter()
-        .flat_map(|pool| &pool.backends)
-        .map(|backend| (backend.endpoint.addr.to_ip(), backend.endpoint.port));
-    for (address, port) in backends.filter(|(address, port)| is_local(*address) && *port != 0) {
+    for (address, port) in
+        backend_ports(cluster).into_iter().filter(|(address, _)| is_local(*address))
+    {
         let sources = cluster
             .vips
             .iter()
@@ -216,25 +292,47 @@ fn needs(
     needs
 }
 
+/// Returns the addresses and ports to which relays and health checks connect.
+fn backend_ports(cluster: &Cluster) -> Vec<(IpAddr, u16)> {
+    let mut all = Vec::new();
+    for (index, pool) in (0..).zip(&cluster.pools) {
+        let checked =
+            cluster.checks.iter().find(|check| check.pool == index).and_then(|check| check.port);
+        for endpoint in pool.backends.iter().map(|backend| backend.endpoint) {
+            let services = cluster
+                .services
+                .iter()
+                .filter(|it| endpoint.port == 0 && it.kind == ServiceKind::Relay { pool: index });
+            let ports = services.map(|service| service.port).chain([endpoint.port]).chain(checked);
+            all.extend(ports.filter(|port| *port != 0).map(|port| (endpoint.addr.to_ip(), port)));
+        }
+    }
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn iptables_gets_only_the_missing_rules_and_an_appliance_gets_a_warning() {
-        let system = System::with_tools("/".as_ref(), |tool, _| match tool {
+        let system = System::with_tools("/".as_ref(), |tool, _| {
+            match tool {
             "iptables" => {
                 Ok("-P INPUT ACCEPT\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n-A INPUT -j site\n\
-                              -A site -p udp --dport 7400 -j ACCEPT\n-A site -j REJECT\n"
+                              -A site -p udp --dport 7400 -j ACCEPT\n-A site -s 10.9.9.9/32 -p udp --dport 7401 -j ACCEPT\n\
+                              -A site -j REJECT\n"
                     .into())
             }
             _ => Err("not installed".into()),
+        }
         });
         let (config, mut report) =
             (config::testing::read(&config::testing::in_host_mode()).unwrap(), Report::default());
         needed_rules(&config, config.node.host.as_ref().unwrap(), |_| false, &system, &mut report);
         let expected = "iptables -I INPUT -s 10.77.0.2 -p udp --dport 7401 -j ACCEPT\n\
-                        iptables -I FORWARD -i holdfast7400 -j ACCEPT\niptables -I FORWARD -o holdfast7400 -j ACCEPT";
+                        iptables -I FORWARD -i holdfast7400 -j ACCEPT\niptables -I FORWARD -o holdfast7400 -j ACCEPT\n\
+                        iptables -I FORWARD -d 10.77.0.100 -j ACCEPT";
         assert_eq!(report.findings[0].fix.as_deref(), Some(expected));
         bypassed(&system, &mut report);
         assert!(report.findings[1].message.contains("does not apply to the VIP"));

@@ -55,11 +55,13 @@ pub fn network(config: &NodeConfig, host: &Host, system: &System, report: &mut R
             format!("set mtu = {mtu} in [cluster] on all nodes"),
         );
     }
-    if !config.register.prevents_split_brain() && !topology.has_gateway() {
-        let message = "without a gateway or a witness, a node detects its isolation only if it loses its carrier";
+    let vips = Vec::from_iter(config.cluster.vips.iter().map(|vip| vip.address));
+    if !config.register.prevents_split_brain() && topology.gateways(&vips, host.address).is_empty()
+    {
+        let message = "without a gateway on the VIP's network, a node detects its isolation only if it loses its carrier";
         report.warn(AREA, message, "add a witness");
     }
-    match system.run("nft", &["--version"]) {
+    match system.run("nft", &["list", "tables"]) {
         Ok(_) => firewall::needed_rules(
             config,
             host,
@@ -67,6 +69,8 @@ pub fn network(config: &NodeConfig, host: &Host, system: &System, report: &mut R
             system,
             report,
         ),
-        Err(error) => report.error(AREA, error, "install the package nftables"),
+        Err(error) => {
+            report.error(AREA, error, "install the package nftables, and run this command as root")
+        }
     }
 }
