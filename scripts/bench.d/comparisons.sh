@@ -15,6 +15,7 @@
 # name | subject | baselines | target | description
 MAIN_COMPARISONS='
 idle-cpu            | relay_pair_idle      | -                          | <=0.02 | idle CPU time: the busier node of a pair / one core
+host-idle-cpu       | host_idle            | -                          | <=0.02 | idle CPU time in host mode: the busier node / one core
 relay-latency       | relay_pair_ping      | stream_ping haproxy_ping   | <=1.4  | median round trip, relayed: pair / the better proxy
 relay-latency-p99   | relay_pair_ping:relay_pair_ping_p99 | stream_ping:stream_ping_p99 haproxy_ping:haproxy_ping_p99 | -      | 99th percentile round trip, relayed: pair / the better proxy
 forward-latency     | forward_pair_ping    | stream_ping haproxy_ping   | <=1.0  | median round trip, forwarded: pair / the better proxy
@@ -29,6 +30,9 @@ single-upload       | relay_up             | stream_up haproxy_up       | 0.85  
 relay-upload-9000   | relay_pair_up        | stream_up haproxy_up       | 0.55   | relayed upload, link MTU 9000: pair / the better proxy
 flood-upload        | flood_up             | stream_up haproxy_up       | 0.7    | relayed upload in flood mode: pair / the better proxy
 forward-upload      | forward_pair_up      | stream_up haproxy_up       | 1.2    | forwarded upload: pair / the better proxy
+host-requests       | host_rpc             | relay_pair_rpc             | 0.8    | relayed 64 B requests: host mode / af_packet
+host-download       | host_down            | relay_pair_down            | 0.8    | relayed download: host mode / af_packet
+host-upload         | host_up              | relay_pair_up              | 0.8    | relayed upload: host mode / af_packet
 relay-connections   | relay_pair_crr       | stream_crr haproxy_crr     | 2.5    | relayed connections per second: pair / the better proxy
 slow-link-download  | flood_1g_down        | relay_1g_down              | -      | relayed download, 1 Gbit/s link: flood mode / switch mode
 slow-link-share     | flood_1g_down:flood_1g_down_link | -                          | <=0.05 | relayed download in flood mode, 1 Gbit/s link: link bytes / LAN bytes of the primary
@@ -36,7 +40,7 @@ memif-requests      | pair_rpc:pair_busy   | memif_rpc:memif_busy       | 0.75  
 memif-upload        | pair_up:pair_up_busy | memif_up:memif_up_busy     | 0.5    | upload per core-second of the primary over memif: pair / single node
 '
 # The proxies run in the middle of the stages that are compared with them.
-MAIN_STAGES=(flood relay_pair proxies forward_pair relay relay_1g flood_1g memif memif_pair)
+MAIN_STAGES=(flood host relay_pair proxies forward_pair relay relay_1g flood_1g memif memif_pair)
 
 EXTRA_COMPARISONS='
 relay-download-1500 | relay_1500_down      | stream_down haproxy_down | 0.55 | relayed download, link MTU 1500: pair / the better proxy
