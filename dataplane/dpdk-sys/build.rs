@@ -42,7 +42,7 @@ fn pkg_config(arguments: &[&str]) -> Vec<String> {
 fn fail(what: &str) -> ! {
     eprintln!(
         "\n{}\nBuilding requires DPDK {MIN_VERSION} or newer with its headers, libclang and a C \
-         compiler.\nOn Debian 12:\n\n    \
+         compiler.\nOn Debian:\n\n    \
          apt-get install libdpdk-dev pkg-config libclang-dev gcc\n",
         what.trim_end()
     );
@@ -73,10 +73,12 @@ fn bind(cflags: &[String]) {
         .allowlist_function("rte_dev_(name|probe|remove)")
         .allowlist_function("rte_eth_(dev_.*|(rx|tx)_queue_setup)")
         .allowlist_function("rte_eth_(promiscuous|allmulticast)_(enable|disable)")
-        .allowlist_function("rte_eth_(macaddr_get|link_get_nowait|x?stats_get|xstats_get_names)")
+        .allowlist_function("rte_eth_(macaddr_get|x?stats_get|xstats_get_names)")
         .allowlist_var("shim_.*|RTE_LOG_.*|RTE_MBUF_F_((RX|TX)_.*|EXTERNAL|INDIRECT)")
-        .allowlist_var("RTE_ETH_LINK_UP|RTE_ETH_MQ_RX_RSS|RTE_MAX_ETHPORTS")
-        .allowlist_type("rte_mbuf|rte_eth_(conf|link|stats|xstat.*|dev_info)|rte_eth_rx_mq_mode")
+        .allowlist_var("RTE_ETH_MQ_RX_RSS|RTE_MAX_ETHPORTS")
+        .allowlist_type("shim_mbuf|rte_eth_(conf|stats|xstat.*|dev_info)|rte_eth_rx_mq_mode")
+        .blocklist_type("rte_mbuf")
+        .raw_line("pub type rte_mbuf = shim_mbuf;")
         // These unused types are both packed and aligned, which Rust cannot express (E0588).
         .opaque_type("rte_.*_hdr|rte_l2tpv2_.*|rte_gtp_psc_.*|rte_arp_.*|rte_flow_item_.*")
         .default_enum_style(bindgen::EnumVariation::Consts)

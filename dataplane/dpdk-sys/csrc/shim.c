@@ -3,6 +3,23 @@
 #include <errno.h>
 #include <stdio.h>
 
+#define SAME_FIELD(ours, theirs) \
+	_Static_assert(offsetof(struct shim_mbuf, ours) == offsetof(struct rte_mbuf, theirs) && \
+		RTE_SIZEOF_FIELD(struct shim_mbuf, ours) == RTE_SIZEOF_FIELD(struct rte_mbuf, theirs), \
+		"unsupported layout of rte_mbuf." #theirs)
+
+SAME_FIELD(buf_addr, buf_addr);
+SAME_FIELD(data_off, data_off);
+SAME_FIELD(nb_segs, nb_segs);
+SAME_FIELD(ol_flags, ol_flags);
+SAME_FIELD(pkt_len, pkt_len);
+SAME_FIELD(data_len, data_len);
+SAME_FIELD(rss, hash.rss);
+SAME_FIELD(buf_len, buf_len);
+SAME_FIELD(tx_offload, tx_offload);
+_Static_assert(sizeof(struct shim_mbuf) == sizeof(struct rte_mbuf), "unsupported size of rte_mbuf");
+_Static_assert(_Alignof(struct shim_mbuf) == _Alignof(struct rte_mbuf), "unsupported alignment of rte_mbuf");
+
 static ssize_t forward_log(void *cookie, const char *text, size_t length)
 {
 	/* rte_vlog flushes each message on the calling thread, so its level is still available here. */
@@ -25,6 +42,16 @@ int shim_log_to(shim_log_sink sink)
 int shim_errno(void)
 {
 	return rte_errno;
+}
+
+int shim_link(uint16_t port, bool *up, uint32_t *speed_mbps)
+{
+	struct rte_eth_link link = { 0 };
+	int result = rte_eth_link_get_nowait(port, &link);
+
+	*up = link.link_status == RTE_ETH_LINK_UP;
+	*speed_mbps = link.link_speed == RTE_ETH_SPEED_NUM_UNKNOWN ? 0 : link.link_speed;
+	return result;
 }
 
 uint16_t shim_rx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count)

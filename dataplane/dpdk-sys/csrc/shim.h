@@ -12,6 +12,30 @@
 #include <rte_mempool.h>
 #include <rte_version.h>
 
+/*
+ * Replaces struct rte_mbuf in the bindings. DPDK releases nest these fields in different anonymous unions, which Rust
+ * code would have to name. shim.c verifies that the layouts match.
+ */
+struct __rte_cache_aligned shim_mbuf {
+	void *buf_addr;
+	void *unused1;
+	uint16_t data_off;
+	uint16_t unused2;
+	uint16_t nb_segs;
+	uint16_t unused3;
+	uint64_t ol_flags;
+	uint32_t unused4;
+	uint32_t pkt_len;
+	uint16_t data_len;
+	uint16_t unused5;
+	uint32_t rss;
+	uint16_t unused6[3];
+	uint16_t buf_len;
+	void *unused7[2];
+	uint64_t tx_offload;
+	uint64_t unused8[6];
+};
+
 /* Callback for one DPDK log message. The text is not NUL-terminated. */
 typedef void (*shim_log_sink)(uint32_t level, const char *text, size_t length);
 
@@ -19,6 +43,9 @@ typedef void (*shim_log_sink)(uint32_t level, const char *text, size_t length);
 int shim_log_to(shim_log_sink sink);
 
 int shim_errno(void);
+
+/* Reads the link state without waiting. An unknown speed is reported as 0. Returns 0 or a negative errno. */
+int shim_link(uint16_t port, bool *up, uint32_t *speed_mbps);
 
 uint16_t shim_rx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count);
 uint16_t shim_tx_burst(uint16_t port, uint16_t queue, struct rte_mbuf **frames, uint16_t count);

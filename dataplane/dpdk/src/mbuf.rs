@@ -204,9 +204,7 @@ impl Mbuf {
     #[inline]
     pub fn rss_hash(&self) -> Option<u32> {
         let raw = self.raw();
-        // SAFETY: every bit pattern is a valid `u32`. The flag below indicates whether it is the hash.
-        let hash = unsafe { raw.__bindgen_anon_2.hash.rss };
-        (raw.ol_flags & u64::from(sys::RTE_MBUF_F_RX_RSS_HASH) != 0).then_some(hash)
+        (raw.ol_flags & u64::from(sys::RTE_MBUF_F_RX_RSS_HASH) != 0).then_some(raw.rss)
     }
 
     /// Requests checksum offload. Only offloads that [`crate::Port::offloads`] reports may be requested.
@@ -225,7 +223,7 @@ impl Mbuf {
         let raw = self.raw_mut();
         raw.ol_flags = (raw.ol_flags & !TX_CHECKSUM_FLAGS) | flags;
         // The bit field layout is from rte_mbuf_core.h: 7 bits for l2_len, 9 for l3_len and 8 for l4_len.
-        raw.__bindgen_anon_3.tx_offload = u64::from(request.l2_len) & L2_LEN
+        raw.tx_offload = u64::from(request.l2_len) & L2_LEN
             | u64::from(request.l3_len) << 7
             | u64::from(request.l4_len) << 16;
     }
@@ -235,10 +233,9 @@ impl Mbuf {
     pub(crate) fn adjust_l2_len(&mut self, bytes: i8) {
         let raw = self.raw_mut();
         if raw.ol_flags & TX_CHECKSUM_FLAGS != 0 {
-            // SAFETY: every bit pattern is a valid integer.
-            let tx_offload = unsafe { raw.__bindgen_anon_3.tx_offload };
+            let tx_offload = raw.tx_offload;
             let l2_len = tx_offload.wrapping_add_signed(i64::from(bytes)) & L2_LEN;
-            raw.__bindgen_anon_3.tx_offload = tx_offload & !L2_LEN | l2_len;
+            raw.tx_offload = tx_offload & !L2_LEN | l2_len;
         }
     }
 

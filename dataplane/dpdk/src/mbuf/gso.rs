@@ -109,13 +109,12 @@ impl Mbuf {
 
     #[inline]
     fn tx_offload(&self) -> u64 {
-        // SAFETY: every bit pattern is a valid integer.
-        unsafe { self.raw().__bindgen_anon_3.tx_offload }
+        self.raw().tx_offload
     }
 
     #[inline]
     fn set_segment_size(&mut self, size: u16) {
         let others = self.tx_offload() & !(0xffff << SEGMENT_SIZE_SHIFT);
-        self.raw_mut().__bindgen_anon_3.tx_offload = others | u64::from(size) << SEGMENT_SIZE_SHIFT;
+        self.raw_mut().tx_offload = others | u64::from(size) << SEGMENT_SIZE_SHIFT;
     }
 }

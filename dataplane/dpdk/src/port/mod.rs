@@ -446,13 +446,12 @@ impl Port {
             Handle::Ethdev(open) => open.id,
             Handle::Kernel(interface) => return Ok(interface.link()),
         };
-        let mut link = sys::rte_eth_link::default();
-        // SAFETY: the port is open, and `link` is valid for writes.
+        let (mut up, mut speed_mbps) = (false, 0);
+        // SAFETY: the port is open, and both pointers are valid for writes.
         self.step("reading the link state", || unsafe {
-            sys::rte_eth_link_get_nowait(id, &mut link)
+            sys::shim_link(id, &mut up, &mut speed_mbps)
         })?;
-        let speed_mbps = if link.link_speed == u32::MAX { 0 } else { link.link_speed };
-        Ok(Link { up: link.link_status() == sys::RTE_ETH_LINK_UP as u16, speed_mbps })
+        Ok(Link { up, speed_mbps })
     }
 
     /// Returns the device's counters since it was started.

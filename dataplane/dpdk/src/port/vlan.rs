@@ -73,7 +73,7 @@ mod tests {
         work(&mut frame);
         let data = frame.data().to_vec();
         // SAFETY: `raw` came from a `Box`, and `frame` is no longer used. Every bit pattern is a valid integer.
-        (data, unsafe { Box::from_raw(raw.as_ptr()).__bindgen_anon_3.tx_offload })
+        (data, unsafe { Box::from_raw(raw.as_ptr()).tx_offload })
     }
 
     fn untagged() -> Vec<u8> {
