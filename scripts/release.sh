@@ -5,6 +5,11 @@ LAST_RELEASE=${LAST_RELEASE:-bcb1895151132c6057be379d564d394d0be5c4f9}
 # The oldest release that can be upgraded without losing connections.
 OLDEST_RELEASE=${OLDEST_RELEASE:-88ad61fcd329844c1ca63b303411bc697a904262}
 
+# Both releases compile only against DPDK 22.11.
+can_build_releases() {
+    [[ $(pkg-config --modversion libdpdk) == 22.11.* ]]
+}
+
 # need_commit COMMIT: fetches the commit if this clone lacks it, which requires its full hash.
 need_commit() {
     git -C "$REPO" cat-file -e "$1^{commit}" 2>/dev/null || git -C "$REPO" fetch --quiet origin "$1" ||
