@@ -1,4 +1,4 @@
-//! Checks for the DPDK libraries and the drivers that EAL loads as plugins.
+//! Checks for the DPDK drivers, which are either plugins or linked statically.
 
 use std::{fs, path::PathBuf};
 
@@ -7,14 +7,11 @@ use config::NodeConfig;
 
 const AREA: &str = "dpdk";
 const INSTALL: &str = "apt-get install librte-meta-net librte-meta-bus librte-meta-mempool";
+/// The drivers that `scripts/package` links into the tarball's binary.
+const STATIC_DRIVERS: &str = include_str!("../../../scripts/package.d/static-drivers.txt");
 
-/// Checks that the plugin directory contains the base drivers and those that this node's profiles require.
+/// Checks that the base drivers and those that this node's profiles require are available.
 pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
-    let Some((directory, plugins)) = plugins() else {
-        report.error(AREA, "cannot find the DPDK driver directory", INSTALL);
-        return;
-    };
-    report.ok(AREA, format!("{} driver files in {}", plugins.len(), directory.display()));
     let mut required = vec!["mempool_ring".to_owned(), "bus_vdev".to_owned()];
     for profile in config.iter().flat_map(|config| config.profiles.iter()) {
         let library = library_of(&profile.device.driver);
@@ -22,6 +19,35 @@ pub fn libraries(config: Option<&NodeConfig>, report: &mut Report) {
             required.push(library);
         }
     }
+    if is_static() { check_built_in(&required, report) } else { check_plugins(&required, report) }
+}
+
+/// Both variants are linked from the same objects, so the linkage is known only at run time.
+fn is_static() -> bool {
+    fs::read_to_string("/proc/self/maps").is_ok_and(|maps| !maps.contains("/librte_eal.so"))
+}
+
+fn is_built_in(name: &str) -> bool {
+    STATIC_DRIVERS.lines().any(|driver| driver == name)
+}
+
+fn check_built_in(required: &[String], report: &mut Report) {
+    for name in required {
+        if is_built_in(name) {
+            report.ok(AREA, format!("driver {name} is built in"));
+        } else {
+            let remedy = "install Holdfast's Debian package, or use the af_packet profile";
+            report.error(AREA, format!("driver {name} is not part of this static build"), remedy);
+        }
+    }
+}
+
+fn check_plugins(required: &[String], report: &mut Report) {
+    let Some((directory, plugins)) = plugins() else {
+        report.error(AREA, "cannot find the DPDK driver directory", INSTALL);
+        return;
+    };
+    report.ok(AREA, format!("{} driver files in {}", plugins.len(), directory.display()));
     for name in required {
         let file = format!("librte_{name}.so");
         if plugins.iter().any(|plugin| plugin.starts_with(&file)) {
@@ -72,6 +98,15 @@ fn plugins() -> Option<(PathBuf, Vec<String>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn static_build_omits_only_drivers_that_need_other_libraries() {
+        for profile in hw_profiles::builtin() {
+            let name = library_of(&profile.device.driver);
+            let omitted = ["net_mlx4", "net_mlx5", "net_pcap"].contains(&name.as_str());
+            assert_eq!(is_built_in(&name), !omitted, "{name}");
+        }
+    }
 
     #[test]
     fn every_profile_has_its_driver_plugin() {
