@@ -95,6 +95,9 @@ pub struct InitArgs {
     /// Unused address to which clients connect; repeat it for IPv4 and IPv6
     #[arg(long, value_name = "ADDRESS", required_unless_present = "file")]
     pub vip: Vec<String>,
+    /// Address of this machine; the default is a stable one that reaches the peer
+    #[arg(long, value_name = "ADDRESS")]
+    pub address: Option<IpAddr>,
     /// Address of the second machine
     #[arg(long, value_name = "ADDRESS", required_unless_present = "file")]
     pub peer: Option<IpAddr>,
@@ -109,7 +112,7 @@ pub struct InitArgs {
     pub witness: Option<IpAddr>,
     /// The first node's file, or - for standard input, from which this machine's file is derived. With a witness,
     /// use it only for a new cluster, since a voter must not forget its votes
-    #[arg(long, value_name = "FILE", group = "file", conflicts_with_all = ["vip", "peer", "port", "backend", "witness"])]
+    #[arg(long, value_name = "FILE", group = "file", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "witness"])]
     pub join: Option<PathBuf>,
     /// An existing node.toml or witness.toml, for which only the Raft voter's state is created
     #[arg(long, value_name = "FILE", group = "file", exclusive = true)]

@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 use strict_toml::OneOrMore;
-use worker::nic::tunnel;
 
 use super::{
     Cluster, IngressSettings,
@@ -114,7 +113,7 @@ fn add_ports(NodeFile { cluster, node, peer, .. }: &mut NodeFile) {
         device: "udp".into(),
         vlan: None,
         address: "254.74.0.1/24".into(),
-        mtu: cluster.mtu.saturating_sub(tunnel::OVERHEAD).clamp(1280, 9000),
+        mtu: 1500,
     });
     for (number, section) in (2..).zip(&mut peer.0) {
         (section.lan, section.link.0) =

@@ -116,7 +116,8 @@ impl NodeConfig {
         }
     }
 
-    /// Returns whether a response for a VIP indicates a conflict. Clouds and routers with proxy ARP respond for any address.
+    /// Returns whether a response for a VIP indicates a conflict. Clouds and routers with proxy ARP respond for any
+    /// address.
     pub fn probes_vips(&self) -> bool {
         let node = &self.node;
         let is_on_link =

@@ -54,7 +54,7 @@ pub enum Event {
     /// No pair formed within `node.lone_start_ms`, so this node is serving without a backup. Action: Start the peer. If
     /// it is running, fix the logged errors, then restart the peer first and this node second.
     LoneStart { epoch: Epoch, unpaired_peer: Option<NodeName> },
-    /// This node holds no state and serves no traffic. Action: None for a warning. For an error, fix the logged cause.
+    /// This node holds no state and serves no traffic. Action: For an error, fix the logged cause.
     BecameSpare { epoch: Epoch, reason: SpareReason },
     /// A switchover to another node started.
     SwitchoverBegan { to: NodeName, by: SwitchoverBy },
@@ -65,7 +65,8 @@ pub enum Event {
     LanLost { reason: LanLoss },
     /// This node's service LAN works again.
     LanRegained,
-    /// This node reaches neither its peer nor any other host, so it waits instead of continuing alone.
+    /// In host mode, neither the peer nor the gateway responds, so this node waits. Action: Check the cable and the
+    /// switch port.
     Isolated,
     /// This primary is switching over because it lost its service LAN. Action: See `lan_lost`.
     LanSwitchover { to: NodeName },
@@ -187,6 +188,8 @@ table! {
     LoneStart { epoch, unpaired_peer: Some(peer) } => "lone_start", Error,
         "started serving alone in epoch {epoch}: {peer} is running, but the nodes cannot form a pair; fix the errors \
          logged above, then restart {peer} first and this node second";
+    BecameSpare { epoch, reason: SpareReason::PeerServing } => "became_spare", Info,
+        "became spare in epoch {epoch}: the peer is already serving, so this node will join it";
     BecameSpare { epoch, reason } => "became_spare",
         if reason.is_routine() { Warning } else { Error },
         "became spare in epoch {epoch}: {}; this node serves no traffic and does not affect its peers",

@@ -13,6 +13,7 @@ use anyhow::{Context, bail, ensure};
 use config::{Cidr, Host, Raft, Register, Secret};
 use host::Topology;
 use quorum::thread::Prepared;
+use serde_json::Value;
 
 use crate::{
     cli::InitArgs,
@@ -138,16 +139,35 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
 
 fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
     let (peer, port) = args.peer.zip(args.port).context("--peer and --port are required")?;
-    for other in args.witness.into_iter().chain([peer]) {
-        ensure!(
-            topology.owner_of(other).is_none(),
-            "{other} is this machine's own address; expected that of another machine"
-        );
-    }
+    let own = args.address.map_or_else(|| source_for(peer).map(most_stable), Ok);
     let own =
-        source_for(peer).with_context(|| format!("cannot find a route to the peer {peer}"))?;
+        own.with_context(|| format!("invalid --peer {peer}: this machine cannot send to it"))?;
+    ensure!(
+        topology.owner_of(own).is_some(),
+        "invalid --address {own}: expected one of this machine's"
+    );
     let vips: Vec<Cidr> =
         args.vip.iter().map(|text| vip(text, topology)).collect::<Result<_, _>>()?;
+    let addresses = Vec::from_iter(vips.iter().map(|vip| vip.address));
+    let mut machines = Vec::new();
+    for (option, other) in
+        [("--peer", peer)].into_iter().chain(args.witness.map(|it| ("--witness", it)))
+    {
+        ensure!(
+            topology.owner_of(other).is_none() && !machines.contains(&other),
+            "invalid {option} {other}: expected another machine"
+        );
+        machines.push(other);
+    }
+    machines.extend(topology.gateways(&addresses, own).iter().map(|(_, gateway)| gateway));
+    for vip in &vips {
+        let is_taken = vip.address == own || machines.contains(&vip.address) || is_reserved(*vip);
+        ensure!(
+            !is_taken,
+            "invalid --vip {}: expected an unused address, not that of a machine, a gateway or the subnet itself",
+            vip.address
+        );
+    }
     let interfaces =
         vips.iter().filter_map(|vip| topology.facing(vip.address)).chain(topology.owner_of(own));
     let links = interfaces.filter_map(|it| netdev::link(&System::default(), None, &it.name).ok());
@@ -164,10 +184,15 @@ fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
         .collect();
     let secret: String = random_bytes::<32>()?.iter().map(|byte| format!("{byte:02x}")).collect();
     let register = args.witness.map_or(String::new(), |witness| {
-        let [a, b, witness] = [own, peer, witness].map(|address| SocketAddr::new(address, VOTER_PORT));
+        let [a, b, witness] =
+            [own, peer, witness].map(|address| SocketAddr::new(address, VOTER_PORT));
         let directory = if args.directory.is_some() { "folder = \"register\"\n" } else { "" };
-        format!("\n[register]\nkind = \"raft\"\nvoters = {{ a = \"{a}\", b = \"{b}\", witness = \"{witness}\" }}\n{directory}")
+        format!(
+            "\n[register]\nkind = \"raft\"\n\
+             voters = {{ a = \"{a}\", b = \"{b}\", witness = \"{witness}\" }}\n{directory}"
+        )
     });
+    writeln!(io::stdout(), "This machine's address is {own}.")?;
     let timeout = Host::DETECTION_TIMEOUT_MS;
     Ok(format!(
         r#"# Both nodes have the same file, except that [node] and [peer] are swapped.
@@ -179,7 +204,7 @@ secret = "{secret}"
 # Clients connect to this address. Do not assign it to an interface.
 vip = {vips}
 mtu = {mtu}
-# Traffic pauses for this long after a crash. A longer stall of a machine causes a failover.
+# A crash is detected after this time. A longer stall of a machine causes a failover too.
 detection_timeout_ms = {timeout}
 
 [[cluster.service]]
@@ -213,13 +238,42 @@ fn source_for(peer: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
+/// Returns a static address in the subnet of `source`, or else one that is not temporary (RFC 8981).
+fn most_stable(source: IpAddr) -> IpAddr {
+    let links: Vec<Value> =
+        netdev::query(&System::default(), None, &["ip", "-j", "-6", "address"]).unwrap_or_default();
+    let ranked =
+        links.iter().filter_map(|link| link["addr_info"].as_array()).flatten().filter_map(|info| {
+            let own: Cidr =
+                format!("{}/{}", info["local"].as_str()?, info["prefixlen"]).parse().ok()?;
+            let flaws = ["temporary", "deprecated", "dynamic"].map(|flag| info[flag] == true);
+            (own.contains(source) && own.prefix >= 64).then_some((
+                flaws,
+                own.address != source,
+                own.address,
+            ))
+        });
+    ranked.min().map_or(source, |(.., address)| address)
+}
+
+/// Returns whether an address is the network or broadcast address of its IPv4 subnet (RFC 1122 3.2.1.3).
+fn is_reserved(Cidr { address, prefix }: Cidr) -> bool {
+    let IpAddr::V4(address) = address else { return false };
+    prefix < 31 && [0, u32::MAX << prefix].contains(&(address.to_bits() << prefix))
+}
+
 /// Parses a VIP. One without a prefix length must be in a local subnet, which catches most typing errors.
 fn vip(text: &str, topology: &Topology) -> anyhow::Result<Cidr> {
     text.parse().or_else(|()| {
         let address: IpAddr = text.parse().with_context(|| format!("invalid --vip {text:?}"))?;
         let subnet = topology.facing(address).and_then(|interface| interface.subnet_of(address));
         let length = if address.is_ipv4() { 32 } else { 128 };
-        let (_, prefix) = subnet.with_context(|| format!("{address} is not a spare address in a subnet of this machine; if it is routed here, write {address}/{length}"))?;
+        let (_, prefix) = subnet.with_context(|| {
+            format!(
+                "{address} is not a spare address in a subnet of this machine; \
+             choose one, or write an address that is routed here as {address}/{length}"
+            )
+        })?;
         Ok(Cidr { address, prefix: prefix as u8 })
     })
 }

@@ -84,7 +84,10 @@ fn block_forwarding(config: &NodeConfig, outcome: &mut Outcome) -> Vec<Blackhole
         for address in addresses.iter().map(|it| it.address) {
             match Blackhole::add(device, address) {
                 Ok(rule) => rules.push(rule),
-                Err(error) => outcome.warnings.push(format!("cannot stop the kernel from forwarding packets for {address}: {error}; keep IP forwarding off on {device}")),
+                Err(error) => outcome.warnings.push(format!(
+                    "cannot stop the kernel from forwarding packets for {address}: {error}; \
+                     keep IP forwarding off on {device}"
+                )),
             }
         }
     }

@@ -44,8 +44,7 @@ pub fn attach(
     let inner =
         |address: IpAddr| Addr::from(address).as_ipv4().expect("the internal link uses IPv4");
     let peers = config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
-    let tunnel =
-        Tunnel::new(socket, node.links[0].mtu, inner(node.links[0].address.address), peers);
+    let tunnel = Tunnel::new(socket, inner(node.links[0].address.address), peers);
     let plan = Plan {
         device: node.lan.device.clone(),
         mac: cluster.vmac.0,

@@ -6,7 +6,8 @@ use harness::{
 
 const CHECK: &str = "check = 'connect'\ncheck_every_ms = 500";
 /// Prints everything that a node changes on its host.
-const HOST_STATE: &str = "ip -br link; ip route; ip -6 route; ip rule; nft list tables; grep . /proc/sys/net/ipv?/conf/*/{forwarding,accept_r*}";
+const HOST_STATE: &str = "ip -br link; ip route; ip -6 route; ip rule; nft list tables; \
+     grep . /proc/sys/net/ipv?/conf/*/{forwarding,accept_r*}";
 
 fn up(options: &[&str]) -> Lab {
     Lab::up_with(&[&["--host", "--backend"], options].concat()).with_slow_detection()
@@ -136,6 +137,30 @@ fn rules_from_doctor_suffice_for_a_strict_firewall_and_docker() {
 }
 
 #[test]
+#[ignore = "takes 20 s"]
+fn masqueraded_container_survives_on_hosts_with_a_small_mtu() {
+    let lab = up(&[]);
+    lab.sh("ip link set lan-backend netns hf-a; for it in a b; do ip -n hf-$it link set lan0 mtu 1400; done");
+    lab.sh_on(
+        "backend",
+        "ip address flush lan0; ip address add 172.17.0.2/16 dev lan0; \
+         ip route add default via 172.17.0.1",
+    );
+    lab.sh_on("a", "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0
+        ip link set lan-backend master docker0 up; sysctl -w net.ipv4.ip_forward=1
+        nft 'table ip nat { chain out { type nat hook postrouting priority srcnat; iif docker0 masquerade; }; }'");
+    let lab = lab.serving("");
+    // The server speaks first after each failover, so the host would reset a connection that it has forgotten.
+    let download = Client::throttled("download", lab.shell("backend", "socat -u TCP:$VIP:19 -"), 5);
+    let clients = connect(&lab, &["client", "backend"], VIP, 7..8);
+    Scenario::new(&lab, &clients).await_progress();
+    assert!(lab.sh("ss -Htni dst $VIP").contains(" mss:1348 "));
+    survive_all_faults(&lab, &clients);
+    Scenario::new(&lab, [&download]).await_progress();
+    assert!(download.is_running());
+}
+
+#[test]
 fn host_routes_nothing_else_and_recovers_from_a_killed_agent() {
     let lab = up(&[]);
     lab.sh_on("a", "sysctl -w net.ipv4.conf.{all,lan0}.send_redirects=0");
@@ -145,7 +170,8 @@ fn host_routes_nothing_else_and_recovers_from_a_killed_agent() {
         "backend",
         "ip address add 10.77.0.21 dev lo; ip address add fd77::21 dev lan0 nodad",
     );
-    lab.sh("ip route add 10.77.0.21 via 10.77.0.1; ip route add fd77::21 via fd77::1; sysctl -w net.ipv6.conf.lan.accept_redirects=0");
+    lab.sh("ip route add 10.77.0.21 via 10.77.0.1; ip route add fd77::21 via fd77::1; \
+         sysctl -w net.ipv6.conf.lan.accept_redirects=0");
     let is_routed = |address| lab.succeeds(&format!("ping -c1 -W0.5 {address} >/dev/null"));
     lab.sh_on("a", "nft flush ruleset");
     wait_for("the rules to return", 5, || lab.sh_on("a", "nft list tables").contains("holdfast"));
@@ -183,14 +209,21 @@ fn bird_moves_the_vip_between_subnets() {
         lab.sh(&format!(
             "ip link set lan-{node} nomaster; ip address add {net}.1/24 dev lan-{node}"
         ));
-        lab.sh_on(node, &format!("ip address flush lan0; ip address add {net}.2/24 dev lan0; ip route add default via {net}.1"));
+        lab.sh_on(
+            node,
+            &format!(
+                "ip address flush lan0; ip address add {net}.2/24 dev lan0; \
+             ip route add default via {net}.1"
+            ),
+        );
         lab.write(node, &recipe.replace("198.51.100", net).replace("192.0.2.100", VIP));
         router += &format!(
             "protocol bgp {{ local as 65000; neighbor {net}.2 as 65001; ipv4 {{ import all; export none; }}; }}"
         );
     }
     lab.write("client", &router);
-    lab.sh("sysctl -w net.ipv4.ip_forward=1");
+    lab.sh("\
+         sysctl -w net.ipv4.ip_forward=1");
     lab.sh_on("backend", "ip route add default via 10.77.0.10; ip route add $VIP via 10.77.0.10");
     let _birds = ["client", "a", "b"]
         .map(|it| Backend::start(&lab, "bird", it, 179, &format!("bird -d -c {it} -s {it}.ctl")));

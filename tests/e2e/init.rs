@@ -8,13 +8,19 @@ use crate::host::{echo_client, verify};
 fn one_command_on_each_machine_makes_a_pair() {
     let lab = Lab::up_with(&["--host", "--backend", "--register", "raft"]);
     let _backend = Backend::echo(&lab, "backend", 9000);
-    let init = "holdfast init --directory a --vip $VIP --vip fd77::100 --peer 10.77.0.2 --witness 10.77.0.9 --port 9000 --backend";
+    let init = "holdfast init --directory a --vip $VIP --vip fd77::100 --peer 10.77.0.2 \
+         --witness 10.77.0.9 --port 9000 --backend";
     let error = |host, line: &str| lab.sh_on(host, &format!("! {line} 2>&1"));
     assert!(error("a", &format!("{init} 127.0.0.1")).contains("cannot fail over"));
     assert!(
         lab.sh_on("a", &format!("{init} 10.77.0.20"))
             .contains("ssh root@10.77.0.2 holdfast init --join")
     );
+    for unusable in ["10.77.0.255", "10.77.0.10", "10.77.0.9"] {
+        assert!(
+            error("a", &format!("{init} 10.77.0.20 --vip {unusable}")).contains("invalid --vip")
+        );
+    }
     let file = lab.read("a/node.toml");
     assert!(
         error("a", &format!("{init} 10.77.0.21")).contains("already exists")

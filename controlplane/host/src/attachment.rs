@@ -44,7 +44,13 @@ impl Attachment {
     pub fn new(plan: &Plan, subcommand: &str) -> anyhow::Result<Attachment> {
         let registration = forwarding::register(plan)?;
         let attach = || {
-            let namespace = create_device(plan).with_context(|| format!("cannot create the device {}; host mode needs CAP_NET_ADMIN and CAP_SYS_ADMIN, and IPv6 if a VIP uses it", plan.device))?;
+            let namespace = create_device(plan).with_context(|| {
+                format!(
+                    "cannot create the device {}; host mode needs CAP_NET_ADMIN and \
+                 CAP_SYS_ADMIN, and IPv6 if a VIP uses it",
+                    plan.device
+                )
+            })?;
             plan.vips.iter().copied().for_each(Blackhole::delete);
             forwarding::update(true)?;
             let (stream, theirs) = UnixStream::pair()?;

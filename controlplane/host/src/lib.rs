@@ -39,7 +39,10 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Fails if the host does not have the address, or if the port is in use.
 pub fn bind(address: SocketAddr, urgent: bool) -> anyhow::Result<UdpSocket> {
     let socket = UdpSocket::bind(address).with_context(|| {
-        format!("cannot listen on UDP {address}: node.address must belong to this host, and cluster.control_port and the next port must be free")
+        format!(
+            "cannot listen on UDP {address}: node.address must belong to this host, and \
+             cluster.control_port and the next port must be free"
+        )
     })?;
     socket.set_nonblocking(true)?;
     // In a container, the forced variants may not be permitted.

@@ -25,8 +25,9 @@ const CREATE: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
 const METRIC: u32 = 1;
 /// The last priority before the main table.
 const RULE_PRIORITY: u32 = 32_765;
-/// The kernel's default exceeds the node's buffers.
-const GSO_MAX_SIZE: u32 = 65_000;
+/// The kernel's default exceeds the node's buffers. It segments longer frames in software, so this must admit 45 full
+/// Ethernet segments.
+const GSO_MAX_SIZE: u32 = 65_400;
 
 /// Sends a request in the calling thread's network namespace, and returns its single response.
 fn request(message: Message, flags: u16) -> io::Result<Option<Message>> {

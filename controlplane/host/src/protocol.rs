@@ -27,7 +27,7 @@ pub enum Lease {
     #[default]
     Release,
     Renew,
-    /// Lets the lease run out. A primary whose role is briefly in doubt thus does not make its routes flap.
+    /// Lets the lease run out. A primary whose role is briefly uncertain thus does not make its routes flap.
     Lapse,
 }
 

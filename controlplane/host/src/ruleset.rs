@@ -14,16 +14,31 @@ use crate::{Plan, Topology};
 /// Returns the chains of the table. Interfaces appear by index, because their names can contain quotes.
 pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
     let [mut raw, mut forward, mut remote, mut local] = [const { String::new() }; 4];
+    let containers = set(topology
+        .interfaces
+        .iter()
+        .filter(|it| is_container_bridge(&it.name))
+        .map(|it| it.index));
     for Plan { device, vips, internal, address, .. } in plans {
         let facing =
             vips.iter().filter_map(|vip| topology.interface_for(*vip, *address)).map(|it| it.index);
         let uplinks =
             set(facing.chain(topology.default_routes.iter().map(|route| route.interface)));
-        forward += &format!("iifname {device} accept\noifname {device} accept\n");
+        for side in ["iifname", "oifname"] {
+            // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a smaller MTU.
+            forward += &format!(
+                "{side} {device} tcp flags syn tcp option maxseg size set rt mtu\n{side} {device} accept\n"
+            );
+        }
         for vip in vips {
             let ip = family(vip);
             // A previous primary's host passes late packets on.
             forward += &format!("{ip} daddr {vip} accept\n");
+            // The kernel deletes a masqueraded connection when its route changes, as it does in a failover.
+            let source = topology.interface_for(*vip, *address).and_then(|it| it.source_for(*vip));
+            if let Some((source, bridges)) = source.zip(containers.as_ref()) {
+                remote += &format!("{ip} daddr {vip} iif {bridges} snat {ip} to {source}\n");
+            }
             // A host sees only part of a connection that fails over, so conntrack would find its packets invalid.
             // Connections of local programs and containers remain tracked, because they may depend on NAT.
             if let Some(uplinks) = &uplinks {
@@ -50,9 +65,18 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
     format!(
         "chain untracked {{ type filter hook prerouting priority raw;\n{raw}}}\n\
          chain only_vips {{ type filter hook forward priority filter;\n{forward}{drops}}}\n\
-         chain remote_checks {{ type nat hook postrouting priority 99;\n{remote}}}\n\
-         chain local_checks {{ type nat hook input priority 99;\n{local}}}\n"
+         chain sources {{ type nat hook postrouting priority 99;\n{remote}}}\n\
+         chain local_sources {{ type nat hook input priority 99;\n{local}}}\n"
     )
+}
+
+/// Returns whether this is a bridge of Docker or Podman, which masquerade their containers.
+fn is_container_bridge(name: &str) -> bool {
+    let has = |prefix, digits| {
+        name.strip_prefix(prefix)
+            .is_some_and(|id| id.len() >= digits && id.bytes().all(|it| it.is_ascii_hexdigit()))
+    };
+    has("docker", 1) || has("podman", 1) || has("br-", 12)
 }
 
 fn family(address: &IpAddr) -> &'static str {

@@ -64,7 +64,7 @@ pub enum Event {
     },
     /// The primary receives client frames but this node does not, so the switch is not flooding them.
     NotFlooded,
-    /// Another host claims one of the VIPs.
+    /// Another host claims one of the VIPs. A cold start waits until it stops.
     AddressConflict {
         /// The VIP in conflict.
         address: Addr,

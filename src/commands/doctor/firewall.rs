@@ -125,7 +125,8 @@ fn completed(mut commands: String) -> String {
     if commands.contains("--policy holdfast") {
         let steps = [
             "--new-policy holdfast",
-            "--policy holdfast --add-ingress-zone ANY --add-egress-zone ANY",
+            "--policy holdfast --add-ingress-zone ANY",
+            "--policy holdfast --add-egress-zone ANY",
         ];
         commands
             .insert_str(0, &steps.map(|it| format!("firewall-cmd --permanent {it}\n")).concat());
@@ -236,7 +237,12 @@ pub fn needed_rules(
     });
     match completed(Vec::from_iter(commands).join("\n")) {
         commands if commands.is_empty() => report.ok(AREA, "found no missing rule"),
-        commands => report.warn(AREA, "the firewall may block the node; run these commands, and add the rules to its configuration", commands),
+        commands => report.warn(
+            AREA,
+            "the firewall may block the node; run these commands, and make the rules persistent, \
+             for example in /etc/nftables.conf or /etc/ufw/before.rules",
+            commands,
+        ),
     }
     let filters = |hook| chains.iter().any(|chain| chain.hook == hook);
     if filters("input") && !filters("forward") {

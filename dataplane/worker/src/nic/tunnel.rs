@@ -1,7 +1,7 @@
 //! Carries a link's packets through a UDP socket of the host, so that routing and firewalls treat them as any others.
 //!
-//! The IP payload of a packet, which may be a 64 KB [bundle](crate::io::bundle), is cut into fragments that fit the
-//! MTU. Each is a UDP datagram with this header, in network byte order:
+//! The IP payload of a packet, which may be a 64 KB [bundle](crate::io::bundle), is cut into fragments that fit
+//! almost any path. Each is a UDP datagram with this header, in network byte order:
 //!
 //! ```text
 //! | version (1) | IP protocol | packet number | packet length | fragment offset | fragment length |
@@ -30,14 +30,14 @@ pub const MAC: Mac = Mac([2, 0, 0, 0, 0, 1]);
 /// The outer UDP checksum replaces the inner ones.
 pub const OFFLOADS: Offloads =
     Offloads { tx_ipv4_checksum: true, tx_tcp_checksum: true, tso: true, ipv4_only: false };
-/// The number of bytes by which the tunnel lengthens a packet, at most.
-pub const OVERHEAD: u16 =
-    (ipv6::HEADER_LEN + udp::HEADER_LEN + HEADER_LEN - ipv4::HEADER_LEN) as u16;
 
 const VERSION: u8 = 1;
 const HEADER_LEN: usize = 10;
 const INNER_HEADERS_LEN: usize = ethernet::HEADER_LEN + ipv4::HEADER_LEN;
-/// All fragments but the last have at least this length, so a packet has at most 64.
+/// Overlay networks often drop datagrams above the minimum MTU of IPv6 silently, although the heartbeats arrive.
+const DATAGRAM_LEN: usize = 1280 - ipv6::HEADER_LEN - udp::HEADER_LEN;
+const FRAGMENT_LEN: usize = DATAGRAM_LEN - HEADER_LEN;
+/// A receiver accepts fragments of this length or more, so a packet has at most 64.
 const MIN_FRAGMENT_LEN: usize = 1024;
 const MAX_FRAGMENTS: usize = 64;
 const MAX_UDP_PAYLOAD: usize = 65_507;
@@ -50,7 +50,6 @@ pub struct Tunnel<F> {
     socket: UdpSocket,
     own: Ipv4Addr,
     peers: Vec<Peer<F>>,
-    fragment_len: usize,
     /// This is 1 if the path does not support UDP GSO.
     fragments_per_call: usize,
     sent: u16,
@@ -82,13 +81,10 @@ impl<F: Frame> Tunnel<F> {
     /// Creates a tunnel on a nonblocking socket. Each peer has an address on the link, and that of its socket.
     pub fn new(
         socket: UdpSocket,
-        mtu: u16,
         own: Ipv4Addr,
         peers: impl IntoIterator<Item = (Ipv4Addr, SocketAddr)>,
     ) -> Tunnel<F> {
-        let fragment_len = usize::from(mtu).saturating_sub(ipv4::HEADER_LEN).max(MIN_FRAGMENT_LEN);
-        let datagram_len = HEADER_LEN + fragment_len;
-        let has_gso = setsockopt(&socket, sockopt::UdpGsoSegment, &(datagram_len as i32)).is_ok();
+        let has_gso = setsockopt(&socket, sockopt::UdpGsoSegment, &(DATAGRAM_LEN as i32)).is_ok();
         let _unsupported = setsockopt(&socket, sockopt::UdpGroSegment, &true);
         Tunnel {
             socket,
@@ -97,8 +93,7 @@ impl<F: Frame> Tunnel<F> {
                 .into_iter()
                 .map(|(inner, outer)| Peer { inner, outer, partial: None })
                 .collect(),
-            fragment_len,
-            fragments_per_call: if has_gso { MAX_UDP_PAYLOAD / datagram_len } else { 1 },
+            fragments_per_call: if has_gso { MAX_UDP_PAYLOAD / DATAGRAM_LEN } else { 1 },
             sent: 0,
             buffer: vec![0; 1 << 16].into(),
             unread: (0..0, 0),
@@ -142,9 +137,8 @@ impl<F: Frame> Tunnel<F> {
         let to = peer.ok_or(Errno::HOSTUNREACH)?.outer;
         self.sent = self.sent.wrapping_add(1);
         let mut fragments = ArrayVec::<_, MAX_FRAGMENTS>::new();
-        for (index, bytes) in payload.chunks(self.fragment_len).enumerate() {
-            let (kind, offset) =
-                (u16::from_be_bytes([VERSION, protocol]), index * self.fragment_len);
+        for (index, bytes) in payload.chunks(FRAGMENT_LEN).enumerate() {
+            let (kind, offset) = (u16::from_be_bytes([VERSION, protocol]), index * FRAGMENT_LEN);
             let header = [kind, self.sent, payload.len() as u16, offset as u16, bytes.len() as u16];
             fragments.push((header.map(u16::to_be_bytes), bytes));
         }
@@ -256,7 +250,7 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
         let address = socket.local_addr().unwrap();
-        Tunnel::new(socket, 1462, OWN, [(PEER, address)])
+        Tunnel::new(socket, OWN, [(PEER, address)])
     }
 
     fn next_payload(tunnel: &mut Tunnel<MemoryFrame>) -> Vec<u8> {
@@ -273,7 +267,7 @@ mod tests {
     #[test]
     fn packets_of_any_length_arrive_unchanged() {
         let mut tunnel = looped();
-        for len in [1, 1441, 1442, 1443, 2884, 65_400] {
+        for len in [1, 1221, 1222, 1223, 2444, 65_400] {
             let payload: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
             let ip = ipv4::Header { source: OWN, destination: PEER, protocol: 17, ttl: 1 };
             tunnel.send(&[&[0; 14], &ip.to_bytes(len)[..], &payload].concat()).unwrap();
