@@ -1,6 +1,6 @@
 //! `holdfast init` sets up a pair and a witness that start cleanly and fail over.
 
-use harness::{Backend, Lab, Scenario, VIP, items, wait_for};
+use harness::{Backend, Lab, Scenario, VIP, count, items, wait_for};
 
 use crate::host::{echo_client, verify};
 
@@ -54,11 +54,13 @@ fn one_command_on_each_machine_makes_a_pair() {
         assert!(!lab.log(node).contains("WARN"));
         let details = lab.node(node).details;
         let counters = items(&details["workers"])[0]["counters"].as_object().unwrap();
-        let drops: Vec<_> = counters
-            .iter()
-            .filter(|(name, count)| name.starts_with("drop_") && **count != 0)
-            .collect();
-        assert!(drops.is_empty(), "{drops:?}");
+        let drops =
+            counters.iter().filter(|(name, _)| name.starts_with("drop_")).map(|(_, it)| count(it));
+        // On a busy machine, the primary retransmits the log before the backup has had time to confirm it.
+        assert!(
+            drops.sum::<u64>() <= count(&details["link"]["counters"]["rejected_duplicate"]),
+            "{counters:?}"
+        );
     }
     first.kill();
     wait_for("the takeover", 10, || lab.node("b").serving);

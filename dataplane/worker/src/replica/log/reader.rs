@@ -5,7 +5,7 @@
 //! primary's log. It sends its recent steps, up to 17 MiB for each of the primary's workers, to the other frozen
 //! backups, and applies the steps that it was missing.
 
-use replication::{Epoch, MAX_PEERS, PeerIndex, Tail};
+use replication::{Epoch, MAX_PEERS, PeerIndex, Rejected, Tail};
 
 use crate::io::Io;
 use crate::io::bundle::Position;
@@ -59,7 +59,9 @@ impl<F: Frame> WorkerLog<F> {
             None => Some(payload),
         };
         if let Some(datagram) = datagram {
-            *dropped += u64::from(session.receive(now_us, datagram, log).is_err());
+            // One node always opens a session before the other, which is not a fault. The session counts it separately.
+            let result = session.receive(now_us, datagram, log);
+            *dropped += u64::from(!matches!(result, Ok(()) | Err(Rejected::Closed)));
         }
     }
 
