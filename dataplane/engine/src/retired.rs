@@ -13,6 +13,7 @@ use std::sync::Arc;
 use crate::content::{Content, FileId};
 use crate::settings::{PoolSettings, Settings};
 pub(crate) use plan::{Needs, Plan};
+pub(crate) use save::{restore_settings, save_settings};
 
 /// A zero-filled buffer that is larger than any packet's payload.
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];

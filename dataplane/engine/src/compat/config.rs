@@ -46,6 +46,7 @@ impl From<Config> for SettingsBuilder {
             vips shards max_connections pool_blocks tx_segments max_packets_per_step mtu isn_key tcp sources;
             services: from.services.into_iter().map(Into::into).collect(),
             pools: from.pools.into_iter().map(Into::into).collect(),
+            forbids_tls: false,
         })
     }
 }

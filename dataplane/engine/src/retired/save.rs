@@ -112,14 +112,14 @@ impl Files {
     }
 }
 
-fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {
+pub(crate) fn save_settings(settings: &impl Serialize, out: &mut Writer<'_>) {
     let mut bytes = Vec::new();
     let saved = ciborium::into_writer(settings, &mut bytes);
     debug_assert!(saved.is_ok(), "settings of a replicated service must be serializable");
     out.bytes(&bytes);
 }
 
-fn restore_settings<T: DeserializeOwned>(
+pub(crate) fn restore_settings<T: DeserializeOwned>(
     input: &mut Reader<'_>,
     what: &'static str,
 ) -> Result<T, SnapshotError> {

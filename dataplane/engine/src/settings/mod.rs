@@ -91,6 +91,9 @@ pub struct SettingsBuilder {
     /// Limits per source, across all services.
     pub sources: SourceLimits,
     pub pools: Vec<PoolSettings>,
+    /// Whether the shard refuses a snapshot with TLS sessions, even of a retired service, because a split brain could
+    /// reuse their nonces. No step depends on this, so it may differ between nodes.
+    pub forbids_tls: bool,
 }
 
 impl Default for SettingsBuilder {
@@ -108,6 +111,7 @@ impl Default for SettingsBuilder {
             services: Vec::new(),
             sources: SourceLimits::default(),
             pools: Vec::new(),
+            forbids_tls: false,
         }
     }
 }

@@ -40,15 +40,21 @@ impl Settings {
             services: Vec::new(),
             pools: Vec::new(),
             sources: crate::settings::SourceLimits::default(),
+            forbids_tls: false,
             ..config.to_builder()
         };
         if fixed_settings(self) != fixed_settings(new) {
             return Err(ReloadError::Fixed);
         }
-        let uses_majority = |config: &Settings| {
-            config.services.iter().any(|service| service.commit == CommitRule::Majority)
-        };
-        if uses_majority(self) != uses_majority(new) { Err(ReloadError::Majority) } else { Ok(()) }
+        if self.uses_majority() == new.uses_majority() {
+            Ok(())
+        } else {
+            Err(ReloadError::Majority)
+        }
+    }
+
+    pub(super) fn uses_majority(&self) -> bool {
+        self.services.iter().any(|service| service.commit == CommitRule::Majority)
     }
 }
 
@@ -64,7 +70,9 @@ impl Shard {
         content: &Arc<Content>,
         egress: &mut E,
     ) -> Result<(), ReloadError> {
-        self.config.may_become(config)?;
+        if !std::mem::take(&mut self.awaits_settings) {
+            self.config.may_become(config)?;
+        }
         self.now = self.now.max(now);
         self.options = Default::default();
         // The rest of the reload matches pools by name.

@@ -11,6 +11,8 @@ use crate::tcp::timers::NEVER;
 use crate::tcp::{Shared, State, tls};
 
 const MIN_MSS: u16 = 64;
+/// A segment in flight may have been sent before the MTU was lowered.
+const MAX_MTU: u16 = 9216;
 /// The largest distance at which sequence numbers can still be compared.
 const MAX_SEQ_DISTANCE: i32 = 1 << 30;
 
@@ -20,9 +22,8 @@ pub(crate) fn connection(
     shared: &Shared,
     config: &Settings,
 ) -> Result<(), &'static str> {
-    let max_payload = largest_payload(tcb, config);
     ensure((MIN_MSS..=tcb.path.limit).contains(&tcb.mss), "segment size")?;
-    ensure(tcb.path.limit <= max_payload, "maximum segment size")?;
+    ensure(tcb.path.limit <= largest_payload(tcb, config), "maximum segment size")?;
     ensure((0..=MAX_SEQ_DISTANCE).contains(&tcb.snd_nxt.distance(tcb.snd_una)), "SND.NXT")?;
     ensure(
         !tcb.has(TcbFlags::AHEAD) || is_valid_ahead_state(tcb),
@@ -33,10 +34,7 @@ pub(crate) fn connection(
     ensure(u64::from(tcb.queue_sent()) <= tcb.queue_len(), "send queue length")?;
     ensure(!tcb.has(TcbFlags::FIN_SENT) || tcb.unsent() == 0, "data after the local FIN")?;
     tcb.sent.check(&shared.sent, tcb.snd_una, tcb.snd_nxt)?;
-    ensure(
-        tcb.sent.iter(&shared.sent).all(|sent| is_valid_entry(sent, tcb, max_payload)),
-        "sent segment",
-    )?;
+    ensure(tcb.sent.iter(&shared.sent).all(|sent| is_valid_entry(sent, tcb)), "sent segment")?;
     check_receive(tcb, &shared.buffers)?;
     check_pending_work(tcb)
 }
@@ -56,10 +54,10 @@ fn largest_payload(tcb: &Tcb, config: &Settings) -> u16 {
 }
 
 /// Returns whether a scoreboard entry can be retransmitted: its size is valid and its SYN and FIN flags are correct.
-fn is_valid_entry(sent: &Sent, tcb: &Tcb, max_payload: u16) -> bool {
+fn is_valid_entry(sent: &Sent, tcb: &Tcb) -> bool {
     let syn = tcb.has(TcbFlags::SYN_UNACKED) && sent.seq == tcb.snd_una;
     let fin = tcb.has(TcbFlags::FIN_SENT) && sent.end() == tcb.snd_nxt;
-    sent.has_syn() == syn && sent.has_fin() == fin && sent.payload_len() <= max_payload
+    sent.has_syn() == syn && sent.has_fin() == fin && sent.payload_len() < MAX_MTU
 }
 
 fn check_handshake(tcb: &Tcb) -> Result<(), &'static str> {

@@ -11,6 +11,7 @@
 //! Other ICMP errors can abort a connection attempt, but never an established connection (RFC 1122 4.2.3.9, RFC 5927
 //! 5.2). Connections do not share path MTU information.
 
+use crate::settings::Settings;
 use crate::tcp::recovery::Phase;
 use crate::tcp::scoreboard::SentSlab;
 use crate::tcp::tcb::{TIMESTAMPS_LEN, Tcb, TcbFlags};
@@ -125,6 +126,12 @@ pub(crate) fn on_path_mtu(tcb: &mut Tcb, cx: &mut Context<'_>, mtu: u16) {
     }
 }
 
+/// Limits the segment size to what the configured MTU allows. A retransmission splits any larger segment in flight.
+pub(crate) fn fit_mtu(tcb: &mut Tcb, config: &Settings) {
+    tcb.path.limit = tcb.path.limit.min(config.mtu - header_len(tcb));
+    tcb.mss = tcb.mss.min(tcb.path.limit);
+}
+
 /// Enters the repair phase for a loss that was not caused by congestion.
 pub(crate) fn enter_repair(tcb: &mut Tcb) {
     if !tcb.recovery.is_open() {
@@ -181,6 +188,6 @@ pub(crate) fn on_probe_sent(tcb: &mut Tcb, cx: &mut Context<'_>) {
 
 /// Raises the MSS after a probe with `len` bytes of payload was acknowledged.
 pub(crate) fn on_probe_acked(tcb: &mut Tcb, cx: &Context<'_>, len: u16) {
-    tcb.mss = tcb.mss.max(len);
+    tcb.mss = tcb.mss.max(len.min(tcb.path.limit));
     tcb.path.delay_probe(cx.now, 0);
 }

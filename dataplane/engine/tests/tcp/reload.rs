@@ -6,12 +6,12 @@ use engine::content::{Content, SourceFile};
 use engine::egress::CountingEgress;
 use engine::service::ByteStream;
 use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder};
-use engine::shard::{ConnectionId, ReloadError, Shard};
+use engine::shard::{ConnectionId, Misfit, ReloadError, Shard};
 use engine::time::Instant;
 
 use crate::support::{
-    DISCARD, ECHO, HTTP, Recorder, app_config, body, client, config, parse_all, read_all, saved,
-    server, shard,
+    DISCARD, ECHO, HTTP, Recorder, SERVER, app_config, body, client, config, parse_all, read_all,
+    saved, server, shard,
 };
 
 const NEW_PORT: u16 = 77;
@@ -149,6 +149,50 @@ impl World {
         let again = saved(&self.backup);
         assert!(bytes == again, "the restored shard must produce an identical snapshot");
     }
+}
+
+#[test]
+fn download_continues_after_conversion_to_other_sizes_and_services() {
+    let mut world = World::new(config());
+    let (download, echo) = (world.open(HTTP), world.open(ECHO));
+    world.get(download, "/large");
+    world.run(8);
+    // Full-sized segments are lost, and must be retransmitted within the new MTU.
+    world.to_clients.clear();
+    let mut new = config().with(|it| (it.max_connections, it.mtu) = (2 * it.max_connections, 1000));
+    new.services.retain(|service| service.port != ECHO);
+    let (settings, mut bytes) = (new.clone().build().unwrap(), Vec::new());
+    assert_eq!(world.server.misfit(&settings, &files(OLD)), None);
+    world.server.save_portable(&mut bytes);
+    let restore = || Shard::restore_with(Arc::clone(&settings), files(OLD), &bytes).unwrap();
+    (world.server, world.backup) = (restore(), restore());
+    assert!(world.server.awaits_settings());
+    world.reload(&new, &files(OLD));
+    world.replace_backup(&new, &files(OLD));
+    world.send_bytes(echo, b"retired");
+    for _ in 0..3000 {
+        world.round();
+        assert!(world.to_clients.iter().all(|packet| packet.len() <= 1000));
+    }
+    assert!(body(&world.take_received(download)) == [OLD; LEN]);
+    assert_eq!(world.take_received(echo), b"retired");
+}
+
+#[test]
+fn misfit_names_what_the_connections_need() {
+    let config = || config().with(|it| it.vips = vec![SERVER.into()]);
+    let mut world = World::new(config());
+    let (download, _) = (world.open(HTTP), world.open(ECHO));
+    world.get(download, "/large");
+    world.run(2);
+    let misfit = |change: fn(&mut SettingsBuilder), byte| {
+        world.server.misfit(&config().with(change).build().unwrap(), &files(byte))
+    };
+    assert_eq!(misfit(|it| it.max_connections = 2, OLD), None);
+    assert_eq!(misfit(|it| it.max_connections = 1, OLD), Some(Misfit::Connections(2)));
+    let other_vip = |it: &mut SettingsBuilder| it.vips = vec!["10.9.9.9".parse().unwrap()];
+    assert_eq!(misfit(other_vip, OLD), Some(Misfit::Vip(config().vips[0])));
+    assert_eq!(misfit(|_| {}, NEW), Some(Misfit::Files));
 }
 
 #[test]

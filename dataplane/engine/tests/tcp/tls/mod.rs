@@ -7,12 +7,12 @@ mod rig;
 use std::collections::BTreeMap;
 
 use engine::settings::{ProxyHeader, Route, ServiceKind, ServiceSettings, TlsSettings};
-use engine::shard::{ConnectionId, End};
+use engine::shard::{ConnectionId, End, Misfit, Shard};
 use engine::tls::{Secret, TlsFailure};
 
 use crate::relay::net::{FRONT, relay_config};
 use crate::support::link::{Link, Quality};
-use crate::support::{CLIENT, ECHO, FILE_LEN, HTTP, config, kick, pattern};
+use crate::support::{CLIENT, ECHO, FILE_LEN, HTTP, config, kick, pattern, saved};
 use rig::{ALERT, FINISHED, FLIGHTS, HELLO, Rig};
 
 fn rig() -> Rig {
@@ -177,6 +177,19 @@ fn clear_text_connection_does_not_move_to_a_service_with_tls() {
     rig.clients[0].unsent.extend(b"HEAD /file.bin HTTP/1.1\r\nHost: a\r\n\r\n");
     rig.run_ms(100);
     assert!(rig.clients[0].fin_received && !rig.clients[0].received.starts_with(b"HTTP/1.1 200"));
+}
+
+#[test]
+fn session_of_a_retired_service_is_not_given_to_a_node_that_forbids_tls() {
+    let mut rig = rig();
+    rig.establish(ECHO);
+    rig.tls = None;
+    rig.reload(config());
+    let forbidding = config().with(|it| it.forbids_tls = true).build().unwrap();
+    let (content, bytes) = (rig.shard().current_settings().1, saved(rig.shard()));
+    assert_eq!(rig.shard().misfit(&forbidding, &content), Some(Misfit::Tls));
+    assert!(Shard::restore_with(config().build().unwrap(), content.clone(), &bytes).is_ok());
+    assert!(Shard::restore_with(forbidding, content, &bytes).is_err());
 }
 
 #[test]
