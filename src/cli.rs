@@ -222,6 +222,9 @@ pub struct RunArgs {
     /// Treat this incarnation of a node as dead; use only if its machine is permanently lost. `status` shows the ID
     #[arg(long, value_name = "INCARNATION", value_parser = parse_incarnation)]
     pub assume_ended: Vec<Incarnation>,
+    /// Continue after the node has restarted itself
+    #[arg(long, hide = true)]
+    pub resume: bool,
 }
 
 fn parse_incarnation(text: &str) -> Result<Incarnation, String> {
@@ -595,16 +598,18 @@ pub struct UpgradeCheckArgs {
     pub print: bool,
 }
 
-/// Change services, pools and limits without dropping connections
+/// Change the configuration without dropping connections
 ///
 /// The node rereads its configuration and the files of its `http` services. The change takes effect once all in-sync
-/// nodes have loaded the same version, so update the files and run this command on every node. Open connections keep
-/// their original settings. The node also applies the log level and rereads its key file. Other changes need a restart.
+/// nodes have loaded the same version, so update the files and run this command on every node. For some keys, such as
+/// VIPs and limits, the nodes then restart one at a time and switch over. The node also applies the log level and
+/// rereads its key file. If any key needs a restart, nothing else is changed.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast reload
-  holdfast reload --wait           wait until the other nodes have loaded the same version
+  holdfast reload --dry-run        list the changed keys and their effect on connections
+  holdfast reload --wait           wait until the change is in effect
   holdfast reload --json | jq .holds
 
 Exits with 1 if the files are invalid or differ from another node's, or if the keys cannot be used.")]
@@ -613,6 +618,9 @@ pub struct ReloadArgs {
     pub node: NodeArgs,
     #[command(flatten)]
     pub wait: WaitArgs,
+    /// List the changed keys and their effect on connections, without changing anything
+    #[arg(long, conflicts_with = "wait")]
+    pub dry_run: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod backend_address;
+pub mod changes;
 mod checker;
 mod checks;
 mod clients;
@@ -24,10 +25,10 @@ mod pools;
 mod profiles;
 mod reachable;
 mod register;
-pub mod reload;
 mod replay;
 mod schema;
 mod services;
+mod source;
 mod standby;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -62,6 +63,7 @@ pub use parts::content_manifest;
 pub use profiles::Profiles;
 pub use register::{Fence, Raft, Register};
 pub use services::format_listeners;
+pub use source::Source;
 pub use tls::{ServiceTls, TlsFiles};
 pub use types::{Cidr, Encryption, MacAddress, Secret};
 
@@ -89,6 +91,11 @@ pub struct NodeConfig {
     pub older_defaults: older::Defaults,
     /// Problems that break part of the configuration but do not prevent the node from starting.
     pub nonfatal: Vec<Problem>,
+    pub source: Source,
+    /// Whether the file omits `cluster.vmac`.
+    pub has_default_vmac: bool,
+    /// Whether the node may get TLS sessions although this configuration has no TLS service.
+    pub expects_tls: bool,
 }
 
 /// Settings that must be identical on all nodes. Nodes compare the serialized form.
@@ -314,7 +321,7 @@ pub fn parse(
     let unsafe_pools = standby::warnings(&config.cluster.pools);
     warnings.extend(unsafe_pools.map(|warning| format!("{}: {warning}", path.display())));
     let nonfatal = config.nonfatal.into_iter().map(|problem| problem.located(&lines)).collect();
-    Ok(NodeConfig { nonfatal, ..config })
+    Ok(NodeConfig { nonfatal, source: Source::new(path, text), ..config })
 }
 
 fn read_file(path: &Path) -> Result<String, ConfigError> {

@@ -2,9 +2,12 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName};
+use controlplane::{Identity, LegacyManifests, Manifest, MemberConfig, NodeName, Offer};
 use engine::{
-    buffer::BLOCK_BYTES, content::Content, settings::SettingsBuilder, wire::ethernet::Mac,
+    buffer::BLOCK_BYTES,
+    content::Content,
+    settings::{Settings, SettingsBuilder},
+    wire::ethernet::Mac,
 };
 use replication::{Incarnation, Protection};
 use worker::{
@@ -89,7 +92,23 @@ impl NodeConfig {
 
     /// Returns whether the log may carry TLS secrets, and therefore needs forward secrecy.
     pub fn has_forward_secrecy(&self) -> bool {
-        self.node.forward_secrecy || !self.cluster.tls.is_empty()
+        self.node.forward_secrecy || self.expects_tls || !self.cluster.tls.is_empty()
+    }
+
+    /// Returns the settings of a group's shards on this node.
+    pub fn settings(&self, group: u8) -> Arc<Settings> {
+        let allows_tls = self.register.prevents_split_brain() || self.cluster.tls_without_fence;
+        let builder = self.cluster.engine(group).with(|it| it.forbids_tls = !allows_tls);
+        builder.build().expect("a validated file should give valid settings")
+    }
+
+    /// Returns this configuration as an operator's offer that the log can carry.
+    pub fn offer(&self, content: &Content) -> Offer {
+        Offer {
+            older: self.older(content),
+            source: Some(self.shared_source()),
+            ..Offer::new(self.manifest(), content_manifest(content))
+        }
     }
 
     /// Returns the member configuration for the first group. The other groups differ only in `group`.
@@ -183,11 +202,7 @@ impl NodeConfig {
         let checks =
             Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools).with_marks(marks));
         let group = |group| worker::GroupConfig {
-            shard: self
-                .cluster
-                .engine(group)
-                .build()
-                .expect("a validated file should give valid settings"),
+            shard: self.settings(group),
             content: Arc::clone(&content),
             checks: Arc::clone(&checks),
         };

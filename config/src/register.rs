@@ -51,15 +51,21 @@ pub struct Fence {
 /// The register settings that must be identical on all nodes.
 #[derive(Debug, Clone, Serialize)]
 pub struct Common {
-    kind: &'static str,
+    pub(super) kind: &'static str,
     voters: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<String>,
+    pub(super) key: Option<String>,
 }
 
 impl Register {
     pub fn prevents_split_brain(&self) -> bool {
         !matches!(self, Self::Pair(None))
+    }
+
+    /// Returns each Raft voter's name and address.
+    pub(super) fn voters(&self) -> Vec<(String, SocketAddr)> {
+        let Self::Raft(raft) = self else { return Vec::new() };
+        [&raft.others[..], &[(raft.name.clone(), raft.address)]].concat()
     }
 
     pub fn common(&self) -> Common {

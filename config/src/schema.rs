@@ -37,8 +37,8 @@ pub struct NodeFile {
     pub metrics: MetricsSection,
 }
 
-/// `[cluster]`: settings that must be identical on all nodes, including subtables and defaults. Nodes compare them and
-/// reject a peer that differs.
+/// `[cluster]`: settings that must be identical on all nodes, including subtables and defaults. A node that differs
+/// runs the primary's settings until all nodes have the same file.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ClusterSection {
     /// Cluster name. Required.

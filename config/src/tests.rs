@@ -43,6 +43,10 @@ fn manifest_for(config: &NodeConfig, log_version: u16) -> String {
     identity.manifests_for(Some(log_version))[0].text().to_owned()
 }
 
+fn is_reloadable(old: &NodeConfig, new: &NodeConfig) -> bool {
+    crate::changes::between(old, new).iter().all(|it| it.effect == crate::changes::Effect::Reload)
+}
+
 #[track_caller]
 fn assert_rejected<T: std::fmt::Debug>(result: Result<T, ConfigError>, parts: &[&str]) {
     assert_contains(&result.unwrap_err().to_string(), parts);

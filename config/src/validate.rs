@@ -109,6 +109,9 @@ pub fn validate(
         key_source,
         older_defaults: older::Defaults::of(&file.cluster),
         nonfatal: check.nonfatal,
+        source: super::Source::default(),
+        has_default_vmac: file.cluster.vmac.is_none(),
+        expects_tls: false,
     })
 }
 
@@ -294,7 +297,7 @@ fn vmac(text: &str, ingress: Option<IngressSettings>, check: &mut Checker) -> Op
 }
 
 /// Derives the virtual MAC address: `02:48:46` (locally administered, "HF") and three cluster-specific hash bytes.
-fn derived_vmac(name: &str, vips: &[Cidr]) -> MacAddress {
+pub(super) fn derived_vmac(name: &str, vips: &[Cidr]) -> MacAddress {
     let vips: Vec<String> = vips.iter().map(ToString::to_string).collect();
     let hash = blake3::hash(format!("{name} {}", vips.join(" ")).as_bytes());
     let [a, b, c, ..] = *hash.as_bytes();

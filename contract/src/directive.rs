@@ -117,6 +117,8 @@ pub struct Directive {
     pub majority: Majority,
     /// The number that identifies the configuration in effect, or 0 until the first reload.
     pub settings: u64,
+    /// On a primary, the number of the configuration that the joining node runs, if it differs, or else 0.
+    pub converts_to: u64,
     /// The peer that serves this group. Set only if there are several groups.
     pub primary: Option<PeerIndex>,
     /// Whether this node holds no state and is incompatible with a reachable peer. Set only if there are several
@@ -137,6 +139,7 @@ impl Directive {
         vip_probe_interval_us: None,
         majority: Majority::NONE,
         settings: 0,
+        converts_to: 0,
         primary: None,
         differs: false,
     };

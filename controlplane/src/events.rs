@@ -30,12 +30,13 @@ pub enum Severity {
 pub enum Event {
     /// A peer was seen for the first time.
     PeerDiscovered { peer: NodeId },
-    /// A peer restarted and holds no state. Action: None; it rejoins automatically.
-    PeerRestarted { peer: NodeId },
+    /// A peer restarted and holds no state. It is a warning unless the peer was drained. Action: None; it rejoins.
+    PeerRestarted { peer: NodeId, is_planned: bool },
     /// A peer became reachable on a link or the service LAN.
     PathUp { path: Path, peer: NodeName },
-    /// Heartbeats from a peer stopped on one path. Action: Check that path's cable, switch and MTU.
-    PathDown { path: Path, peer: NodeName, for_us: u64, other_link_up: bool },
+    /// Heartbeats from a peer stopped on one path. Action: Unless the peer was drained, check that path's cable, switch
+    /// and MTU.
+    PathDown { path: Path, peer: NodeName, for_us: u64, other_link_up: bool, is_planned: bool },
     /// A peer is reachable over the link or the LAN, but not both. Action: Fix the other path; both are required.
     CannotPair { peer: NodeName, link_up: bool, lan_up: bool },
     /// This node proposed a new pair, with itself as primary.
@@ -76,7 +77,7 @@ pub enum Event {
     HandedOver { epoch: Epoch, to: NodeName },
     /// This node became primary through a switchover.
     SwitchedOver { epoch: Epoch, from: NodeName },
-    /// An operator drained this node. Action: Run `holdfast undrain` after the maintenance.
+    /// This node was drained, and stays out of the cluster until `holdfast undrain` or a restart.
     Drained,
     /// An operator allowed this node to rejoin.
     Undrained,
@@ -90,8 +91,9 @@ pub enum Event {
     TookOver { epoch: Epoch, suspicion: Suspicion, silent_us: u64 },
     /// A takeover completed. The message includes the timing of each step.
     TakeoverDone { timeline: Timeline },
-    /// A backup was removed from the in-sync set. Action: Fix the logged cause, and start the backup if it is down.
-    BackupRemoved { epoch: Epoch, backup: NodeName, removal: Removal },
+    /// A backup was removed from the in-sync set. Action: For a warning, fix the logged cause, and start the backup if
+    /// it is down.
+    BackupRemoved { epoch: Epoch, backup: NodeName, removal: Removal, is_planned: bool },
     /// This primary has no backup left, and sends packets without waiting for confirmation.
     GateOpened { epoch: Epoch, waited_us: u64 },
     /// The poll loop stalled for too long. Action: Give the workers [dedicated cores](operations.md#sizing), and avoid
@@ -109,6 +111,12 @@ pub enum Event {
     Refused { what: Difference, diff: String },
     /// The reloaded services, pools and limits took effect.
     Reloaded,
+    /// A configuration change was abandoned, and the previous configuration remains in effect. Action: Fix the logged
+    /// cause, then reload this node.
+    ReloadFailed { reason: String },
+    /// This node cannot run the primary's configuration, so it is not in sync. Action: Provide what is missing, then
+    /// reload this node.
+    CannotFollow { primary: NodeName, reason: String },
     /// This backup's state differed from the primary's, so the backup is rejoining. Action: Report this bug with both
     /// nodes' logs.
     Diverged { mismatch: Mismatch },
@@ -152,6 +160,7 @@ macro_rules! table {
             }
         }
 
+        #[allow(unused_variables, reason = "some fields determine only the severity")]
         impl fmt::Display for Event {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self { $(Event::$event $({ $($field)* })? => write!(f, $($text),+),)* }
@@ -162,10 +171,12 @@ macro_rules! table {
 
 table! {
     PeerDiscovered { peer } => "peer_heard", Info, "discovered peer {peer} (incarnation {})", peer.incarnation;
-    PeerRestarted { peer } => "peer_restarted", Warning,
+    PeerRestarted { peer, is_planned } => "peer_restarted", if *is_planned { Info } else { Warning },
         "peer {peer} restarted (incarnation {}) and holds no state", peer.incarnation;
     PathUp { path, peer } => "path_heard", Info, "{peer} became reachable on the {}", path_name(*path);
-    PathDown { path, peer, for_us, other_link_up: spared } => "path_silent", Warning,
+    PathDown { path, peer, is_planned: true, .. } => "path_silent", Info,
+        "heartbeats from the drained node {peer} stopped on the {}", path_name(*path);
+    PathDown { path, peer, for_us, other_link_up: spared, .. } => "path_silent", Warning,
         "no heartbeat from {peer} on the {} for {}{}; if that node is running, check the cable, port and addresses",
         path_name(*path), Ms(*for_us),
         if *spared { " (the other link is still up)" } else { "" };
@@ -190,6 +201,8 @@ table! {
          logged above, then restart {peer} first and this node second";
     BecameSpare { epoch, reason: SpareReason::PeerServing } => "became_spare", Info,
         "became spare in epoch {epoch}: the peer is already serving, so this node will join it";
+    BecameSpare { epoch, reason: reason @ (SpareReason::Drained | SpareReason::HandedOver) } => "became_spare", Info,
+        "became spare in epoch {epoch}: {}", reason.description();
     BecameSpare { epoch, reason } => "became_spare",
         if reason.is_routine() { Warning } else { Error },
         "became spare in epoch {epoch}: {}; this node serves no traffic and does not affect its peers",
@@ -215,7 +228,7 @@ table! {
         "completed switchover to {to} in epoch {epoch}";
     SwitchedOver { epoch, from } => "switched_over", Info,
         "became primary in epoch {epoch} after a switchover from {from}";
-    Drained => "drained", Warning, "node drained by an operator: leaving the pair until undrained";
+    Drained => "drained", Info, "node drained: leaving the pair until it is undrained or restarted";
     Undrained => "undrained", Info, "node undrained by an operator: it may now rejoin the pair";
     Frozen { primary, suspicion } => "sealed", Warning,
         "primary {primary} {}: stopped confirming its log and started exchanging log tails with the other backups",
@@ -238,7 +251,9 @@ table! {
     TakeoverDone { timeline } => "takeover_done", Info,
         "completed takeover in epoch {}; time since the last heartbeat:{} done",
         timeline.epoch, steps(timeline);
-    BackupRemoved { epoch, backup, removal } => "backup_removed", Warning,
+    BackupRemoved { epoch, backup, removal: Removal::Left, is_planned: true } => "backup_removed", Info,
+        "removed {backup} from the in-sync set in epoch {epoch}: it was drained";
+    BackupRemoved { epoch, backup, removal, is_planned } => "backup_removed", if *is_planned { Info } else { Warning },
         "removed {backup} from the in-sync set in epoch {epoch}: {}",
         removal_text(*backup, *removal);
     GateOpened { epoch, waited_us } => "gate_opened", Info,
@@ -261,6 +276,10 @@ table! {
          node whose files you changed (- this node only, + peer only):\n{}", diff.trim_end();
     Reloaded => "reloaded", Info,
         "applied the reloaded services, pools and limits";
+    ReloadFailed { reason } => "reload_failed", Error,
+        "cannot apply the new configuration: {reason}; the previous one remains in effect";
+    CannotFollow { primary, reason } => "cannot_follow", Error,
+        "cannot join {primary} with its configuration: {reason}";
     Diverged { mismatch } => "diverged", Error, "{mismatch}";
     LogRefused => "log_refused", Error,
         "cannot apply part of the primary's log: left the in-sync set until the primary readmits this node; run the \
@@ -325,7 +344,7 @@ fn removal_text(backup: NodeName, removal: Removal) -> String {
     match removal {
         Removal::AllPathsSilent => "unresponsive on all paths".into(),
         Removal::Restarted => "its process exited".into(),
-        Removal::Left => "it was drained or has discarded its state; see its log".into(),
+        Removal::Left => "it has discarded its state; see its log".into(),
         Removal::Switchover => {
             "a switchover to another backup is in progress, after which it will rejoin".into()
         }

@@ -131,6 +131,12 @@ impl Identity {
         NodeId { name: self.name, incarnation: self.incarnation }
     }
 
+    /// Returns the digests of the configuration and the content.
+    #[must_use]
+    pub fn digests(&self) -> [[u8; 32]; 2] {
+        [*self.config.digest(), *self.content.digest()]
+    }
+
     /// Returns the configuration and content manifests to compare with a peer that has `log_version`, if known.
     #[must_use]
     pub fn manifests_for(&self, log_version: Option<u16>) -> [&Manifest; 2] {

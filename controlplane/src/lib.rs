@@ -27,7 +27,7 @@ pub use config::{ConfigError, MemberConfig};
 pub use events::{Event, Severity};
 pub use identity::{Identity, LegacyManifests, NameError, NodeId, NodeName};
 pub use manifest::Manifest;
-pub use member::{Member, Offer, OfferMismatch, ReloadView};
+pub use member::{Member, Need, Offer, OfferMismatch, PrimaryConfig, ReloadView};
 pub use message::MessageError;
 pub use node_state::NodeState;
 pub use peers::CommandId;

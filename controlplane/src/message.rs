@@ -87,7 +87,7 @@ const LAN_RESPONDING: u16 = 2048;
 const LAN_SILENT: u16 = 4096;
 const FROZEN: u16 = 8192;
 const PUBLIC_KEY: u16 = 16384;
-const FLAGS: u16 = 2 * PUBLIC_KEY - 1;
+const SELECTS: u16 = 32768;
 /// Set in the link version of a heartbeat that takes part in a key exchange. A release without the exchange would drop
 /// a heartbeat with an unknown flag. With a different link version, such a release still sees the sender, but refuses
 /// to share a log with it.
@@ -137,6 +137,9 @@ pub struct Heartbeat {
     pub admitting: bool,
     /// The receiver becomes primary once it holds the state.
     pub switching_over: bool,
+    /// The sender is the primary, and will switch over to the receiver once that runs the `offered` configuration. Not
+    /// sent to nodes with a log version below 7.
+    pub selects: bool,
     /// The IDs of the sender's shared keys. The first key is used for encryption.
     pub keys: ArrayVec<KeyId, MAX_KEYS>,
     pub log_version: u16,
@@ -162,6 +165,8 @@ pub enum ManifestKind {
     /// The manifests of a reload offer. The previous release supports neither.
     OfferedConfig = 3,
     OfferedContent = 4,
+    /// The text of the configuration in effect. Nodes with a log version below 7 do not support it.
+    Source = 5,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -318,6 +323,12 @@ impl Body<'_> {
 }
 
 impl Heartbeat {
+    /// Returns the digests of the sender's configuration and content.
+    #[must_use]
+    pub fn digests(&self) -> [[u8; 32]; 2] {
+        [self.config_digest, self.content_digest]
+    }
+
     fn write(&self, out: &mut Writer) {
         let flag = |set: bool, bit: u16| if set { bit } else { 0 };
         let flags = flag(self.silent, SILENT)
@@ -328,6 +339,7 @@ impl Heartbeat {
             | flag(self.restored, RESTORED)
             | flag(self.drained, DRAINED)
             | flag(self.switching_over, SWITCHING_OVER)
+            | flag(self.selects, SELECTS)
             | flag(self.admitting, ADMITTING)
             | flag(self.lagging_links[0], LINK_LAGGING)
             | flag(self.lagging_links[1], SECOND_LINK_LAGGING)
@@ -362,7 +374,7 @@ impl Heartbeat {
     fn read(reader: &mut Reader<'_>) -> Option<Heartbeat> {
         let priority = reader.u16()?;
         let state = NodeState::from_byte(reader.u8()?)?;
-        let flags = reader.u16().filter(|flags| flags & !FLAGS == 0)?;
+        let flags = reader.u16()?;
         let lan = match (flags & LAN_RESPONDING != 0, flags & LAN_SILENT != 0) {
             (false, false) => LanState::Untested,
             (true, false) => LanState::Answers,
@@ -412,6 +424,7 @@ impl Heartbeat {
             log,
             admitting: flags & ADMITTING != 0,
             switching_over: flags & SWITCHING_OVER != 0,
+            selects: flags & SELECTS != 0,
             keys,
             log_version,
             link_version: link_version & !KEY_EXCHANGE,
@@ -509,6 +522,7 @@ impl<'a> Reader<'a> {
             2 => Some(ManifestKind::Content),
             3 => Some(ManifestKind::OfferedConfig),
             4 => Some(ManifestKind::OfferedContent),
+            5 => Some(ManifestKind::Source),
             _ => None,
         }
     }
@@ -543,7 +557,7 @@ mod tests {
             numbers in any::<(u16, u16, u16, u64, u64, u16, u16)>(),
             state in 1u8..=7,
             flags in any::<(bool, bool, bool, bool, bool, bool, bool)>(),
-            (admitting, switching_over, frozen) in any::<(bool, bool, bool)>(),
+            (admitting, switching_over, selects, frozen) in any::<(bool, bool, bool, bool)>(),
             lagging_links in any::<[bool; MAX_LINKS]>(),
             lan in prop::sample::select(&[LanState::Untested, LanState::Answers, LanState::Silent]),
             log in prop::option::of((1..u64::MAX).prop_map(Epoch)),
@@ -569,6 +583,7 @@ mod tests {
                 log,
                 admitting,
                 switching_over,
+                selects,
                 keys: keys.into_iter().map(KeyId).collect(),
                 log_version: numbers.1,
                 link_version: numbers.6 & !KEY_EXCHANGE,

@@ -197,10 +197,16 @@ impl SwitchoverStatus {
 /// The nodes that block a pending reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadStatus {
-    /// In-sync nodes that have not reloaded their files yet.
+    /// The nodes that have yet to load the same files.
     pub waits_for: Vec<String>,
     /// In-sync nodes that have reloaded a different configuration.
     pub differs_from: Vec<String>,
+    /// Why the change was abandoned. The next reload tries again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// The keys in which the file differs from the configuration in effect. The daemon fills them in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<String>,
 }
 
 /// A mismatch that prevents this node from pairing with a peer.

@@ -100,6 +100,10 @@ impl AdminSource for Source {
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 
+    fn preview_reload(&self) -> Result<admin::ReloadPreview, RequestError> {
+        Ok(admin::ReloadPreview::default())
+    }
+
     fn reload(&self) -> Result<ReloadReport, RequestError> {
         Err(RequestError::Conflict("node.toml:1: duplicate key".to_owned()))
     }

@@ -221,6 +221,7 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
         log: (action.wait & 0x1000 != 0).then_some(Epoch(u64::from(action.epoch & 7))),
         admitting: action.wait & 0x400 != 0,
         switching_over: action.wait & 0x800 != 0,
+        selects: action.wait & 0x880 == 0x880,
         keys: keys().ids().collect(),
         log_version: 2 + u16::from(bit(5)),
         link_version: 3 + u16::from(action.wait & 0x7000 == 0x7000),

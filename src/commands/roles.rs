@@ -234,7 +234,7 @@ fn send_command(
     })
 }
 
-pub fn wait_until<T>(
+fn wait_until<T>(
     client: &AdminClient,
     timeout: Duration,
     goal: &str,

@@ -48,12 +48,28 @@ pub struct Refusal {
     pub fix: String,
 }
 
+/// A shard would abort the process if the kernel refused its buffers.
+fn check_buffer_memory(config: &NodeConfig) -> anyhow::Result<()> {
+    let bytes = config.settings(0).pool_blocks as usize * engine::buffer::BLOCK_BYTES;
+    let mut probe = Vec::<u8>::new();
+    // The margin covers the padding of each block.
+    if probe.try_reserve_exact(bytes + bytes / 16).is_err() {
+        bail!(
+            "cannot allocate {} MiB of buffers for each shard; lower cluster.buffer_mib",
+            bytes >> 20
+        );
+    }
+    std::hint::black_box(probe);
+    Ok(())
+}
+
 /// Prepares the machine for a node that is starting with the configuration in `file`. Returns the routing rules that must
 /// exist while it runs.
 ///
 /// # Errors
-/// Fails if one of the node's NICs is in use by the host or cannot be bound.
+/// Fails if the machine has too little memory, or if one of the node's NICs is in use by the host or cannot be bound.
 pub fn prepare(config: &NodeConfig, file: &Path) -> anyhow::Result<Vec<Blackhole>> {
+    check_buffer_memory(config)?;
     let system = System::default();
     let mut outcome = Outcome::default();
     pages::reserve(config, &system, &mut outcome);

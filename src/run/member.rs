@@ -1,8 +1,8 @@
 //! Runs the control plane member on the main worker's thread.
 
 use controlplane::{
-    Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Offer, ReloadView, RoleCommand,
-    RoleCommandError,
+    Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Need, Offer, ReloadView,
+    RoleCommand, RoleCommandError,
 };
 use crossbeam::channel::{Receiver, Sender, bounded};
 use engine::{addr::Addr, wire::ethernet::Mac};
@@ -28,6 +28,7 @@ pub struct LocalMember {
     group: u8,
     queries: Receiver<MemberQuery>,
     commands: Sender<PeerCommand>,
+    has_need: Sender<()>,
     /// The reply channel for this node's pending command.
     outcome: Option<Sender<bool>>,
     trust: TrustDigest,
@@ -57,6 +58,9 @@ pub enum MemberQuery {
     Offer(Offer, Sender<()>),
     /// Requests the progress of the reload.
     Reload(Sender<ReloadView>),
+    Need(Sender<Option<Need>>),
+    Approve(u64, Sender<()>),
+    Decline(String, Sender<()>),
     /// Forwards a command to the group's primary, one at a time. The reply indicates whether it was executed.
     Command(Vec<u8>, Sender<bool>),
     /// Reports whether a peer's command was executed.
@@ -70,6 +74,8 @@ pub struct MemberChannels {
     /// The query channel of each group's member.
     pub queries: Vec<Sender<MemberQuery>>,
     pub commands: Receiver<PeerCommand>,
+    /// Signaled while any member has a [`Need`].
+    pub has_need: Receiver<()>,
 }
 
 impl LocalMember {
@@ -80,16 +86,19 @@ impl LocalMember {
     ) -> (Vec<Self>, MemberChannels) {
         let (events, their_events) = bounded(EVENTS * members.len());
         let (commands, their_commands) = bounded(QUERIES);
+        let (has_need, their_needs) = bounded(1);
         let local = |(group, member)| {
             let (their_queries, queries) = bounded(QUERIES);
             let (events, commands, trust) = (events.clone(), commands.clone(), trust.clone());
+            let (has_need, outcome, host) = (has_need.clone(), None, None);
             (
-                Self { member, group, events, queries, commands, outcome: None, trust, host: None },
+                Self { member, group, events, queries, commands, has_need, outcome, trust, host },
                 their_queries,
             )
         };
         let (members, queries) = (0..).zip(members).map(local).unzip();
-        (members, MemberChannels { events: their_events, queries, commands: their_commands })
+        let (events, commands, has_need) = (their_events, their_commands, their_needs);
+        (members, MemberChannels { events, queries, commands, has_need })
     }
 
     fn exchange_commands(&mut self) {
@@ -132,6 +141,15 @@ impl ControlPlane for LocalMember {
                     reply.try_send(()).is_err()
                 }
                 MemberQuery::Reload(reply) => reply.try_send(self.member.reload_view()).is_err(),
+                MemberQuery::Need(reply) => reply.try_send(self.member.need().cloned()).is_err(),
+                MemberQuery::Approve(number, reply) => {
+                    self.member.approve(number);
+                    reply.try_send(()).is_err()
+                }
+                MemberQuery::Decline(reason, reply) => {
+                    self.member.decline(now_us, reason);
+                    reply.try_send(()).is_err()
+                }
                 MemberQuery::Command(text, reply) => match self.member.send_command(now_us, text) {
                     true => self.outcome.replace(reply).is_some(),
                     false => reply.try_send(false).is_err(),
@@ -161,6 +179,9 @@ impl ControlPlane for LocalMember {
             None => self.member.poll(now_us, report, emit),
         };
         self.exchange_commands();
+        if self.member.need().is_some() {
+            let _already_signaled = self.has_need.try_send(());
+        }
         while !self.events.is_full()
             && let Some((at_us, event)) = self.member.next_event()
         {

@@ -21,8 +21,10 @@ mod names;
 mod nics;
 pub mod ports;
 mod process;
+mod reconfigure;
 pub mod register;
 mod reload;
+mod restart;
 pub mod supervisor;
 
 use std::{
@@ -57,18 +59,43 @@ use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation, random_bytes};
 use register::RegisterThread;
 use reload::ConfigStore;
+use restart::Restart;
 
 /// Runs a node until SIGTERM or SIGINT.
 ///
 /// # Errors
 /// Fails if the configuration is invalid, the content or certificates cannot be loaded, or a device cannot be opened.
 pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let mut ignored = Vec::new();
-    let config = config::load(&args.config, &mut ignored)
-        .inspect_err(|_| warnings::print(&ignored))
-        .context("invalid configuration")?;
     // Install the handlers before spawning any thread, so that only the main thread handles these signals.
     let mut signals = Signals::catch()?;
+    let affinity = rustix::thread::sched_getaffinity(None)?;
+    let resumed = args.resume.then(Restart::receive).transpose()?;
+    let restart = match serve(args, resumed.as_ref(), &mut signals) {
+        Ok(restart) => restart,
+        Err(error) => Some(resumed.and_then(|it| it.after_failure(&error)).ok_or(error)?),
+    };
+    // A termination signal may have arrived while the node was stopping.
+    if let Some(restart) = restart.filter(|_| !signals.poll_exit(Duration::ZERO, || {})) {
+        supervisor::expect_restart();
+        restart.execute(&affinity).context("cannot restart the node")?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs one incarnation of the node. Returns the restart that it needs, unless a signal has ended it.
+fn serve(
+    args: &RunArgs,
+    resumed: Option<&Restart>,
+    signals: &mut Signals,
+) -> anyhow::Result<Option<Restart>> {
+    let mut ignored = Vec::new();
+    let config = match resumed {
+        Some(restart) => config::parse(&restart.config.toml, &args.config, &mut ignored)
+            .map(|config| NodeConfig { expects_tls: restart.expects_tls, ..config }),
+        None => config::load(&args.config, &mut ignored),
+    };
+    let config =
+        config.inspect_err(|_| warnings::print(&ignored)).context("invalid configuration")?;
     let log = Arc::new(logging::install(&config.log, args.log_level.as_deref())?);
     process::abort_on_panic();
     warnings::log(&ignored);
@@ -84,7 +111,8 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
 
     let incarnation = incarnation()?;
     // Do this before EAL starts, because EAL pins this thread, and any thread spawned from it later, to one core.
-    let (registers, register_task) = register::open(&config, incarnation.0, args.init)?;
+    let init = args.init && resumed.is_none();
+    let (registers, register_task) = register::open(&config, incarnation.0, init)?;
 
     let _rules = machine::prepare(&config, &args.config)?;
     let attached = config.node.host.as_ref().map(|host| host_mode::attach(&config, host));
@@ -101,13 +129,16 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         marks,
         &log,
     );
+    configs.lock().failure = resumed.and_then(|restart| restart.failure.clone());
     let core = Core {
+        own_file: resumed.map(|restart| restart.file.clone()),
+        main: signals.interrupter(),
         incarnation,
         registers,
         register_task,
         assumed_ended,
         content,
-        configs,
+        configs: Arc::clone(&configs),
         socket,
         attachment,
         host,
@@ -119,9 +150,9 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
         socket = %config.admin_socket.display(),
         "node started"
     );
-    signals.wait(|| reload(&config));
-    node.stop();
-    Ok(ExitCode::SUCCESS)
+    let is_terminated = signals.wait(|| reload(&config));
+    let next = node.stop(!is_terminated);
+    Ok(next.map(|next| Restart::new(&next, &configs.current().config, &configs.lock().file)))
 }
 
 /// Protects the process's memory if it may ever hold TLS keys, and then loads the certificates.
@@ -146,6 +177,9 @@ fn reload(running: &NodeConfig) {
 
 /// The components of a node other than its devices.
 struct Core {
+    /// The operator's file, if the node has restarted itself and so may run another configuration.
+    own_file: Option<String>,
+    main: process::Interrupter,
     incarnation: Incarnation,
     /// One register per group.
     registers: Vec<AnyRegister>,
@@ -166,6 +200,7 @@ struct Node {
     admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
     names: ResolverThread,
+    reconfiguration: JoinHandle<Option<NodeConfig>>,
     marks: MarkThreads,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
@@ -181,6 +216,8 @@ fn start(
     mut ports: Ports,
 ) -> anyhow::Result<Node> {
     let Core {
+        own_file,
+        main,
         incarnation,
         registers,
         register_task,
@@ -192,12 +229,13 @@ fn start(
         host,
     } = core;
     let mut clock = MonotonicClock::since(Instant::now());
-    let mut members = Vec::new();
+    let (mut members, source) = (Vec::new(), config.shared_source());
     for (group, register) in (0..).zip(registers) {
         let identity = config.identity(incarnation, &content)?;
         let member_config = MemberConfig { group, ..config.member() };
         let mut member = Member::with_register(member_config, identity, register, clock.now_us())?;
         member.seed_key_exchange(&*process::random_bytes()?);
+        member.share_source(source.clone());
         assumed_ended.iter().for_each(|ended| member.assume_ended(*ended));
         members.push(member);
     }
@@ -258,8 +296,11 @@ fn start(
         .context("cannot start the threads that store stale marks")?;
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
     let lone_start = Duration::from_micros(config.member().lone_start_us);
-    let supervisor = supervisor::watch(&sources, lone_start)?;
+    let supervisor = supervisor::watch(&sources, lone_start, own_file.is_some())?;
     api::execute_peer_commands(Arc::clone(&sources), channels.commands)?;
+    let reconfiguration =
+        reconfigure::start(Arc::clone(&sources), configs, channels.has_need, own_file, main)
+            .context("cannot start the reconfiguration thread")?;
     let admin = api::start(socket, sources)?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::with_capacity(workers);
@@ -278,6 +319,7 @@ fn start(
         admin,
         logs,
         names,
+        reconfiguration,
         marks,
         metrics,
         claims,
@@ -306,8 +348,8 @@ fn register_thread(eal: &Eal) -> Option<ThreadRegistration> {
 
 impl Node {
     /// Stops the workers and then the threads that consume their output. The admin socket is closed first, so that no
-    /// request reaches a stopped worker.
-    fn stop(self) {
+    /// request reaches a stopped worker. If the node `restarts`, returns its next configuration.
+    fn stop(self, restarts: bool) -> Option<NodeConfig> {
         self.admin.stop();
         self.names.stop();
         self.metrics.into_iter().for_each(metrics::Metrics::stop);
@@ -330,5 +372,6 @@ impl Node {
             warn!(%problem, "the register thread had already failed before shutdown");
         }
         info!("node stopped");
+        restarts.then(|| self.reconfiguration.join().ok().flatten())?
     }
 }

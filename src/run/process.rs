@@ -8,7 +8,7 @@ use replication::Incarnation;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2},
-    iterator::Signals as Caught,
+    iterator::{Handle, Signals as Caught},
 };
 use tracing::info;
 use zeroize::Zeroizing;
@@ -47,9 +47,23 @@ impl Signals {
         should_exit
     }
 
-    /// Blocks until a termination signal arrives. Calls `reload` on each SIGHUP.
-    pub fn wait(&mut self, reload: impl Fn()) {
-        self.0.forever().any(|signal| handle_signal(signal, &reload));
+    /// Calls `reload` on each SIGHUP. Returns true once a termination signal arrives, or false if it is interrupted.
+    pub fn wait(&mut self, reload: impl Fn()) -> bool {
+        self.0.forever().any(|signal| handle_signal(signal, &reload))
+    }
+
+    pub fn interrupter(&self) -> Interrupter {
+        Interrupter(self.0.handle())
+    }
+}
+
+/// Ends [`Signals::wait`] from another thread.
+#[derive(Debug)]
+pub struct Interrupter(Handle);
+
+impl Interrupter {
+    pub fn interrupt(&self) {
+        self.0.close();
     }
 }
 

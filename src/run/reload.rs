@@ -3,25 +3,25 @@
 use std::{
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError, RwLock, Weak,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
     time::{Duration, Instant},
 };
 
-use admin::{ReloadMismatch, ReloadReport, RequestError};
+use admin::{KeyChange, ReloadMismatch, ReloadPreview, ReloadReport, RequestError};
 use controlplane::{Offer, OfferMismatch, ReloadView, manifest::difference};
-use engine::{content::Content, settings::PoolSettings};
+use engine::{content::Content, settings::PoolSettings, shard::Misfit};
 use tracing::{info, warn};
 use worker::{Revision, checks::Findings};
 
 use super::{logging::Logging, marks::MarkStore};
 use crate::certificates::{Certificates, TlsServices};
-use config::content_loader;
 use config::{
-    NodeConfig, content_manifest,
-    reload::{non_reloadable_changes, tls_obstacle},
+    NodeConfig,
+    changes::{self, Change, Effect, tls_obstacle},
+    content_loader, content_manifest,
 };
 
 /// Time to wait for a reload's outcome. Agreement takes a few heartbeats, and fetching a diff slightly longer.
@@ -41,6 +41,27 @@ pub struct LoadedConfig {
     content: Arc<Content>,
 }
 
+/// The operator's file, as it was last read. Its lock serializes configuration changes.
+#[derive(Debug)]
+pub struct Newest {
+    pub file: NodeConfig,
+    /// The number and each group's settings of a change that needs a switchover.
+    pub number: u64,
+    pub settings: Vec<Arc<Revision>>,
+    /// The digest of a configuration with which the node could not start, and the error. A reload clears it.
+    pub failure: Option<([u8; 32], String)>,
+}
+
+/// A file that has been read and compared with the configuration in effect.
+struct Proposal {
+    config: NodeConfig,
+    content: Arc<Content>,
+    changes: Vec<Change>,
+    offer: Offer,
+    /// One entry per group, or none if the change is impossible.
+    settings: Vec<Arc<Revision>>,
+}
+
 /// All loaded configurations that the node uses or may switch to.
 #[derive(Debug)]
 pub struct ConfigStore {
@@ -52,7 +73,9 @@ pub struct ConfigStore {
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
     current: AtomicU64,
-    reload_lock: Mutex<()>,
+    newest: Mutex<Newest>,
+    /// The keys in which the newest file differs from the configuration in effect.
+    pending_keys: RwLock<Vec<String>>,
     /// Whether a thread that frees old files is running.
     is_sweeping: AtomicBool,
     /// The logger, whose level a reload updates. The reference is weak so that the process can flush it on exit.
@@ -63,6 +86,9 @@ pub struct ConfigStore {
 pub trait RunningNode {
     /// Passes a loaded configuration to the workers and then to the members. `settings` has one entry per group.
     fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError>;
+
+    /// Returns why the connections that this node holds could not continue with `settings`, if they cannot.
+    fn misfit(&self, settings: &[Arc<Revision>]) -> Result<Option<Misfit>, RequestError>;
 
     /// Returns the reload's progress, and whether all local shards use the settings with this number.
     fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError>;
@@ -79,6 +105,9 @@ impl ConfigStore {
         log: &Arc<Logging>,
     ) -> Arc<Self> {
         let started = config.clone();
+        let newest =
+            Newest { file: config.clone(), number: 0, settings: Vec::new(), failure: None };
+        let newest = Mutex::new(newest);
         let first = Arc::new(LoadedConfig { number: 0, config, content });
         Arc::new(Self {
             path,
@@ -87,7 +116,8 @@ impl ConfigStore {
             marks,
             loaded: RwLock::new(vec![first]),
             current: AtomicU64::new(0),
-            reload_lock: Mutex::default(),
+            newest,
+            pending_keys: RwLock::default(),
             is_sweeping: AtomicBool::new(false),
             log: Arc::downgrade(log),
         })
@@ -112,6 +142,14 @@ impl ConfigStore {
         cluster.pools.clone()
     }
 
+    pub fn lock(&self) -> MutexGuard<'_, Newest> {
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn pending_keys(&self) -> Vec<String> {
+        self.pending_keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Reloads and validates the files, and offers them to the other nodes. Any warnings are appended to `warnings`,
     /// even if the reload fails.
     ///
@@ -122,44 +160,143 @@ impl ConfigStore {
         node: &impl RunningNode,
         warnings: &mut Vec<String>,
     ) -> Result<ReloadReport, RequestError> {
-        let _guard = self.reload_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.lock();
         let current = self.get(node.progress(0)?.0.current);
-        let new = self.load(&current, warnings).map_err(RequestError::Conflict)?;
-        let (config, content) = (&new.config, &new.content);
-        let renewed = self.renew(config, warnings).map_err(RequestError::Conflict)?;
-        let offer = Offer {
-            config: config.manifest(),
-            content: content_manifest(content),
-            older: config.older(content),
-        };
+        let file = self.read(warnings)?;
+        if let Some(log) = self.log.upgrade() {
+            log.change_level(&file.log);
+        }
+        let proposal = self.propose(file, &current, node, warnings)?;
+        if let Some(refusal) = proposal.offer.refusal {
+            return Err(RequestError::Conflict(refusal));
+        }
+        let renewed = self.renew(&proposal.config, warnings).map_err(RequestError::Conflict)?;
+        let (offer, keys) = (&proposal.offer, key_changes(&proposal.changes));
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let changes = difference(active[0].text(), offer.config.text())
             + &difference(active[1].text(), offer.content.text());
-        let is_unchanged = offer.digests() == active.map(|manifest| *manifest.digest());
-        let number = offer.number();
+        let (number, needs_switchover) = (offer.number(), offer.needs_switchover);
+        newest.failure = None;
+        self.offer(proposal, &current, node, &mut newest)?;
+        if changes.is_empty() {
+            return Ok(ReloadReport { holds: true, renewed, keys, ..ReloadReport::default() });
+        }
+        let report = wait(node, number, needs_switchover)?;
+        self.sweep_later();
+        Ok(ReloadReport { renewed, changes, keys, ..report })
+    }
+
+    /// Reports what a reload would do.
+    ///
+    /// # Errors
+    /// Fails if the files are invalid, or if a poll loop does not respond.
+    pub fn preview(
+        &self,
+        node: &impl RunningNode,
+        warnings: &mut Vec<String>,
+    ) -> Result<ReloadPreview, RequestError> {
+        let current = self.get(node.progress(0)?.0.current);
+        let proposal = self.propose(self.read(warnings)?, &current, node, warnings)?;
+        TlsServices::load(&proposal.config, warnings).map_err(RequestError::Conflict)?;
+        Ok(ReloadPreview {
+            keys: key_changes(&proposal.changes),
+            refusal: proposal.offer.refusal,
+            has_new_files: !Arc::ptr_eq(&proposal.content, &current.content),
+            warnings: Vec::new(),
+        })
+    }
+
+    /// Offers the operator's file after the node has restarted itself, possibly with another configuration.
+    pub fn offer_own_file(self: &Arc<Self>, node: &impl RunningNode, text: &str) {
+        let (mut newest, current, ignored) = (self.lock(), self.get(0), &mut Vec::new());
+        if newest.number != 0 {
+            // A reload has arrived first, and its text is newer.
+            return;
+        }
+        let mut offer = || {
+            let file = config::parse(text, &self.path, ignored);
+            let file = file.map_err(|error| RequestError::Conflict(error.to_string()))?;
+            // The next restart needs the text even if it cannot be offered.
+            newest.file = file.clone().succeeding(&current.config);
+            let mut proposal = self.propose(file, &current, node, ignored)?;
+            self.renew(&proposal.config, ignored).map_err(RequestError::Conflict)?;
+            proposal.offer.waits_for_all = true;
+            self.offer(proposal, &current, node, &mut newest)
+        };
+        if let Err(error) = offer() {
+            warn!("cannot load this node's own file as a pending change: {error}");
+        }
+        self.sweep_later();
+    }
+
+    fn read(&self, warnings: &mut Vec<String>) -> Result<NodeConfig, RequestError> {
+        let file = config::load(&self.path, warnings);
+        file.map_err(|error| RequestError::Conflict(error.to_string()))
+    }
+
+    /// Loads the files that `file` names, and determines how it can take effect.
+    fn propose(
+        &self,
+        file: NodeConfig,
+        current: &LoadedConfig,
+        node: &impl RunningNode,
+        warnings: &mut Vec<String>,
+    ) -> Result<Proposal, RequestError> {
+        let config = file.succeeding(&current.config);
+        warnings
+            .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));
+        let content = content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"));
+        let content = content.map_err(|error| RequestError::Conflict(error.to_string()))?;
+        let content = match content.digest() == current.content.digest() {
+            true => Arc::clone(&current.content),
+            false => Arc::new(content),
+        };
+        let changes = changes::between(&current.config, &config);
+        let effect = changes.iter().map(|change| change.effect).max().unwrap_or(Effect::Reload);
+        let mut offer =
+            Offer { needs_switchover: effect > Effect::Reload, ..config.offer(&content) };
         let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
         let checks = Arc::new(checks.with_marks(self.marks.marks_for(&config.cluster)));
-        let group_settings = |group| Revision {
-            number,
-            config: config
-                .cluster
-                .engine(group)
-                .build()
-                .expect("the settings were validated on loading"),
-            content: Arc::clone(content),
-            checks: Arc::clone(&checks),
+        let number = offer.number();
+        let revision = |group| {
+            let (content, checks) = (Arc::clone(&content), Arc::clone(&checks));
+            Arc::new(Revision { number, config: config.settings(group), content, checks })
         };
-        let settings: Vec<_> =
-            (0..config.cluster.groups).map(group_settings).map(Arc::new).collect();
-        self.keep(LoadedConfig { number, ..new }, current.number);
-        // Offer even an unchanged configuration, because that withdraws any earlier offer.
-        node.offer(&settings, offer)?;
-        if is_unchanged {
-            return Ok(ReloadReport { holds: is_unchanged, renewed, ..ReloadReport::default() });
+        let groups = if effect > Effect::Switchover { 0 } else { config.cluster.groups };
+        let settings: Vec<_> = (0..groups).map(revision).collect();
+        offer.refusal = match effect {
+            Effect::Reload => tls_obstacle(&self.started, &config).map(Into::into),
+            Effect::Switchover => node.misfit(&settings)?.map(|misfit| {
+                format!("the connections do not fit the new configuration: {misfit}")
+            }),
+            Effect::Restart | Effect::Stop => Some(refusal(&changes)),
+        };
+        Ok(Proposal { config, content, changes, offer, settings })
+    }
+
+    fn offer(
+        &self,
+        Proposal { config, content, changes, offer, settings }: Proposal,
+        current: &LoadedConfig,
+        node: &impl RunningNode,
+        newest: &mut Newest,
+    ) -> Result<(), RequestError> {
+        info!(files = content.len(), bytes = content.size(), "configuration and files loaded");
+        let active = [current.config.manifest(), content_manifest(&current.content)];
+        let is_active = offer.digests() == active.map(|manifest| *manifest.digest());
+        *self.pending_keys.write().unwrap_or_else(PoisonError::into_inner) =
+            changes.into_iter().map(|change| change.key).collect();
+        (newest.file, newest.number) = (config.clone(), offer.number());
+        newest.settings = if offer.needs_switchover { settings.clone() } else { Vec::new() };
+        let number = offer.number();
+        // Local values such as paths may have changed, and the next comparison must start from them.
+        if is_active {
+            let (number, config) = (current.number, config.clone());
+            self.keep(LoadedConfig { number, config, content: Arc::clone(&content) }, number);
         }
-        let report = wait(node, number, changes)?;
-        self.sweep_later();
-        Ok(ReloadReport { renewed, ..report })
+        self.keep(LoadedConfig { number, config, content }, current.number);
+        // Offer even an unchanged configuration, because that withdraws any earlier offer.
+        node.offer(&settings, offer)
     }
 
     /// Loads the TLS files, and returns the names of the services for which they have changed.
@@ -179,53 +316,14 @@ impl ConfigStore {
         Ok(renewed)
     }
 
-    /// Loads the files. Fails if the changes require a restart.
-    fn load(
-        &self,
-        current: &LoadedConfig,
-        warnings: &mut Vec<String>,
-    ) -> Result<LoadedConfig, String> {
-        let config = config::load(&self.path, warnings).map_err(|error| error.to_string())?;
-        if let Some(log) = self.log.upgrade() {
-            log.change_level(&config.log);
-        }
-        let fixed = non_reloadable_changes(&current.config, &config);
-        if !fixed.is_empty() {
-            return Err(format!(
-                "only services, pools, their health checks and per-source limits can be reloaded; undo the other \
-                 changes or restart the nodes (- running, + in the file):\n{}",
-                fixed.trim_end()
-            ));
-        }
-        if let Some(obstacle) = tls_obstacle(&self.started, &config) {
-            return Err(obstacle.into());
-        }
-        warnings
-            .extend(config.nonfatal.iter().map(|issue| format!("{}:{issue}", self.path.display())));
-        for group in 0..config.cluster.groups {
-            let [running, new] = [&current.config.cluster, &config.cluster]
-                .map(|cluster| cluster.engine(group).build().map_err(|error| error.to_string()));
-            running?.may_become(&*new?).map_err(|error| error.to_string())?;
-        }
-        let content = content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"));
-        let content = content.map_err(|error| error.to_string())?;
-        info!(
-            files = content.len(),
-            bytes = content.size(),
-            "configuration and files loaded for reload"
-        );
-        let content = match content.digest() == current.content.digest() {
-            true => Arc::clone(&current.content),
-            false => Arc::new(content),
-        };
-        Ok(LoadedConfig { number: 0, config, content })
-    }
-
     fn keep(&self, new: LoadedConfig, current: u64) {
         let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
-        if new.number != current {
-            loaded.retain(|entry| entry.number != new.number);
-            loaded.push(Arc::new(new));
+        match loaded.iter_mut().find(|entry| entry.number == current && new.number == current) {
+            Some(active) => *active = Arc::new(new),
+            None => {
+                loaded.retain(|entry| entry.number != new.number);
+                loaded.push(Arc::new(new));
+            }
         }
         let (newest, mut used) =
             (loaded.len().saturating_sub(MAX_OFFERED), in_use(&loaded).into_iter());
@@ -271,10 +369,28 @@ fn in_use(loaded: &[Arc<LoadedConfig>]) -> Vec<bool> {
     loaded.iter().map(|entry| Arc::strong_count(&entry.content) > own(entry)).collect()
 }
 
+fn key_changes(changes: &[Change]) -> Vec<KeyChange> {
+    let convert = |change: &Change| KeyChange {
+        key: change.key.clone(),
+        effect: change.effect.name().into(),
+        description: change.to_string(),
+    };
+    changes.iter().map(convert).collect()
+}
+
+/// Explains the changes that a reload cannot make.
+fn refusal(changes: &[Change]) -> String {
+    let impossible = changes.iter().filter(|change| change.effect > Effect::Switchover);
+    let lines: String = impossible.map(|change| format!("\n  {}: {change}", change.key)).collect();
+    format!("cannot change these keys by a reload; undo them or restart:{lines}")
+}
+
+/// Waits until the offer is in effect, or until it is clear what it is waiting for. A switchover is not awaited,
+/// because this node is going to restart.
 fn wait(
     node: &impl RunningNode,
     number: u64,
-    changes: String,
+    needs_switchover: bool,
 ) -> Result<ReloadReport, RequestError> {
     let deadline = Instant::now() + OUTCOME_TIMEOUT;
     loop {
@@ -282,12 +398,11 @@ fn wait(
         let is_applied = view.current == number && settled;
         let complete = view.differs.iter().all(|differing| differing.complete);
         let disagree = !view.waits_for.is_empty() || !view.differs.is_empty();
-        if is_applied || disagree && complete || Instant::now() > deadline {
+        if is_applied || (disagree || needs_switchover) && complete || Instant::now() > deadline {
             return Ok(ReloadReport {
                 holds: is_applied,
-                changes,
                 waits_for: view.waits_for.iter().map(ToString::to_string).collect(),
-                differs: view.differs.iter().map(refusal).collect(),
+                differs: view.differs.iter().map(mismatch).collect(),
                 ..ReloadReport::default()
             });
         }
@@ -295,7 +410,7 @@ fn wait(
     }
 }
 
-fn refusal(differing: &OfferMismatch) -> ReloadMismatch {
+fn mismatch(differing: &OfferMismatch) -> ReloadMismatch {
     let lines = differing.texts.iter().map(|(what, ours, theirs)| match theirs {
         Some(theirs) => difference(ours.text(), theirs),
         None => format!(

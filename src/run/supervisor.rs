@@ -29,6 +29,8 @@ const EXTENSION: Duration = Duration::from_secs(60);
 /// How long a node may wait for a state transfer, in addition to the lone start delay, before it reports ready. The
 /// primary's first transfer attempts are at most this far apart.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
+/// The time that a node which restarts itself has to load its files and rejoin.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of keepalive notifications sent per supervisor timeout.
 const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 
@@ -43,16 +45,36 @@ pub fn ready() {
     notify(&[NotifyState::Ready]);
 }
 
+/// Extends the watchdog's timeout until the next incarnation of this process is ready.
+pub fn expect_restart() {
+    if sd_notify::watchdog_enabled().is_some() {
+        notify(&[
+            NotifyState::WatchdogUsec(RESTART_TIMEOUT.as_micros() as u32),
+            NotifyState::Watchdog,
+        ]);
+    }
+}
+
 /// Starts reporting the node's status to the supervisor, if there is one. `lone_start` is the delay after which the
 /// node serves without a peer.
 pub fn watch<S: AdminSource>(
     source: &Arc<S>,
     lone_start: Duration,
+    has_restarted: bool,
 ) -> anyhow::Result<Option<Notifier>> {
     if env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(None);
     }
-    let keepalive = sd_notify::watchdog_enabled().map(|timeout| timeout / KEEPALIVES_PER_TIMEOUT);
+    let watchdog = sd_notify::watchdog_enabled();
+    let notify = move |states: &[NotifyState<'_>]| {
+        notify(states);
+        if let (Some(timeout), [NotifyState::Ready], true) = (watchdog, states, has_restarted) {
+            notify(&[NotifyState::WatchdogUsec(
+                timeout.as_micros().try_into().unwrap_or(u32::MAX),
+            )]);
+        }
+    };
+    let keepalive = watchdog.map(|timeout| timeout / KEEPALIVES_PER_TIMEOUT);
     let source = Arc::clone(source);
     let (stop, stopped) = mpsc::channel();
     let report = move || {

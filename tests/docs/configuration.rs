@@ -9,8 +9,8 @@ fn table_type<'a>(field: &Item<'a>) -> Option<&'a str> {
     name.ends_with("Section").then_some(name)
 }
 
-/// Formats the keys of the struct `name`, each with `prefix`.
-fn rows(schema: &str, name: &str, prefix: &str) -> String {
+/// Formats the keys of the struct `name`, each with `prefix`. The keys of a node's `table` also say how they change.
+fn rows(schema: &str, name: &str, prefix: &str, table: Option<&str>) -> String {
     let key_row = |field: &Item<'_>| {
         let key = between(&field.attributes, "rename = \"", "\"").unwrap_or(field.name());
         let required = field.doc.rfind(" Required").map(|at| field.doc.split_at(at));
@@ -21,7 +21,12 @@ fn rows(schema: &str, name: &str, prefix: &str) -> String {
                 )
             });
         let default = default.trim_end_matches('.').replace(" Required", "required");
-        row(&[&format!("`{prefix}{key}`"), &default, meaning])
+        let name = format!("`{prefix}{key}`");
+        let Some(table) = table else { return row(&[&name, &default, meaning]) };
+        let Some((_, effect, _)) = config::changes::declaration(&format!("{table}.{key}")) else {
+            panic!("declare in config/src/changes.rs how {table}.{key} changes")
+        };
+        row(&[&name, &default, effect.name(), meaning])
     };
     let fields = members(schema, &format!("struct {name}"));
     fields.iter().filter(|field| table_type(field).is_none()).map(key_row).collect()
@@ -36,7 +41,8 @@ fn sections(schema: &str, parent: &str) -> String {
         });
         let level = if table.contains('.') { "###" } else { "##" };
         let about = about[..1].to_uppercase() + &about[1..];
-        let keys = header(&["key", "default", "meaning"]) + &rows(schema, name, "");
+        let keys = header(&["key", "default", "change", "meaning"])
+            + &rows(schema, name, "", Some(table.trim_matches(['`', '[', ']'])));
         format!("{level} {table}\n\n{about}\n\n{keys}\n{}", sections(schema, name))
     };
     members(schema, &format!("struct {parent}"))
@@ -54,8 +60,8 @@ fn configuration_page_is_current() {
         &sections(&schema, "NodeFile"),
         &format!("## `witness.toml`\n\n{}\n\n", item(&schema, "struct WitnessFile ").doc),
         &header(&["key", "default", "meaning"]),
-        &rows(&schema, "WitnessClusterSection", "cluster."),
-        &rows(&schema, "WitnessSection", "witness."),
+        &rows(&schema, "WitnessClusterSection", "cluster.", None),
+        &rows(&schema, "WitnessSection", "witness.", None),
     ];
     page::check("docs/configuration.md", &text.map(String::as_str).concat());
 }

@@ -8,6 +8,7 @@
 
 mod backend_selection;
 mod bulk;
+mod changes;
 mod checks;
 mod direct;
 mod etcd;

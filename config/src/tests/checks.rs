@@ -6,12 +6,9 @@ use engine::addr::Endpoint;
 use engine::settings::PoolSettings;
 use worker::checks::{Bytes, CheckKind, Trust};
 
-use super::super::{
-    ConfigError, NodeConfig, checker::Checker, checks, reload::non_reloadable_changes,
-    schema::PoolSection,
-};
+use super::super::{ConfigError, NodeConfig, checker::Checker, checks, schema::PoolSection};
 use super::relays::{backend_table, with_relay};
-use super::{assert_contains, assert_rejected};
+use super::{assert_contains, assert_rejected, is_reloadable};
 
 /// Parses a configuration with a relay whose pool has the additional `keys`.
 fn checked(keys: &str) -> Result<NodeConfig, ConfigError> {
@@ -207,7 +204,7 @@ fn health_checks_are_reloadable() {
     let configs = all.map(|keys| checked(keys).unwrap());
     for before in &configs {
         for after in &configs {
-            assert_eq!(non_reloadable_changes(before, after), "");
+            assert!(is_reloadable(before, after));
         }
     }
 }

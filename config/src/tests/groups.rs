@@ -2,7 +2,7 @@
 
 use super::super::{
     ConfigError, NodeConfig,
-    reload::non_reloadable_changes,
+    changes::{self, Effect},
     testing::{GOOD, read},
 };
 
@@ -29,10 +29,8 @@ fn file(vips: &str, cluster: &str, node: &str) -> Result<NodeConfig, ConfigError
 fn one_group_is_not_in_manifest_and_more_need_restart() {
     let one = file("", "groups = 1\ngroup_by = \"hash\"", "").unwrap();
     assert!(!one.manifest().text().contains("group"));
-    assert!(
-        non_reloadable_changes(&one, &file("", "groups = 2", "").unwrap())
-            .contains("cluster.groups")
-    );
+    let found = changes::between(&one, &file("", "groups = 2", "").unwrap());
+    assert!(found.iter().any(|it| it.key == "cluster.groups" && it.effect == Effect::Stop));
 }
 
 #[test]

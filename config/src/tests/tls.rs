@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use engine::{settings::ProxyHeader, tls::Version};
 
 use super::{ConfigError, GOOD, NodeConfig, assert_contains, assert_rejected, manifest_for, read};
-use crate::reload::non_reloadable_changes;
+use crate::{changes::tls_obstacle, tests::is_reloadable};
 
 const FENCE: &str = "[register]\nfence = '/sbin/fence'";
 const ECHO: &str = "kind = 'echo'\ntls_cert_file = 'a.pem'";
@@ -139,13 +139,15 @@ fn reload_adds_tls_only_if_the_running_node_is_prepared() {
     };
     let (fenced, accepted) = (with("", ECHO, FENCE), with("tls_without_fence = true", ECHO, ""));
     let (fenced, accepted) = (fenced.unwrap(), accepted.unwrap());
-    let obstacle = |started, new| crate::reload::tls_obstacle(&started, new).unwrap_or_default();
-    assert_contains(obstacle(plain("", FENCE), &fenced), &["forward_secrecy = true"]);
-    // A reload ignores a new fence.
-    assert_contains(obstacle(plain("forward_secrecy = true", ""), &fenced), &["without a fence"]);
+    let obstacle = |started, new| tls_obstacle(&started, new).unwrap_or_default();
+    assert_contains(obstacle(plain("", FENCE), &fenced), &["restart the nodes one at a time"]);
+    assert!(
+        !is_reloadable(&plain("forward_secrecy = true", ""), &fenced),
+        "a fence needs a restart"
+    );
     assert_eq!(obstacle(plain("forward_secrecy = true", FENCE), &fenced), "");
     assert_eq!(obstacle(plain("forward_secrecy = true", ""), &accepted), "");
     assert_eq!(obstacle(plain("", ""), &plain("", "")), "");
-    assert_eq!(non_reloadable_changes(&plain("", ""), &accepted), "");
+    assert!(is_reloadable(&plain("", ""), &accepted));
     assert_eq!(plain("forward_secrecy = true", "").manifest(), plain("", "").manifest());
 }

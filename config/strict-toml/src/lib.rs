@@ -84,6 +84,31 @@ pub fn lookup(
     Ok(value.and_then(|value| value.get_ref().as_str()).map(str::to_owned))
 }
 
+/// Returns the document as a table that yields the same values when it is written out and read again.
+pub fn to_table(text: &str) -> Result<toml::Table, StrictError> {
+    fn table(from: &DeTable<'_>) -> toml::Table {
+        from.iter().map(|(key, it)| (key.get_ref().to_string(), value(it.get_ref()))).collect()
+    }
+    fn value(from: &DeValue<'_>) -> toml::Value {
+        match from {
+            DeValue::String(text) => text.as_ref().into(),
+            // The reader also accepts a number as a string, which can exceed the range of a TOML integer.
+            DeValue::Integer(it) => match i128::from_str_radix(it.as_str(), it.radix()) {
+                Ok(number) => i64::try_from(number).map_or(number.to_string().into(), Into::into),
+                Err(_) => it.to_string().into(),
+            },
+            DeValue::Float(it) => it.as_str().parse().unwrap_or(f64::NAN).into(),
+            DeValue::Boolean(it) => (*it).into(),
+            DeValue::Datetime(it) => (*it).into(),
+            DeValue::Array(items) => {
+                Vec::from_iter(items.iter().map(|it| value(it.get_ref()))).into()
+            }
+            DeValue::Table(it) => table(it).into(),
+        }
+    }
+    Ok(table(parse(&clean(text), "the configuration", |_| None)?.get_ref()))
+}
+
 /// Deserializes a `T` from `base` with the keys in `overrides` replaced. Tables are merged key by key. Error messages
 /// refer to lines of `overrides`, so `base` must be valid on its own.
 pub fn from_toml_over<T: DeserializeOwned>(

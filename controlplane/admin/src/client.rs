@@ -21,7 +21,9 @@ use controlplane::role_command::{Accepted, RoleCommand};
 use super::capture::CaptureRequest;
 use super::error::{ApiError, ErrorCode};
 use super::latency::LatencyReport;
-use super::types::{BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status};
+use super::types::{
+    BackendCommand, ConnPage, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a reload, during which the node reads all of its files.
@@ -146,6 +148,14 @@ impl AdminClient {
     /// See [`AdminError`]. Fails with status 409 if the configuration or the files are invalid.
     pub fn reload(&self) -> Result<ReloadReport, AdminError> {
         self.request_with_timeout(RELOAD_TIMEOUT, Method::POST, "/v1/reload")
+    }
+
+    /// Returns what a reload would do, without changing anything.
+    ///
+    /// # Errors
+    /// See [`AdminError`]. Fails with status 409 if the configuration or the files are invalid.
+    pub fn preview_reload(&self) -> Result<ReloadPreview, AdminError> {
+        self.request_with_timeout(RELOAD_TIMEOUT, Method::GET, "/v1/reload/preview")
     }
 
     /// Captures packets and passes the pcapng file to `on_chunk` in chunks. While the capture is idle, the callback

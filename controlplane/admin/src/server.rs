@@ -25,7 +25,9 @@ use super::error::ApiError;
 use super::filter::Filter;
 use super::latency::LatencyReport;
 use super::socket::AdminSocket;
-use super::types::{BackendCommand, ConnPage, EventRecord, KeyNames, ReloadReport, Status};
+use super::types::{
+    BackendCommand, ConnPage, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
+};
 
 /// Default number of rows or events in a response.
 const DEFAULT_LIMIT: usize = 1_000;
@@ -103,6 +105,12 @@ pub trait AdminSource: Send + Sync + 'static {
     /// # Errors
     /// Fails if the files are invalid, a setting cannot be changed at run time, or a poll loop is unresponsive.
     fn reload(&self) -> Result<ReloadReport, RequestError>;
+
+    /// Reads the configuration and files, and reports what [`Self::reload`] would do.
+    ///
+    /// # Errors
+    /// Fails if the files are invalid or a poll loop is unresponsive.
+    fn preview_reload(&self) -> Result<ReloadPreview, RequestError>;
 
     /// Applies an operator's backend command to all shards. Returns the command with the effective weight.
     ///
@@ -196,6 +204,7 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
         .route("/v1/backends", post(backend_command::<S>))
         .route("/v1/keys/reload", post(reload_keys::<S>))
         .route("/v1/reload", post(reload::<S>))
+        .route("/v1/reload/preview", get(preview_reload::<S>))
         .fallback(not_found)
         .with_state(source)
 }
@@ -203,7 +212,7 @@ pub fn router<S: AdminSource>(source: Arc<S>) -> Router {
 async fn not_found() -> Response {
     let error =
         "unknown path: expected /v1/status, /v1/conns, /v1/events, /v1/latency, /v1/latency/reset, /v1/switchover, \
-         /v1/drain, /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload or /v1/reload"
+         /v1/drain, /v1/undrain, /v1/backends, /v1/capture, /v1/keys/reload, /v1/reload or /v1/reload/preview"
             .to_owned();
     (StatusCode::NOT_FOUND, Json(ApiError::new(error))).into_response()
 }
@@ -289,9 +298,15 @@ async fn reload_keys<S: AdminSource>(
 }
 
 /// Rereads the configuration. Returns `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
-/// have not reloaded), `differs` (nodes that loaded something else) and any `warnings`.
+/// have not reloaded), `differs` (nodes that loaded something else), and any `keys` and `warnings`.
 async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.reload()).await
+}
+
+/// Reports what a reload would do. Returns `keys` (each with its `key`, `effect` and `description`), `has_new_files`,
+/// `refusal` (why it would fail, or null) and `warnings`.
+async fn preview_reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
+    respond(move || source.preview_reload()).await
 }
 
 /// Sets a backend's weight. Returns the command with the effective weight, and lists any groups that were not reached

@@ -574,7 +574,7 @@ pub struct ReloadReport {
     pub holds: bool,
     /// A diff in which `- ` marks lines of the old configuration and `+ ` marks lines of the new one.
     pub changes: String,
-    /// In-sync nodes that have not reloaded yet.
+    /// The nodes that have yet to load the same configuration.
     pub waits_for: Vec<String>,
     /// In-sync nodes that have loaded a different configuration.
     pub differs: Vec<ReloadMismatch>,
@@ -584,6 +584,30 @@ pub struct ReloadReport {
     /// Warnings about the configuration, such as ignored lines. Each starts with the file and line.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The changed keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<KeyChange>,
+}
+
+/// What a reload would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReloadPreview {
+    pub keys: Vec<KeyChange>,
+    /// Why a reload would be refused.
+    pub refusal: Option<String>,
+    /// Whether the files of the `http` services have changed.
+    pub has_new_files: bool,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyChange {
+    /// The key's path in the file, such as `cluster.service[web].port`.
+    pub key: String,
+    /// `reload`, `switchover`, `restart` or `stop`.
+    pub effect: String,
+    /// The effect on connections, in words.
+    pub description: String,
 }
 
 /// How the configuration loaded by another node differs from this node's.

@@ -57,6 +57,10 @@ impl AdminSource for Source {
         Ok(LatencyReport { since_us: u64::from(reset), ..LatencyReport::default() })
     }
 
+    fn preview_reload(&self) -> Result<admin::ReloadPreview, RequestError> {
+        Ok(admin::ReloadPreview::default())
+    }
+
     fn reload(&self) -> Result<ReloadReport, RequestError> {
         Ok(ReloadReport { waits_for: vec!["b".into()], ..ReloadReport::default() })
     }

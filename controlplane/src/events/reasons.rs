@@ -70,8 +70,7 @@ pub enum SpareReason {
 impl SpareReason {
     /// Returns whether this reason needs no operator action.
     pub(super) fn is_routine(self) -> bool {
-        use SpareReason::{Drained, HandedOver, PeerServing, Removed, Superseded};
-        matches!(self, PeerServing | Superseded | HandedOver | Drained | Removed)
+        matches!(self, SpareReason::Superseded | SpareReason::Removed)
     }
 
     #[must_use]

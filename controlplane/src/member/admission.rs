@@ -90,6 +90,7 @@ impl<R: Register> Member<R> {
         let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
         let eligible = idle
             && !beat.drained
+            && !self.has_selected(index)
             && backups.get(index).is_none()
             && self.has_capacity_for(index, backups)
             && now_us >= self.joins.retries[index.as_usize()].not_before_us
@@ -193,8 +194,8 @@ impl<R: Register> Member<R> {
         let primary = self.peers.indices().find_map(|index| {
             let beat = self.peers[index].heartbeat().filter(|beat| admits_me(beat))?;
             let by_log = self.peers.differences(beat).is_empty();
-            let compatible =
-                by_log || beat.switching_over && self.peers.can_restore_snapshots(beat);
+            let by_snapshot = self.peers.can_restore_snapshots(beat, self.is_selected_by(beat));
+            let compatible = by_log || beat.switching_over && by_snapshot;
             // Each attempt uses a new log. Skip an epoch that this node has already tried, even though the last
             // heartbeat of a dead primary still offers it.
             let log = beat.log.filter(|&log| compatible && self.joins.last_attempt < log)?;

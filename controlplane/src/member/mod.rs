@@ -23,7 +23,7 @@
 //! are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`. `change.rs` handles register
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
 //! `isolation.rs` loss of the only network, `partners.rs` the nodes that share a log, and `holders.rs` the
-//! incarnations that may still hold connections.
+//! incarnations that may still hold connections. `reload.rs` and `reconfigure.rs` change the configuration.
 
 mod admission;
 mod backup;
@@ -40,6 +40,7 @@ mod primary;
 mod quarantine;
 #[cfg(test)]
 mod quorum_tests;
+mod reconfigure;
 mod reload;
 mod startup;
 mod status;
@@ -72,6 +73,8 @@ use lan::Lan;
 use majority::MajorityState;
 use partners::{Partner, Partners};
 use quarantine::Quarantine;
+use reconfigure::Reconfiguration;
+pub use reconfigure::{Need, PrimaryConfig};
 use reload::Reloads;
 pub use reload::{Offer, OfferMismatch, ReloadView};
 use switchover::{ActiveSwitchover, Switchovers};
@@ -105,6 +108,7 @@ pub struct Member<R = PairRegister> {
     vip_probe_since_us: Option<u64>,
     majority: MajorityState,
     reloads: Reloads,
+    reconfiguration: Reconfiguration,
     client_trust: Option<u64>,
     switchovers: Switchovers,
     takeover: Takeover,
@@ -225,6 +229,7 @@ impl<R: Register> Member<R> {
             vip_probe_since_us: None,
             majority: MajorityState::default(),
             reloads: Reloads::default(),
+            reconfiguration: Reconfiguration::default(),
             client_trust: None,
             switchovers: Switchovers::default(),
             takeover: Takeover::default(),
@@ -305,11 +310,14 @@ impl<R: Register> Member<R> {
             Phase::Spare(_) if self.may_start_fresh(now_us) => self.start_fresh(now_us),
             Phase::Spare(_) => {
                 self.log_holder(now_us);
-                self.peers.report_mismatches(now_us, &mut self.events);
+                if !self.expects_to_align() {
+                    self.peers.report_mismatches(now_us, &mut self.events);
+                }
                 self.consider_joining(now_us);
             }
         }
         self.consider_reload(now_us);
+        self.reconfigure(now_us);
         self.peers.note_paths(now_us, &mut self.events);
         self.peers.choose_links(now_us, report);
         self.send(now_us, emit);
@@ -390,7 +398,7 @@ impl<R: Register> Member<R> {
 
     fn build_directive(&self, now_us: u64) -> Directive {
         let mut logs = [None; MAX_PEERS];
-        let mut quiesce = false;
+        let (mut quiesce, mut converts_to) = (false, 0);
         let mut majority = Majority::NONE;
         let role = match self.phase {
             Phase::Starting { .. } | Phase::Forming(_) | Phase::Spare(_) => Role::Spare,
@@ -413,6 +421,7 @@ impl<R: Register> Member<R> {
                 majority.removal = self.removal_number();
                 if let Activity::SwitchingOver(switchover) = serving.activity {
                     quiesce = switchover.is_quiescing();
+                    converts_to = switchover.converts_to.unwrap_or(0);
                 }
                 let waits = serving.logs().any(|(_, required)| required);
                 Role::Primary(if waits { GateMode::Confirmed } else { GateMode::Open })
@@ -431,6 +440,7 @@ impl<R: Register> Member<R> {
             vip_probe_interval_us: self.vip_probe_interval_us(now_us),
             majority,
             settings: self.reloads.current,
+            converts_to,
             primary: self.serving_peer(now_us),
             differs: self.differs_from_a_peer(now_us),
         }
@@ -487,13 +497,14 @@ impl<R: Register> Member<R> {
     }
 
     fn send(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
-        if self.peers.take_heartbeat_due(now_us) && !self.withholds_heartbeats() {
+        let interval_us = self.heartbeat_interval_us();
+        if self.peers.take_heartbeat_due(now_us, interval_us) && !self.withholds_heartbeats() {
             for to in self.peers.indices() {
                 let heartbeat = Body::Heartbeat(self.heartbeat(now_us, to));
                 self.peers.transmit(now_us, to, self.config.paths(), heartbeat, emit);
             }
         }
-        self.peers.send_manifests(now_us, |which| self.reloads.offered(which), emit);
+        self.peers.send_manifests(now_us, |which| self.reloads.manifest(which), emit);
         self.peers.send_commands(now_us, emit);
     }
 
@@ -517,6 +528,7 @@ impl<R: Register> Member<R> {
             log,
             admitting,
             switching_over,
+            selects: self.selects(to),
             keys: identity.keys.ids().collect(),
             log_version: identity.log_version,
             link_version: identity.link_version,

@@ -30,6 +30,7 @@ impl<R: Register> Member<R> {
         match serving.activity {
             Activity::Idle
                 if self.try_lan_switchover(now_us, serving)
+                    || self.try_conversion(now_us, serving)
                     || self.try_failback(now_us, serving) => {}
             Activity::Idle => self.consider_admission(now_us, serving),
             Activity::Admitting { partner, gated } => {
@@ -146,9 +147,12 @@ impl<R: Register> Member<R> {
         if matches!(self.phase, Phase::Spare(_)) {
             return;
         }
+        let peer = &self.peers[partner.index];
+        let is_planned =
+            removal == Removal::Switchover || peer.id() == Some(partner.id) && peer.is_drained();
         self.joins.note_removal(now_us, partner);
         let (epoch, backup) = (self.register.view().epoch, partner.id.name);
-        self.events.push(now_us, Event::BackupRemoved { epoch, backup, removal });
+        self.events.push(now_us, Event::BackupRemoved { epoch, backup, removal, is_planned });
         self.quarantine = None;
         let serving = match self.phase {
             Phase::Primary(serving) => serving,

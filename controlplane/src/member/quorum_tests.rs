@@ -129,7 +129,7 @@ fn old_primary_accepts_view_of_reloaded_successor() {
     (world.cut, world.register_cut[A]) = (true, true);
     world.run_ms(200);
     let (config, content) = (Manifest::new("reloaded\n"), Manifest::new(""));
-    let offer = Offer { config, content, older: Vec::new() };
+    let offer = Offer::new(config, content);
     world.nodes[B].as_mut().unwrap().member.offer(world.now_us, offer);
     world.run_ms(10);
     assert!(world.happened(B, |e| *e == Event::Reloaded));

@@ -1,9 +1,9 @@
-//! Reloading services, pools and limits without a restart.
+//! Agreement on a new configuration, and its adoption through the log.
 //!
 //! Each node reads its own file and offers the result by sending its digests in heartbeats, alongside the current ones.
 //! Once all in-sync nodes make the same offer, the primary adopts it and logs the change to its shards. The other nodes
-//! learn of it from the log and from heartbeats, so the log never refers to settings that a node has not read. Nodes
-//! running the previous release have a different log version and receive no offers.
+//! learn of it from the log and from heartbeats, so the log never refers to settings that a node has not read.
+//! [`super::reconfigure`] handles the offers that the log cannot carry.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::peers::ManifestFetch;
 use crate::register::Register;
 use crate::status::ReloadStatus;
 
-use super::{Activity, Member, Phase, Serving};
+use super::{Activity, Member, Partners, Phase, Reconfiguration, Serving};
 
 /// Number of offers to retain. The primary may adopt an offer that this node has since replaced.
 const MAX_OFFERS: usize = 4;
@@ -33,9 +33,32 @@ pub struct Offer {
     pub content: Manifest,
     /// See [`Identity::older`].
     pub older: Vec<LegacyManifests>,
+    /// The text from which a peer can rebuild this configuration. It contains no secret.
+    pub source: Option<Manifest>,
+    /// Whether the log cannot carry the change.
+    pub needs_switchover: bool,
+    /// Whether nodes that are not in sync must have the offer too. This is set for a file that a node merely found at
+    /// its start, which may be outdated.
+    pub waits_for_all: bool,
+    /// Why the offer cannot take effect. It is then only shown in the status.
+    pub refusal: Option<String>,
 }
 
 impl Offer {
+    /// Creates the offer of an operator's reload that the log can carry.
+    #[must_use]
+    pub fn new(config: Manifest, content: Manifest) -> Offer {
+        Offer {
+            config,
+            content,
+            older: Vec::new(),
+            source: None,
+            needs_switchover: false,
+            waits_for_all: false,
+            refusal: None,
+        }
+    }
+
     /// Returns the configuration and content digests that heartbeats carry.
     #[must_use]
     pub fn digests(&self) -> [[u8; 32]; 2] {
@@ -52,7 +75,12 @@ impl Offer {
     }
 
     fn matches(&self, identity: &Identity) -> bool {
-        self.digests() == [*identity.config.digest(), *identity.content.digest()]
+        self.digests() == identity.digests()
+    }
+
+    /// Returns whether the sender of `beat` makes the same offer or already runs it.
+    pub(super) fn is_held_by(&self, beat: &Heartbeat) -> bool {
+        beat.offered == Some(self.digests()) || beat.digests() == self.digests()
     }
 }
 
@@ -62,18 +90,22 @@ pub(super) struct Reloads {
     offers: ArrayVec<Offer, MAX_OFFERS>,
     /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
+    /// The [`Offer::source`] of the configuration in effect.
+    pub source: Option<Manifest>,
+    /// Why the newest offer was withdrawn.
+    failure: Option<String>,
     /// The conflicting offer of each peer, if any.
     peer_offers: [PeerOffer; MAX_PEERS],
 }
 
 impl Reloads {
-    /// Returns the requested manifest of this node's newest offer.
-    pub(super) fn offered(&self, kind: ManifestKind) -> Option<Manifest> {
-        let offer = self.offers.last()?;
-        Some(
-            if kind == ManifestKind::OfferedConfig { &offer.config } else { &offer.content }
-                .clone(),
-        )
+    /// Returns a manifest that is not part of the node's identity.
+    pub(super) fn manifest(&self, kind: ManifestKind) -> Option<Manifest> {
+        match kind {
+            ManifestKind::Source => self.source.clone(),
+            ManifestKind::OfferedConfig => Some(self.offers.last()?.config.clone()),
+            _ => Some(self.offers.last()?.content.clone()),
+        }
     }
 }
 
@@ -90,7 +122,7 @@ struct PeerOffer {
 pub struct ReloadView {
     /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
-    /// In-sync nodes that have not read a new configuration.
+    /// The nodes that have yet to read the new configuration.
     pub waits_for: Vec<NodeName>,
     /// In-sync nodes that have read a different configuration.
     pub differs: Vec<OfferMismatch>,
@@ -106,6 +138,11 @@ pub struct OfferMismatch {
 }
 
 impl<R: Register> Member<R> {
+    /// Sets the [`Offer::source`] of the initial configuration. Without it, nodes that differ cannot be aligned.
+    pub fn share_source(&mut self, source: Manifest) {
+        self.reloads.source = Some(source);
+    }
+
     /// Adopts `offer` as soon as all in-sync nodes have made the same offer. The workers must already have it.
     pub fn offer(&mut self, now_us: u64, offer: Offer) {
         let reloads = &mut self.reloads;
@@ -113,18 +150,47 @@ impl<R: Register> Member<R> {
         if reloads.offers.is_full() {
             reloads.offers.remove(0);
         }
+        if offer.matches(self.peers.identity()) {
+            // The paths of files may have changed.
+            reloads.source.clone_from(&offer.source);
+        }
+        let refusal = offer.refusal.clone();
         reloads.offers.push(offer);
-        reloads.peer_offers = Default::default();
+        (reloads.peer_offers, reloads.failure) = Default::default();
+        self.reconfiguration = Reconfiguration::default();
         self.peers
             .indices()
             .for_each(|index| *self.peers.offer_fetch(index) = ManifestFetch::default());
         self.dirty = true;
         self.peers.expedite_heartbeat(now_us);
+        refusal.into_iter().for_each(|reason| self.withdraw_offer(now_us, reason));
     }
 
-    /// Returns the newest offer, unless it is already in effect.
-    fn pending(&self) -> Option<&Offer> {
-        self.reloads.offers.last().filter(|offer| !offer.matches(self.peers.identity()))
+    /// Returns the newest offer, unless it is already in effect or has been withdrawn.
+    pub(super) fn pending(&self) -> Option<&Offer> {
+        let newest = self.reloads.offers.last().filter(|_| self.reloads.failure.is_none());
+        newest.filter(|offer| !offer.matches(self.peers.identity()))
+    }
+
+    pub(super) fn withdraw_offer(&mut self, now_us: u64, reason: String) {
+        self.reloads.failure = Some(reason.clone());
+        self.reconfiguration = Reconfiguration::default();
+        self.events.push(now_us, Event::ReloadFailed { reason });
+        self.dirty = true;
+        self.peers.expedite_heartbeat(now_us);
+    }
+
+    fn has(&self, index: PeerIndex, offer: &Offer) -> bool {
+        self.peers[index].heartbeat().is_some_and(|beat| offer.is_held_by(beat))
+    }
+
+    /// Returns whether enough nodes have the offer for this primary to proceed.
+    pub(super) fn all_have(&self, offer: &Offer, backups: Partners) -> bool {
+        let mut needed = self
+            .peers
+            .indices()
+            .filter(|index| offer.waits_for_all || backups.get(*index).is_some());
+        needed.all(|index| self.has(index, offer))
     }
 
     /// Returns the digests of the pending offer, to be sent in a heartbeat to the given peer.
@@ -144,28 +210,14 @@ impl<R: Register> Member<R> {
         })
     }
 
-    /// Returns whether the sender of `beat` has made or already adopted the same offer.
-    fn agrees(&self, beat: &Heartbeat, offer: &Offer) -> bool {
-        let digests = offer.digests();
-        beat.offered == Some(digests) || [beat.config_digest, beat.content_digest] == digests
-    }
-
     pub(super) fn consider_reload(&mut self, now_us: u64) {
         if self.reloads.offers.is_empty() {
             return;
         }
-        let newest = self.pending();
+        let newest = self.pending().filter(|offer| !offer.needs_switchover);
         let agreed = match self.phase {
-            Phase::Primary(Serving { activity: Activity::Idle, backups }) => {
-                let digests = newest.map(Offer::digests);
-                let offers = |index| {
-                    self.peers[index].heartbeat().is_some_and(|beat| beat.offered == digests)
-                };
-                newest.filter(|_| {
-                    self.pending_change.is_none()
-                        && backups.iter().all(|backup| offers(backup.index))
-                })
-            }
+            Phase::Primary(Serving { activity: Activity::Idle, backups }) => newest
+                .filter(|offer| self.pending_change.is_none() && self.all_have(offer, backups)),
             Phase::Primary(_) | Phase::Forming(_) | Phase::Joining(_) => None,
             Phase::Backup(_) | Phase::Spare(_) | Phase::Starting { .. } => {
                 let holders =
@@ -174,15 +226,17 @@ impl<R: Register> Member<R> {
                 for (_, beat) in holders {
                     held = true;
                     if beat.state == NodeState::Primary {
-                        theirs = Some([beat.config_digest, beat.content_digest]);
+                        theirs = Some(beat.digests());
                     }
                 }
                 match held {
                     true => {
-                        self.reloads.offers.iter().find(|offer| Some(offer.digests()) == theirs)
+                        let mut by_log =
+                            self.reloads.offers.iter().filter(|it| !it.needs_switchover);
+                        by_log.find(|offer| Some(offer.digests()) == theirs)
                     }
                     // No node holds connections, so the offer can be adopted immediately.
-                    false => newest,
+                    false => newest.filter(|offer| !offer.waits_for_all),
                 }
             }
         };
@@ -205,6 +259,7 @@ impl<R: Register> Member<R> {
             offer.older.clone(),
         );
         self.reloads.current = offer.number();
+        self.reloads.source.clone_from(&offer.source);
         self.dirty = true;
         self.peers.expedite_heartbeat(now_us);
         self.events.push(now_us, Event::Reloaded);
@@ -246,7 +301,7 @@ impl<R: Register> Member<R> {
         for (index, beat) in self.others_in_sync() {
             let node = self.peers[index].name;
             match beat {
-                Some(beat) if self.agrees(beat, ours) => {}
+                Some(beat) if ours.is_held_by(beat) => {}
                 Some(Heartbeat { offered: Some(_), .. }) => {
                     let other = &self.reloads.peer_offers[index.as_usize()];
                     let text = |(what, theirs): &(Difference, Option<Arc<str>>)| {
@@ -261,17 +316,27 @@ impl<R: Register> Member<R> {
                 _ => view.waits_for.push(node),
             }
         }
+        // A switchover needs a successor, even if no peer is in sync.
+        let lacks_successor =
+            ours.needs_switchover && !self.peers.indices().any(|index| self.has(index, ours));
+        if ours.waits_for_all || lacks_successor && self.others_in_sync().next().is_none() {
+            let is_in_sync = |index| self.others_in_sync().any(|(other, _)| other == index);
+            let absent = self.peers.indices().filter(|it| !is_in_sync(*it) && !self.has(*it, ours));
+            view.waits_for.extend(absent.map(|index| self.peers[index].name));
+        }
         view
     }
 
-    /// Returns a summary of [`Self::reload_view`], or `None` if no reload is pending.
+    /// Returns a summary of [`Self::reload_view`], or `None` if no reload is pending or has failed.
     pub(super) fn reload_status(&self) -> Option<ReloadStatus> {
-        self.pending()?;
+        self.reloads.offers.last().filter(|offer| !offer.matches(self.peers.identity()))?;
         let view = self.reload_view();
         let names = |names: Vec<NodeName>| names.iter().map(ToString::to_string).collect();
         Some(ReloadStatus {
             waits_for: names(view.waits_for),
             differs_from: names(view.differs.iter().map(|differing| differing.node).collect()),
+            failure: self.reloads.failure.clone(),
+            keys: Vec::new(),
         })
     }
 }

@@ -26,7 +26,9 @@ impl<R: Register> Member<R> {
     ) {
         let mut holders =
             self.peers.reachable(now_us).filter(|(_, beat)| beat.state.holds_service());
-        let differs = |beat: &Heartbeat| !self.peers.differences(beat).is_empty();
+        let differs = |beat: &Heartbeat| {
+            !self.peers.differences(beat).is_empty() && !self.can_align_with(beat)
+        };
         let holder_differs = holders.next().map(|(_, beat)| differs(beat));
         drop(holders);
         if let Some(differs) = holder_differs {

@@ -92,6 +92,11 @@ impl<R: Register> Member<R> {
         {
             return self.possible_holder().map(awaits_holder);
         }
+        if let (Phase::Spare(_), Some(obstacle)) = (self.phase, self.following_obstacle()) {
+            return Some(format!(
+                "cannot run the primary's configuration: {obstacle}; fix that, then run `holdfast reload`"
+            ));
+        }
         let text = match self.phase {
             _ if self.quarantine.is_some() => {
                 "in quarantine after a local stall; waiting for the peer to respond"
@@ -121,6 +126,9 @@ impl<R: Register> Member<R> {
             Phase::Backup(_) => return self.frozen_reason(),
             Phase::Spare(_) if self.is_standby(now_us) => {
                 "on standby: the group already has enough copies"
+            }
+            Phase::Spare(_) if !self.drained && self.expects_to_align() => {
+                "the configuration differs from the primary's; waiting to switch over or restart"
             }
             Phase::Spare(reason) => reason.description(),
         };

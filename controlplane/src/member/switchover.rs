@@ -19,14 +19,15 @@
 //! that point therefore has an older view than the peer that takes over from it.
 //!
 //! A peer with a different log version cannot follow the log. It receives the state as snapshots while the service is
-//! paused, so connections survive an upgrade between releases with compatible snapshots.
+//! paused, so connections survive an upgrade between releases with compatible snapshots. The same applies to a peer that
+//! runs a [new configuration](super::reconfigure).
 //!
 //! The new view always contains the old primary, as its proposer. If that node cannot follow the successor's log, it
 //! becomes spare, and the successor removes it with a second change before it starts serving.
 
 use contract::{Epoch, PeerIndex, Report, Transfer};
 
-use crate::events::{Event, SpareReason};
+use crate::events::{AbortReason, Event, SpareReason};
 use crate::identity::{NodeId, NodeName};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -47,6 +48,7 @@ const QUIESCE_TIMEOUT_US: u64 = 100_000;
 const SNAPSHOT_TIMEOUT_US: u64 = 10_000_000;
 /// How long the old primary forwards segments that the network still delivers to it.
 const FORWARDING_US: u64 = 1_000_000;
+const MISFIT: &str = "the connections do not fit the new configuration";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ActiveSwitchover {
@@ -56,6 +58,8 @@ pub(super) struct ActiveSwitchover {
     pub since_us: u64,
     /// The epoch that names the partner as primary, if the register decided before this node quiesced.
     pub decided: Option<Epoch>,
+    /// The number of the partner's configuration, if it differs.
+    pub converts_to: Option<u64>,
 }
 
 impl ActiveSwitchover {
@@ -187,7 +191,7 @@ impl<R: Register> Member<R> {
     }
 
     /// Checks whether the peer can become primary, and returns how it would get the state.
-    fn can_serve(
+    pub(super) fn can_serve(
         &self,
         now_us: u64,
         serving: Serving,
@@ -198,6 +202,12 @@ impl<R: Register> Member<R> {
         let (link_up, lan_up) = self.peers.two_way_paths(index, now_us);
         // If the LAN path between the two nodes is down, the peer's own LAN connection must be known to work.
         let lan = lan_up || backup.is_some() && self.peer_lan_works(index);
+        if backup.is_none()
+            && self.awaits_restart_of(now_us, index)
+            && !(link_up && lan && self.conversion_for(index).is_some())
+        {
+            return Err(RoleCommandError::PeerNotInSync { peer });
+        }
         if self.quarantine.is_some() || !link_up || !lan {
             return Err(RoleCommandError::PeerUnreachable { peer });
         }
@@ -215,7 +225,17 @@ impl<R: Register> Member<R> {
             SwitchoverBy::Log => (partner, Stage::CatchingUp),
             SwitchoverBy::Snapshot => (Partner { since_us: now_us, ..partner }, Stage::Quiescing),
         };
-        let switchover = ActiveSwitchover { partner, by, stage, since_us: now_us, decided: None };
+        let converts_to = self.conversion_for(partner.index);
+        let (since_us, decided) = (now_us, None);
+        let switchover = ActiveSwitchover { partner, by, stage, since_us, decided, converts_to };
+        // The offer may have changed while the register was deciding.
+        let beat = self.peers[partner.index].heartbeat();
+        if by == SwitchoverBy::Snapshot
+            && converts_to.is_none()
+            && beat.is_some_and(|beat| !self.peers.can_restore_snapshots(beat, false))
+        {
+            return self.note_failure(now_us, partner.id, "the configuration has changed");
+        }
         self.set_activity(now_us, Activity::SwitchingOver(switchover));
     }
 
@@ -238,7 +258,7 @@ impl<R: Register> Member<R> {
         if !idle || differences.is_empty() {
             return Err(RoleCommandError::PeerNotInSync { peer: name });
         }
-        if !self.peers.can_restore_snapshots(beat) {
+        if !self.peers.can_restore_snapshots(beat, self.conversion_for(index).is_some()) {
             let differences = differences.iter().map(ToString::to_string).collect();
             return Err(RoleCommandError::PeerIncompatible { peer: name, differences });
         }
@@ -352,16 +372,23 @@ impl<R: Register> Member<R> {
                 self.note_failure(now_us, partner.id, reason);
             }
             SwitchoverBy::Snapshot => {
-                let reason = self.abort_reason(now_us, partner, report);
-                if reason.is_none() && elapsed_us <= SNAPSHOT_TIMEOUT_US {
-                    return false;
+                let converts = switchover.converts_to.is_some();
+                let beat = self.peers[partner.index].heartbeat();
+                let is_refused = beat.is_some_and(|beat| beat.state == NodeState::Withdrawn);
+                let (reason, is_final) = match self.abort_reason(now_us, partner, report) {
+                    None if converts && is_refused => (MISFIT, true),
+                    Some(AbortReason::LogFull) if converts => (MISFIT, true),
+                    Some(reason) => (reason.description(), false),
+                    None if elapsed_us <= SNAPSHOT_TIMEOUT_US => return false,
+                    None => ("the state transfer timed out", true),
+                };
+                self.note_failure(now_us, partner.id, reason);
+                if is_final
+                    && converts
+                    && switchover.converts_to == self.conversion_for(partner.index)
+                {
+                    self.withdraw_offer(now_us, reason.into());
                 }
-                let slow = "the state transfer timed out";
-                self.note_failure(
-                    now_us,
-                    partner.id,
-                    reason.map_or(slow, |reason| reason.description()),
-                );
             }
         }
         self.abort_switchover(now_us, switchover);
@@ -499,6 +526,10 @@ impl<R: Register> Member<R> {
             Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => Accepted::Done,
         };
         self.drained = true;
+        if self.need().is_some() {
+            // The node restarts at once, and its peers should know that this is planned.
+            self.peers.expedite_heartbeat(now_us);
+        }
         self.events.push(now_us, Event::Drained);
         Ok(accepted)
     }

@@ -1,9 +1,11 @@
-//! Fetches a peer's manifest and compares it with the local one, to report why the nodes cannot pair.
+//! Fetches a peer's manifest and compares it with the local one, to report why the nodes cannot pair. The text of a
+//! peer's configuration is fetched in the same way.
 //!
 //! Only a node that is not serving fetches manifests, so the poll loop can afford to compare large ones. The peer sends
 //! one chunk per request.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use contract::PeerIndex;
 
@@ -92,15 +94,17 @@ impl ManifestFetch {
     /// Takes the result of a fetch that has just finished: the manifest text, or a description of the failure.
     pub fn take(&mut self) -> Option<(Difference, Result<String, &'static str>)> {
         let outcome = self.outcome.take()?;
-        let (what, _, digest) = self.wanted.pop_front()?;
+        let (what, kind, digest) = self.wanted.pop_front()?;
         let received = std::mem::take(&mut self.received);
         self.next_chunk = 0;
         self.requests = 0;
         self.next_request_us = 0;
         let text = match (outcome, String::from_utf8(received)) {
             (Outcome::TooLarge, _) => Err("(too large to compare line by line)\n"),
+            // A source has no digest of its own. The caller verifies the configuration that it yields.
             (Outcome::Complete, Ok(text))
-                if *blake3::hash(text.as_bytes()).as_bytes() == digest =>
+                if kind == ManifestKind::Source
+                    || *blake3::hash(text.as_bytes()).as_bytes() == digest =>
             {
                 Ok(text)
             }
@@ -152,6 +156,16 @@ impl Peers {
     /// Returns the fetch state for the manifests that the peer offers for a reload.
     pub fn offer_fetch(&mut self, index: PeerIndex) -> &mut ManifestFetch {
         &mut self.offer_fetches[index.as_usize()]
+    }
+
+    pub fn fetch_source(&mut self, index: PeerIndex) {
+        let wanted = (Difference::Config, ManifestKind::Source, [0; 32]);
+        self.source_fetches[index.as_usize()] = ManifestFetch::new([wanted].into_iter());
+    }
+
+    /// Takes the result of [`Self::fetch_source`] once it has finished.
+    pub fn take_source(&mut self, index: PeerIndex) -> Option<Result<Arc<str>, &'static str>> {
+        Some(self.source_fetches[index.as_usize()].take()?.1.map(Into::into))
     }
 
     /// Determines and logs how each peer differs from this node, once per incarnation of the peer.

@@ -60,6 +60,7 @@ impl Peers {
             return Err(MessageError::Reflected);
         }
         let index = self.index_of(peer.name).ok_or(MessageError::UnknownNode(peer.name))?;
+        let is_planned = self[index].is_drained();
         let sender = self.peers[index.as_usize()].accept(
             now_us,
             path,
@@ -76,7 +77,7 @@ impl Peers {
                 self.exchanges.note_restart(index);
                 self.expedite_heartbeat(now_us);
                 let event = if replaces {
-                    Event::PeerRestarted { peer }
+                    Event::PeerRestarted { peer, is_planned }
                 } else {
                     Event::PeerDiscovered { peer }
                 };
@@ -100,6 +101,7 @@ impl Peers {
                     ManifestKind::OfferedConfig | ManifestKind::OfferedContent => {
                         &mut self.offer_fetches
                     }
+                    ManifestKind::Source => &mut self.source_fetches,
                 };
                 fetches[index.as_usize()].receive(now_us, kind, chunk, chunks, bytes);
             }
@@ -117,9 +119,8 @@ impl Peers {
             let soon_us = self.last_heartbeat_us + self.config.heartbeat_us / 8;
             self.next_heartbeat_us = self.next_heartbeat_us.min(soon_us);
         }
-        let digests = |beat: &Heartbeat| [beat.config_digest, beat.content_digest];
         // The peer has reloaded, so any mismatches found earlier are out of date.
-        if self[from].heartbeat().is_some_and(|before| digests(before) != digests(&heartbeat)) {
+        if self[from].heartbeat().is_some_and(|before| before.digests() != heartbeat.digests()) {
             self.fetches[from.as_usize()] = ManifestFetch::default();
         }
         self.peers[from.as_usize()].store_heartbeat(seq, heartbeat).is_some()
@@ -131,12 +132,14 @@ impl Peers {
     }
 
     /// Returns whether a round of heartbeats is due, and if so schedules the next round.
-    pub fn take_heartbeat_due(&mut self, now_us: u64) -> bool {
+    pub fn take_heartbeat_due(&mut self, now_us: u64, interval_us: u64) -> bool {
+        // The interval may just have become shorter.
+        self.next_heartbeat_us = self.next_heartbeat_us.min(self.last_heartbeat_us + interval_us);
         let due = now_us >= self.next_heartbeat_us;
         if due {
             self.counters.heartbeats_sent += 1;
             self.last_heartbeat_us = now_us;
-            self.next_heartbeat_us = now_us + self.config.heartbeat_us;
+            self.next_heartbeat_us = now_us + interval_us;
         }
         due
     }
@@ -145,7 +148,7 @@ impl Peers {
     pub fn send_manifests(
         &mut self,
         now_us: u64,
-        offered: impl Fn(ManifestKind) -> Option<Manifest>,
+        other: impl Fn(ManifestKind) -> Option<Manifest>,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) {
         for (to, path, kind, chunk) in std::mem::take(&mut self.responses) {
@@ -153,7 +156,7 @@ impl Peers {
             let manifest = match kind {
                 ManifestKind::Config => Some(config.clone()),
                 ManifestKind::Content => Some(content.clone()),
-                ManifestKind::OfferedConfig | ManifestKind::OfferedContent => offered(kind),
+                _ => other(kind),
             };
             if let Some(body) =
                 manifest.as_ref().and_then(|text| fetch::chunk_response(kind, text, chunk))
@@ -162,7 +165,7 @@ impl Peers {
             }
         }
         for to in self.indices() {
-            let requests = [&mut self.fetches, &mut self.offer_fetches]
+            let requests = [&mut self.fetches, &mut self.offer_fetches, &mut self.source_fetches]
                 .map(|all| all[to.as_usize()].request(now_us));
             for body in requests.into_iter().flatten() {
                 self.transmit(now_us, to, self.config.paths(), body, emit);

@@ -45,6 +45,8 @@ pub struct Peers {
     /// Fetches of each peer's current manifests and of the manifests that it offers for a reload.
     fetches: [ManifestFetch; MAX_PEERS],
     offer_fetches: [ManifestFetch; MAX_PEERS],
+    /// Fetches of the text of each peer's configuration.
+    source_fetches: [ManifestFetch; MAX_PEERS],
     responses: ArrayVec<(PeerIndex, Path, ManifestKind, u32), MAX_RESPONSES>,
     pub commands: Commands,
     pub exchanges: Exchanges,
@@ -75,6 +77,7 @@ impl Peers {
             stall_end_us: now_us,
             fetches: Default::default(),
             offer_fetches: Default::default(),
+            source_fetches: Default::default(),
             responses: ArrayVec::new(),
             commands: Commands::default(),
             exchanges: Exchanges::new(config.forward_secrecy),
@@ -208,11 +211,16 @@ impl Peers {
         [log, link, secrecy, config, content].into_iter().flatten().collect()
     }
 
-    /// Returns whether the peer differs in at most its log version, and can read this node's snapshots.
-    pub fn can_restore_snapshots(&self, peer: &Heartbeat) -> bool {
-        let log = |what: &Difference| matches!(what, Difference::LogVersion { .. });
+    /// Returns whether snapshots can bridge all differences from the peer. They can bridge those of the configuration
+    /// only if the switchover `converts` them.
+    pub fn can_restore_snapshots(&self, peer: &Heartbeat, converts: bool) -> bool {
+        let is_bridged = |what: &Difference| match what {
+            Difference::LogVersion { .. } => true,
+            Difference::Config | Difference::Content => converts,
+            Difference::LinkVersion { .. } | Difference::ForwardSecrecy => false,
+        };
         peer.snapshot_version == self.identity.snapshot_version
-            && self.differences(peer).iter().all(log)
+            && self.differences(peer).iter().all(is_bridged)
     }
 
     pub fn note_paths(&mut self, now_us: u64, events: &mut EventQueue) {
@@ -227,7 +235,8 @@ impl Peers {
                     Some(false) => {
                         let other_link_up =
                             matches!(path, Path::Link(_)) && peer.is_link_up(now_us);
-                        Event::PathDown { path, peer: name, for_us, other_link_up }
+                        let is_planned = peer.is_drained();
+                        Event::PathDown { path, peer: name, for_us, other_link_up, is_planned }
                     }
                 };
                 events.push(now_us, event);

@@ -192,6 +192,16 @@ impl Peer {
         self.current.as_ref()?.heartbeat.as_ref()
     }
 
+    /// Returns whether the current incarnation was last seen drained, so that its exit is expected.
+    pub fn is_drained(&self) -> bool {
+        self.heartbeat().is_some_and(|beat| beat.drained)
+    }
+
+    /// Returns when the current incarnation was first seen.
+    pub fn known_since_us(&self) -> Option<u64> {
+        Some(self.current.as_ref()?.since_us)
+    }
+
     pub fn id(&self) -> Option<NodeId> {
         let incarnation = self.current.as_ref()?.incarnation;
         Some(NodeId { name: self.name, incarnation })

@@ -9,8 +9,8 @@ use engine::counters::Stats;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
 use engine::shard::{
-    ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Protection, ReplayCause, ServerOrder,
-    Staleness, StandbyCounts,
+    ConnectionInfo, Coverage, ForwardedInfo, MemoryUse, Misfit, Protection, ReplayCause,
+    ServerOrder, Staleness, StandbyCounts,
 };
 use engine::tcp::State;
 use engine::tls::{Details, TlsCounts};
@@ -37,6 +37,8 @@ pub enum Query {
     Keys(KeyRing, Sender<()>),
     /// Registers settings that later log records may refer to.
     Settings(Arc<Revision>, Sender<()>),
+    /// Asks whether the connections could continue with these settings after a switchover.
+    Misfit(Arc<Revision>, Sender<Option<Misfit>>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(ServerOrder, Sender<bool>),
     /// Declares a backend, given by pool and index, up to date. The response is the value that the shards will reach,

@@ -35,7 +35,7 @@ pub(super) fn identity(
         incarnation,
         peers: machine.others().map(name).collect(),
         keys: keys(misconfig),
-        config: manifest(Misconfig::Configuration, &format!("revision {}\n", machine.revision)),
+        config: manifest(Misconfig::Configuration, &machine.source()),
         content: manifest(Misconfig::Content, ""),
         log_version: LOG_VERSION,
         link_version: frame::VERSION.into(),
@@ -82,7 +82,7 @@ pub(super) fn config(
         control_port: 7400,
         commit: machine.commit,
         protection: Protection::Sealed(keys(misconfig)),
-        detection_timeout_us: machine.member.stall_threshold_us(),
+        detection_timeout_us: machine.resized_member().stall_threshold_us(),
         idle: hw_profiles::Idle {
             strategy: match machine.has_sockets {
                 true => hw_profiles::IdleStrategy::Sleep,
@@ -103,7 +103,7 @@ pub(super) fn config(
     }
 }
 
-fn settings(machine: &Machine, group: u8) -> Arc<Settings> {
+pub(super) fn settings(machine: &Machine, group: u8) -> Arc<Settings> {
     let (mut builder, mut tls) =
         (Arc::unwrap_or_clone(machine.shard_of(group)), TlsSettings::default());
     // Lossy links can delay a handshake for longer than any realistic limit, but the checker expects it to succeed.
@@ -112,6 +112,7 @@ fn settings(machine: &Machine, group: u8) -> Arc<Settings> {
     for service in &mut builder.services {
         service.tls = machine.tls.ports.contains(&service.port).then_some(tls);
     }
+    machine.resize(&mut builder);
     builder.build().expect("a plan should have valid settings")
 }
 

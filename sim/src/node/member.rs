@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use controlplane::{AnyRegister, Event, Member, Offer, RoleCommand, View};
+use controlplane::{AnyRegister, Event, Member, Need, Offer, RoleCommand, View};
+use engine::shard::Misfit;
 use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
@@ -23,6 +24,11 @@ pub struct MemberView {
     pub commands: Rc<RefCell<VecDeque<RoleCommand>>>,
     /// A reloaded configuration that the node's workers have already received.
     pub offer: Rc<RefCell<Option<Offer>>>,
+    /// What the member needs for a configuration change.
+    pub need: Rc<RefCell<Option<Need>>>,
+    /// The number of an offer that the connections fit, or the reason why they do not.
+    pub fit: Rc<Cell<Option<Result<u64, Misfit>>>>,
+    pub is_drained: Rc<Cell<bool>>,
     /// Whether probes of the gateway would fail.
     pub is_unplugged: Rc<Cell<bool>>,
 }
@@ -46,6 +52,9 @@ impl LocalMember {
             register: Rc::default(),
             commands: Rc::default(),
             offer: Rc::default(),
+            need: Rc::default(),
+            fit: Rc::default(),
+            is_drained: Rc::default(),
             is_unplugged: Rc::default(),
         };
         (LocalMember { member, view: view.clone(), trigger }, view)
@@ -69,6 +78,11 @@ impl ControlPlane for LocalMember {
             // A command that is invalid in the current state has no effect.
             let _response = self.member.command(now_us, &command);
         }
+        match self.view.fit.take() {
+            Some(Ok(number)) => self.member.approve(number),
+            Some(Err(misfit)) => self.member.decline(now_us, misfit.to_string()),
+            None => {}
+        }
         if let Some(offer) = self.view.offer.take() {
             self.member.offer(now_us, offer);
         }
@@ -76,7 +90,13 @@ impl ControlPlane for LocalMember {
         let directive = self.member.poll(now_us, report, emit);
         if !self.trigger.is_dead() {
             let mut events = self.view.events.borrow_mut();
-            events.extend(std::iter::from_fn(|| self.member.next_event()));
+            for event in std::iter::from_fn(|| self.member.next_event()) {
+                if let Event::Drained | Event::Undrained = event.1 {
+                    self.view.is_drained.set(event.1 == Event::Drained);
+                }
+                events.push(event);
+            }
+            self.view.need.replace(self.member.need().cloned());
             *self.view.directive.borrow_mut() = directive;
             self.view.register.borrow_mut().clone_from(self.member.view());
         }

@@ -6,6 +6,7 @@ mod handshakes;
 mod member;
 pub mod nic;
 pub mod offloads;
+mod reload;
 pub mod tap;
 pub mod trigger;
 
@@ -13,14 +14,14 @@ use std::cell::{OnceCell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use controlplane::{AnyRegister, Member, MemberConfig, Offer, RoleCommand, View};
+use controlplane::{AnyRegister, Manifest, Member, MemberConfig, Offer, RoleCommand, View};
 use crossbeam::channel::{Receiver, TryRecvError, bounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
 use worker::query::{ListCursor, Summary};
-use worker::{Clock, Event, Group, Query, Revision, Shares, WakingSender, Worker, build};
+use worker::{Clock, Event, Group, Query, Shares, WakingSender, Worker, build};
 
 use crate::net;
 use crate::plan::misconfig::Misconfig;
@@ -56,6 +57,9 @@ pub struct Process {
     members: Vec<MemberView>,
     /// A pending reload, with one receipt per worker that is signaled once the worker has the settings.
     reload: Option<(Offer, Vec<Receiver<()>>)>,
+    /// The source of each configuration that the process has loaded, with its number, starting with the initial one.
+    loaded: Vec<(u64, String)>,
+    pub sizing: Option<u8>,
     acceptor: Arc<Acceptor>,
     /// For each group, whether the node was its primary when the latest iteration began.
     pub was_primary: arrayvec::ArrayVec<bool, MAX_GROUPS>,
@@ -154,7 +158,7 @@ impl Process {
             .zip(registers)
             .map(|(group, register)| {
                 let (config, identity) = (
-                    MemberConfig { group, ..machine.member.clone() },
+                    MemberConfig { group, ..machine.resized_member() },
                     identity(machine, incarnation, misconfig),
                 );
                 let mut member =
@@ -163,6 +167,9 @@ impl Process {
                 let mut seed = [group; 32];
                 seed[..8].copy_from_slice(&id.to_le_bytes());
                 member.seed_key_exchange(&seed);
+                if machine.sizing.is_some() {
+                    member.share_source(Manifest::new(machine.source()));
+                }
                 LocalMember::new(member, Rc::clone(&trigger))
             })
             .unzip();
@@ -180,6 +187,8 @@ impl Process {
             events: built.events,
             members,
             reload: None,
+            loaded: vec![(0, machine.source())],
+            sizing: machine.sizing,
             acceptor,
             was_primary: Default::default(),
             lan: lan_end,
@@ -243,32 +252,6 @@ impl Process {
             // The response is not needed.
             let (response, _) = bounded(1);
             let _full = worker.try_send(Query::Backend(command, response));
-        }
-    }
-
-    /// Reloads the machine's configuration. As in `holdfast reload`, the workers receive it before the members.
-    pub fn reload(&mut self, machine: &Machine, misconfig: Option<Misconfig>) {
-        let identity = identity(machine, self.incarnation, misconfig);
-        let offer = Offer { config: identity.config, content: identity.content, older: Vec::new() };
-        let groups = config(machine, self.incarnation, misconfig, &self.acceptor).groups;
-        let mut receipts = Vec::new();
-        for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
-            let worker::GroupConfig { shard: config, content, checks } = group;
-            let settings = Arc::new(Revision { number: offer.number(), config, content, checks });
-            for worker in workers {
-                let (sender, receipt) = bounded(1);
-                let sent = worker.try_send(Query::Settings(Arc::clone(&settings), sender));
-                sent.expect("a plan's commands should fit in a worker's queue");
-                receipts.push(receipt);
-            }
-        }
-        self.reload = Some((offer, receipts));
-    }
-
-    fn offer_reload(&mut self) {
-        let is_known = |receipts: &[Receiver<()>]| receipts.iter().all(Receiver::is_full);
-        if let Some((offer, _)) = self.reload.take_if(|(_, receipts)| is_known(receipts)) {
-            self.members.iter().for_each(|member| drop(member.offer.replace(Some(offer.clone()))));
         }
     }
 

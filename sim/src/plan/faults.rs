@@ -56,6 +56,8 @@ pub enum Fault {
     FenceDown { for_ns: u64 },
     /// An operator changes a node's configuration file, and reloads it.
     Reload { node: usize, revision: u8 },
+    /// An operator changes the sizes and timers in a node's file, and reloads or restarts the node.
+    Resize { node: usize, sizing: u8, restarts: bool },
     /// `node` receives nothing from `peer` on the replication links.
     BlockPeer { node: usize, peer: usize, for_ns: u64 },
     /// A line drops all frames in one direction.
@@ -108,6 +110,8 @@ impl Fault {
             Fault::WitnessDown { .. } => "witness down",
             Fault::FenceDown { .. } => "fence command fails",
             Fault::Reload { .. } => "reload",
+            Fault::Resize { restarts: false, .. } => "reload with new sizes",
+            Fault::Resize { .. } => "planned restart",
             Fault::Cut { line: (Station::Link(_), _), .. } => "link cut one way",
             Fault::Cut { line: (Station::SecondLink(_), _), .. } => "second link cut one way",
             Fault::Cut { .. } => "line cut one way",

@@ -22,6 +22,7 @@ const EFFECTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("faults", &["divergence detected", "fenced while alive", "client permanently lost"]),
+    ("changes", &["a node followed the primary", "a switchover converted the state"]),
     ("backends", &["found down"]),
     ("service", &["forwarded segment", "segment dispatched to its group"]),
     (

@@ -10,8 +10,8 @@ use crate::net::{Conditions, Direction, Station};
 use crate::node::Process;
 use crate::node::nic::Limits;
 use crate::node::trigger::Halt;
-use crate::plan::Fault;
 use crate::plan::misconfig::Misconfig;
+use crate::plan::{Fault, Machine};
 
 /// A temporary fault of a node that needs to be reverted.
 #[derive(Clone, Copy, Debug)]
@@ -121,13 +121,11 @@ impl World {
                 }
             }
             Fault::Reload { node, revision } => {
-                let machine = self.plan.machines[node].revised(revision);
-                let misconfig = self.nodes[node].misconfig;
-                self.nodes[node]
-                    .process
-                    .iter_mut()
-                    .for_each(|process| process.reload(&machine, misconfig));
-                self.plan.machines[node] = machine;
+                self.edit_file(node, self.plan.machines[node].revised(revision), false);
+            }
+            Fault::Resize { node, sizing, restarts } => {
+                let file = Machine { sizing: Some(sizing), ..self.plan.machines[node].clone() };
+                self.edit_file(node, file, restarts);
             }
             Fault::Unplug { host, for_ns } => {
                 for direction in [Direction::Out, Direction::In] {
@@ -237,6 +235,7 @@ impl World {
             *at_ns > now_ns
         });
         for index in 0..self.nodes.len() {
+            self.continue_restart(index);
             let node = &mut self.nodes[index];
             if node.repairs.is_empty() {
                 continue;

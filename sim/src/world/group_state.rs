@@ -17,8 +17,8 @@ use worker::Split;
 
 use super::excuse::Excuse;
 use super::{CheckResult, World};
-use crate::node::Process;
 use crate::node::trigger::Halt;
+use crate::node::{NAMES, Process};
 use crate::plan::MAX_NODES;
 use crate::time::{MS, S};
 
@@ -161,6 +161,9 @@ impl World {
             Some(Excuse::Unaware)
         } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
             Some(Excuse::FewerWorkers)
+        } else if was_primary && successor.is_some_and(|next| self.nodes_differ(node, NAMES[next]))
+        {
+            Some(Excuse::Converted)
         } else {
             None
         }
@@ -326,6 +329,7 @@ impl World {
                 *other != node
                     && matches!(state.node_copies[*other], NodeCopy::Current { .. })
                     && process.role(group) != Role::Joining
+                    && self.nodes[*other].restart.is_none()
                     && !self.record.is_drained(process.incarnation, self.now_ns)
                     && (is_awake || self.plan.register.is_binding())
             };

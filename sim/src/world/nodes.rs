@@ -6,6 +6,7 @@ use super::record::Impact;
 use super::{CheckResult, Node, World};
 use crate::net::Station;
 use crate::node::Process;
+use crate::plan::Machine;
 use crate::plan::misconfig::Misconfig;
 use crate::time::{DriftingClock, MS, S};
 
@@ -53,8 +54,19 @@ impl World {
     }
 
     pub(super) fn start_node(&mut self, index: usize, misconfig: Option<Misconfig>) {
-        let machine = &self.plan.machines[index];
+        self.start_node_with(index, None, misconfig);
+    }
+
+    /// Starts a node with `config`, or else with its file.
+    pub(super) fn start_node_with(
+        &mut self,
+        index: usize,
+        config: Option<&Machine>,
+        misconfig: Option<Misconfig>,
+    ) {
+        let machine = config.unwrap_or(&self.plan.machines[index]);
         let node = &mut self.nodes[index];
+        node.restart = None;
         node.starts += 1;
         // Each boot gives the clock a new origin.
         let clock_ns = machine.clock_ns + node.starts * 7 * S;
@@ -80,6 +92,7 @@ impl World {
 
     pub(super) fn kill_node(&mut self, index: usize) {
         let Some(process) = self.nodes[index].process.take() else { return };
+        self.nodes[index].restart = None;
         self.plan.groups().for_each(|group| self.record_crash(group, &process));
         self.record
             .add(Impact::Dead { node: index, dead: process.incarnation }, self.now_ns..u64::MAX);

@@ -65,7 +65,7 @@ impl FaultRecord {
             Fault::LimitNic { node, link: true, for_ns, .. } => (nic(Station::Link(node)), for_ns),
             Fault::LimitNic { node, link: false, for_ns, .. } => (nic(Station::Lan(node)), for_ns),
             Fault::Reload { revision, .. } => (vec![Impact::Reload { revision }], 1),
-            Fault::Switchover => (vec![Impact::Disturbance], 1),
+            Fault::Switchover | Fault::Resize { .. } => (vec![Impact::Disturbance], 1),
             Fault::Slow { for_ns, .. }
             | Fault::Misconfig { for_ns, .. }
             | Fault::CutRegister { for_ns, .. }

@@ -63,6 +63,7 @@ impl World {
             .chain(self.backends.next_ns(self.now_ns))
             .chain(self.line_resets.iter().map(|(at_ns, _)| *at_ns))
             .chain(self.nodes.iter().filter_map(|node| Some(node.repairs.front()?.0)))
+            .chain(self.nodes.iter().filter_map(|node| Some(node.restart.as_ref()?.due_ns)))
             .min();
         self.now_ns = next.unwrap_or(u64::MAX).min(limit_ns).max(self.now_ns + 1);
         Ok(())
@@ -195,6 +196,7 @@ impl World {
         let outcome = run.run_once(self.now_ns, index);
         self.plan.groups().for_each(|group| self.sample_states(group, index));
         self.note_dispatcher(index);
+        self.meet_needs(index);
         self.process_outcome(index, outcome)
     }
 

@@ -38,7 +38,11 @@ impl World {
                 .min(connected_ns + FREE_TIMEOUT_NS);
             let difference =
                 || self.checked_groups().find_map(|group| self.unsettled_reason(group));
-            match self.leftover(&node_summaries).or_else(difference) {
+            match self
+                .leftover(&node_summaries)
+                .or_else(difference)
+                .or_else(|| self.unfinished_change())
+            {
                 None => {
                     self.validate_exchanges()?;
                     self.validate_sessions()?;
@@ -142,6 +146,10 @@ impl World {
         let all: Vec<_> = runs.filter(|run| run.holds_state(group)).map(digests).collect();
         if self.plan.diverges.is_none() && all.windows(2).any(|two| two[0] != two[1]) {
             return Some("the replicas differ after all activity has stopped".to_owned());
+        }
+        // A node that is stranded in a lost group cannot restart with its peers' configuration until an operator acts.
+        if self.plan.machines[0].sizing.is_some() && !self.checked_groups().eq(self.plan.groups()) {
+            return None;
         }
         let copies = self.plan.machines[0].member.copies.map_or(usize::MAX, usize::from);
         let in_sync = self.processes().filter(|(node, _)| self.is_in_sync(group, *node)).count();

@@ -98,16 +98,27 @@ pub fn role(status: &Status) -> String {
 }
 
 fn pending_reload(reload: &ReloadStatus) -> String {
-    let ReloadStatus { waits_for, differs_from } = reload;
+    let ReloadStatus { waits_for, differs_from, failure, keys } = reload;
     let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
-    match (waits_for.is_empty(), differs_from.is_empty()) {
-        (_, false) => format!(
+    let state = match (failure, waits_for.is_empty(), differs_from.is_empty()) {
+        (Some(failure), ..) => format!("FAILED: {}", failure.replace("\n ", "")),
+        (_, _, false) => format!(
             "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
         ),
-        (false, true) => format!(
-            "waiting for {waits} to load the same configuration: run `holdfast reload` there"
+        (_, false, true) => format!(
+            "waiting for {waits} to load the same configuration: run `holdfast reload` there, or correct this file"
         ),
-        (true, true) => "about to take effect".into(),
+        (_, true, true) => {
+            "about to take effect; a switchover first needs a peer that is running and not drained"
+                .into()
+        }
+    };
+    match keys.split_at(keys.len().min(3)) {
+        ([], _) => state,
+        (shown, []) => format!("{state} (the file differs in {})", shown.join(", ")),
+        (shown, more) => {
+            format!("{state} (the file differs in {} and {} more)", shown.join(", "), more.len())
+        }
     }
 }
 

@@ -11,15 +11,16 @@ use std::{
 use admin::{
     AdminSource, BackendCommand, BackendStatus, CaptureRequest, CaptureStream, ConnPage, ConnRow,
     ConnectionCounts, EventRecord, Filter, GroupStatus, KeyNames, LatencyReport, LinkStatus,
-    MemoryStatus, PoolStatus, ReloadReport, RequestError, ServiceStatus, StateTransferStatus,
-    Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
+    MemoryStatus, PoolStatus, ReloadPreview, ReloadReport, RequestError, ServiceStatus,
+    StateTransferStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
-    Accepted, MemberStatus, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
+    Accepted, MemberStatus, Need, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
 };
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
+use engine::shard::Misfit;
 use tracing::info;
 use worker::{
     Clock, MonotonicClock, Query, Revision, WakingSender,
@@ -90,7 +91,24 @@ impl Sources {
         &self.workers[group * self.cores.len()..][..self.cores.len()]
     }
 
-    fn members(&self) -> Result<Vec<MemberStatus>, Unavailable> {
+    /// Returns a need of any group. Approvals come first, because a restart may have to wait for another group's switchover.
+    pub fn need(&self) -> Result<Option<Need>, Unavailable> {
+        let needs = self.members.iter().map(|member| send_query(member, MemberQuery::Need));
+        let needs = needs.collect::<Result<Vec<_>, _>>()?.into_iter().flatten();
+        Ok(needs.min_by_key(|need| *need != Need::Approval))
+    }
+
+    pub fn approve(&self, number: u64) -> Result<(), RequestError> {
+        let approve = |member| send_query(member, |done| MemberQuery::Approve(number, done));
+        Ok(self.members.iter().try_for_each(approve)?)
+    }
+
+    pub fn decline(&self, reason: &str) -> Result<(), RequestError> {
+        let decline = |member| send_query(member, |done| MemberQuery::Decline(reason.into(), done));
+        Ok(self.members.iter().try_for_each(decline)?)
+    }
+
+    pub fn members(&self) -> Result<Vec<MemberStatus>, Unavailable> {
         self.members.iter().map(|member| send_query(member, MemberQuery::Status)).collect()
     }
 
@@ -105,7 +123,10 @@ impl Sources {
 
 impl AdminSource for Sources {
     fn status(&self) -> Result<Status, Unavailable> {
-        let members = self.members()?;
+        let mut members = self.members()?;
+        for reload in members.iter_mut().filter_map(|member| member.reload.as_mut()) {
+            reload.keys = self.configs.pending_keys();
+        }
         let summaries = self.summaries()?;
         let loaded = self.active_config(&summaries);
         let cluster = &loaded.config.cluster;
@@ -251,6 +272,12 @@ impl AdminSource for Sources {
         }
     }
 
+    fn preview_reload(&self) -> Result<ReloadPreview, RequestError> {
+        let mut warnings = Vec::new();
+        let preview = self.configs.preview(self, &mut warnings)?;
+        Ok(ReloadPreview { warnings, ..preview })
+    }
+
     fn backend_command(&self, command: BackendCommand) -> Result<BackendCommand, RequestError> {
         self.command_all_groups(command)
     }
@@ -277,6 +304,19 @@ impl RunningNode for Sources {
             send_query(member, |response| MemberQuery::Offer(offer.clone(), response))?;
         }
         Ok(())
+    }
+
+    fn misfit(&self, settings: &[Arc<Revision>]) -> Result<Option<Misfit>, RequestError> {
+        for (group, settings) in settings.iter().enumerate() {
+            for worker in self.workers_of(group) {
+                let misfit =
+                    send_query(worker, |reply| Query::Misfit(Arc::clone(settings), reply))?;
+                if misfit.is_some() {
+                    return Ok(misfit);
+                }
+            }
+        }
+        Ok(None)
     }
 
     fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError> {

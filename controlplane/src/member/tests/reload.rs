@@ -6,11 +6,7 @@ use crate::manifest::difference;
 use crate::member::Offer;
 
 fn offer(config: &str) -> Offer {
-    Offer {
-        config: Manifest::new(config),
-        content: Manifest::new("c0ffee 12 index.html\n"),
-        older: Vec::new(),
-    }
+    Offer::new(Manifest::new(config), Manifest::new("c0ffee 12 index.html\n"))
 }
 
 fn read(pair: &mut Pair, side: usize, config: &str) {
@@ -59,6 +55,18 @@ fn conflicting_offer_is_shown_as_diff() {
     read(&mut pair, 1, "a = 1\nb = 2\n");
     pair.run_ms(20);
     assert_eq!(settings(&pair), [offer("a = 1\nb = 2\n").number(); 2]);
+}
+
+#[test]
+fn file_found_at_startup_waits_even_for_a_dead_node() {
+    let mut pair = Pair::formed();
+    let now_us = pair.now_us;
+    pair.member(1).offer(now_us, Offer { waits_for_all: true, ..offer("outdated\n") });
+    pair.members[0] = None;
+    pair.sent.clear();
+    pair.run_ms(500);
+    assert_eq!((pair.role(1), pair.directive(1).settings), (OPEN, 0));
+    assert_eq!(pair.member(1).reload_view().waits_for.len(), 1);
 }
 
 #[test]

@@ -54,6 +54,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     self.replica.register_settings(settings);
                     let _gone = reply_to.try_send(());
                 }
+                Query::Misfit(new, reply_to) => {
+                    let misfit = self.shards().find_map(|it| it.misfit(&new.config, &new.content));
+                    let _gone = reply_to.try_send(misfit);
+                }
                 Query::Capture(mut tap, reply_to) => {
                     if let Some(tap) = &mut tap {
                         tap.now_ns = io.recorder.began_ns();

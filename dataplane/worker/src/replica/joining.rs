@@ -138,7 +138,7 @@ impl IncomingShards {
             };
             if let Some(restored) = restored.map_err(reject)? {
                 context.mailbox.set_owner(&restored);
-                if restored.keeps_ports() {
+                if restored.keeps_ports() || restored.awaits_settings() {
                     context.mailbox.keep_ports();
                 }
                 let saved_at = restored.now();

@@ -17,7 +17,7 @@ use crate::revision::Revision;
 use super::Replica;
 use super::early::LastSent;
 use super::input::Input;
-use super::shards::{Shards, Slot};
+use super::shards::{FOREIGN_SETTINGS, Shards, Slot};
 use super::step::Now;
 
 impl<F> Shards<F> {
@@ -78,7 +78,13 @@ impl<N: Nic> Replica<N> {
     /// false if some shards are blocked by back-pressure. They must not be stepped until this succeeds.
     pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let known = &self.shards.known;
-        let settings = known.find(known.current).cloned();
+        // The initial settings have no number that a backup would know, but a converted shard has no backup yet.
+        let initial = || {
+            let GroupConfig { shard: config, content, checks } = self.config.clone();
+            Arc::new(Revision { number: 0, config, content, checks })
+        };
+        let is_converted = self.shards.slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
+        let settings = known.find(known.current).cloned().or_else(|| is_converted.then(initial));
         for index in 0..self.shards.slots.len() {
             loop {
                 let shard = &self.shards.slots[index].shard;

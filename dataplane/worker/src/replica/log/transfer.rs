@@ -11,6 +11,8 @@ use engine::time::Instant;
 use replication::snapshot::{CHUNK_BYTES, OFFSET_BYTES, SnapshotChunker};
 use replication::{BatchNumber, Lsn, PeerIndex, RecordKind, Session};
 
+use crate::revision::Revision;
+
 /// Per-record overhead in the log, in bytes.
 const RECORD_BYTES: usize = replication::record::HEADER_BYTES;
 /// Log space reserved for records, so that snapshot chunks never block a step.
@@ -136,15 +138,16 @@ impl TokenBucket {
 impl StateTransfer {
     /// Sends as much as the rate limit and the log space allow, and returns the number of shards completed. Takes at
     /// most one snapshot per call. If `unthrottled` is set, no node is active and the rate limit does not apply.
-    /// `parts` returns a slot's shard number, its shard, and the flag that requests a step.
+    /// `parts` returns a slot's shard number, its shard, and the flag that requests a step. `target` is the peer's
+    /// configuration if it differs; the transfer fails if a shard does not fit it.
     pub fn send<S>(
         &mut self,
-        now_us: u64,
-        now: Instant,
+        (now_us, now): (u64, Instant),
         session: &mut Session,
         slots: &mut [S],
         parts: impl Fn(&mut S) -> (u16, &Shard, &mut bool),
         unthrottled: bool,
+        target: Option<&Revision>,
     ) -> u64 {
         if !self.is_sending() {
             return 0;
@@ -170,9 +173,14 @@ impl StateTransfer {
                     *needs_time_step = true;
                     return completed;
                 }
+                if target.is_some_and(|it| shard.misfit(&it.config, &it.content).is_some()) {
+                    self.failed = true;
+                    return completed;
+                }
                 saved = true;
                 self.saved = true;
-                self.chunks.begin(|out| shard.save(out));
+                let save = if target.is_some() { Shard::save_portable } else { Shard::save };
+                self.chunks.begin(|out| save(shard, out));
                 self.in_progress = true;
             }
             let appended = match self.chunks.next() {

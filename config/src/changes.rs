@@ -1,0 +1,259 @@
+//! Declares how each key of `node.toml` changes in a running cluster, and compares two configurations.
+//!
+//! `docs/configuration.md` takes its "change" column from [`KEYS`].
+
+use std::{collections::BTreeSet, fmt};
+
+use controlplane::Manifest;
+use hw_profiles::Attach;
+use toml::Table;
+
+use super::{IngressSettings, NodeConfig, Rule, error::printable};
+use Effect::{Reload, Restart, Stop, Switchover};
+
+/// What it takes to change a key, in ascending order of disruption.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// The log carries the change.
+    Reload,
+    /// The nodes restart by themselves, one at a time, and switch over with snapshots.
+    Switchover,
+    /// The key is local to a node, which must be restarted.
+    Restart,
+    /// Nodes that differ in the key cannot share their state.
+    Stop,
+}
+
+impl Effect {
+    pub fn name(self) -> &'static str {
+        match self {
+            Reload => "reload",
+            Switchover => "switchover",
+            Restart => "restart",
+            Stop => "stop",
+        }
+    }
+
+    pub fn description(self) -> &'static str {
+        match self {
+            Reload => "takes effect by a reload; connections survive",
+            Switchover => "takes effect by an automatic switchover; connections survive",
+            Restart => "needs a restart of this node; connections survive",
+            Stop => "needs a restart of all nodes at once, which ends all connections",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// The key's path in the file, in which tables of a list appear by name: `cluster.service[web].port`.
+    pub key: String,
+    pub effect: Effect,
+    /// Why this change has a greater effect than the key's usual one.
+    pub cause: Option<&'static str>,
+}
+
+impl fmt::Display for Change {
+    /// Describes the effect.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.effect.description())?;
+        self.cause.map_or(Ok(()), |cause| write!(f, " ({cause})"))
+    }
+}
+
+type Differs = fn(&NodeConfig, &NodeConfig) -> bool;
+
+/// Compares the validated values, so that writing out a default is not a change.
+macro_rules! by {
+    (|$config:ident| $value:expr) => {
+        |old, new| {
+            let [old, new] = [old, new].map(|$config: &NodeConfig| format!("{:?}", $value));
+            old != new
+        }
+    };
+    ($($path:ident).+) => { by!(|config| config.$($path).+) };
+}
+
+/// Every key or table. The entry with the longest matching path applies. A table's keys are reported individually.
+pub const KEYS: &[(&str, Effect, Differs)] = &[
+    ("cluster.name", Stop, by!(cluster.name)),
+    ("cluster.secret", Stop, by!(|it| it.cluster.secret.derive("comparison"))),
+    ("cluster.encryption", Stop, by!(cluster.encryption)),
+    ("cluster.vip", Switchover, by!(cluster.vips)),
+    ("cluster.vmac", Switchover, by!(cluster.vmac)),
+    ("cluster.ingress", Switchover, by!(|it| flood(it).is_some())),
+    ("cluster.flood_keep_ms", Switchover, |old, new| floods_differ(old, new, 0)),
+    ("cluster.flood_keep_frames", Switchover, |old, new| floods_differ(old, new, 1)),
+    ("cluster.groups", Stop, by!(cluster.groups)),
+    ("cluster.group_by", Stop, by!(cluster.group_by)),
+    ("cluster.copies", Switchover, by!(cluster.copies)),
+    ("cluster.shards", Stop, by!(cluster.shards)),
+    ("cluster.max_connections", Switchover, by!(cluster.max_connections)),
+    ("cluster.buffer_mib", Switchover, by!(cluster.buffer_mib)),
+    ("cluster.detection_timeout_ms", Switchover, by!(cluster.detection_timeout_ms)),
+    ("cluster.heartbeat_ms", Switchover, by!(cluster.heartbeat_ms)),
+    ("cluster.lan_watch", Switchover, by!(cluster.lan_watch)),
+    ("cluster.control_port", Stop, by!(cluster.control_port)),
+    ("cluster.mtu", Switchover, by!(cluster.mtu)),
+    ("cluster.tls_without_fence", Reload, by!(cluster.tls_without_fence)),
+    ("cluster.tcp", Switchover, by!(cluster.tcp)),
+    ("cluster.commit", Switchover, by!(cluster.commit)),
+    ("cluster.commit.rule", Reload, by!(cluster.commit.rule)),
+    ("cluster.per_source", Reload, by!(cluster.sources)),
+    ("cluster.service", Reload, |_, _| true),
+    ("cluster.pool", Reload, |_, _| true),
+    ("node", Restart, |old, new| local_settings(old) != local_settings(new)),
+    ("node.name", Stop, by!(node.name)),
+    ("node.address", Stop, by!(|it| it.node.host.as_ref().map(|host| host.address))),
+    ("node.profile_file", Restart, |old, new| {
+        old.profiles.lan.name == new.profiles.lan.name
+            && format!("{:?}", old.profiles.lan) != format!("{:?}", new.profiles.lan)
+    }),
+    (
+        "node.link.address",
+        Stop,
+        by!(|it| Vec::from_iter(it.node.links.iter().map(|it| it.address))),
+    ),
+    ("node.link.mtu", Stop, by!(|it| Vec::from_iter(it.node.links.iter().map(|it| it.mtu)))),
+    ("peer", Stop, by!(|it| (&it.peers, it.node.host.as_ref().map(|host| &host.peers)))),
+    ("register", Restart, |old, new| old.register != new.register),
+    ("register.kind", Stop, by!(|it| it.register.common().kind)),
+    ("register.voters", Stop, by!(|it| it.register.voters())),
+    ("register.prefix", Stop, by!(|it| it.register.common().key)),
+    ("admin", Restart, by!(admin_socket)),
+    ("metrics", Restart, by!(metrics)),
+    ("log.level", Reload, by!(log.level)),
+    ("log.format", Restart, by!(log.format)),
+];
+
+/// Particular changes that have a greater effect than [`KEYS`] declares, with the cause.
+const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
+    ("cluster.vip", Stop, "a remaining VIP would move to another group", |old, new| {
+        let (old, new) = (&old.cluster, &new.cluster);
+        let mut remaining =
+            old.vips.iter().filter(|vip| new.vips.iter().any(|it| it.address == vip.address));
+        remaining.any(|vip| old.announcer(vip.address.into()) != new.announcer(vip.address.into()))
+    }),
+    (
+        "cluster.ingress",
+        Stop,
+        "the switch has learned cluster.vmac; change that too",
+        |old, new| {
+            flood(old).is_none() && flood(new).is_some() && old.cluster.vmac == new.cluster.vmac
+        },
+    ),
+    (
+        "cluster.mtu",
+        Stop,
+        "the port would drop the larger frames of open connections",
+        |old, new| {
+            let has_limit = old.cluster.mtu > 1500 || new.profiles.lan.device.attach == Attach::Pci;
+            new.cluster.mtu < old.cluster.mtu && has_limit && new.node.host.is_none()
+        },
+    ),
+    (
+        "cluster.commit.rule",
+        Stop,
+        "\"none\" turns off the gate",
+        by!(|it| it.cluster.commit.rule == Rule::None),
+    ),
+    (
+        "cluster.service.commit",
+        Switchover,
+        "the first service with the majority rule is added, or the last one removed",
+        by!(|it| it.cluster.waits_for_majority()),
+    ),
+    (
+        "cluster.tls_without_fence",
+        Switchover,
+        "sessions of removed services may need it",
+        |old, new| {
+            old.cluster.tls_without_fence
+                && !new.cluster.tls_without_fence
+                && new.cluster.tls.is_empty()
+        },
+    ),
+    (
+        "node.lan.address",
+        Stop,
+        "the peers send their heartbeats to it",
+        by!(|it| {
+            let is_used = |own: &&super::Cidr| own.address.is_ipv4() == it.peers[0].lan.is_ipv4();
+            it.node.lan.addresses.iter().find(is_used).map(|own| own.address)
+        }),
+    ),
+];
+
+fn flood(config: &NodeConfig) -> Option<[u32; 2]> {
+    match config.cluster.ingress {
+        IngressSettings::Switch => None,
+        IngressSettings::Flood { keep_ms, keep_frames } => Some([keep_ms, keep_frames]),
+    }
+}
+
+fn floods_differ(old: &NodeConfig, new: &NodeConfig, index: usize) -> bool {
+    flood(old).zip(flood(new)).is_some_and(|(old, new)| old[index] != new[index])
+}
+
+fn local_settings(config: &NodeConfig) -> String {
+    let links = Vec::from_iter(&config.profiles.links);
+    format!("{:?}", (&config.node, &config.profiles.lan.name, links, &config.key_source.file))
+}
+
+/// Returns the entry of [`KEYS`] for a path without list indices.
+pub fn declaration(key: &str) -> Option<&'static (&'static str, Effect, Differs)> {
+    let covers =
+        |path: &str| key.strip_prefix(path).is_some_and(|it| it.is_empty() || it.starts_with('.'));
+    KEYS.iter().filter(|(path, ..)| covers(path)).max_by_key(|(path, ..)| path.len())
+}
+
+/// Returns the keys in which `new` differs from `old`.
+pub fn between(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
+    let edited = edited_keys(&old.source.table(), &new.source.table());
+    let mut changes = Vec::new();
+    for (path, effect, _) in KEYS.iter().filter(|(.., differs)| differs(old, new)) {
+        let is_own =
+            |key: &&String| declaration(&without_indices(key)).is_some_and(|it| it.0 == *path);
+        let mut keys: Vec<String> = edited.iter().filter(is_own).cloned().collect();
+        // A key also changes if its default does, or the file that it names.
+        if keys.is_empty() && !is_table(path) {
+            keys.push((*path).into());
+        }
+        changes.extend(keys.into_iter().map(|key| Change { key, effect: *effect, cause: None }));
+    }
+    for (key, effect, cause, _) in EXCEPTIONS.iter().filter(|(.., applies)| applies(old, new)) {
+        changes.retain(|change| change.key != *key);
+        changes.push(Change { key: (*key).into(), effect: *effect, cause: Some(cause) });
+    }
+    changes
+}
+
+fn is_table(path: &str) -> bool {
+    let tables = ["tcp", "commit", "per_source", "service", "pool"];
+    !path.contains('.') || path.strip_prefix("cluster.").is_some_and(|it| tables.contains(&it))
+}
+
+/// Returns the paths of the values that differ between two files.
+fn edited_keys(old: &Table, new: &Table) -> BTreeSet<String> {
+    let [old, new] = [old, new]
+        .map(|table| Manifest::from_settings(table).expect("a TOML table has only string keys"));
+    let [old, new] = [&old, &new].map(|manifest| BTreeSet::from_iter(manifest.text().lines()));
+    let key_of = |line: &&str| {
+        let key = line.split(" = ").next().unwrap_or(line);
+        // The elements of a list of values are one key.
+        printable(key.strip_suffix(']').and_then(|it| it.rsplit_once('[')).map_or(key, |it| it.0))
+    };
+    old.symmetric_difference(&new).map(key_of).collect()
+}
+
+fn without_indices(key: &str) -> String {
+    key.split('[').map(|part| part.split_once(']').map_or(part, |it| it.1)).collect()
+}
+
+/// Returns the reason, if any, why a node that was started with `started` cannot reload to the TLS services of `new`.
+pub fn tls_obstacle(started: &NodeConfig, new: &NodeConfig) -> Option<&'static str> {
+    (!new.cluster.tls.is_empty() && !started.has_forward_secrecy()).then_some(
+        "cannot add TLS by a reload, because this node was started without forward secrecy on the link; restart the \
+         nodes one at a time instead",
+    )
+}

@@ -1,0 +1,82 @@
+//! Generates changes that the log cannot carry, rolling restarts with an edited file, and missed reloads.
+
+use controlplane::MemberConfig;
+use engine::settings::SettingsBuilder;
+use random::Random;
+
+use super::{Fault, Level, Machine, Plan};
+use crate::time::{MS, S, US};
+
+const WITH_SMALLER_MTU: u8 = 3;
+
+pub(super) fn plan(seed: u64) -> Plan {
+    let random = &mut Random::new(seed, 150);
+    let levels =
+        [Level::Mixed, Level::Mixed, Level::Tls, Level::Standby, Level::Limits, Level::Host];
+    let mut plan = Plan::find(random, &levels, |it| {
+        let has_secrecy = |machine: &Machine| machine.member.forward_secrecy;
+        it.diverges.is_none()
+            && it.machines.iter().all(|other| has_secrecy(other) == has_secrecy(&it.machines[0]))
+            && !it.faults.iter().any(|timed| matches!(timed.fault, Fault::Misconfig { .. }))
+    });
+    plan.machines.iter_mut().for_each(|machine| machine.sizing = Some(0));
+    let (nodes, mut at_ns) = (plan.machines.len(), 0);
+    // The checker of forwarded segments expects one MTU.
+    let last = if plan.forwards() { 2 } else { WITH_SMALLER_MTU };
+    // A restart that follows a reload of only some nodes finds a cluster that differs from its file.
+    for sizing in random.pick(&[&[0][..], &[1], &[1], &[last], &[1, 0], &[last, 1]]) {
+        let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
+        at_ns += random.below(span_ns);
+        let (first, restarts) = (random.below(nodes as u64) as usize, random.pick(&[0, 500, 1000]));
+        for node in (first..first + nodes).map(|node| node % nodes) {
+            at_ns += random.magnitude(1, 300_000) * US;
+            let restarts = *sizing == 0 || random.permille(restarts);
+            plan.add_faults([(at_ns, Fault::Resize { node, sizing: *sizing, restarts })]);
+        }
+    }
+    plan.finalize_faults(random);
+    plan
+}
+
+impl Machine {
+    /// Applies the machine's [sizing](Machine::sizing). The checkers derive limits from the plan, so none is tightened.
+    pub fn resize(&self, shard: &mut SettingsBuilder) {
+        let sizing = self.sizing.unwrap_or(0);
+        shard.max_connections <<= sizing;
+        shard.pool_blocks <<= sizing;
+        shard.tx_segments <<= sizing;
+        shard.tcp.msl_us += u64::from(sizing) * 1000;
+        if sizing == WITH_SMALLER_MTU {
+            shard.mtu -= 100;
+        }
+    }
+
+    /// Returns the timing of the control plane under the machine's [sizing](Machine::sizing).
+    #[must_use]
+    pub fn resized_member(&self) -> MemberConfig {
+        let (heartbeat_us, detection_timeout_us) = match self.sizing {
+            Some(1) => (10_000, 60_000),
+            Some(2..) => (2_000, 40_000),
+            _ => return self.member.clone(),
+        };
+        MemberConfig { heartbeat_us, detection_timeout_us, ..self.member.clone() }
+    }
+
+    /// Returns the text that identifies the machine's configuration.
+    #[must_use]
+    pub fn source(&self) -> String {
+        let sizing = self.sizing.map(|sizing| format!("sizing {sizing}\n"));
+        format!("revision {}\n{}", self.revision, sizing.unwrap_or_default())
+    }
+
+    /// Returns this machine with the configuration that a peer's [`source`](Self::source) names.
+    ///
+    /// # Panics
+    /// Panics if the text is not such a source.
+    #[must_use]
+    pub fn with_source(&self, source: &str) -> Machine {
+        let mut numbers = source.split_whitespace().filter_map(|word| word.parse().ok());
+        let revision = numbers.next().expect("a source should start with its revision");
+        Machine { sizing: numbers.next(), ..self.revised(revision) }
+    }
+}

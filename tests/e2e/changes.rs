@@ -1,0 +1,268 @@
+//! Changes the configuration by reloads and rolling restarts, while all kinds of connections are open.
+
+use std::process::Command;
+
+use config::changes::{Effect, KEYS};
+use serde_json::Value;
+
+use crate::host::{echo_client, verify};
+use crate::relay::{relay, serve};
+use crate::reload::SERVICE;
+use harness::{Client, Lab, Scenario, Signal, VIP, items, stdout_of, text, wait_for};
+
+const BACKEND: &str = "10.77.0.10:9000";
+const MORE_CONNECTIONS: &str = "s/^max_connections = .*/max_connections = 30000/";
+const SECOND_VIP: &str = r#"s|^vip = \[|&"10.77.0.101/24", |"#;
+
+/// For each entry of [`KEYS`], a sed script that changes it. Those that a reload can apply build on each other.
+const EDITS: &[(&str, &str)] = &[
+    ("cluster.name", r#"s/^name = "lab"/name = "other"/"#),
+    ("cluster.secret", r#"s/^secret = "../secret = "fe/"#),
+    ("cluster.encryption", r#"s/"aes-256-gcm"/"none"/;/^tls_/d"#),
+    ("cluster.vip", SECOND_VIP),
+    ("cluster.vmac", r#"s/^vmac = .*/vmac = "02:48:46:4d:00:65"/"#),
+    ("cluster.ingress", r#"s/"switch"/"flood"/;/^vmac/d"#),
+    ("cluster.flood_keep_ms", "/^shards/a flood_keep_ms = 3000"),
+    ("cluster.flood_keep_frames", "/^shards/a flood_keep_frames = 4096"),
+    ("cluster.groups", "/^shards/a groups = 2"),
+    ("cluster.shards", "s/^shards = 4/shards = 8/"),
+    ("cluster.max_connections", MORE_CONNECTIONS),
+    ("cluster.buffer_mib", "s/^buffer_mib = .*/buffer_mib = 128/"),
+    ("cluster.detection_timeout_ms", "s/^detection_timeout_ms = .*/detection_timeout_ms = 700/"),
+    ("cluster.heartbeat_ms", "/^shards/a heartbeat_ms = 50"),
+    ("cluster.lan_watch", "/^shards/a lan_watch = false"),
+    ("cluster.control_port", "/^shards/a control_port = 7600"),
+    ("cluster.mtu", "/^shards/a mtu = 1400"),
+    ("cluster.tls_without_fence", "/^shards/a tls_without_fence = true"),
+    ("cluster.tcp", r"/^\[cluster.commit\]/i [cluster.tcp]\nttl = 99"),
+    ("cluster.commit", "s/^confirm_bytes = .*/confirm_bytes = 32768/"),
+    ("cluster.commit.rule", r#"s/^rule = .*/rule = "majority"/"#),
+    ("cluster.per_source", r"/^\[cluster.commit\]/i [cluster.per_source]\nmax_connections = 999"),
+    ("cluster.service", "s/^port = 20$/port = 21/"),
+    ("cluster.pool", r#"/^\[\[cluster.pool\]\]/a balance = "least""#),
+    ("node", "s/^priority = .*/priority = 7/"),
+    ("node.name", r#"s/^name = "a"/name = "c"/;s/{ a = /{ c = /"#),
+    ("node.link.address", "s|10.78.0.1/|10.78.0.9/|"),
+    ("node.link.mtu", "s/^mtu = 9000/mtu = 1500/"),
+    ("peer", r#"s/^lan = .*/lan = "10.77.0.9"/"#),
+    ("register", r#"s/\.register"/.other"/"#),
+    ("register.kind", r"/^\[register\]/,/^folder/d"),
+    ("register.voters", "s/:7500/:7501/"),
+    ("admin", r#"s/\.sock"/.socket"/"#),
+    ("metrics", r#"$a [metrics]\nlisten = "127.0.0.1:9464""#),
+    ("log.level", r#"/^\[admin\]/i [log]\nlevel = "info,worker=info""#),
+    ("log.format", r#"/^level = /a format = "json""#),
+];
+
+/// Keys that need another topology. Tests of the `config` crate compare the others in the same way.
+const ELSEWHERE: [&str; 5] =
+    ["cluster.group_by", "cluster.copies", "node.address", "node.profile_file", "register.prefix"];
+
+/// Starts a cluster, and returns it with served, relayed, forwarded and optionally TLS connections.
+fn start(options: &[&str]) -> (Lab, Vec<Client>) {
+    let forward = relay(1008, "swmu", &[BACKEND])
+        .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
+    let lab = Lab::up_with(options).with_slow_detection().set("LAB_HOME_AFTER_S", "1");
+    serve(&lab, BACKEND);
+    let lab = lab.serving(relay(1007, "swmu", &[BACKEND]) + &forward);
+    let mut targets = [7, 1007, 1008].map(|port| format!("TCP:{VIP}:{port}")).to_vec();
+    targets.extend(options.contains(&"--tls").then(|| format!("OPENSSL:{VIP}:7007,verify=0")));
+    let clients = targets.iter().map(|target| echo_client(&lab, "client", target)).collect();
+    Scenario::new(&lab, &clients).await_progress();
+    (lab, clients)
+}
+
+fn edit(lab: &Lab, node: &str, script: &str) {
+    stdout_of(Command::new("sed").args(["-i", script]).arg(lab.file(&format!("{node}.toml"))));
+}
+
+/// Runs `holdfast reload`, and returns its exit status and output.
+fn reload(lab: &Lab, node: &str, arguments: &[&str]) -> (bool, String) {
+    let output = lab.try_holdfast("reload", node, arguments);
+    let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
+    (output.status.success(), String::from_utf8(text).unwrap())
+}
+
+/// Waits until every node runs its own file and is in sync.
+#[track_caller]
+fn await_change(lab: &Lab) {
+    wait_for("the change to take effect", 60, || {
+        lab.nodes().all(|node| reload(lab, node, &["--dry-run"]).1 == "no changes\n")
+    });
+    lab.settle();
+}
+
+#[track_caller]
+fn reload_all(lab: &Lab, script: &str) {
+    for node in lab.nodes() {
+        edit(lab, node, script);
+        let (succeeded, text) = reload(lab, node, &[]);
+        assert!(succeeded, "{script}: {text}");
+    }
+    await_change(lab);
+}
+
+/// Stops a node as its systemd unit does.
+fn stop(lab: &Lab, node: &str) {
+    lab.holdfast("drain", node, &["--wait=20"]);
+    lab.signal(node, Signal::TERM);
+    wait_for("the node to exit", 20, || lab.resident_kib(node).is_none());
+}
+
+/// Restarts the nodes in this order, each with an edited file.
+fn restart(lab: &Lab, nodes: &[&str], script: &str) {
+    for node in nodes {
+        stop(lab, node);
+        lab.run_with(&[("LAB_EDIT", script), ("LAB_NO_WAIT", "1")], &["start", node]);
+        lab.settle();
+    }
+}
+
+#[test]
+fn every_key_changes_as_declared() {
+    let (lab, clients) = start(&["--tls", "--register", "raft"]);
+    let load =
+        [lab.load("upload", &format!("{VIP}:1007"), "upload-echo --bytes 99999999999 --rate 8")];
+    for (key, effect, _) in KEYS.iter().filter(|(key, ..)| !ELSEWHERE.contains(key)) {
+        let (_, script) = EDITS.iter().find(|it| it.0 == *key).expect("add the key to EDITS");
+        let before = std::fs::read(lab.file("a.toml")).unwrap();
+        edit(&lab, "a", script);
+        let (is_possible, json) = reload(&lab, "a", &["--dry-run", "--json"]);
+        let preview: Value =
+            serde_json::from_str(&json).unwrap_or_else(|_| panic!("{key}: {json}"));
+        let is_listed = |it: &Value| {
+            text(&it["key"]).replace("[0]", "").starts_with(key) && it["effect"] == effect.name()
+        };
+        assert!(items(&preview["keys"]).iter().any(is_listed), "{key}: {json}");
+        assert_eq!(is_possible, *effect <= Effect::Switchover, "{key}: {json}");
+        if !is_possible {
+            let (succeeded, error) = reload(&lab, "a", &[]);
+            assert!(!succeeded && error.replace("[0]", "").contains(key), "{key}: {error}");
+        }
+        std::fs::write(lab.file("a.toml"), before).unwrap();
+        if is_possible {
+            reload_all(&lab, script);
+            Scenario::new(&lab, clients.iter().chain(&load)).await_progress();
+        }
+    }
+    lab.fail_over_from(lab.primary());
+    lab.sh("echo new | socat -t 5 - TCP:10.77.0.101:1007 | grep new");
+    Scenario::new(&lab, &load).await_progress();
+    load[0].kill();
+    verify(&lab, &clients);
+}
+
+#[test]
+fn rolling_restart_applies_an_edited_file() {
+    let (lab, clients) = start(&[]);
+    let add_service = format!("$a {}", SERVICE.replace('\n', r"\n"));
+    let script = format!("{MORE_CONNECTIONS}\n{SECOND_VIP}\n{add_service}");
+    restart(&lab, &["b"], &script);
+    let status = lab.holdfast("status", "b", &[]);
+    assert!(
+        status.contains("cluster.max_connections") && status.contains("cluster.vip"),
+        "{status}"
+    );
+    restart(&lab, &["a"], &script);
+    await_change(&lab);
+    lab.sh("echo new | socat -t 5 - TCP:10.77.0.101:8007 | grep new");
+    // The reverse change starts with the primary.
+    restart(&lab, &[lab.primary(), lab.backup()], "");
+    await_change(&lab);
+    for line in lab.nodes().flat_map(|it| Vec::from_iter(lab.log(it).lines().map(String::from))) {
+        assert!(
+            !line.contains(" WARN ") && !line.contains("ERROR") || line.contains("stall"),
+            "{line}"
+        );
+    }
+    verify(&lab, &clients);
+}
+
+#[test]
+fn rolling_restart_adds_the_first_tls_service() {
+    let lab = Lab::up_with(&["--tls"]).with_slow_detection();
+    lab.run_with(&[("LAB_EDIT", "/^tls_.*_file/d")], &["start"]);
+    let clients = [echo_client(&lab, "client", &format!("TCP:{VIP}:7"))];
+    Scenario::new(&lab, &clients).await_progress();
+    restart(&lab, &["a", "b"], "");
+    await_change(&lab);
+    lab.sh("echo new | socat -t 5 - OPENSSL:$VIP:7007,verify=0 | grep new");
+    verify(&lab, &clients);
+}
+
+#[test]
+fn backup_that_missed_a_reload_protects_the_connections() {
+    let (lab, mut clients) = start(&[]);
+    stop(&lab, "b");
+    edit(&lab, "a", "s/^port = 7$/port = 8/");
+    assert!(reload(&lab, "a", &["--wait"]).0);
+    clients.push(echo_client(&lab, "client", &format!("TCP:{VIP}:8")));
+    lab.run(&["start", "b"]);
+    lab.settle();
+    Scenario::new(&lab, &clients).await_progress();
+    lab.fail_over_from("a");
+    // The outdated file must not take effect, although its node is now alone.
+    lab.sh("echo new | socat -t 5 - TCP:$VIP:8 | grep new");
+    verify(&lab, &clients);
+}
+
+#[test]
+fn change_that_cannot_work_leaves_the_cluster_serving() {
+    let (lab, clients) = start(&[]);
+    let before = std::fs::read(lab.file("a.toml")).unwrap();
+    let idle = lab.load("idle", &format!("{VIP}:7"), "idle -n 400");
+    wait_for("the connections to open", 20, || lab.node("a").connections > 400);
+    for (script, reason) in [
+        ("s/10.77.0.100/10.77.0.102/", "open connections use the VIP 10.77.0.100"),
+        ("s/^max_connections = .*/max_connections = 100/", "share of max_connections"),
+    ] {
+        edit(&lab, "a", script);
+        let (succeeded, text) = reload(&lab, "a", &[]);
+        assert!(!succeeded && text.contains(reason), "{text}");
+        std::fs::write(lab.file("a.toml"), &before).unwrap();
+    }
+    // The file is valid, but no machine has this much memory.
+    lab.nodes().for_each(|node| edit(&lab, node, "s/^buffer_mib = .*/buffer_mib = 500000/"));
+    assert!(reload(&lab, "a", &[]).0);
+    let (succeeded, text) = reload(&lab, "b", &["--wait"]);
+    assert!(!succeeded && text.contains("lower cluster.buffer_mib"), "{text}");
+    lab.settle();
+    lab.fail_over_from("a");
+    idle.finish();
+    verify(&lab, &clients);
+}
+
+#[test]
+fn backup_does_not_restart_without_its_certificate() {
+    let (lab, clients) = start(&["--tls"]);
+    lab.sh(r#"cp -r "$LAB_DIR/tls" "$LAB_DIR/tls-b""#);
+    edit(&lab, "b", "s|/tls/|/tls-b/|");
+    lab.nodes().for_each(|node| edit(&lab, node, MORE_CONNECTIONS));
+    assert!(reload(&lab, "b", &[]).0);
+    std::fs::remove_dir_all(lab.file("tls-b")).unwrap();
+    assert!(reload(&lab, "a", &[]).0);
+    wait_for("the backup to report the file", 10, || {
+        text(&lab.node("b").details["member"]["reload"]["failure"]).contains("tls-b")
+    });
+    lab.fail_over_from("a");
+    verify(&lab, &clients);
+}
+
+#[test]
+fn host_mode_changes_by_a_switchover() {
+    let (lab, clients) = start(&["--host"]);
+    reload_all(&lab, &format!("{MORE_CONNECTIONS}\n{SECOND_VIP}"));
+    lab.sh("echo new | socat -t 5 - TCP:10.77.0.101:1007 | grep new");
+    verify(&lab, &clients);
+}
+
+#[test]
+#[ignore = "starts three nodes several times"]
+fn three_nodes_with_groups_change_by_a_switchover() {
+    let (lab, clients) = start(&["--nodes", "3", "--groups", "3"]);
+    reload_all(&lab, MORE_CONNECTIONS);
+    reload_all(&lab, "/^shards/a copies = 3");
+    restart(&lab, &["c", "a", "b"], "");
+    await_change(&lab);
+    verify(&lab, &clients);
+}
