@@ -82,9 +82,9 @@ pub fn memory_mib(config: &NodeConfig) -> anyhow::Result<u32> {
 
 /// Memory for queues, driver tables and alignment overhead, in MiB.
 const DRIVERS_MIB: u32 = 128;
-/// The sizes of the tunnel's pools per worker. It never retains a frame, so they only cover the transmit queue.
+/// The sizes of the tunnel's pools per worker. It never retains a frame, so they only cover one iteration.
 const TUNNEL_FRAMES: u32 = 1152;
-const TUNNEL_BUNDLES: u32 = 192;
+const TUNNEL_BUNDLES: u32 = 64;
 /// The names of the link ports in log messages and pool names.
 const LINK_NAMES: [&str; MAX_LINKS] = ["link", "link2"];
 
