@@ -31,6 +31,8 @@ const EXTENSION: Duration = Duration::from_secs(60);
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// The time that a node which restarts itself has to load its files and rejoin.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+/// A node that is drained for less than this may be about to restart itself with the primary's configuration.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Number of keepalive notifications sent per supervisor timeout.
 const KEEPALIVES_PER_TIMEOUT: u32 = 4;
 
@@ -136,11 +138,12 @@ struct Startup {
     /// When startup began, or when the node was last seen receiving a state transfer.
     since: Instant,
     timeout: Duration,
+    drained_since: Option<Instant>,
 }
 
 impl Startup {
     fn new(now: Instant, timeout: Duration) -> Self {
-        Self { is_complete: false, since: now, timeout }
+        Self { is_complete: false, since: now, timeout, drained_since: None }
     }
 
     /// Returns whether startup is complete. `member` is `None` if the poll loops are not responding.
@@ -148,7 +151,11 @@ impl Startup {
         if member.is_some_and(|member| member.state == NodeState::Joining) {
             self.since = now;
         }
-        self.is_complete = member.is_some_and(is_settled) || now - self.since > self.timeout;
+        let is_drained = member.is_some_and(|member| member.drained);
+        self.drained_since = is_drained.then(|| self.drained_since.unwrap_or(now));
+        let may_restart = self.drained_since.is_some_and(|since| now - since < RESTART_DELAY);
+        self.is_complete =
+            member.is_some_and(is_settled) && !may_restart || now - self.since > self.timeout;
         self.is_complete
     }
 }
@@ -240,7 +247,7 @@ pub mod tests {
     fn node_that_needs_an_operator_also_reports_ready() {
         let refused = MemberStatus { refused: true, ..member("spare", None) };
         assert_eq!(seconds_to_start(&[refused]), 0);
-        assert_eq!(seconds_to_start(&[MemberStatus { drained: true, ..member("spare", None) }]), 0);
+        assert_eq!(seconds_to_start(&[MemberStatus { drained: true, ..member("spare", None) }]), 1);
         assert_eq!(seconds_to_start(&[member("starting", Some("waits for a run"))]), 31);
         assert_eq!(seconds_to_start(&[member("joining", None), member("spare", None)]), 31);
         let mut start = Startup::new(Instant::now(), Duration::ZERO);

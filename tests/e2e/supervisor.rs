@@ -90,11 +90,18 @@ fn node_is_ready_when_serving_and_then_pings_the_watchdog() {
 fn node_rejected_by_its_peer_is_ready_and_reports_the_reason() {
     let lab = Lab::with_pair();
     lab.run(&["kill", "b"]);
-    let pool = "[cluster.per_source]\nmax_connections = 7";
-    let messages = Unit::new(&lab, "b").start(&[("LAB_EXTRA", pool)]);
-    let line =
-        "STATUS=spare: this node does not match its peer; see the reported differences".to_owned();
-    assert!(messages.contains(&line), "{messages:?}");
+    let messages = Unit::new(&lab, "b").start(&[("LAB_EDIT", "s/^shards = 4/shards = 8/")]);
+    let reason =
+        "STATUS=spare: cannot run the primary's configuration: the file differs in cluster.shards";
+    assert!(messages.iter().any(|line| line.starts_with(reason)), "{messages:?}");
+}
+
+#[test]
+fn node_with_another_file_is_ready_only_when_in_sync() {
+    let lab = Lab::with_pair();
+    lab.run(&["kill", "b"]);
+    Unit::new(&lab, "b").start(&[("LAB_EXTRA", "[cluster.per_source]\nmax_connections = 7")]);
+    assert_eq!(lab.node("b").role, "backup");
 }
 
 #[test]

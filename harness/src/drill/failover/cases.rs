@@ -199,9 +199,8 @@ fn other_key(lab: &Lab) {
 
 fn other_config(lab: &Lab) {
     let node = remove_backup(lab);
-    let extra = "[[cluster.service]]\nname = 'more'\nkind = 'echo'\nport = 4000";
-    lab.start_node(node, &[("LAB_EXTRA", extra)]);
-    wait_for("the node to be rejected", 10, || lab.log(node).contains("refused"));
+    lab.start_node(node, &[("LAB_EDIT", "s/^shards = 4/shards = 8/")]);
+    wait_for("the node to be rejected", 10, || lab.log(node).contains("cannot_follow"));
     elapse(1000);
     Fault::Kill(node).repair(lab);
 }
