@@ -22,6 +22,12 @@ case_host() {
     SERVERS+=("$PSQL_PID")
     query_pid
     pid=$REPLY
+
+    # The nodes restart themselves for this change, which must work within the unit's sandbox and watchdog.
+    both "sed -i '/^\[cluster\]/a buffer_mib = 128' /etc/holdfast/node.toml && systemctl reload holdfast"
+    until_true 120 "the change to take effect" runs_own_files
+    until_true 120 "the pair to be in sync after the change" in_sync
+    both 'systemctl show holdfast -p NRestarts | grep -x NRestarts=0'
     for _ in "${NODES[@]}"; do
         node=$(server)
         cut_power "$node"
@@ -37,6 +43,11 @@ case_host() {
     query_pid
     both systemctl stop holdfast
     both '! { ip link; nft list tables; } | grep holdfast && ! grep 1 /proc/sys/net/ipv4/conf/*/forwarding'
+}
+
+runs_own_files() {
+    local node
+    for node in "${NODES[@]}"; do remote "$node" 'holdfast reload --dry-run | grep -x "no changes"' || return 1; done
 }
 
 query_pid() {

@@ -51,7 +51,7 @@ impl Process {
         members.filter_map(|it| it.need.borrow().clone()).min_by_key(|need| *need != Need::Approval)
     }
 
-    /// Tells the members that have asked whether the connections fit `file`, which was loaded last.
+    /// Reports to the members that need approval whether the connections fit `file`, which was loaded last.
     pub fn check_fit(&self, file: &Machine) {
         let misfit = (0..self.members.len()).find_map(|group| {
             let new = settings(file, group as u8);
