@@ -78,7 +78,7 @@ impl World {
             }
             Some(process) => {
                 let command = if must_wait { RoleCommand::Undrain } else { RoleCommand::Drain };
-                self.plan.groups().for_each(|group| process.command(group, command.clone()));
+                self.plan.groups().for_each(|group| process.command(group, command));
             }
         }
         self.nodes[index].restart = Some(restart);
