@@ -46,7 +46,7 @@ pub const CASES: &[Case] = &[
     ("clock", "a node's wall clock jumps forward one year, then back two, with switchovers to and from that node",
         clock),
     ("other-key", "the backup starts with the wrong shared key, then loads the correct one", other_key),
-    ("other-config", "the backup starts with an extra service, then restarts with its original configuration",
+    ("other-config", "the backup starts with more shards, then restarts with its original configuration",
         other_config),
     ("switchover", "the service is switched over to the backup and back", switchover),
     ("switchover-crash", "the primary is killed during a switchover",
