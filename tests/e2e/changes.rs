@@ -54,7 +54,7 @@ const EDITS: &[(&str, &str)] = &[
     ("log.format", r#"/^level = /a format = "json""#),
 ];
 
-/// Keys that need another topology. Tests of the `config` crate compare the others in the same way.
+/// Keys that need another topology, and that this test therefore skips.
 const ELSEWHERE: [&str; 5] =
     ["cluster.group_by", "cluster.copies", "node.address", "node.profile_file", "register.prefix"];
 
