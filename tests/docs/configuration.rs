@@ -9,7 +9,7 @@ fn table_type<'a>(field: &Item<'a>) -> Option<&'a str> {
     name.ends_with("Section").then_some(name)
 }
 
-/// Formats the keys of the struct `name`, each with `prefix`. The keys of a node's `table` also say how they change.
+/// Formats the keys of the struct `name`, each with `prefix`. The keys of a node's `table` also get the "change" column.
 fn rows(schema: &str, name: &str, prefix: &str, table: Option<&str>) -> String {
     let key_row = |field: &Item<'_>| {
         let key = between(&field.attributes, "rename = \"", "\"").unwrap_or(field.name());

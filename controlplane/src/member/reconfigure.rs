@@ -13,7 +13,7 @@
 //! | follows the new primary, as do any other nodes | |
 //!
 //! If the change fails, the primary withdraws its offer, and the selected peer follows the primary again. With several
-//! groups, only the first group's primary asks a peer to restart, and each group then switches over to that peer.
+//! groups, only the first group's primary triggers a peer's restart, and each group then switches over to that peer.
 
 use std::sync::Arc;
 

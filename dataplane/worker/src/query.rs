@@ -37,7 +37,7 @@ pub enum Query {
     Keys(KeyRing, Sender<()>),
     /// Registers settings that later log records may refer to.
     Settings(Arc<Revision>, Sender<()>),
-    /// Asks whether the connections could continue with these settings after a switchover.
+    /// Checks whether the connections could continue with these settings after a switchover.
     Misfit(Arc<Revision>, Sender<Option<Misfit>>),
     /// An operator command for a relay backend. The response is true if the worker is active and will execute it.
     Backend(ServerOrder, Sender<bool>),

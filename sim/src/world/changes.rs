@@ -84,7 +84,7 @@ impl World {
         self.nodes[index].restart = Some(restart);
     }
 
-    /// An operator restarts one node at a time, but nodes that restart by themselves wait for nobody.
+    /// An operator restarts one node at a time, but nodes that restart by themselves never wait.
     fn must_wait_to_restart(&self, index: usize) -> bool {
         let rank = |node: usize| Some((self.nodes[node].restart.as_ref()?.next.is_some(), node));
         rank(index).is_some_and(|(is_automatic, _)| !is_automatic)
