@@ -37,8 +37,7 @@ pub struct NodeFile {
     pub metrics: MetricsSection,
 }
 
-/// `[cluster]`: settings that must be identical on all nodes, including subtables and defaults. A node that differs
-/// runs the primary's settings until all nodes have the same file.
+/// `[cluster]`: settings that must be identical on all nodes, including subtables and defaults.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ClusterSection {
     /// Cluster name. Required.
@@ -51,7 +50,7 @@ pub struct ClusterSection {
     pub encryption: String,
     /// Up to 16 virtual IPv4 or IPv6 addresses (VIPs), with prefix lengths. Required.
     pub vip: Vec<String>,
-    /// Virtual MAC address of the VIPs. It may be multicast in flood mode. Default: derived from `name` and `vip`.
+    /// Virtual MAC address of the VIPs. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
     /// Ingress mode: `switch` (the switch learns the virtual MAC) or [`flood`](high-availability.md#flood-mode).
     /// Default: `switch`.
@@ -84,8 +83,8 @@ pub struct ClusterSection {
     /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile;
     /// a tenth of the timeout in host mode.
     pub heartbeat_ms: Option<u32>,
-    /// Whether the primary switches over when it loses its service LAN, and whether an isolated node in host mode
-    /// waits. Default: true.
+    /// Whether nodes react to [losing the LAN](high-availability.md#loss-of-the-service-lan) and to
+    /// [isolation](host-mode.md#isolation). Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
     /// UDP port for heartbeats, 1 to 65000. The replication log uses the port numbers directly above it, over both UDP
@@ -95,8 +94,8 @@ pub struct ClusterSection {
     /// MTU of the service LAN, 576 (1280 with IPv6) to 9216 bytes. Default: 1500.
     #[serde(default = "default::mtu")]
     pub mtu: u16,
-    /// Whether a pair without a witness, etcd or a fence may terminate TLS, although a [split
-    /// brain](tls.md#requirements) can then break the encryption of open sessions. Default: false.
+    /// Whether a pair without a witness, etcd or a fence may terminate TLS, despite the [risk to its
+    /// encryption](tls.md#requirements). Default: false.
     #[serde(default)]
     pub tls_without_fence: bool,
     #[serde(default)]
@@ -161,8 +160,8 @@ pub struct NodeSection {
     /// An IP address of this host, without a prefix length. It selects [host mode](host-mode.md), which replaces
     /// `profile`, `[node.lan]` and `[node.link]`. Default: none.
     pub address: Option<String>,
-    /// Node priority, 0 to 65535. When nodes start together, the one with the highest value becomes primary. Default:
-    /// 100.
+    /// Node priority, 0 to 65535. When nodes start together, the one with the highest value, and then the first name,
+    /// becomes primary. Default: 100.
     #[serde(default = "default::priority")]
     pub priority: u16,
     /// How long a starting node waits for a peer before serving alone, 100 to 3600000 ms and at least ten detection
@@ -186,8 +185,7 @@ pub struct NodeSection {
     /// File with one to four [link keys](security.md#rotating-the-link-key), one per line, each 64 hexadecimal digits.
     /// `#` starts a comment. Default: uses `cluster.secret`.
     pub key_file: Option<String>,
-    /// Whether the link has forward secrecy even if no service terminates TLS. A reload can [add
-    /// TLS](tls.md#adding-tls-to-a-running-cluster) only if the link already has forward secrecy. Default: false.
+    /// Whether the link has [forward secrecy](security.md#tls) even if no service terminates TLS. Default: false.
     #[serde(default)]
     pub forward_secrecy: bool,
     /// Absolute path and arguments of a [command that routes the VIPs to this node](high-availability.md#clouds).
@@ -197,8 +195,7 @@ pub struct NodeSection {
     /// Whether a cold start waits while another host responds for a VIP. Default: true, except with `claim` or a VIP
     /// outside the LAN's subnets.
     pub vip_probe: Option<bool>,
-    /// CPU cores to use, with one worker per core. Unless the number of cores is a power of two, RSS delivers many
-    /// frames to the wrong worker. Default: `[0]`.
+    /// [CPU cores](sizing.md#cores) to use, with one worker per core. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,
     pub lan: Option<LanSection>,
@@ -212,7 +209,7 @@ pub struct NodeSection {
 pub struct LanSection {
     /// Interface name, PCI address or socket path, depending on the profile. Required.
     pub device: String,
-    /// VLAN ID, 1 to 4094. Other frames are dropped (`drop_vlan`), and captures omit the tag. Default: untagged.
+    /// VLAN ID, 1 to 4094. Captures omit the tag. Default: untagged.
     pub vlan: Option<u16>,
     /// The node's address with prefix length, one per IP version in `cluster.vip`. Required.
     pub address: OneOrMore<String>,
@@ -361,7 +358,7 @@ pub struct AdminSection {
 /// `[metrics]`: [Prometheus metrics](metrics.md) and the status page.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct MetricsSection {
-    /// Address and port, such as `127.0.0.1:9464`. If binding fails, it is retried every 5 s. Default: off.
+    /// Address and port, such as `127.0.0.1:9464`. Default: off.
     pub listen: Option<String>,
 }
 

@@ -96,7 +96,7 @@ pub enum Event {
     BackupRemoved { epoch: Epoch, backup: NodeName, removal: Removal, is_planned: bool },
     /// This primary has no backup left, and sends packets without waiting for confirmation.
     GateOpened { epoch: Epoch, waited_us: u64 },
-    /// The poll loop stalled for too long. Action: Give the workers [dedicated cores](operations.md#sizing), and avoid
+    /// The poll loop stalled for too long. Action: Give the workers [dedicated cores](sizing.md#cores), and avoid
     /// pausing the virtual machine.
     LocalStall { for_us: u64, quarantined: bool },
     /// The peer responded after a stall, and this node resumed.

@@ -9,8 +9,8 @@ fn table_type<'a>(field: &Item<'a>) -> Option<&'a str> {
     name.ends_with("Section").then_some(name)
 }
 
-/// Formats the keys of the struct `name`, each with `prefix`. The keys of a node's `table` also get the "change" column.
-fn rows(schema: &str, name: &str, prefix: &str, table: Option<&str>) -> String {
+/// Returns the name, default and meaning of each key of the struct `name`.
+fn keys(schema: &str, name: &str) -> Vec<[String; 3]> {
     let key_row = |field: &Item<'_>| {
         let key = between(&field.attributes, "rename = \"", "\"").unwrap_or(field.name());
         let required = field.doc.rfind(" Required").map(|at| field.doc.split_at(at));
@@ -21,15 +21,37 @@ fn rows(schema: &str, name: &str, prefix: &str, table: Option<&str>) -> String {
                 )
             });
         let default = default.trim_end_matches('.').replace(" Required", "required");
-        let name = format!("`{prefix}{key}`");
-        let Some(table) = table else { return row(&[&name, &default, meaning]) };
-        let Some((_, effect, _)) = config::changes::declaration(&format!("{table}.{key}")) else {
-            panic!("declare in config/src/changes.rs how {table}.{key} changes")
-        };
-        row(&[&name, &default, effect.name(), meaning])
+        [key, &default, meaning].map(String::from)
     };
     let fields = members(schema, &format!("struct {name}"));
     fields.iter().filter(|field| table_type(field).is_none()).map(key_row).collect()
+}
+
+/// Formats the keys of the struct `name`, each with `prefix`.
+fn rows(schema: &str, name: &str, prefix: &str) -> String {
+    let key_row = |[key, default, meaning]: &[String; 3]| {
+        row(&[&format!("`{prefix}{key}`"), default, meaning])
+    };
+    keys(schema, name).iter().map(key_row).collect()
+}
+
+/// Formats the keys of a node's `table`. It has a "change" column unless several keys all change in the same way.
+fn node_table(schema: &str, name: &str, table: &str) -> String {
+    let effect = |key: &str| match config::changes::declaration(&format!("{table}.{key}")) {
+        Some((_, effect, _)) => effect.name(),
+        None => panic!("declare in config/src/changes.rs how {table}.{key} changes"),
+    };
+    let keys = keys(schema, name);
+    let first = effect(&keys[0][0]);
+    if keys.len() > 1 && keys.iter().all(|[key, ..]| effect(key) == first) {
+        let columns = header(&["key", "default", "meaning"]);
+        return format!("Changes need a `{first}`.\n\n{columns}{}", rows(schema, name, ""));
+    }
+    let mut text = header(&["key", "default", "change", "meaning"]);
+    for [key, default, meaning] in &keys {
+        text += &row(&[&format!("`{key}`"), default, effect(key), meaning]);
+    }
+    text
 }
 
 /// Formats a section for each table below the struct `parent`, depth first.
@@ -41,8 +63,7 @@ fn sections(schema: &str, parent: &str) -> String {
         });
         let level = if table.contains('.') { "###" } else { "##" };
         let about = about[..1].to_uppercase() + &about[1..];
-        let keys = header(&["key", "default", "change", "meaning"])
-            + &rows(schema, name, "", Some(table.trim_matches(['`', '[', ']'])));
+        let keys = node_table(schema, name, table.trim_matches(['`', '[', ']']));
         format!("{level} {table}\n\n{about}\n\n{keys}\n{}", sections(schema, name))
     };
     members(schema, &format!("struct {parent}"))
@@ -60,8 +81,8 @@ fn configuration_page_is_current() {
         &sections(&schema, "NodeFile"),
         &format!("## `witness.toml`\n\n{}\n\n", item(&schema, "struct WitnessFile ").doc),
         &header(&["key", "default", "meaning"]),
-        &rows(&schema, "WitnessClusterSection", "cluster.", None),
-        &rows(&schema, "WitnessSection", "witness.", None),
+        &rows(&schema, "WitnessClusterSection", "cluster."),
+        &rows(&schema, "WitnessSection", "witness."),
     ];
     page::check("docs/configuration.md", &text.map(String::as_str).concat());
 }

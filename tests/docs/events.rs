@@ -1,5 +1,6 @@
 //! Generates `docs/events.md` from the doc comments of the event enums, and from the table below.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::page::{self, header, read, row};
@@ -15,10 +16,10 @@ backend_down: Action: See `holdfast backends` for the cause. The backend must ac
 backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. \
     Action: Check the name and `/etc/resolv.conf`.
 backends_left_out: A DNS name has more addresses than the backend's `servers` setting. Action: Raise `servers`.
-backend_stale: Action: Copy the data from the other backend, then run `holdfast backends enable`.
+backend_stale: Action: [Resynchronize it](backend-failover.md#stale-backends).
 backends_unreachable: Action: Check that this node can reach the backends and that they accept connections from it.
 claim_called_off: The `node.claim` command was canceled by a role change.
-claim_done: The `node.claim` command succeeded. Repeats are logged at level `debug`.
+claim_done: The `node.claim` command succeeded.
 claim_failed: The `node.claim` command failed, and will be retried. Action: Run it manually, because clients may be \
     unable to reach the VIPs.
 connection_ended: A connection ended. See the [connection log](load-balancing.md#connection-log).
@@ -52,6 +53,9 @@ const LEVELS: [(&str, [&str; 2]); 4] = [
     ("warning", ["warn", "Warning"]),
     ("error", ["error", "Error"]),
 ];
+
+/// The index of the lowest level whose events need an action.
+const WARNING: usize = 2;
 
 #[derive(Default)]
 struct Event {
@@ -129,19 +133,39 @@ fn events_page_is_current() {
         events.get_mut(name).unwrap_or_else(|| panic!("event `{name}` is never logged")).doc +=
             text;
     }
-    let columns = header(&["event", "severity", "meaning", "action"]);
-    let mut tables = ["In the log and in `holdfast events`", "Only in the log"]
-        .map(|heading| format!("## {heading}\n\n{columns}"));
+    // The rows by whether they are only logged, and by their highest level.
+    let mut tables = BTreeMap::<_, String>::new();
     for (name, Event { levels, doc, is_retained }) in &events {
         let remedy = format!("add it to the variant's doc comment, or to {}", file!());
         let (meaning, action) = doc.split_once(" Action: ").unwrap_or((doc, ""));
-        let levels: Vec<_> = levels.iter().map(|&level| LEVELS[level].0).collect();
-        let needs_action = levels.contains(&"warning") || levels.contains(&"error");
-        assert!(!levels.is_empty(), "cannot find the severity of event `{name}`");
+        let mut levels = levels.iter().copied();
+        let highest = levels
+            .next_back()
+            .unwrap_or_else(|| panic!("cannot find the severity of event `{name}`"));
+        let needs_action = highest >= WARNING;
         assert!(!meaning.is_empty(), "event `{name}` has no description; {remedy}");
         assert!(!needs_action || !action.is_empty(), "event `{name}` has no `Action:`; {remedy}");
-        tables[usize::from(!is_retained)] +=
-            &row(&[&format!("`{name}`"), &levels.join(", "), meaning.trim(), action]);
+        let lower: Vec<_> = levels.map(|level| LEVELS[level].0).collect();
+        let name = match lower[..] {
+            [] => format!("`{name}`"),
+            _ => format!("`{name}` (also {})", lower.join(", ")),
+        };
+        *tables.entry((!is_retained, Reverse(highest))).or_default() += &match needs_action {
+            true => row(&[&name, meaning.trim(), action]),
+            false => row(&[&name, doc.trim()]),
+        };
     }
-    page::check("docs/events.md", &tables.join("\n"));
+    let (mut text, mut section) = (String::new(), None);
+    for ((is_only_logged, Reverse(level)), rows) in tables {
+        if section.replace(is_only_logged) != Some(is_only_logged) {
+            text += match is_only_logged {
+                true => "## Only in the log\n\n",
+                false => "## In the log and in `holdfast events`\n\n",
+            };
+        }
+        let columns = [LEVELS[level].0, "meaning", "action"];
+        let columns = if level >= WARNING { &columns[..] } else { &columns[..2] };
+        text += &format!("{}{rows}\n", header(columns));
+    }
+    page::check("docs/events.md", &text);
 }

@@ -57,8 +57,7 @@ pub struct PoolSection {
     pub standby_stateless: Option<bool>,
     /// Connect timeout per backend, 100 to 600000 ms. Default: 5000.
     pub connect_timeout_ms: Option<u32>,
-    /// Maximum concurrent connections per backend, 1 to 16777216. Further clients are queued. Default:
-    /// unlimited.
+    /// Maximum concurrent connections per backend, 1 to 16777216. Default: unlimited.
     pub max_connections: Option<u32>,
     /// Maximum time in the queue, 0 (refuse immediately) to 600000 ms. Default: 10000.
     pub queue_ms: Option<u32>,
@@ -66,8 +65,8 @@ pub struct PoolSection {
     pub slow_start_s: Option<u32>,
     #[serde(default, rename = "backend")]
     pub backends: Vec<BackendSection>,
-    /// [Health check](load-balancing.md#health-checks): `connect`, `http`, `https`, `tls`, `expect`, `mysql`,
-    /// `postgres`, `redis`, `smtp` or `ldap`. A backend's first result applies immediately. Default: none.
+    /// Type of [health check](load-balancing.md#health-checks). A backend's first result applies immediately. Default:
+    /// none.
     pub check: Option<String>,
     /// TCP port to check. It must be set if a backend has no port. Default: the backend's.
     pub check_port: Option<u32>,

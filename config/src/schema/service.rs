@@ -35,8 +35,7 @@ pub struct ServiceSection {
     pub dotfiles: Option<bool>,
     /// Pool for clients that match no route. Required for a `relay` without routes.
     pub pool: Option<String>,
-    /// Commit rule: `all` (alias `swmu`), `majority` (`quorum`) or, except for relays, `early` (`swfr`). Default:
-    /// `cluster.commit.rule`.
+    /// Commit rule: `all`, `majority` or, except for relays, `early` (alias `swfr`). Default: `cluster.commit.rule`.
     pub commit: Option<String>,
     /// Whether to use Nagle's algorithm. Default: false.
     pub nagle: Option<bool>,
@@ -94,16 +93,15 @@ pub struct ServiceSection {
     /// Application protocols (ALPN) to accept, in order of preference. Default: `http/1.1` and `http/1.0` for `http`,
     /// otherwise none.
     pub tls_alpn: Option<OneOrMore<String>>,
-    /// PEM file with CA certificates, including their roots. If set, every client needs a
-    /// [certificate](tls.md#client-certificates) from one of them. Default: none.
+    /// PEM file with the CAs for mandatory [client certificates](tls.md#client-certificates). Default: none.
     pub tls_client_ca_file: Option<String>,
-    /// PEM file with a current revocation list for each CA in the clients' chains. Default: none.
+    /// PEM file with the CAs' [revocation lists](tls.md#revocation). Default: none.
     pub tls_crl_file: Option<String>,
     /// Whether clients can resume TLS sessions with tickets. Default: `true`.
     pub tls_session_tickets: Option<bool>,
     /// Time allowed for a TLS handshake, 100 to 600000 ms. Default: 10000.
     pub tls_handshake_ms: Option<u32>,
-    /// Maximum concurrent TLS handshakes, 1 to 1048576. At the limit, a new one displaces an older one. Default: 4096.
+    /// Maximum concurrent TLS handshakes, 1 to 1048576. Default: 4096.
     pub tls_max_handshakes: Option<u32>,
     /// Routes that select a pool by TLS server name (SNI). Applies to `relay` only.
     #[serde(default, rename = "route")]

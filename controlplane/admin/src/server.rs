@@ -246,7 +246,7 @@ async fn events<S: AdminSource>(
     respond(move || Ok::<_, Unavailable>(source.events(query.after, limit))).await
 }
 
-/// Returns the [latency histograms](operations.md#latency-histograms), combined in `all` and separately in `workers`.
+/// Returns the [latency histograms](monitoring.md#latency-histograms), combined in `all` and separately in `workers`.
 async fn latency<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
     respond(move || source.latency(false)).await
 }

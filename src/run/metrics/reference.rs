@@ -73,11 +73,58 @@ fn every_metric_has_its_own_description() {
     }
 }
 
+/// The sections of the page: a title, a name prefix, and the labels of all its metrics. The last match applies.
+const SECTIONS: [(&str, &str, &[&str]); 11] = [
+    ("Node", "holdfast_", &[]),
+    ("Groups", "holdfast_group_", &["group"]),
+    ("Services", "holdfast_service_", &["service"]),
+    ("Pools", "holdfast_pool_", &["pool"]),
+    ("Backends", "holdfast_backend_", &["pool", "backend"]),
+    ("TLS", "holdfast_tls_", &[]),
+    ("Ports", "holdfast_port_", &["port", "device"]),
+    ("Replication", "holdfast_link_", &[]),
+    ("Workers", "holdfast_worker_", &["worker"]),
+    ("Drops", "holdfast_worker_drop_", &["worker"]),
+    ("TCP", "holdfast_worker_tcp_", &["worker"]),
+];
+
+/// Returns whether a metric counts a port's bytes or frames. These metrics share one description on the page.
+fn counts_traffic(name: &str) -> bool {
+    let suffixes = ["_rx_bytes_total", "_rx_frames_total", "_tx_bytes_total", "_tx_frames_total"];
+    name.starts_with("holdfast_worker_") && suffixes.iter().any(|suffix| name.ends_with(suffix))
+}
+
 #[test]
 fn metrics_page_is_current() {
-    let mut text = page::header(&["name", "type", "labels", "help"]);
-    for [name, kind, labels, help] in families() {
-        text += &page::row(&[&format!("`{name}`"), &kind, &labels, &help]);
+    let mut tables = SECTIONS.map(|(title, _, labels)| {
+        let labels = match labels {
+            [] => String::new(),
+            _ => format!("Labels: `{}`.\n\n", labels.join("`, `")),
+        };
+        format!("## {title}\n\n{labels}{}", page::header(&["name", "help"]))
+    });
+    let (traffic, others): (Vec<_>, Vec<_>) =
+        families().into_iter().partition(|[name, ..]| counts_traffic(name));
+    for [name, kind, labels, help] in others {
+        let section = SECTIONS.iter().rposition(|it| name.starts_with(it.1)).expect(&name);
+        let labels: Vec<_> = labels.split_terminator(", ").collect();
+        let own_labels = labels.strip_prefix(SECTIONS[section].2);
+        let mut cell =
+            match own_labels.unwrap_or_else(|| panic!("{name} lacks its section's labels")) {
+                [] => format!("`{name}`"),
+                labels => format!("`{name}{{{}}}`", labels.join(", ")),
+            };
+        let implied_kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        if kind != implied_kind {
+            cell += &format!(" ({kind})");
+        }
+        tables[section] += &page::row(&[&cell, &help]);
     }
+    let traffic: Vec<_> = traffic.iter().map(|[name, ..]| format!("`{name}`")).collect();
+    let text = format!(
+        "{}\n## Traffic\n\nThese metrics count what each `worker` receives or queues for transmission on each port:\n{}.",
+        tables.join("\n"),
+        traffic.join(",\n")
+    );
     page::check("docs/metrics.md", &text);
 }
