@@ -20,6 +20,8 @@
 //! - in-sync sets of more than two nodes, except in [`Majority`];
 //! - differing configurations, manifests, drains, and an operator declaring that an incarnation has ended.
 //!
+//! Separate models cover creating a register and replacing a voter ([`Voters`]), and adding a witness ([`Witness`]).
+//!
 //! Start reading at `cluster.rs`, then `member.rs` (phase transitions) and `log.rs` (the gate).
 
 mod cluster;
@@ -32,9 +34,18 @@ mod pair;
 mod properties;
 mod quorum;
 mod state;
+mod voters;
+mod witness;
 
 pub use cluster::{Action, Cluster, Faults, InitialState, Kind, Mismatch};
 pub use majority::{Majority, MajorityMutant};
 pub use member::Decision;
 pub use mutant::Mutant;
 pub use state::World;
+pub use voters::{Voters, VotersMutant};
+pub use witness::{Leftover, Witness, WitnessMutant};
+
+/// Returns `None` unless the precondition of a transition is met.
+fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
+}

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 use controlplane_model::{
-    Cluster, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch, Mutant,
+    Cluster, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch, Mutant, Voters,
+    Witness,
 };
 use stateright::{Checker, Expectation, HasDiscoveries, Model, Path};
 
@@ -32,6 +33,10 @@ enum Command {
     Fenced(Bounds),
     /// Check three or four nodes under the majority commit rule.
     Majority(MajorityBounds),
+    /// Check three voters that create a register and replace lost disks.
+    Voters(Voters),
+    /// Check a running pair that gains a witness.
+    Witness(Witness),
 }
 
 #[derive(Args)]
@@ -96,6 +101,8 @@ fn main() {
         Command::Quorum(bounds) => explore(cluster(Kind::Quorum, &bounds), threads, seconds),
         Command::Pair(bounds) => explore(cluster(Kind::Pair, &bounds), threads, seconds),
         Command::Fenced(bounds) => explore(cluster(Kind::Fenced, &bounds), threads, seconds),
+        Command::Voters(model) => explore(model, threads, seconds),
+        Command::Witness(model) => explore(model, threads, seconds),
         Command::Majority(bounds) => {
             let MajorityBounds { nodes, in_sync, plant, crashes, inputs, epochs } = bounds;
             let (nodes, in_sync) = (nodes.into(), in_sync.min(nodes).into());
@@ -131,7 +138,7 @@ fn cluster(kind: Kind, bounds: &Bounds) -> Cluster {
 fn explore<M>(model: M, threads: usize, seconds: u64)
 where
     M: Model + Send + Sync + 'static,
-    M::State: Copy + Debug + Hash + PartialEq + Send + Sync,
+    M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
     M::Action: Copy + Debug + PartialEq,
 {
     let started = Instant::now();
@@ -158,12 +165,12 @@ where
     }
 }
 
-fn print_counterexample<State: Copy + Debug + PartialEq, Action: Debug + PartialEq>(
+fn print_counterexample<State: Clone + Debug + PartialEq, Action: Debug + PartialEq>(
     property: &str,
     path: Path<State, Action>,
 ) {
     println!("VIOLATED: {property}");
-    let last = *path.last_state();
+    let last = path.last_state().clone();
     for (number, action) in path.into_actions().iter().enumerate() {
         println!("{:4} {action:?}", number + 1);
     }

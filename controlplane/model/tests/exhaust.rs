@@ -9,8 +9,8 @@ use std::fmt::Debug;
 use std::hash::Hash;
 
 use controlplane_model::{
-    Action, Cluster, Decision, Faults, InitialState, Kind, Majority, MajorityMutant, Mismatch,
-    Mutant,
+    Action, Cluster, Decision, Faults, InitialState, Kind, Leftover, Majority, MajorityMutant,
+    Mismatch, Mutant, Voters, VotersMutant, Witness, WitnessMutant,
 };
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
@@ -133,6 +133,78 @@ const MAJORITY_MUTANTS: [(MajorityMutant, Majority); 8] = [
     (MajorityMutant::AdmitsWithNewMajority, TWO_IN_SYNC),
 ];
 
+// Bounds and mutants of creating a register and replacing a voter. Each mutant names the property that it violates.
+const REPLACING: Voters = Voters {
+    blank: false,
+    init: false,
+    trust_status: false,
+    crashes: 0,
+    disk_losses: 1,
+    delays: 0,
+    elections: 1,
+    views: 1,
+    mutant: None,
+};
+const CREATING: Voters = Voters { blank: true, ..REPLACING };
+const TWO_DISKS: Voters = Voters { disk_losses: 2, views: 0, ..REPLACING };
+const DECLARED_NEW: Voters =
+    Voters { init: true, disk_losses: 0, elections: 2, views: 0, ..CREATING };
+
+const VOTERS_BOUNDS: [Voters; 6] = [
+    Voters { crashes: 1, ..REPLACING },
+    Voters { delays: 1, views: 0, ..REPLACING },
+    Voters { elections: 2, views: 0, ..REPLACING },
+    TWO_DISKS,
+    Voters { crashes: 1, delays: 1, ..CREATING },
+    Voters { elections: 2, views: 0, ..CREATING },
+];
+const VOTERS_MUTANTS: [(VotersMutant, Voters, &str); 5] = [
+    (VotersMutant::KeepsId, REPLACING, ONE_DECISION),
+    (VotersMutant::KeepsId, REPLACING, VIEWS_SURVIVE),
+    (VotersMutant::MajorityCreates, CREATING, ONE_REGISTER),
+    (VotersMutant::AnyVoterCreates, CREATING, ONE_REGISTER),
+    (VotersMutant::BlankAbstains, CREATING, RECOVERS),
+];
+
+// Bounds and mutants of adding a witness.
+const MOVING: Witness = Witness {
+    leftover: None,
+    init: false,
+    crashes: 1,
+    partitions: 0,
+    delays: 0,
+    reverts: 0,
+    restarts: 3,
+    epochs: 6,
+    mutant: None,
+};
+const USED_WITNESS: Witness = Witness { leftover: Some(Leftover::Applied), ..MOVING };
+
+const WITNESS_BOUNDS: [Witness; 7] = [
+    MOVING,
+    Witness { crashes: 2, restarts: 2, epochs: 5, ..MOVING },
+    Witness { partitions: 1, restarts: 2, epochs: 5, ..MOVING },
+    Witness { partitions: 3, crashes: 0, ..MOVING },
+    Witness { reverts: 1, restarts: 2, epochs: 5, ..MOVING },
+    Witness { delays: 1, restarts: 2, epochs: 5, ..MOVING },
+    USED_WITNESS,
+];
+const WITNESS_MUTANTS: [(WitnessMutant, Witness, &str); 5] = [
+    (WitnessMutant::StartsWithoutEvidence, Witness { partitions: 1, ..MOVING }, ONE_PRIMARY),
+    (WitnessMutant::RestartsTooEarly, MOVING, STATE_SURVIVES),
+    (WitnessMutant::InheritsWhileServing, Witness { reverts: 1, ..MOVING }, STATE_SURVIVES),
+    (WitnessMutant::RejectsInheritedEpoch, MOVING, COMPLETES),
+    (WitnessMutant::SkipsProbe, USED_WITNESS, STATE_SURVIVES),
+];
+
+const ONE_DECISION: &str = "each epoch has one decision";
+const VIEWS_SURVIVE: &str = "a new leader has every decided view";
+const ONE_REGISTER: &str = "there is no second register";
+const RECOVERS: &str = "the register recovers unless it lost a majority";
+const ONE_PRIMARY: &str = "there is at most one primary";
+const STATE_SURVIVES: &str = "the state survives unless its holder fails";
+const SPLIT_ENDS: &str = "one primary remains after the faults end";
+const COMPLETES: &str = "the move completes after the faults end";
 const LOSS: &str = "no released input is ever lost";
 
 struct Outcome {
@@ -162,6 +234,20 @@ where
         violated: violated.first().map(|(name, _)| *name),
         reached: reached.into_iter().map(|(name, _)| name).collect(),
     }
+}
+
+/// Returns whether any state violates `property`, and prints the steps that lead there.
+fn violates<M>(model: M, property: &'static str) -> bool
+where
+    M: Model + Copy + Debug + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq,
+{
+    let only = HasDiscoveries::AnyOf([model.property(property).name].into());
+    let checked = model.checker().finish_when(only).spawn_bfs().join();
+    let steps = checked.discovery(property).map(|path| path.into_actions());
+    println!("{model:?}: {} states\n    {property}: {steps:?}", checked.unique_state_count());
+    steps.is_some()
 }
 
 fn check_all(kind: Kind, bounds: &[Faults]) -> impl Iterator<Item = Outcome> {
@@ -256,4 +342,63 @@ fn majority_mutants_are_detected() {
         let outcome = check(Majority { mutant: Some(mutant), ..model });
         assert!(outcome.violated.is_some(), "{mutant:?} was not detected");
     }
+}
+
+#[test]
+fn voters_satisfy_all_properties() {
+    assert_properties_hold(VOTERS_BOUNDS.map(check));
+}
+
+#[test]
+fn voters_mutants_are_detected() {
+    for (mutant, model, property) in VOTERS_MUTANTS {
+        assert!(
+            violates(Voters { mutant: Some(mutant), ..model }, property),
+            "{mutant:?} was not detected"
+        );
+    }
+}
+
+/// A known limitation: the creator of the other register is excluded until an operator deletes its state.
+#[test]
+fn voters_with_init_can_create_two_registers_of_which_one_decides() {
+    assert!(violates(DECLARED_NEW, ONE_REGISTER));
+    assert!(!violates(DECLARED_NEW, ONE_DECISION));
+}
+
+/// A known limitation: an outdated announcement makes a new leader remove the voter that was just added.
+#[test]
+fn voters_report_redundancy_during_a_pending_removal() {
+    assert!(violates(Voters { trust_status: true, ..TWO_DISKS }, RECOVERS));
+}
+
+#[test]
+fn adding_a_witness_satisfies_all_properties() {
+    assert_properties_hold(WITNESS_BOUNDS.map(check));
+}
+
+#[test]
+fn witness_mutants_are_detected() {
+    for (mutant, model, property) in WITNESS_MUTANTS {
+        assert!(
+            violates(Witness { mutant: Some(mutant), ..model }, property),
+            "{mutant:?} was not detected"
+        );
+    }
+}
+
+/// A known limitation: the probe detects only applied views.
+#[test]
+fn witness_with_an_unapplied_view_deposes_the_successor() {
+    assert!(violates(
+        Witness { leftover: Some(Leftover::Logged), crashes: 0, ..MOVING },
+        STATE_SURVIVES
+    ));
+}
+
+/// A known limitation: if the pair's epoch is the higher one, neither primary accepts the other's view.
+#[test]
+fn witness_with_init_or_a_reverted_file_can_leave_two_primaries() {
+    assert!(violates(Witness { init: true, partitions: 1, ..MOVING }, SPLIT_ENDS));
+    assert!(violates(Witness { reverts: 1, crashes: 2, restarts: 1, ..MOVING }, SPLIT_ENDS));
 }
