@@ -2,7 +2,7 @@
 //!
 //! `docs/configuration.md` takes its "change" column from [`KEYS`].
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, net::IpAddr};
 
 use controlplane::Manifest;
 use hw_profiles::Attach;
@@ -14,7 +14,7 @@ use Effect::{Reload, Restart, Stop, Switchover};
 /// What it takes to change a key, in ascending order of disruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
-    /// The log carries the change.
+    /// The log carries the change, or each node applies it [by itself](crate::local).
     Reload,
     /// The nodes restart by themselves, one at a time, and switch over with snapshots.
     Switchover,
@@ -102,20 +102,19 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("cluster.per_source", Reload, by!(cluster.sources)),
     ("cluster.service", Reload, |_, _| true),
     ("cluster.pool", Reload, |_, _| true),
-    ("node", Restart, |old, new| local_settings(old) != local_settings(new)),
+    ("node", Restart, |old, new| node_settings(old) != node_settings(new)),
     ("node.name", Stop, by!(node.name)),
-    ("node.address", Stop, by!(|it| it.node.host.as_ref().map(|host| host.address))),
     ("node.profile_file", Restart, |old, new| {
         old.profiles.lan.name == new.profiles.lan.name
             && format!("{:?}", old.profiles.lan) != format!("{:?}", new.profiles.lan)
     }),
-    (
-        "node.link.address",
-        Stop,
-        by!(|it| Vec::from_iter(it.node.links.iter().map(|it| it.address))),
-    ),
-    ("node.link.mtu", Stop, by!(|it| Vec::from_iter(it.node.links.iter().map(|it| it.mtu)))),
-    ("peer", Stop, by!(|it| (&it.peers, it.node.host.as_ref().map(|host| &host.peers)))),
+    ("node.link.mtu", Stop, |old, new| {
+        old.node.links.iter().zip(&new.node.links).any(|(old, new)| old.mtu != new.mtu)
+    }),
+    ("peer.name", Stop, by!(|it| Vec::from_iter(it.peers.iter().map(|peer| &peer.name)))),
+    ("peer.address", Reload, |old, new| host_addresses(old, new).any(is_moved)),
+    ("peer.lan", Reload, |old, new| lan_addresses(old, new).any(is_moved)),
+    ("peer.link", Reload, |old, new| link_addresses(old, new).any(is_moved)),
     ("register", Restart, |old, new| old.register != new.register),
     ("register.kind", Stop, by!(|it| it.register.common().kind)),
     ("register.voters", Stop, by!(|it| it.register.voters())),
@@ -173,16 +172,57 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
                 && new.cluster.tls.is_empty()
         },
     ),
+    ("node.address", Stop, "host mode is turned on or off", by!(|it| it.node.host.is_some())),
+    ("node.link", Stop, "only the second link can be added or removed", |old, new| {
+        old.node.links.len() != new.node.links.len()
+            && !old.node.links[0].address.contains(new.node.links[0].address.address)
+    }),
     (
-        "node.lan.address",
+        "node.link.mtu",
         Stop,
-        "the peers send their heartbeats to it",
-        by!(|it| {
-            let is_used = |own: &&super::Cidr| own.address.is_ipv4() == it.peers[0].lan.is_ipv4();
-            it.node.lan.addresses.iter().find(is_used).map(|own| own.address)
-        }),
+        "the second link carries smaller datagrams than the first",
+        |old, new| {
+            old.node.links.len() != new.node.links.len() && link_payload(old) != link_payload(new)
+        },
     ),
+    ("peer.link", Restart, "a link is added or removed", by!(|it| it.node.links.len())),
+    ("peer.address", Stop, OTHER_VERSION, |old, new| host_addresses(old, new).any(versions_differ)),
+    ("peer.lan", Stop, OTHER_VERSION, |old, new| lan_addresses(old, new).any(versions_differ)),
+    ("peer.link", Stop, OTHER_VERSION, |old, new| link_addresses(old, new).any(versions_differ)),
 ];
+
+const OTHER_VERSION: &str = "the IP version changes";
+
+/// A peer's old and new address on one path.
+type Addresses = (IpAddr, IpAddr);
+
+fn host_addresses(old: &NodeConfig, new: &NodeConfig) -> impl Iterator<Item = Addresses> {
+    let hosts = old.node.host.iter().zip(&new.node.host);
+    hosts.flat_map(|(old, new)| old.peers.iter().copied().zip(new.peers.iter().copied()))
+}
+
+fn lan_addresses(old: &NodeConfig, new: &NodeConfig) -> impl Iterator<Item = Addresses> {
+    old.peers.iter().zip(&new.peers).map(|(old, new)| (old.lan, new.lan))
+}
+
+fn link_addresses(old: &NodeConfig, new: &NodeConfig) -> impl Iterator<Item = Addresses> {
+    let peers = old.peers.iter().zip(&new.peers);
+    peers.flat_map(|(old, new)| old.links.iter().copied().zip(new.links.iter().copied()))
+}
+
+fn is_moved((old, new): Addresses) -> bool {
+    old != new && !versions_differ((old, new))
+}
+
+fn versions_differ((old, new): Addresses) -> bool {
+    old.is_ipv4() != new.is_ipv4()
+}
+
+/// Returns the largest IP payload that all links can carry. It sizes the log's frames, so the nodes must agree on it.
+fn link_payload(config: &NodeConfig) -> Option<u16> {
+    let links = config.node.links.iter();
+    links.map(|link| link.mtu - if link.address.address.is_ipv4() { 20 } else { 40 }).min()
+}
 
 fn flood(config: &NodeConfig) -> Option<[u32; 2]> {
     match config.cluster.ingress {
@@ -195,9 +235,11 @@ fn floods_differ(old: &NodeConfig, new: &NodeConfig, index: usize) -> bool {
     flood(old).zip(flood(new)).is_some_and(|(old, new)| old[index] != new[index])
 }
 
-fn local_settings(config: &NodeConfig) -> String {
+fn node_settings(config: &NodeConfig) -> String {
     let links = Vec::from_iter(&config.profiles.links);
-    format!("{:?}", (&config.node, &config.profiles.lan.name, links, &config.key_source.file))
+    let mut node = config.node.clone();
+    node.host.iter_mut().for_each(|host| host.peers.clear());
+    format!("{:?}", (node, &config.profiles.lan.name, links, &config.key_source.file))
 }
 
 /// Returns the entry of [`KEYS`] for a path without list indices.

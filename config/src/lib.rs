@@ -19,6 +19,7 @@ mod hints;
 mod host;
 mod keys;
 mod limits;
+pub mod local;
 mod older;
 mod parts;
 mod pools;

@@ -118,8 +118,11 @@ pub fn describe(report: &ReloadReport) -> String {
     let ReloadReport { holds, changes, waits_for, differs, renewed, .. } = report;
     let renewal = |service| format!("service {service} now uses its new TLS files on this node\n");
     let mut text: String = renewed.iter().map(renewal).collect();
+    for change in report.keys.iter().filter(|change| config::local::contains(&change.key)) {
+        text += &format!("the new value of {} is now in effect on this node\n", change.key);
+    }
     text += &match changes.is_empty() {
-        true if !renewed.is_empty() => String::new(),
+        true if !text.is_empty() => String::new(),
         true => "no changes: this configuration is already in effect\n".to_owned(),
         false => format!("changes (- before, + new):\n{changes}"),
     };

@@ -1,7 +1,7 @@
 //! The node's side of host mode: the heartbeat socket, the link's tunnel, and the requests to the [agent](host::agent).
 
 use std::{
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, UdpSocket},
     os::unix::net::UnixStream,
     process::ExitCode,
     time::Duration,
@@ -11,7 +11,7 @@ use config::{Host, NodeConfig};
 use controlplane::{AnyRegister, Member};
 use dpdk::Mbuf;
 use engine::{addr::Addr, wire::ethernet::Mac};
-use host::{Attachment, Lease, Plan, Request, Status};
+use host::{Attachment, Lease, Peers, Plan, Request, Status};
 use replication::{Directive, Path, PeerIndex, Report, Role};
 use rustix::net::{SendFlags, send};
 use worker::{WakingSender, nic::tunnel::Tunnel};
@@ -43,8 +43,8 @@ pub fn attach(
     let socket = host::bind((host.address, port + 1).into(), false)?;
     let inner =
         |address: IpAddr| Addr::from(address).as_ipv4().expect("the internal link uses IPv4");
-    let peers = config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
-    let tunnel = Tunnel::new(socket, inner(node.links[0].address.address), peers);
+    let ends = config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
+    let tunnel = Tunnel::new(socket, inner(node.links[0].address.address), ends);
     let plan = Plan {
         device: node.lan.device.clone(),
         mac: cluster.vmac.0,
@@ -52,23 +52,26 @@ pub fn attach(
         vips: cluster.vips.iter().map(|vip| vip.address).collect(),
         internal: node.lan.addresses.iter().map(|own| own.address).collect(),
         address: host.address,
-        peers: host.peers.clone(),
         timeout: Duration::from_millis(cluster.detection_timeout_ms.into()),
         detects_conflicts: config.probes_vips(),
     };
     let attachment = Attachment::new(&plan, "host-agent")?;
     let plane = HostPlane {
         heartbeats,
-        peers: host.peers_at(port),
+        port,
         read_us: 0,
         agent: attachment.requests()?,
-        request: Request::default(),
+        request: Request { peers: peers(host), ..Request::default() },
         next_request_us: 0,
         renewal_us: config.member().detection_timeout_us / RENEWALS_PER_LEASE,
         status: Status::default(),
         served_elsewhere_us: None,
     };
     Ok((attachment, (plane, tunnel)))
+}
+
+pub fn peers(host: &Host) -> Peers {
+    std::array::from_fn(|index| host.peers.get(index).copied())
 }
 
 /// Returns the MAC address with which a node in host mode announces `vip`.
@@ -98,7 +101,7 @@ pub fn watch(attachment: &Attachment, member: WakingSender<MemberQuery>) -> std:
 pub struct HostPlane {
     /// The path that replaces the LAN. The log cannot fill its queue, on which the post-stall quarantine relies.
     heartbeats: UdpSocket,
-    peers: Vec<SocketAddr>,
+    port: u16,
     read_us: u64,
     agent: UnixStream,
     request: Request,
@@ -117,6 +120,10 @@ impl HostPlane {
             status.is_connected.into_iter().for_each(|it| member.note_connectivity(now_us, it));
             self.status = Status { conflict: status.conflict.or(self.status.conflict), ..status };
         }
+    }
+
+    pub fn set_peers(&mut self, now_us: u64, peers: Peers) {
+        self.send(now_us, Request { peers, ..self.request });
     }
 
     pub fn take_conflict(&mut self) -> Option<(Addr, Mac)> {
@@ -138,7 +145,11 @@ impl HostPlane {
         let mut directive =
             member.poll(now_us, report, &mut |path, peer: PeerIndex, datagram: &[u8]| match path {
                 // The peer reports a path on which nothing arrives.
-                Path::Lan => drop(self.heartbeats.send_to(datagram, self.peers[peer.as_usize()])),
+                Path::Lan => {
+                    if let Some(address) = self.request.peers[peer.as_usize()] {
+                        drop(self.heartbeats.send_to(datagram, (address, self.port)));
+                    }
+                }
                 Path::Link(_) => emit(path, peer, datagram),
             });
         let lease = match directive.role {

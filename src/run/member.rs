@@ -53,6 +53,7 @@ pub enum MemberQuery {
     Carrier(bool),
     /// Reports the state of the host agent. There is no reply.
     Host(host::Status),
+    HostPeers(host::Peers, Sender<()>),
     Keys(KeyRing, Sender<()>),
     /// Offers a configuration that this node has reloaded.
     Offer(Offer, Sender<()>),
@@ -167,6 +168,10 @@ impl ControlPlane for LocalMember {
                         .iter_mut()
                         .for_each(|host| host.note_status(now_us, status, &mut self.member));
                     false
+                }
+                MemberQuery::HostPeers(peers, reply) => {
+                    self.host.iter_mut().for_each(|host| host.set_peers(now_us, peers));
+                    reply.try_send(()).is_err()
                 }
                 MemberQuery::Keys(keys, reply) => {
                     self.member.change_keys(keys);

@@ -1,4 +1,5 @@
-//! Reloads a node's files, and applies them once all in-sync nodes have loaded the same configuration.
+//! Reloads a node's files, and applies them once all in-sync nodes have loaded the same configuration. Only the
+//! [local settings](config::local) take effect immediately.
 
 use std::{
     path::PathBuf,
@@ -84,6 +85,16 @@ pub struct ConfigStore {
 
 /// The operations that a reload performs on the running node.
 pub trait RunningNode {
+    /// Returns why the [local settings](config::local) cannot change from `old` to `new` now, if they cannot.
+    fn local_obstacle(
+        &self,
+        old: &NodeConfig,
+        new: &NodeConfig,
+    ) -> Result<Option<String>, RequestError>;
+
+    /// Applies all local settings of `config`, of which some may be unchanged.
+    fn apply_local(&self, config: &NodeConfig) -> Result<(), RequestError>;
+
     /// Passes a loaded configuration to the workers and then to the members. `settings` has one entry per group.
     fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError>;
 
@@ -271,7 +282,23 @@ impl ConfigStore {
             }),
             Effect::Restart | Effect::Stop => Some(refusal(&changes)),
         };
+        if offer.refusal.is_none() && changes.iter().any(Change::is_local) {
+            let conflict = current.config.local_conflict(&config, &self.path);
+            offer.refusal = conflict.or(node.local_obstacle(&current.config, &config)?);
+        }
         Ok(Proposal { config, content, changes, offer, settings })
+    }
+
+    /// Applies the local settings of `file`. All loaded configurations adopt them, because any of those may become the
+    /// active one, which is the basis for comparisons and the fallback of a restart.
+    fn apply_local(&self, file: &NodeConfig, node: &impl RunningNode) -> Result<(), RequestError> {
+        node.apply_local(file)?;
+        for entry in self.loaded.write().unwrap_or_else(PoisonError::into_inner).iter_mut() {
+            let config = entry.config.with_local_settings(file, &self.path);
+            let (number, content) = (entry.number, Arc::clone(&entry.content));
+            *entry = Arc::new(LoadedConfig { number, config, content });
+        }
+        Ok(())
     }
 
     fn offer(
@@ -284,8 +311,14 @@ impl ConfigStore {
         info!(files = content.len(), bytes = content.size(), "configuration and files loaded");
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let is_active = offer.digests() == active.map(|manifest| *manifest.digest());
-        *self.pending_keys.write().unwrap_or_else(PoisonError::into_inner) =
-            changes.into_iter().map(|change| change.key).collect();
+        let keys = changes.into_iter().map(|change| change.key);
+        let (applied, pending): (Vec<_>, _) =
+            keys.partition(|key| offer.refusal.is_none() && config::local::contains(key));
+        if !applied.is_empty() {
+            self.apply_local(&config, node)?;
+            info!(keys = applied.join(","), "local settings changed");
+        }
+        *self.pending_keys.write().unwrap_or_else(PoisonError::into_inner) = pending;
         (newest.file, newest.number) = (config.clone(), offer.number());
         newest.settings = if offer.needs_switchover { settings.clone() } else { Vec::new() };
         let number = offer.number();

@@ -11,7 +11,7 @@ use crate::reload::SERVICE;
 use harness::{Client, Lab, Scenario, Signal, VIP, items, stdout_of, text, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
-const MORE_CONNECTIONS: &str = "s/^max_connections = .*/max_connections = 30000/";
+pub const MORE_CONNECTIONS: &str = "s/^max_connections = .*/max_connections = 30000/";
 const SECOND_VIP: &str = r#"s|^vip = \[|&"10.77.0.101/24", |"#;
 
 /// For each entry of [`KEYS`], a sed script that changes it. Those that a reload can apply build on each other.
@@ -42,9 +42,10 @@ const EDITS: &[(&str, &str)] = &[
     ("cluster.pool", r#"/^\[\[cluster.pool\]\]/a balance = "least""#),
     ("node", "s/^priority = .*/priority = 7/"),
     ("node.name", r#"s/^name = "a"/name = "c"/;s/{ a = /{ c = /"#),
-    ("node.link.address", "s|10.78.0.1/|10.78.0.9/|"),
     ("node.link.mtu", "s/^mtu = 9000/mtu = 1500/"),
-    ("peer", r#"s/^lan = .*/lan = "10.77.0.9"/"#),
+    ("peer.name", r#"s/^name = "b"/name = "c"/;s/, b = /, c = /"#),
+    ("peer.lan", r#"s/^lan = .*/lan = "10.77.0.9"/"#),
+    ("peer.link", r#"s/^link = .*/link = "10.78.0.9"/"#),
     ("register", r#"s/\.register"/.other"/"#),
     ("register.kind", r"/^\[register\]/,/^folder/d"),
     ("register.voters", "s/:7500/:7501/"),
@@ -56,10 +57,10 @@ const EDITS: &[(&str, &str)] = &[
 
 /// Keys that need another topology, and that this test therefore skips.
 const ELSEWHERE: [&str; 5] =
-    ["cluster.group_by", "cluster.copies", "node.address", "node.profile_file", "register.prefix"];
+    ["cluster.group_by", "cluster.copies", "peer.address", "node.profile_file", "register.prefix"];
 
 /// Starts a cluster, and returns it with served, relayed, forwarded and optionally TLS connections.
-fn start(options: &[&str]) -> (Lab, Vec<Client>) {
+pub fn start(options: &[&str]) -> (Lab, Vec<Client>) {
     let forward = relay(1008, "swmu", &[BACKEND])
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
     let lab = Lab::up_with(options).with_slow_detection().set("LAB_HOME_AFTER_S", "1");
@@ -72,12 +73,12 @@ fn start(options: &[&str]) -> (Lab, Vec<Client>) {
     (lab, clients)
 }
 
-fn edit(lab: &Lab, node: &str, script: &str) {
+pub fn edit(lab: &Lab, node: &str, script: &str) {
     stdout_of(Command::new("sed").args(["-i", script]).arg(lab.file(&format!("{node}.toml"))));
 }
 
 /// Runs `holdfast reload`, and returns its exit status and output.
-fn reload(lab: &Lab, node: &str, arguments: &[&str]) -> (bool, String) {
+pub fn reload(lab: &Lab, node: &str, arguments: &[&str]) -> (bool, String) {
     let output = lab.try_holdfast("reload", node, arguments);
     let text = if output.stdout.is_empty() { output.stderr } else { output.stdout };
     (output.status.success(), String::from_utf8(text).unwrap())
@@ -85,7 +86,7 @@ fn reload(lab: &Lab, node: &str, arguments: &[&str]) -> (bool, String) {
 
 /// Waits until every node runs its own file and is in sync.
 #[track_caller]
-fn await_change(lab: &Lab) {
+pub fn await_change(lab: &Lab) {
     wait_for("the change to take effect", 60, || {
         lab.nodes().all(|node| reload(lab, node, &["--dry-run"]).1 == "no changes\n")
     });
@@ -110,12 +111,16 @@ fn stop(lab: &Lab, node: &str) {
 }
 
 /// Restarts the nodes in this order, each with an edited file.
-fn restart(lab: &Lab, nodes: &[&str], script: &str) {
+pub fn restart(lab: &Lab, nodes: &[&str], script: &str) {
     for node in nodes {
         stop(lab, node);
         lab.run_with(&[("LAB_EDIT", script), ("LAB_NO_WAIT", "1")], &["start", node]);
         lab.settle();
     }
+}
+
+fn without_indices(text: &str) -> String {
+    text.replace("[0]", "").replace("[b]", "")
 }
 
 #[test]
@@ -126,21 +131,34 @@ fn every_key_changes_as_declared() {
     for (key, effect, _) in KEYS.iter().filter(|(key, ..)| !ELSEWHERE.contains(key)) {
         let (_, script) = EDITS.iter().find(|it| it.0 == *key).expect("add the key to EDITS");
         let before = std::fs::read(lab.file("a.toml")).unwrap();
+        let moves_peer = key.starts_with("peer.") && *effect == Effect::Reload;
+        if moves_peer {
+            lab.holdfast("drain", "b", &["--wait=20"]);
+            wait_for("a to see that b is drained", 10, || {
+                lab.node("a").details["member"]["peers"][0]["standing"] == "spare"
+            });
+        }
         edit(&lab, "a", script);
         let (is_possible, json) = reload(&lab, "a", &["--dry-run", "--json"]);
         let preview: Value =
             serde_json::from_str(&json).unwrap_or_else(|_| panic!("{key}: {json}"));
         let is_listed = |it: &Value| {
-            text(&it["key"]).replace("[0]", "").starts_with(key) && it["effect"] == effect.name()
+            without_indices(&text(&it["key"])).starts_with(key) && it["effect"] == effect.name()
         };
         assert!(items(&preview["keys"]).iter().any(is_listed), "{key}: {json}");
         assert_eq!(is_possible, *effect <= Effect::Switchover, "{key}: {json}");
         if !is_possible {
             let (succeeded, error) = reload(&lab, "a", &[]);
-            assert!(!succeeded && error.replace("[0]", "").contains(key), "{key}: {error}");
+            assert!(!succeeded && without_indices(&error).contains(key), "{key}: {error}");
+        } else if moves_peer {
+            lab.holdfast("reload", "a", &[]);
         }
         std::fs::write(lab.file("a.toml"), before).unwrap();
-        if is_possible {
+        if moves_peer {
+            lab.holdfast("reload", "a", &[]);
+            lab.holdfast("undrain", "b", &[]);
+            await_change(&lab);
+        } else if is_possible {
             reload_all(&lab, script);
             Scenario::new(&lab, clients.iter().chain(&load)).await_progress();
         }

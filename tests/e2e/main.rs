@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod addresses;
 mod backend_selection;
 mod bulk;
 mod changes;

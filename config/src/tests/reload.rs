@@ -34,6 +34,10 @@ fn changes_are_named_as_in_the_file() {
             Switchover,
         ),
         ("100/24\"]", "100/24\", \"10.77.0.101/24\"]", "cluster.vip", Switchover),
+        ("10.77.0.2", "10.77.0.3", "peer.lan", Reload),
+        ("10.78.0.2", "10.78.0.3", "peer.link", Reload),
+        ("10.77.0.1/", "10.77.0.3/", "node.lan.address", Restart),
+        ("10.78.0.1/", "10.78.0.3/", "node.link.address", Restart),
         ("cores = [0]", "cores = [0, 1]", "node.cores", Restart),
         ("[peer]", "[log]\nformat = 'json'\n[peer]", "log.format", Restart),
         ("[peer]", "[metrics]\nlisten = '127.0.0.1:9000'\n[peer]", "metrics.listen", Restart),
@@ -57,6 +61,31 @@ fn some_values_have_a_greater_effect_than_their_key() {
     assert_changes(&base(), in_cluster("mtu = 9000"), &[("cluster.mtu", Switchover)]);
     assert_changes(&base(), in_cluster("mtu = 1400"), &[("cluster.mtu", Switchover)]);
     assert_changes(&in_cluster("mtu = 9000"), base(), &[("cluster.mtu", Stop)]);
+}
+
+#[test]
+fn a_second_link_needs_a_restart_unless_its_mtu_is_smaller() {
+    for (mtu, effect) in [(9000, Restart), (1500, Stop)] {
+        let text = GOOD
+            .replace("[node.link]", "[[node.link]]")
+            .replace("\"10.78.0.2\"", "['10.78.0.2', '10.80.0.2']");
+        let second =
+            format!("[[node.link]]\ndevice = 'link1'\naddress = '10.80.0.1/24'\nmtu = {mtu}");
+        let found = changes::between(&base(), &read(&(text + &second)).unwrap());
+        assert_eq!(found.iter().map(|it| it.effect).max(), Some(effect), "{found:?}");
+    }
+}
+
+#[test]
+fn local_settings_combine_with_the_running_cluster_table() {
+    let path = std::path::Path::new("node.toml");
+    let file = |peer| read(&GOOD.replace("100/24", "101/24").replace("10.77.0.2", peer)).unwrap();
+    let combined = base().with_local_settings(&file("10.77.0.3"), path);
+    for config in [read(&combined.to_toml()).unwrap(), combined] {
+        assert_changes(&base(), config, &[("peer.lan", Reload)]);
+    }
+    assert_eq!(base().local_conflict(&file("10.77.0.3"), path), None);
+    assert!(base().local_conflict(&file("10.77.0.100"), path).is_some());
 }
 
 #[test]

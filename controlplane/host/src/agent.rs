@@ -104,7 +104,7 @@ impl Agent {
                 self.find_local_conflict();
                 self.add_routes()?;
             }
-            let mut requests = [0; 4096];
+            let mut requests = [0; 1024 * Request::LEN];
             match self.node.read(&mut requests).map(|len| requests[..len].last_chunk()) {
                 Ok(Some(latest)) => self.apply(now, Request::from_bytes(*latest))?,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -277,9 +277,10 @@ impl Agent {
         if let Some(mut test) = self.test.take_if(|test| now >= test.next_round) {
             self.read_topology();
             let peers = self
-                .plan
+                .request
                 .peers
                 .iter()
+                .flatten()
                 .filter_map(|peer| Some((self.topology.facing(*peer)?.index, *peer)));
             let all = self
                 .gateways

@@ -28,7 +28,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 pub use attachment::Attachment;
 pub use forwarding::clean_up;
 pub use netlink::Blackhole;
-pub use protocol::{Lease, Plan, Request, Status};
+pub use protocol::{Lease, Peers, Plan, Request, Status};
 pub use topology::{Interface, Topology};
 
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use contract::MAX_PEERS;
 use serde::{Deserialize, Serialize};
 
 /// What a node needs from its host.
@@ -16,7 +17,6 @@ pub struct Plan {
     /// The internal source addresses of the health checks, which the host translates to its own.
     pub internal: Vec<IpAddr>,
     pub address: IpAddr,
-    pub peers: Vec<IpAddr>,
     /// The detection timeout, which is also the duration of the lease.
     pub timeout: Duration,
     pub detects_conflicts: bool,
@@ -31,6 +31,9 @@ pub enum Lease {
     Lapse,
 }
 
+/// The addresses of the peers' hosts, in file order.
+pub type Peers = [Option<IpAddr>; MAX_PEERS];
+
 /// The state that the node requests. The poll loop sends it, so its encoding does not allocate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Request {
@@ -39,20 +42,43 @@ pub struct Request {
     pub lease: Lease,
     pub tests_connectivity: bool,
     pub probes_vips: bool,
+    pub peers: Peers,
 }
 
 impl Request {
+    pub(crate) const LEN: usize = 4 + 16 * MAX_PEERS;
+
     #[must_use]
-    pub fn to_bytes(self) -> [u8; 4] {
-        [self.serial, self.lease as u8, self.tests_connectivity.into(), self.probes_vips.into()]
+    pub fn to_bytes(self) -> [u8; Request::LEN] {
+        let header = [
+            self.serial,
+            self.lease as u8,
+            self.tests_connectivity.into(),
+            self.probes_vips.into(),
+        ];
+        let peers = self.peers.map(|peer| match peer {
+            Some(IpAddr::V4(peer)) => peer.to_ipv6_mapped().octets(),
+            Some(IpAddr::V6(peer)) => peer.octets(),
+            None => [0; 16],
+        });
+        let mut bytes = [0; Request::LEN];
+        bytes[..header.len()].copy_from_slice(&header);
+        bytes[header.len()..].copy_from_slice(peers.as_flattened());
+        bytes
     }
 
-    pub(crate) fn from_bytes([serial, lease, tests, probes]: [u8; 4]) -> Request {
+    pub(crate) fn from_bytes(
+        [serial, lease, tests, probes, peers @ ..]: [u8; Request::LEN],
+    ) -> Request {
+        let peers = std::array::from_fn(|index| {
+            let peer = IpAddr::from(peers.as_chunks::<16>().0[index]).to_canonical();
+            (!peer.is_unspecified()).then_some(peer)
+        });
         let lease = [Lease::Renew, Lease::Lapse]
             .into_iter()
             .find(|it| *it as u8 == lease)
             .unwrap_or_default();
-        Request { serial, lease, tests_connectivity: tests != 0, probes_vips: probes != 0 }
+        Request { serial, lease, tests_connectivity: tests != 0, probes_vips: probes != 0, peers }
     }
 }
 
@@ -72,4 +98,16 @@ pub struct Status {
     pub conflict: Option<(IpAddr, [u8; 6])>,
     /// Whether another host has announced a VIP since the previous status, although conflicts are ignored.
     pub saw_announcement: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_carries_the_peers() {
+        let peers = ["192.0.2.1".parse().ok(), "2001:db8::1".parse().ok(), None];
+        let request = Request { serial: 7, lease: Lease::Renew, peers, ..Request::default() };
+        assert_eq!(Request::from_bytes(request.to_bytes()), request);
+    }
 }

@@ -1,10 +1,12 @@
 //! Queries from the control thread, which a worker handles between iterations of its poll loop. Long listings are
 //! returned in chunks, so that they do not noticeably delay any iteration.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use crossbeam::channel::{Receiver, Sender, bounded};
-use engine::addr::Endpoint;
+use engine::addr::{Addr, Endpoint};
 use engine::counters::Stats;
 use engine::guard::GuardCounters;
 use engine::pool::{BackendCounts, PoolCounts};
@@ -14,7 +16,9 @@ use engine::shard::{
 };
 use engine::tcp::State;
 use engine::tls::{Details, TlsCounts};
-use replication::{Directive, GateCounters, KeyRing, PeerIndex, SessionCounters};
+use replication::{
+    Directive, GateCounters, KeyRing, MAX_LINKS, MAX_PEERS, PeerIndex, SessionCounters,
+};
 
 use crate::capture::Tap;
 use crate::checks::Finding;
@@ -35,6 +39,10 @@ pub enum Query {
     Latency(AfterReading, Sender<LatencySummary>),
     /// Replaces the log's encryption keys. An unencrypted log remains unencrypted.
     Keys(KeyRing, Sender<()>),
+    /// Replaces the peers' addresses on the worker's ports.
+    PeerAddresses(Box<PeerAddresses>, Sender<()>),
+    /// Requests the times for the LAN port, and then for each link. Only the main worker records them.
+    PeersSeen(Sender<ArrayVec<PeersSeen, { 1 + MAX_LINKS }>>),
     /// Registers settings that later log records may refer to.
     Settings(Arc<Revision>, Sender<()>),
     /// Checks whether the connections could continue with these settings after a switchover.
@@ -48,6 +56,18 @@ pub enum Query {
     /// not free it.
     Capture(Option<Box<Tap>>, Sender<Option<Box<Tap>>>),
 }
+
+/// The peers' addresses, ordered by [`PeerIndex`]. Their number and IP versions must not change.
+#[derive(Clone, Debug)]
+pub struct PeerAddresses {
+    pub lan: ArrayVec<Addr, MAX_PEERS>,
+    pub links: ArrayVec<ArrayVec<Addr, MAX_PEERS>, MAX_LINKS>,
+    /// The outer addresses, if the link is a [tunnel](crate::nic::tunnel).
+    pub hosts: ArrayVec<IpAddr, MAX_PEERS>,
+}
+
+/// When a port last received a control message from each peer's configured address, in microseconds.
+pub type PeersSeen = [Option<u64>; MAX_PEERS];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterReading {

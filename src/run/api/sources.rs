@@ -1,6 +1,7 @@
 //! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
+mod peers;
 
 use std::{
     process,
@@ -294,6 +295,19 @@ impl AdminSource for Sources {
 }
 
 impl RunningNode for Sources {
+    fn local_obstacle(
+        &self,
+        old: &NodeConfig,
+        new: &NodeConfig,
+    ) -> Result<Option<String>, RequestError> {
+        Ok(self.peer_obstacle(old, new)?)
+    }
+
+    fn apply_local(&self, config: &NodeConfig) -> Result<(), RequestError> {
+        self.set_peer_addresses(config)?;
+        Ok(())
+    }
+
     fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError> {
         for (group, settings) in settings.iter().enumerate() {
             for worker in self.workers_of(group) {

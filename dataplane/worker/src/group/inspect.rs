@@ -64,6 +64,14 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                     }
                     let _gone = reply_to.try_send(std::mem::replace(&mut io.ports.lan.tap, tap));
                 }
+                Query::PeerAddresses(addresses, reply_to) => {
+                    io.ports.set_peers(&addresses);
+                    let _gone = reply_to.try_send(());
+                }
+                Query::PeersSeen(reply_to) => {
+                    let ports = std::iter::once(&io.ports.lan).chain(&io.ports.links);
+                    let _gone = reply_to.try_send(ports.map(|port| port.peers_seen_us).collect());
+                }
                 Query::Keys(keys, reply_to) => {
                     self.replica.log.change_keys(keys);
                     let _gone = reply_to.try_send(());

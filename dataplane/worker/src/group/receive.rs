@@ -251,7 +251,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                 replica.queue_icmp_error(now_us, path, frame, packet, io)
             }
             Class::Control { source, payload, .. } => {
-                learn_peer_mac(now_us, path, source, &frame, io);
+                observe_peer(now_us, path, source, &frame, io);
                 match lead {
                     Some(lead) => lead.control_plane.receive(now_us, path, &frame.bytes()[payload]),
                     None => io.hand_off(MAIN_WORKER, path, frame),
@@ -283,10 +283,11 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 }
 
-fn learn_peer_mac<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame, io: &mut Io<N>) {
+fn observe_peer<N: Nic>(now_us: u64, path: Path, source: Addr, frame: &N::Frame, io: &mut Io<N>) {
     let Ok((link, _)) = ethernet::Header::parse(frame.bytes()) else { return };
     let port = io.ports.at(path);
-    if port.net.is_peer(source) {
+    if let Some(peer) = port.net.peers.iter().position(|peer| *peer == source) {
+        port.peers_seen_us[peer] = Some(now_us);
         port.observe(now_us, source, link.source, &mut io.counters);
     }
 }

@@ -28,6 +28,7 @@ use crate::counters::Counters;
 use crate::events::Events;
 use crate::latency::Recorder;
 use crate::nic::Nic;
+use crate::query::PeerAddresses;
 
 use self::lan_probe::LanProbe;
 use self::limit::RateLimit;
@@ -106,6 +107,16 @@ impl<N: Nic> Ports<N> {
     /// log may switch links at any time.
     pub fn max_datagram(&self, peer: PeerIndex) -> usize {
         self.links.iter().map(|port| port.max_datagram(peer)).min().unwrap_or(0)
+    }
+
+    /// Replaces the peers' addresses. The next datagram to a new address resolves it.
+    pub fn set_peers(&mut self, addresses: &PeerAddresses) {
+        let links = self.links.iter_mut().zip(&addresses.links);
+        for (port, peers) in links.chain([(&mut self.lan, &addresses.lan)]) {
+            port.net.peers.clone_from(peers);
+            port.local.peers.clone_from(peers);
+            port.nic.set_tunnel_peers(&addresses.hosts);
+        }
     }
 
     pub fn sends_bundles(&self, link: Link, peer: PeerIndex) -> bool {

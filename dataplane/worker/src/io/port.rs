@@ -27,6 +27,7 @@ use super::limit::RateLimit;
 use super::neighbors::{Lookup, MAX_WAITING, Neighbors, Waiting};
 use super::rings::{Handoff, Rings};
 use crate::nic::{BURST, Frame, Nic};
+use crate::query::PeersSeen;
 
 pub(crate) use self::datagrams::Destination;
 pub use self::datagrams::LINK_HASH_MODULUS;
@@ -37,6 +38,7 @@ pub(crate) struct Port<N: Nic> {
     /// The addresses on which this node accepts traffic on this port.
     pub local: Local,
     pub net: NetworkConfig,
+    pub peers_seen_us: PeersSeen,
     /// The worker that transmits on behalf of this one if this one has no NIC queue.
     tx_worker: u16,
     queue: VecDeque<N::Frame>,
@@ -97,6 +99,7 @@ impl<N: Nic> Port<N> {
             nic,
             local,
             net,
+            peers_seen_us: PeersSeen::default(),
             tx_worker,
             queue: VecDeque::with_capacity(capacity),
             capacity,

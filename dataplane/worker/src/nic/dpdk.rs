@@ -1,5 +1,6 @@
 //! A worker's handle to a DPDK port.
 
+use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 
 use arrayvec::ArrayVec;
@@ -75,6 +76,10 @@ impl Nic for DpdkNic {
 
     fn has_queues(&self) -> bool {
         self.queues.is_some() || self.tunnel.is_some()
+    }
+
+    fn set_tunnel_peers(&mut self, hosts: &[IpAddr]) {
+        self.tunnel.iter_mut().for_each(|tunnel| tunnel.set_peers(hosts));
     }
 
     fn add_drops(&self, counters: &mut Counters) {

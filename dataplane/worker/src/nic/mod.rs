@@ -6,6 +6,7 @@ pub mod dpdk;
 pub mod memory;
 pub mod tunnel;
 
+use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
 
 use arrayvec::ArrayVec;
@@ -105,6 +106,8 @@ pub trait Nic {
     /// worker receives and transmits on its behalf.
     fn has_queues(&self) -> bool;
     fn add_drops(&self, _counters: &mut Counters) {}
+    /// Replaces the addresses of the peers' hosts, if this handle has a [`tunnel`].
+    fn set_tunnel_peers(&mut self, _hosts: &[IpAddr]) {}
     /// Receives pending frames, up to the remaining capacity of `into`.
     fn receive(&mut self, into: &mut ArrayVec<Self::Frame, BURST>);
     /// Allocates an empty frame. Returns `None` if the pool is exhausted.

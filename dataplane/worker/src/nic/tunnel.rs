@@ -12,7 +12,7 @@
 //! the link's addresses are private to each node. The payload is authenticated later, as on any link.
 
 use std::io::{self, IoSlice};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -100,6 +100,11 @@ impl<F: Frame> Tunnel<F> {
             invalid: 0,
             refused: 0,
         }
+    }
+
+    /// Replaces the IP addresses of the peers' sockets.
+    pub fn set_peers(&mut self, hosts: &[IpAddr]) {
+        self.peers.iter_mut().zip(hosts).for_each(|(peer, host)| peer.outer.set_ip(*host));
     }
 
     pub fn add_drops(&self, counters: &mut Counters) {
