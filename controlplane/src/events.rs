@@ -10,6 +10,7 @@ use contract::{Epoch, KeyId, Link, Mismatch, Path};
 use crate::identity::{NodeId, NodeName};
 use crate::status::SwitchoverBy;
 use crate::timeline::Timeline;
+use SpareReason::{Drained, HandedOver, Refused, Removed};
 pub use reasons::{AbortReason, Difference, LanLoss, Removal, SpareReason, Suspicion};
 
 /// Maximum number of events queued until the caller drains them.
@@ -55,7 +56,8 @@ pub enum Event {
     /// No pair formed within `node.lone_start_ms`, so this node is serving without a backup. Action: Start the peer. If
     /// it is running, fix the logged errors, then restart the peer first and this node second.
     LoneStart { epoch: Epoch, unpaired_peer: Option<NodeName> },
-    /// This node holds no state and serves no traffic. Action: For an error, fix the logged cause.
+    /// This node holds no state and serves no traffic. A mismatch is reported by `refused`, and the cause of a removal
+    /// by the primary. Action: For an error, fix the logged cause.
     BecameSpare { epoch: Epoch, reason: SpareReason },
     /// A switchover to another node started.
     SwitchoverBegan { to: NodeName, by: SwitchoverBy },
@@ -109,6 +111,8 @@ pub enum Event {
     /// The nodes' configurations, files or protocol versions differ. Action: Fix the logged mismatch, then reload or
     /// restart.
     Refused { what: Difference, diff: String },
+    /// A peer runs a release with another log version. The nodes can switch over, but cannot be in sync.
+    OtherRelease { peer: NodeName, ours: u16, theirs: u16 },
     /// The reloaded services, pools and limits took effect.
     Reloaded,
     /// A configuration change was abandoned, and the previous configuration remains in effect. Action: Fix the logged
@@ -201,10 +205,10 @@ table! {
          logged above, then restart {peer} first and this node second";
     BecameSpare { epoch, reason: SpareReason::PeerServing } => "became_spare", Info,
         "became spare in epoch {epoch}: the peer is already serving, so this node will join it";
-    BecameSpare { epoch, reason: reason @ (SpareReason::Drained | SpareReason::HandedOver) } => "became_spare", Info,
+    BecameSpare { epoch, reason: reason @ (Drained | HandedOver | Refused | Removed) } => "became_spare", Info,
         "became spare in epoch {epoch}: {}", reason.description();
     BecameSpare { epoch, reason } => "became_spare",
-        if reason.is_routine() { Warning } else { Error },
+        if *reason == SpareReason::Superseded { Warning } else { Error },
         "became spare in epoch {epoch}: {}; this node serves no traffic and does not affect its peers",
         reason.description();
     SwitchoverBegan { to, by: SwitchoverBy::Log } => "switchover_began", Info,
@@ -274,6 +278,9 @@ table! {
     Refused { what, diff } => "refused", Error,
         "this node and its peer differ in their {what}; fix the mismatch, then run `holdfast reload` or restart the \
          node whose files you changed (- this node only, + peer only):\n{}", diff.trim_end();
+    OtherRelease { peer, ours, theirs } => "other_release", Info,
+        "{peer} runs another release (log version {theirs}, local {ours}): the nodes can switch over, but are not in \
+         sync until both run the same release; continue to restart one node at a time";
     Reloaded => "reloaded", Info,
         "applied the reloaded services, pools and limits";
     ReloadFailed { reason } => "reload_failed", Error,

@@ -28,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// Time allowed for a node that was drained for a restart to resume sending heartbeats.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time allowed for the peers to learn that a node has left.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Moves the service to another node.
 ///
@@ -138,10 +140,32 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
         };
         gave_up = wait_until(client, remaining, "the node to leave the pair", done)?;
         if !gave_up {
+            await_notice(client, deadline);
             return print_result("drained: the node can be stopped");
         }
         thread::sleep(FAILURE_BACKOFF);
     }
+}
+
+/// Gives the peers time to learn that this node has left. In a pair, only its heartbeats tell the successor to serve the
+/// snapshots that it has received. They also mark its exit as planned.
+fn await_notice(client: &AdminClient, deadline: Instant) {
+    let Ok(before) = client.status() else { return };
+    let done = |status: &Status| {
+        before
+            .members()
+            .zip(status.members())
+            .all(|(before, now)| is_noticed(before, now))
+            .then_some(())
+    };
+    let timeout = deadline.saturating_duration_since(Instant::now()).min(NOTICE_TIMEOUT);
+    // The node holds no state anymore, so it can be stopped even if no peer serves.
+    let _timed_out = wait_until(client, timeout, "a peer to serve", done);
+}
+
+fn is_noticed(before: &MemberStatus, now: &MemberStatus) -> bool {
+    now.counters.heartbeats_sent > before.counters.heartbeats_sent
+        && now.peers.iter().any(|peer| peer.state.as_deref() == Some("primary"))
 }
 
 /// Allows a drained node to rejoin the pair.
@@ -282,6 +306,18 @@ mod tests {
         let peer = testing::peer(reachable, Some(ago_s * 1_000_000));
         let peer = PeerStatus { in_sync: false, drained, ..peer };
         MemberStatus { peers: vec![peer], ..member("primary", None) }
+    }
+
+    #[test]
+    fn drain_waits_for_a_heartbeat_and_a_serving_peer() {
+        let before = with_peer(false, true, 0);
+        for (sent, state, expected) in
+            [(0, "primary", false), (1, "joining", false), (1, "primary", true)]
+        {
+            let mut now = before.clone();
+            (now.counters.heartbeats_sent, now.peers[0].state) = (sent, Some(state.into()));
+            assert_eq!(is_noticed(&before, &now), expected, "{sent}, {state}");
+        }
     }
 
     #[test]

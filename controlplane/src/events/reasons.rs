@@ -68,11 +68,6 @@ pub enum SpareReason {
 }
 
 impl SpareReason {
-    /// Returns whether this reason needs no operator action.
-    pub(super) fn is_routine(self) -> bool {
-        matches!(self, SpareReason::Superseded | SpareReason::Removed)
-    }
-
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {

@@ -224,6 +224,15 @@ impl Peers {
     ) {
         let refusal = Refusal { what: what.to_string(), diff: diff.clone() };
         self.fetches[index.as_usize()].refusals.push(refusal);
-        events.push(now_us, Event::Refused { what, diff });
+        let peer = &self[index];
+        let can_switch_over =
+            peer.heartbeat().is_some_and(|beat| self.can_restore_snapshots(beat, false));
+        let event = match what {
+            Difference::LogVersion { ours, theirs } if can_switch_over => {
+                Event::OtherRelease { peer: peer.name, ours, theirs }
+            }
+            _ => Event::Refused { what, diff },
+        };
+        events.push(now_us, event);
     }
 }
