@@ -572,7 +572,9 @@ pub struct UndrainArgs {
 /// Show what happens to connections when another release takes over
 ///
 /// Another binary or a peer may be compatible with the running node's log (clients are unaffected), only with its
-/// snapshots (clients wait for the state transfer), or with neither (connections are lost).
+/// snapshots (clients wait for the state transfer), or with neither (connections are lost). The check covers the node's
+/// files and the features in use, so run it on every node. Always use the newer release's command: before a rollback,
+/// pass it the older binary.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -583,8 +585,8 @@ Examples:
 Exits with 1 if connections would be lost.")]
 pub struct UpgradeCheckArgs {
     #[command(flatten)]
-    pub socket: SocketArgs,
-    /// Binary of the new release [default: this binary]
+    pub node: NodeArgs,
+    /// Binary of the other release [default: this binary]
     #[arg(value_name = "BINARY", conflicts_with_all = ["peer", "print"])]
     pub binary: Option<PathBuf>,
     /// Compare with the peer's release; if there are several peers, with one whose release differs

@@ -3,6 +3,11 @@
 use controlplane::status::Versions;
 use engine::shard::SNAPSHOT_VERSION;
 
+/// The log version of the first release with TLS, forward secrecy, standbys and snapshot sections.
+pub const FIRST_TLS_LOG: u16 = 6;
+/// The log version of the first release that adopts a running cluster's configuration, and can change its voters.
+pub const FIRST_RECONFIGURING_LOG: u16 = 7;
+
 /// The log version: that of `worker`, unless overridden at build time. An override makes the log incompatible with
 /// other builds, as a future release's might be, which is useful for testing upgrades.
 const LOG_VERSION: u16 = match option_env!("HOLDFAST_LOG_VERSION") {

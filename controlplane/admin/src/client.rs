@@ -74,6 +74,17 @@ impl AdminClient {
         AdminClient { socket: socket.to_owned() }
     }
 
+    /// Returns the node's process ID in the caller's PID namespace, if the node is visible and runs as the same user.
+    /// The kernel supplies it, so the caller can trust that process's executable.
+    #[must_use]
+    pub fn process_id(&self) -> Option<i32> {
+        self.runtime().ok()?.block_on(async {
+            let node = UnixStream::connect(&self.socket).await.ok()?.peer_cred().ok()?;
+            let own = UnixStream::pair().ok()?.0.peer_cred().ok()?;
+            node.pid().filter(|pid| *pid > 0 && node.uid() == own.uid())
+        })
+    }
+
     pub fn status(&self) -> Result<Status, AdminError> {
         self.get("/v1/status")
     }

@@ -331,6 +331,9 @@ pub struct VotingStatus {
     pub term: u64,
     pub others: Vec<VoterStatus>,
     pub datagrams_refused: u64,
+    /// The format version of the voter's `register.state`. Older nodes omit this field.
+    #[serde(default)]
+    pub state_version: u16,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

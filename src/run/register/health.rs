@@ -41,6 +41,7 @@ fn voting(voter: &quorum::thread::Status) -> VotingStatus {
         term: state.term,
         others: voter.peers.iter().map(other).collect(),
         datagrams_refused: voter.datagrams_refused,
+        state_version: 0,
     }
 }
 
