@@ -44,6 +44,7 @@ mod switchover;
 mod takeover;
 mod tls;
 mod trio;
+mod unit;
 mod upgrade;
 mod vlan;
 mod witness;

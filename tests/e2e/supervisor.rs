@@ -1,77 +1,11 @@
 //! A node's notifications to systemd, and rolling restarts that rely on them.
 
-use std::os::unix::net::UnixDatagram;
-use std::process::Command;
-use std::time::Duration;
-
 use crate::switchover::in_sync;
 use crate::takeover::{survives, survives_in};
 use crate::trio::wait_until_in_sync;
-use crate::upgrade::build;
-use harness::{Lab, holdfast_path, wait_for};
-
-/// A node that is run the way systemd runs it with the packaged unit file.
-struct Unit<'a> {
-    lab: &'a Lab,
-    node: &'static str,
-    socket: UnixDatagram,
-    path: String,
-}
-
-impl<'a> Unit<'a> {
-    fn new(lab: &'a Lab, node: &'static str) -> Self {
-        let path = lab.scratch(&format!("{node}.notify"));
-        let socket = UnixDatagram::bind(&path).expect("cannot bind the notification socket");
-        socket
-            .set_read_timeout(Some(Duration::from_secs(60)))
-            .expect("cannot set the read timeout");
-        Self {
-            lab,
-            node,
-            socket,
-            path: path.to_str().expect("the path is not valid UTF-8").to_owned(),
-        }
-    }
-
-    /// Starts the node with `settings`. Returns its notifications up to and including `READY=1`.
-    fn start(&self, settings: &[(&str, &str)]) -> Vec<String> {
-        let notify = [("NOTIFY_SOCKET", self.path.as_str()), ("WATCHDOG_USEC", "400000")];
-        self.lab.start_node(self.node, &[settings, &notify].concat());
-        let mut messages = Vec::new();
-        while messages.last().is_none_or(|last| last != "READY=1") {
-            messages.push(self.next());
-        }
-        messages
-    }
-
-    fn next(&self) -> String {
-        let mut text = [0; 1024];
-        let len = self.socket.recv(&mut text).expect("no notification received from the node");
-        String::from_utf8_lossy(&text[..len]).trim_end().to_owned()
-    }
-
-    /// Runs the `ExecStop=` command, then sends SIGTERM regardless of the result. Returns the command's output.
-    fn stop(&self) -> String {
-        let config = self.lab.file(&format!("{}.toml", self.node));
-        let mut drain = Command::new(holdfast_path());
-        let drain = drain.args(["drain", "--wait=60", "-c"]).arg(config).output().unwrap();
-        let process = format!("/proc/{}", self.lab.pid(self.node).unwrap());
-        self.lab.signal(self.node, harness::Signal::TERM);
-        wait_for("the node to exit", 20, || !std::path::Path::new(&process).exists());
-        String::from_utf8_lossy(&[drain.stdout, drain.stderr].concat()).into_owned()
-    }
-
-    /// Emulates `systemctl restart`, starting the node with `settings`.
-    fn restart(&self, settings: &[(&str, &str)]) {
-        let messages = self.stop();
-        assert_eq!(messages, "drained: the node can be stopped\n", "node {}", self.node);
-        while self.socket.set_nonblocking(true).is_ok() && self.socket.recv(&mut [0; 1024]).is_ok()
-        {
-        }
-        self.socket.set_nonblocking(false).expect("cannot make the socket blocking");
-        self.start(settings);
-    }
-}
+use crate::unit::{Unit, restart_like_systemd};
+use crate::upgrade::{SLOW_DETECTION, build, restart_without_warnings};
+use harness::Lab;
 
 #[test]
 fn node_is_ready_when_serving_and_then_pings_the_watchdog() {
@@ -105,14 +39,23 @@ fn node_with_another_file_is_ready_only_when_in_sync() {
 }
 
 #[test]
+fn planned_restarts_log_no_warnings() {
+    for (count, order) in [("2", &["a", "b"][..]), ("3", &["a", "b", "c"])] {
+        let lab = Lab::up_with(&["--nodes", count]);
+        lab.start_with(&[SLOW_DETECTION]);
+        lab.settle();
+        restart_without_warnings(&lab, order, &[SLOW_DETECTION]);
+    }
+}
+
+#[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn clients_survive_a_rolling_restart() {
     survives(
         &[],
         |lab| {
-            let units = ["a", "b"].map(|node| Unit::new(lab, node));
-            for unit in [&units[1], &units[0], &units[1]] {
-                unit.restart(&[]);
+            for node in ["b", "a", "b"] {
+                restart_like_systemd(lab, node, &[]);
             }
         },
         in_sync,
@@ -125,9 +68,10 @@ fn clients_survive_a_simultaneous_restart_of_both_nodes() {
     survives(
         &[],
         |lab| {
-            let units = ["a", "b"].map(|node| Unit::new(lab, node));
             std::thread::scope(|scope| {
-                units.iter().for_each(|unit| drop(scope.spawn(|| unit.restart(&[]))));
+                for node in ["a", "b"] {
+                    scope.spawn(move || restart_like_systemd(lab, node, &[]));
+                }
             });
         },
         in_sync,
@@ -143,7 +87,7 @@ fn clients_survive_a_rolling_restart_of_three_nodes() {
         |lab| {
             let nodes = ["a", "b", "c"];
             for node in nodes {
-                Unit::new(lab, node).restart(&[]);
+                restart_like_systemd(lab, node, &[]);
             }
             wait_until_in_sync(lab, &nodes);
         },
@@ -163,7 +107,7 @@ fn clients_survive_a_log_version_upgrade_by_rolling_restart() {
             &[],
             |lab| {
                 for node in nodes.iter().copied() {
-                    Unit::new(lab, node).restart(&[("LAB_HOLDFAST", &other)]);
+                    restart_like_systemd(lab, node, &[("LAB_HOLDFAST", &other)]);
                 }
             },
             in_sync,

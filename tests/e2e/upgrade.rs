@@ -10,12 +10,15 @@ use serde_json::Value;
 use crate::groups::{assert_all_groups_respond, groups_at, wait_for_roles};
 use crate::relay::relay;
 use crate::replay::{TIMEOUT, accept, expect};
-use crate::switchover::{in_sync, run_command};
-use crate::takeover::{paired, role_of, serving, survives, survives_in};
-use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
+use crate::switchover::in_sync;
+use crate::takeover::{paired, serving, survives, survives_in};
+use crate::unit::restart_like_systemd;
+use harness::{Lab, VIP, elapse, holdfast_path, items, text, wait_for};
 
 /// The builds of earlier releases. Only `scripts/test --all` provides the oldest.
 pub const RELEASES: [&str; 2] = ["oldest-release", "last-release"];
+/// The last release may be built without optimization, and a stall would cause warnings.
+pub const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 
 /// Returns the path of an alternative build, which `scripts/test` puts next to the binary under test.
 pub fn build(suffix: &str) -> String {
@@ -24,53 +27,53 @@ pub fn build(suffix: &str) -> String {
     path
 }
 
-/// Returns the upgrade method from the release on node a to `target`, which is a binary or `--peer`.
-fn upgrade_method(lab: &Lab, target: &str) -> String {
-    let result = lab.holdfast("upgrade-check", "a", &[target, "--json"]);
-    let result: Value =
-        serde_json::from_str(&result).expect("the upgrade-check output is not valid JSON");
-    result["way"].as_str().expect("the upgrade-check output has no upgrade method").into()
+/// Runs `upgrade-check` on a node, and returns its JSON output.
+fn check(lab: &Lab, node: &str, arguments: &[&str]) -> Value {
+    let output = lab.try_holdfast("upgrade-check", node, &[arguments, &["--json"]].concat());
+    let verdict: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    assert_eq!(output.status.code(), Some((verdict["way"] == "none").into()), "{verdict}");
+    verdict
 }
 
-/// Drains a node and restarts it with the build under test, or with the build specified in `environment`.
-fn restart(lab: &Lab, node: &str, environment: &[(&str, &str)]) {
-    run_command(lab, node, "drain");
-    lab.run(&["kill", node]);
-    lab.start_node(node, environment);
+#[track_caller]
+fn assert_approved(verdict: &Value) {
+    assert!(verdict["way"] == "log" || verdict["way"] == "snapshot", "{verdict}");
 }
 
-/// Upgrades both nodes to the build under test, by the method that `upgrade-check` reports.
-pub fn upgrade(lab: &Lab, environment: &[(&str, &str)]) {
-    match upgrade_method(lab, &holdfast_path()).as_str() {
-        "log" => upgrade_by_log(lab, environment),
-        "snapshot" => upgrade_by_snapshots(lab, environment),
-        other => panic!("the upgrade would end all connections: upgrade-check reports {other:?}"),
+#[track_caller]
+fn assert_refused(verdict: &Value, obstacle: &str) {
+    let is_named = items(&verdict["obstacles"]).iter().any(|it| text(it).contains(obstacle));
+    assert!(verdict["way"] == "none" && is_named, "{verdict}");
+}
+
+/// Upgrades a pair whose primary is node a to the build under test. Node b is the primary afterward.
+pub fn upgrade(lab: &Lab, settings: &[(&str, &str)]) {
+    assert_approved(&check(lab, "a", &[]));
+    restart_like_systemd(lab, "b", settings);
+    ["a", "b"].iter().for_each(|node| assert_approved(&check(lab, node, &["--peer"])));
+    restart_like_systemd(lab, "a", settings);
+}
+
+/// Restarts the processes in `order`, and asserts that the build under test logs no misleading warning or error.
+pub fn restart_without_warnings(lab: &Lab, order: &[&str], settings: &[(&str, &str)]) {
+    let binary =
+        |node| std::fs::read_link(format!("/proc/{}/exe", lab.pid(node).unwrap())).unwrap();
+    let is_upgrade = binary("a") != std::fs::canonicalize(holdfast_path()).unwrap();
+    let starts: Vec<_> = order.iter().map(|node| lab.log(node).len()).collect();
+    let mut logs = String::new();
+    for (node, start) in order.iter().zip(starts) {
+        let log = restart_like_systemd(lab, node, settings);
+        logs += if is_upgrade { "" } else { &log[start..] };
     }
-}
-
-/// Upgrades node b, then node a. In between, each release follows the other release's log.
-fn upgrade_by_log(lab: &Lab, environment: &[(&str, &str)]) {
-    restart(lab, "b", environment);
-    wait_for("the upgraded node to be in sync", 20, || paired(lab, "a"));
-    assert_eq!(upgrade_method(lab, "--peer"), "log");
-    lab.await_traffic();
-    run_command(lab, "a", "switchover");
-    wait_for("the old node to be in sync", 20, || paired(lab, "b"));
-    lab.await_traffic();
-    restart(lab, "a", environment);
-}
-
-/// Upgrades b, transfers the state to it in snapshots, then upgrades a.
-fn upgrade_by_snapshots(lab: &Lab, environment: &[(&str, &str)]) {
-    restart(lab, "b", environment);
-    wait_for("node b to detect node a", 10, || role_of(lab, "b") == "spare");
-    assert_eq!(upgrade_method(lab, "--peer"), "snapshot");
-    wait_for("node a to detect node b and switch over", 10, || {
-        lab.try_holdfast("switchover", "a", &["--wait"]).status.success()
-    });
-    assert!(serving(lab, "b"));
-    lab.run(&["kill", "a"]);
-    lab.start_node("a", environment);
+    wait_for("all nodes to be in sync", 60, || lab.nodes().all(|node| lab.node(node).in_sync));
+    logs.extend(order.iter().map(|node| lab.log(node)));
+    assert!(logs.contains(" INFO "), "unexpected log format: {logs}");
+    let is_accurate = |line: &str| line.contains("voter_silent") || line.contains("backend_stale");
+    let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
+    let warnings: Vec<_> =
+        logs.lines().filter(is_warning).filter(|line| !is_accurate(line)).collect();
+    assert!(warnings.is_empty(), "{order:?}: {warnings:#?}");
 }
 
 /// A relayed connection and its backends, which must all receive the client's bytes.
@@ -99,6 +102,28 @@ impl Relayed {
 
 #[test]
 fn plain_tls_and_standby_connections_survive_an_upgrade() {
+    keep_plain_tls_and_standby_connections(|lab, settings| {
+        assert_approved(&check(lab, "a", &[]));
+        restart_without_warnings(lab, &["b", "w", "a"], settings);
+    });
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn plain_tls_and_standby_connections_survive_an_approved_rollback() {
+    keep_plain_tls_and_standby_connections(|lab, settings| {
+        restart_without_warnings(lab, &["a", "b", "w"], settings);
+        let old = build("last-release");
+        assert_approved(&check(lab, "a", &[&old]));
+        for node in ["w", "b", "a"] {
+            restart_like_systemd(lab, node, &[settings, &[("LAB_HOLDFAST", &old)]].concat());
+        }
+        lab.settle();
+    });
+}
+
+/// Opens connections on the last release, and verifies them after `restart`, which must make node b the primary.
+fn keep_plain_tls_and_standby_connections(restart: impl Fn(&Lab, &[(&str, &str)])) {
     const BACKENDS: [&str; 5] = [
         "10.77.0.10:9000",
         "10.77.0.10:9001",
@@ -114,8 +139,7 @@ fn plain_tls_and_standby_connections_survive_an_upgrade() {
     let tables = relay(8080, "swmu", &BACKENDS[..1])
         + &standby(8081, &BACKENDS[1..3])
         + &standby(8082, &BACKENDS[3..]);
-    // The last release is built without optimization, so it needs a long detection timeout.
-    let settings = [("LAB_EXTRA", tables.as_str()), ("LAB_DETECTION_MS", "1000")];
+    let settings = [("LAB_EXTRA", tables.as_str()), SLOW_DETECTION];
     let lab = Lab::up_with(&["--tls"]).with_binary(&build("last-release"));
     let listeners = BACKENDS.map(|address| lab.as_client(|| TcpListener::bind(address).unwrap()));
     listeners.iter().for_each(|listener| listener.set_nonblocking(true).unwrap());
@@ -144,7 +168,7 @@ fn plain_tls_and_standby_connections_survive_an_upgrade() {
         wait_for("only the lost backend to be stale", 10, || stale_marks(primary) == marks);
     };
     verify("a", "before the upgrade");
-    upgrade(&lab, &settings);
+    restart(&lab, &settings);
     wait_for("the upgraded pair to be in sync", 20, || paired(&lab, "b"));
     // Check this before any traffic, which could mark the backend again.
     wait_for("the stale mark to be transferred", 10, || stale_marks("b") == marks);
@@ -178,6 +202,81 @@ fn two_groups_survive_an_upgrade_from_each_release() {
     }
 }
 
+/// Opens enough connections to the echo service to use every group, and returns a function that verifies them.
+fn echo_connections(lab: &Lab) -> impl Fn() + use<> {
+    let connections: Vec<_> = (0..16).map(|_| Relayed::open(lab, 7, &[])).collect();
+    let verify = move || connections.iter().for_each(|connection| connection.echo("hello"));
+    verify();
+    verify
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn nodes_can_be_upgraded_in_any_order() {
+    for (options, order) in [
+        ("--nodes 2", "a b"),
+        ("--nodes 2", "b a"),
+        ("--register raft", "w a b"),
+        ("--groups 2 --group-by hash", "a b"),
+        ("--groups 2 --group-by hash --register raft", "b a w"),
+        ("--nodes 3", "a b c"),
+        ("--nodes 3", "b a c"),
+        ("--nodes 3", "c b a"),
+        ("--nodes 3 --groups 3 --group-by hash --copies 2", "a b c"),
+    ] {
+        eprintln!("{options}: {order}");
+        let [options, order] = [options, order].map(|words| words.split(' ').collect::<Vec<_>>());
+        let lab = Lab::up_with(&options);
+        lab.start_with(&[SLOW_DETECTION, ("LAB_HOLDFAST", &build("last-release"))]);
+        let verify = echo_connections(&lab);
+        assert_approved(&check(&lab, "a", &[]));
+        restart_without_warnings(&lab, &order, &[SLOW_DETECTION]);
+        verify();
+    }
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn rollback_is_refused_for_new_keys_and_pending_edits() {
+    let (lab, old) = (Lab::up(), build("last-release"));
+    let tables = relay(8080, "swmu", &["10.77.0.10:9000"]).replace(
+        "[[cluster.pool]]\n",
+        "[[cluster.pool]]\ncheck = \"connect\"\nbalance = \"single_writer\"\n",
+    );
+    lab.start_with(&[SLOW_DETECTION, ("LAB_EXTRA", &tables)]);
+    assert_refused(&check(&lab, "a", &[&old]), "single_writer");
+    lab.sh(r#"sed -i /single_writer/d "$LAB_DIR"/[ab].toml"#);
+    assert_refused(&check(&lab, "a", &[&old]), "balance is not in effect");
+    assert_approved(&check(&lab, "a", &[]));
+    lab.add_file("new.html", b"new");
+    assert_refused(&check(&lab, "a", &[]), "served files");
+    ["a", "b"].iter().for_each(|node| drop(lab.try_holdfast("reload", node, &[])));
+    wait_for("the rollback to be approved", 20, || check(&lab, "a", &[&old])["way"] == "snapshot");
+}
+
+#[test]
+#[ignore = "slow: run with scripts/test --all"]
+fn rollback_needs_the_retained_virtual_mac_in_the_file() {
+    let (lab, old) = (Lab::up(), build("last-release"));
+    lab.start_with(&[SLOW_DETECTION]);
+    let verify = echo_connections(&lab);
+    lab.sh(r#"sed -i '/^vmac/d' "$LAB_DIR"/[ab].toml"#);
+    assert_refused(&check(&lab, "a", &[&old]), &format!("cluster.vmac = \"{}\"", harness::VMAC));
+
+    let settings = [SLOW_DETECTION, ("LAB_HOLDFAST", &old), ("LAB_EDIT", "/^vmac/d")];
+    restart_like_systemd(&lab, "b", &settings);
+    let refusal = lab.try_holdfast("drain", "a", &["--wait=10"]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("configuration"), "{refusal:?}");
+    wait_for("node b to report the difference", 10, || {
+        check(&lab, "b", &["--peer"])["way"] == "none"
+    });
+
+    for node in ["b", "a"] {
+        restart_like_systemd(&lab, node, &settings[..2]);
+    }
+    verify();
+}
+
 /// Changes both configurations to two groups and restarts both nodes, which closes all connections. Node b must be the
 /// primary initially.
 fn migrate_to_two_groups(lab: Lab) {
@@ -207,7 +306,10 @@ fn connections_survive_an_upgrade_to_a_new_log_version() {
     let other = build("other-log");
     survives(
         &[],
-        |lab| upgrade_by_snapshots(lab, &[("LAB_HOLDFAST", &other)]),
+        |lab| {
+            assert_eq!(check(lab, "a", &[&other])["way"], "snapshot");
+            upgrade(lab, &[("LAB_HOLDFAST", &other)]);
+        },
         |lab| serving(lab, "b") && in_sync(lab),
     );
 }
