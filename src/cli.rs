@@ -93,30 +93,26 @@ Examples:
   holdfast init --join node.toml --start     on the peer or the witness, with the first node's file")]
 pub struct InitArgs {
     /// Unused address to which clients connect; repeat it for IPv4 and IPv6
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "file")]
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "join")]
     pub vip: Vec<String>,
     /// Address of this machine; the default is a stable one that reaches the peer
     #[arg(long, value_name = "ADDRESS")]
     pub address: Option<IpAddr>,
     /// Address of the second machine
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "file")]
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "join")]
     pub peer: Option<IpAddr>,
     /// TCP port of the service
-    #[arg(long, required_unless_present = "file", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, required_unless_present = "join", value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// Address or host name of each backend; its port defaults to --port
-    #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "file", num_args = 1.., value_delimiter = ',')]
+    #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "join", num_args = 1.., value_delimiter = ',')]
     pub backend: Vec<String>,
     /// Address of a third machine, whose vote prevents split brain
     #[arg(long, value_name = "ADDRESS")]
     pub witness: Option<IpAddr>,
-    /// The first node's file, or - for standard input, from which this machine's file is derived. With a witness,
-    /// use it only for a new cluster, since a voter must not forget its votes
-    #[arg(long, value_name = "FILE", group = "file", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "witness"])]
+    /// A node's file, or - for standard input, from which the file of its peer or its witness is derived
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "witness"])]
     pub join: Option<PathBuf>,
-    /// An existing node.toml or witness.toml, for which only the Raft voter's state is created
-    #[arg(long, value_name = "FILE", group = "file", exclusive = true)]
-    pub voter: Option<PathBuf>,
     /// Directory for the new file, instead of /etc/holdfast; without --join, voters also keep their state there
     #[arg(long, conflicts_with = "start")]
     pub directory: Option<PathBuf>,
@@ -216,7 +212,7 @@ pub struct RunArgs {
     /// Log level, overriding log.level: error, warn, info, debug, trace, or e.g. info,worker=debug
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Create this node's Raft state, or the cluster's key in etcd; use only once, for a new register
+    /// Create the cluster's key in etcd, or a Raft register without waiting for all voters; only for a new cluster
     #[arg(long)]
     pub init: bool,
     /// Treat this incarnation of a node as dead; use only if its machine is permanently lost. `status` shows the ID
@@ -240,9 +236,9 @@ fn parse_incarnation(text: &str) -> Result<Incarnation, String> {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  holdfast witness -c witness.toml --init     first start
-  holdfast witness -c witness.toml            subsequent starts
+  holdfast witness -c witness.toml
 
+SIGHUP (`systemctl reload holdfast-witness`) reloads the log level and the addresses of the nodes.
 Exits with 0 on SIGTERM or SIGINT, and with 1 if its state cannot be saved.")]
 pub struct WitnessArgs {
     /// Witness configuration file
@@ -251,7 +247,7 @@ pub struct WitnessArgs {
     /// Log level, overriding log.level: error, warn, info, debug, trace, or e.g. info,quorum=debug
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// Create the witness's Raft state; use only once, for a new register
+    /// Create the register without waiting for all voters; only for a new cluster
     #[arg(long)]
     pub init: bool,
 }
@@ -301,7 +297,7 @@ pub struct StatusArgs {
         default_missing_value = "1"
     )]
     pub watch: Option<f64>,
-    /// Exit with 1 unless there is a backup and all in-sync nodes agree on that
+    /// Exit with 1 unless the connections would survive the loss of the primary
     #[arg(long, conflicts_with_all = ["watch", "latency"])]
     pub check: bool,
     /// Print latency histograms instead: RX to TX, gate, link round trip, poll duration, batch size

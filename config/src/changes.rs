@@ -8,7 +8,7 @@ use controlplane::Manifest;
 use hw_profiles::Attach;
 use toml::Table;
 
-use super::{IngressSettings, NodeConfig, Rule, error::printable};
+use super::{IngressSettings, NodeConfig, Raft, Rule, error::printable};
 use Effect::{Reload, Restart, Stop, Switchover};
 
 /// What it takes to change a key, in ascending order of disruption.
@@ -115,9 +115,14 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("peer.address", Reload, |old, new| host_addresses(old, new).any(is_moved)),
     ("peer.lan", Reload, |old, new| lan_addresses(old, new).any(is_moved)),
     ("peer.link", Reload, |old, new| link_addresses(old, new).any(is_moved)),
-    ("register", Restart, |old, new| old.register != new.register),
-    ("register.kind", Stop, by!(|it| it.register.common().kind)),
-    ("register.voters", Stop, by!(|it| it.register.voters())),
+    ("register", Restart, |old, new| match voters(old, new) {
+        Some((old, new)) => old.directory != new.directory,
+        None => old.register != new.register && !old.register.gains_witness(&new.register),
+    }),
+    ("register.kind", Switchover, by!(|it| it.register.common().kind)),
+    ("register.voters", Reload, |old, new| {
+        voters(old, new).is_some_and(|(old, new)| old.others != new.others)
+    }),
     ("register.prefix", Stop, by!(|it| it.register.common().key)),
     ("admin", Restart, by!(admin_socket)),
     ("metrics", Restart, by!(metrics)),
@@ -189,7 +194,24 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
     ("peer.address", Stop, OTHER_VERSION, |old, new| host_addresses(old, new).any(versions_differ)),
     ("peer.lan", Stop, OTHER_VERSION, |old, new| lan_addresses(old, new).any(versions_differ)),
     ("peer.link", Stop, OTHER_VERSION, |old, new| link_addresses(old, new).any(versions_differ)),
+    ("register.kind", Stop, "only \"pair\" can change, and only to \"raft\"", |old, new| {
+        old.register.common().kind != new.register.common().kind
+            && !old.register.gains_witness(&new.register)
+    }),
+    ("register.voters", Switchover, "the pair gains a witness", |old, new| {
+        old.register.gains_witness(&new.register)
+    }),
+    ("register.voters", Restart, "this node's address changes", |old, new| {
+        voters(old, new).is_some_and(|(old, new)| old.address != new.address)
+    }),
+    ("register.voters", Stop, "a voter is added, removed or renamed", |old, new| {
+        voters(old, new).is_some() && old.register.common().voters != new.register.common().voters
+    }),
 ];
+
+fn voters<'a>(old: &'a NodeConfig, new: &'a NodeConfig) -> Option<(&'a Raft, &'a Raft)> {
+    old.register.raft().zip(new.register.raft())
+}
 
 const OTHER_VERSION: &str = "the IP version changes";
 

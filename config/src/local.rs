@@ -4,16 +4,27 @@ use std::{net::IpAddr, path::Path};
 
 use toml::Table;
 
-use super::{ConfigError, NodeConfig, changes::Change, source::Source};
+use super::{
+    ConfigError, NodeConfig, Register,
+    changes::{Change, Effect},
+    source::Source,
+};
 
 /// Copies the validated values of a setting from the second configuration to the first.
 type CopyValues = fn(&mut NodeConfig, &NodeConfig);
 
 /// The path of each table or key in the file.
-const SETTINGS: &[(&str, CopyValues)] = &[("peer", |to, from| {
-    to.peers.clone_from(&from.peers);
-    to.node.host.clone_from(&from.node.host);
-})];
+const SETTINGS: &[(&str, CopyValues)] = &[
+    ("peer", |to, from| {
+        to.peers.clone_from(&from.peers);
+        to.node.host.clone_from(&from.node.host);
+    }),
+    ("register.voters", |to, from| {
+        if let (Register::Raft(to), Register::Raft(from)) = (&mut to.register, &from.register) {
+            to.others.clone_from(&from.others);
+        }
+    }),
+];
 
 /// Returns whether a [changed key](Change::key) belongs to these settings.
 pub fn contains(key: &str) -> bool {
@@ -23,7 +34,7 @@ pub fn contains(key: &str) -> bool {
 
 impl Change {
     pub fn is_local(&self) -> bool {
-        contains(&self.key)
+        self.effect == Effect::Reload && contains(&self.key)
     }
 }
 
@@ -73,6 +84,6 @@ fn copy_key(to: &mut Table, from: &Table, path: &str) -> Option<()> {
         Some((name, rest)) => {
             copy_key(to.get_mut(name)?.as_table_mut()?, from.get(name)?.as_table()?, rest)
         }
-        None => to.insert(path.into(), from.get(path)?.clone()).map(drop),
+        None => to.get_mut(path).zip(from.get(path)).map(|(to, from)| to.clone_from(from)),
     }
 }

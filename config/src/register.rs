@@ -52,7 +52,7 @@ pub struct Fence {
 #[derive(Debug, Clone, Serialize)]
 pub struct Common {
     pub(super) kind: &'static str,
-    voters: Vec<String>,
+    pub(super) voters: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<String>,
 }
@@ -62,10 +62,13 @@ impl Register {
         !matches!(self, Self::Pair(None))
     }
 
-    /// Returns each Raft voter's name and address.
-    pub(super) fn voters(&self) -> Vec<(String, SocketAddr)> {
-        let Self::Raft(raft) = self else { return Vec::new() };
-        [&raft.others[..], &[(raft.name.clone(), raft.address)]].concat()
+    pub fn raft(&self) -> Option<&Raft> {
+        if let Self::Raft(raft) = self { Some(raft) } else { None }
+    }
+
+    /// Returns whether this is a pair that gains a witness in `new`.
+    pub fn gains_witness(&self, new: &Register) -> bool {
+        matches!((self, new), (Self::Pair(_), Self::Raft(_)))
     }
 
     pub fn common(&self) -> Common {
@@ -122,8 +125,10 @@ pub fn for_node(
             Some(Register::Pair(fence(section, check)))
         }
         Kind::Raft => {
-            let hint = "remove it, or set register.kind = \"pair\"; Raft does not need fencing";
-            check.require(section.fence.is_empty(), "register.fence", "is set", hint);
+            // A pair that is gaining a witness needs its fence until the change has taken effect.
+            let has_fence = fence(section, check).is_some();
+            let hint = "remove it; Raft does not need fencing";
+            check.require(!has_fence || others.len() == 1, "register.fence", "is set", hint);
             let nodes = || others.iter().copied().chain([me]);
             for name in nodes() {
                 let role = if name == me { "this node" } else { "its peer" };

@@ -9,7 +9,7 @@ use std::{
 use controlplane::Manifest;
 use toml::{Table, Value};
 
-use super::{ConfigError, IngressSettings, NodeConfig, validate::derived_vmac};
+use super::{ConfigError, IngressSettings, NodeConfig, Register, validate::derived_vmac};
 
 /// The keys under `[cluster]` that name files, by list. Their values may differ between nodes.
 const PATH_KEYS: [(&str, &[&[&str]]); 2] = [
@@ -24,6 +24,9 @@ const PATH_KEYS: [(&str, &[&[&str]]); 2] = [
     ),
     ("pool", &[&["check_ca_file"]]),
 ];
+
+/// A key that a node with the `pair` register adds to the table that it shares.
+const HAS_FENCE: &str = "pair_has_fence";
 
 /// A file that has been parsed successfully.
 #[derive(Clone, Default)]
@@ -93,17 +96,29 @@ impl NodeConfig {
             unreachable!("a valid file has a [cluster] table")
         };
         cluster.remove("secret");
+        if let Register::Pair(fence) = &self.register {
+            cluster.insert(HAS_FENCE.into(), fence.is_some().into());
+        }
         Manifest::new(cluster.to_string())
     }
 
     /// Returns this node's configuration with a peer's `[cluster]` table. With `own_paths`, the files of services and
-    /// pools that both have are those that this node names.
+    /// pools that both have are those that this node names. A witness that the peer lacks is left out.
     ///
     /// # Errors
     /// Fails if the table is invalid, by itself or together with this node's other tables.
     pub fn with_cluster(&self, shared: &str, own_paths: bool) -> Result<NodeConfig, String> {
         let mut cluster = strict_toml::to_table(shared).map_err(|error| error.to_string())?;
         let mut file = self.source.table();
+        if let (Some(has_fence), Register::Raft(_), Some(Value::Table(register))) =
+            (cluster.remove(HAS_FENCE), &self.register, file.get_mut("register"))
+        {
+            if has_fence == true.into() && !register.contains_key("fence") {
+                return Err("the pair needs register.fence until it uses the witness".into());
+            }
+            register.insert("kind".into(), "pair".into());
+            register.remove("voters");
+        }
         let own = file.remove("cluster").unwrap_or(Table::new().into());
         cluster.extend(own.get("secret").map(|secret| ("secret".to_owned(), secret.clone())));
         for (list, groups) in PATH_KEYS.into_iter().filter(|_| own_paths) {

@@ -21,6 +21,22 @@ pub struct WitnessConfig {
     pub log: Log,
 }
 
+impl WitnessConfig {
+    /// Returns the keys that differ in `new`, other than the log level and the addresses of the other voters.
+    pub fn keys_that_need_a_restart(&self, new: &Self) -> impl Iterator<Item = &'static str> {
+        let names = |it: &Self| Vec::from_iter(it.raft.others.iter().map(|(name, _)| name.clone()));
+        let keys = [
+            ("cluster.name", self.cluster != new.cluster),
+            ("cluster.secret", self.secret.derive("comparison") != new.secret.derive("comparison")),
+            ("witness.name", self.raft.name != new.raft.name),
+            ("register.voters", self.raft.address != new.raft.address || names(self) != names(new)),
+            ("register.folder", self.raft.directory != new.raft.directory),
+            ("log.format", self.log.format != new.log.format),
+        ];
+        keys.into_iter().filter_map(|(key, differs)| differs.then_some(key))
+    }
+}
+
 /// Reads and validates the file at `path`, with the same warnings as [`super::load`].
 ///
 /// # Errors

@@ -124,6 +124,8 @@ pub struct Directive {
     /// Whether this node holds no state and is incompatible with a reachable peer. Set only if there are several
     /// groups.
     pub differs: bool,
+    /// In the first group, the peer to which this node must pass all its groups, so that it can restart.
+    pub yields_to: Option<PeerIndex>,
 }
 
 impl Directive {
@@ -142,6 +144,7 @@ impl Directive {
         converts_to: 0,
         primary: None,
         differs: false,
+        yields_to: None,
     };
 }
 
@@ -232,4 +235,6 @@ pub struct Report {
     pub conflict_us: Option<u64>,
     /// The first group's [`Directive::differs`]. The incompatible peer may serve all traffic and have no other groups.
     pub first_group_differs: bool,
+    /// The first group's [`Directive::yields_to`].
+    pub yields_to: Option<PeerIndex>,
 }

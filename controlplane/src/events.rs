@@ -302,7 +302,7 @@ table! {
          corrupted in transit or forged", path_name(*path);
     RegisterDelayed { what, for_us } => "register_delays", Error,
         "request {what} has had no response from a majority of the register's voters for {}; roles cannot change \
-         until then; check that a majority of the voters is running and reachable", Ms(*for_us);
+         until then; see the register line of `holdfast status`", Ms(*for_us);
     AwaitingHolder { holder } => "awaits_holder", Error, "{}", awaits_holder(*holder);
     Fencing { peer, what } => "fencing", Warning,
         "{peer} is unresponsive on all paths but may still be running: fencing it in order {what}";
@@ -341,7 +341,7 @@ pub fn awaits_holder(holder: NodeId) -> String {
     let incarnation = holder.incarnation;
     format!(
         "waiting for {holder} (incarnation {incarnation}), which is unreachable and may hold the \
-         connections; start {holder}, \
+         connections; start {holder}, check that both nodes have loaded each other's addresses, \
          or, if it is permanently lost, restart this node with --assume-ended {incarnation}, which \
          drops the connections"
     )

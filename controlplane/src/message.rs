@@ -29,7 +29,7 @@ use thiserror::Error;
 
 use crate::identity::{MAX_NAME_BYTES, NodeId, NodeName};
 use crate::node_state::NodeState;
-use crate::register::{MAX_IN_SYNC, View};
+use crate::register::{MAX_IN_SYNC, RegisterKind, View};
 use crate::status::LanState;
 
 const MAGIC: [u8; 4] = *b"HFCP";
@@ -92,6 +92,10 @@ const SELECTS: u16 = 32768;
 /// a heartbeat with an unknown flag. With a different link version, such a release still sees the sender, but refuses
 /// to share a log with it.
 const KEY_EXCHANGE: u16 = 256;
+/// The upper bits of the state byte describe the register.
+const STATE_MASK: u8 = 0x1f;
+const LACKS_VOTERS: u8 = 0x20;
+const REGISTER_SHIFT: u8 = 6;
 
 /// The key exchange data in a heartbeat, used for forward secrecy (`peers/exchange.rs`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +144,10 @@ pub struct Heartbeat {
     /// The sender is the primary, and will switch over to the receiver once that runs the `offered` configuration. Not
     /// sent to nodes with a log version below 7.
     pub selects: bool,
+    /// Nodes with a log version below 7 neither send nor accept this field and the next.
+    pub register: Option<RegisterKind>,
+    /// The sender could not change the view after the loss of another node.
+    pub lacks_voters: bool,
     /// The IDs of the sender's shared keys. The first key is used for encryption.
     pub keys: ArrayVec<KeyId, MAX_KEYS>,
     pub log_version: u16,
@@ -348,7 +356,8 @@ impl Heartbeat {
             | flag(self.frozen, FROZEN)
             | flag(matches!(self.key_exchange, KeyExchange::PublicKey(_)), PUBLIC_KEY);
         out.u16(self.priority);
-        out.put(&[self.state as u8]);
+        let register = self.register.map_or(0, |kind| kind as u8) << REGISTER_SHIFT;
+        out.put(&[self.state as u8 | register | if self.lacks_voters { LACKS_VOTERS } else { 0 }]);
         out.u16(flags);
         out.u16(self.log_version);
         out.u16(self.link_version | flag(self.key_exchange != KeyExchange::Off, KEY_EXCHANGE));
@@ -373,7 +382,8 @@ impl Heartbeat {
 
     fn read(reader: &mut Reader<'_>) -> Option<Heartbeat> {
         let priority = reader.u16()?;
-        let state = NodeState::from_byte(reader.u8()?)?;
+        let state_byte = reader.u8()?;
+        let state = NodeState::from_byte(state_byte & STATE_MASK)?;
         let flags = reader.u16()?;
         let lan = match (flags & LAN_RESPONDING != 0, flags & LAN_SILENT != 0) {
             (false, false) => LanState::Untested,
@@ -425,6 +435,8 @@ impl Heartbeat {
             admitting: flags & ADMITTING != 0,
             switching_over: flags & SWITCHING_OVER != 0,
             selects: flags & SELECTS != 0,
+            register: RegisterKind::from_number(state_byte >> REGISTER_SHIFT),
+            lacks_voters: state_byte & LACKS_VOTERS != 0,
             keys,
             log_version,
             link_version: link_version & !KEY_EXCHANGE,
@@ -557,7 +569,7 @@ mod tests {
             numbers in any::<(u16, u16, u16, u64, u64, u16, u16)>(),
             state in 1u8..=7,
             flags in any::<(bool, bool, bool, bool, bool, bool, bool)>(),
-            (admitting, switching_over, selects, frozen) in any::<(bool, bool, bool, bool)>(),
+            (admitting, switching_over, selects, frozen, lacks_voters, kind) in any::<(bool, bool, bool, bool, bool, u8)>(),
             lagging_links in any::<[bool; MAX_LINKS]>(),
             lan in prop::sample::select(&[LanState::Untested, LanState::Answers, LanState::Silent]),
             log in prop::option::of((1..u64::MAX).prop_map(Epoch)),
@@ -584,6 +596,8 @@ mod tests {
                 admitting,
                 switching_over,
                 selects,
+                register: RegisterKind::from_number(kind % 4),
+                lacks_voters,
                 keys: keys.into_iter().map(KeyId).collect(),
                 log_version: numbers.1,
                 link_version: numbers.6 & !KEY_EXCHANGE,

@@ -53,6 +53,9 @@ pub struct MemberStatus {
     pub in_sync: Vec<String>,
     /// Whether there is a backup, and all in-sync nodes are reachable and agree on the view.
     pub pair_in_sync: bool,
+    /// What could prevent a takeover although the group is in sync.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub takeover_obstacle: Option<String>,
     /// The other nodes, in configuration order.
     pub peers: Vec<PeerStatus>,
     /// The IDs of this node's shared keys, starting with the key used for encryption.
@@ -74,6 +77,14 @@ pub struct MemberStatus {
     pub standby: bool,
     pub refusals: Vec<Refusal>,
     pub counters: MemberCounters,
+}
+
+impl MemberStatus {
+    /// Returns whether the connections would survive the loss of the primary, given the faults detected so far.
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        (self.pair_in_sync || self.standby) && self.takeover_obstacle.is_none()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

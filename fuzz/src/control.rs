@@ -222,6 +222,8 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
         admitting: action.wait & 0x400 != 0,
         switching_over: action.wait & 0x800 != 0,
         selects: action.wait & 0x880 == 0x880,
+        register: controlplane::register::RegisterKind::from_number(action.state >> 6),
+        lacks_voters: bit(7),
         keys: keys().ids().collect(),
         log_version: 2 + u16::from(bit(5)),
         link_version: 3 + u16::from(action.wait & 0x7000 == 0x7000),

@@ -10,16 +10,15 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use config::{Cidr, Host, Raft, Register, Secret};
+use config::{Cidr, Host, Raft, Register};
 use host::Topology;
-use quorum::thread::Prepared;
 use serde_json::Value;
 
 use crate::{
     cli::InitArgs,
     machine::{netdev, system::System},
     output::text::shell_word,
-    run::{random_bytes, register},
+    run::random_bytes,
 };
 
 const VOTER_PORT: u16 = 7500;
@@ -32,17 +31,6 @@ enum Draft {
 }
 
 pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
-    if let Some(file) = &args.voter {
-        let text = strict_toml::read_text(file)
-            .with_context(|| format!("cannot read {}", file.display()))?;
-        let is_witness = text.parse::<toml::Table>().is_ok_and(|it| it.contains_key("witness"));
-        let draft = if is_witness { Draft::Witness(text) } else { Draft::Node(text) };
-        create_voter(
-            validate(&draft, file)?
-                .context("--voter needs a file whose register.kind is \"raft\"")?,
-        )?;
-        return Ok(ExitCode::SUCCESS);
-    }
     let topology = Topology::read().context("cannot list this machine's addresses")?;
     let draft = match &args.join {
         Some(file) => derive(file, &topology)?,
@@ -62,7 +50,9 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
         ),
         _ => anyhow::anyhow!("cannot write {}: {error}", path.display()),
     })?;
-    voter.map_or(Ok(()), create_voter).inspect_err(|_| drop(fs::remove_file(&path)))?;
+    voter
+        .map_or(Ok(()), |raft| check_voter(&raft))
+        .inspect_err(|_| drop(fs::remove_file(&path)))?;
     let (file, mut out) = (shell_word(&path.display().to_string()), io::stdout());
     writeln!(out, "Wrote {file}.")?;
     if args.start {
@@ -97,34 +87,23 @@ pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the settings of this machine's voter, if it has one.
-fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Option<(Raft, String, Secret)>> {
+fn validate(draft: &Draft, path: &Path) -> anyhow::Result<Option<Raft>> {
     Ok(match draft {
-        Draft::Witness(text) => {
-            let config = config::witness::parse(text, path, &mut Vec::new())?;
-            Some((config.raft, config.cluster, config.secret))
-        }
-        Draft::Node(text) => {
-            let config = config::parse(text, path, &mut Vec::new())?;
-            let Register::Raft(raft) = config.register else { return Ok(None) };
-            Some((raft, config.cluster.name, config.cluster.secret))
-        }
+        Draft::Witness(text) => Some(config::witness::parse(text, path, &mut Vec::new())?.raft),
+        Draft::Node(text) => config::parse(text, path, &mut Vec::new())?.register.raft().cloned(),
     })
 }
 
-fn create_voter((raft, cluster, secret): (Raft, String, Secret)) -> anyhow::Result<()> {
+fn check_voter(raft: &Raft) -> anyhow::Result<()> {
     let state = raft.directory.join("register.state");
     ensure!(
         !state.exists(),
-        "cannot create {}: it already exists; to start a new cluster, stop all voters and delete that file on each",
+        "{} is left from an earlier setup; stop Holdfast on this machine and delete that file",
         state.display()
     );
-    // A failure after the state has been written would make the next attempt fail too.
-    UdpSocket::bind(raft.address).with_context(|| {
+    UdpSocket::bind(raft.address).map(drop).with_context(|| {
         format!("cannot use UDP {} for the voter; stop any running node first", raft.address)
-    })?;
-    Prepared::new(register::setup(&raft, (&cluster, &secret), 1, true)?)
-        .map(drop)
-        .context("cannot create the voter's state")
+    })
 }
 
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
@@ -322,7 +301,8 @@ fn derive(file: &Path, topology: &Topology) -> anyhow::Result<Draft> {
         )));
     }
     bail!(
-        "this machine has neither the peer's address {peer} nor a witness's; run this command on one of those machines"
+        "this machine has neither the peer's address {peer} nor a witness's; run this command on one of those machines, \
+         or, to replace one, first change its address in the file"
     )
 }
 

@@ -118,7 +118,9 @@ pub fn describe(report: &ReloadReport) -> String {
     let ReloadReport { holds, changes, waits_for, differs, renewed, .. } = report;
     let renewal = |service| format!("service {service} now uses its new TLS files on this node\n");
     let mut text: String = renewed.iter().map(renewal).collect();
-    for change in report.keys.iter().filter(|change| config::local::contains(&change.key)) {
+    let is_local =
+        |it: &&KeyChange| it.effect == Effect::Reload.name() && config::local::contains(&it.key);
+    for change in report.keys.iter().filter(is_local) {
         text += &format!("the new value of {} is now in effect on this node\n", change.key);
     }
     text += &match changes.is_empty() {

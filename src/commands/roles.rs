@@ -147,7 +147,7 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Gives the peers time to learn that this node has left. In a pair, only its heartbeats tell the successor to serve the
+/// Gives the peers time to learn that this node has left. In a pair, only its heartbeats make the successor serve the
 /// snapshots that it has received. They also mark its exit as planned.
 fn await_notice(client: &AdminClient, deadline: Instant) {
     let Ok(before) = client.status() else { return };

@@ -27,7 +27,8 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     warnings::log(&ignored);
     let cluster = (config.cluster.as_str(), &config.secret);
     let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
-    let voter = Prepared::new(setup)?.start(Vec::new())?;
+    let voter = Prepared::new(setup)?;
+    let (addresses, voter) = (voter.addresses(), voter.start(Vec::new())?);
     info!(
         witness = config.raft.name,
         cluster = config.cluster,
@@ -38,8 +39,14 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let reload = || {
         let mut ignored = Vec::new();
         match witness::load(&args.config, &mut ignored) {
-            Ok(config) => log.change_level(&config.log),
-            Err(error) => warn!("log level left unchanged: invalid configuration: {error}"),
+            Ok(new) => {
+                log.change_level(&new.log);
+                addresses.send_replace(register::other_voters(&new.raft));
+                for key in config.keys_that_need_a_restart(&new) {
+                    warn!("cannot change {key} by a reload; restart the witness");
+                }
+            }
+            Err(error) => warn!("cannot reload: invalid configuration: {error}"),
         }
         warnings::log(&ignored);
     };

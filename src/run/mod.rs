@@ -277,7 +277,7 @@ fn start(
         .context("cannot start the connection logging thread")?;
     let names = ResolverThread::start(&configs, &built.queries)
         .context("cannot start the DNS resolver thread")?;
-    let health = register_task.as_ref().map(RegisterThread::health);
+    let register = register_task.as_ref().map(RegisterThread::handle);
     let nic_status = nics::NicStatus::default();
     let nics = nics::start(config, ports, member_queries.clone(), nic_status.clone())
         .context("cannot start the NIC monitoring thread")?;
@@ -288,7 +288,7 @@ fn start(
         clock,
         queries,
         history,
-        health,
+        register,
         nic_status,
     );
     let sources = Arc::new(sources);

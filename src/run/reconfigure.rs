@@ -15,8 +15,10 @@ use config::{
 };
 use controlplane::{Need, NodeState, PrimaryConfig, RoleCommand};
 use crossbeam::channel::Receiver;
+use engine::content::Content;
 use replication::Incarnation;
 use tracing::{debug, info};
+use worker::Revision;
 
 use super::{
     api::Sources,
@@ -59,40 +61,55 @@ pub fn start(
 fn meet_need(node: &Sources, configs: &ConfigStore) -> Result<Option<NodeConfig>, RequestError> {
     // While the lock is held, the members' offer is the store's newest.
     let newest = configs.lock();
-    let next = match node.need()? {
-        None => return Ok(None),
-        Some(Need::Approval) => match node.misfit(&newest.settings)? {
-            Some(misfit) => Err(misfit.to_string()),
-            None => return node.approve(newest.number).map(|()| None),
-        },
-        // Another group may still be switching over to the same configuration.
-        Some(Need::RestartWith(_) | Need::RestartUnused) if !is_spare(node, false)? => {
+    let Some((group, need)) = node.need()? else { return Ok(None) };
+    let (members, running) = (node.members()?, &configs.current().config);
+    let next = match &need {
+        Need::Approval => return check_fit(node, group, &newest.settings).map(|()| None),
+        Need::Conversion(target) => {
+            match following(&newest.file, running, target) {
+                Err(reason) => node.respond(group, Err(reason))?,
+                Ok((config, content)) => {
+                    let settings = configs.revisions(&config, &content.into(), target.number());
+                    node.pass_settings(&settings)?;
+                    check_fit(node, group, &settings)?;
+                }
+            }
             return Ok(None);
         }
-        Some(Need::RestartWithOffer | Need::RestartUnused) => check_files(newest.file.clone()),
-        Some(Need::RestartWith(primary)) => {
-            following(&newest.file, &configs.current().config, &primary)
+        _ if members.iter().any(|it| it.drained || it.state == NodeState::Primary) => {
+            return Ok(None);
         }
+        Need::RestartUnused if members.iter().any(|it| it.state != NodeState::Spare) => {
+            return Ok(None);
+        }
+        Need::RestartWithOffer | Need::RestartUnused => load_files(newest.file.clone()),
+        Need::RestartWith(primary) => following(&newest.file, running, primary),
     };
-    let unless_failed = |next: NodeConfig| match &newest.failure {
+    let unless_failed = |(next, _): (NodeConfig, Content)| match &newest.failure {
         Some((digest, error)) if digest == next.manifest().digest() => Err(error.clone()),
         _ => Ok(next),
     };
     match next.and_then(unless_failed) {
-        Err(reason) => node.decline(&reason).map(|()| None),
+        Err(reason) => node.respond(group, Err(reason)).map(|()| None),
         Ok(next) => {
-            let changes = changes::between(&configs.current().config, &next);
+            let changes = changes::between(running, &next);
             let keys: Vec<_> = changes.iter().map(|change| change.key.as_str()).take(10).collect();
             info!(keys = keys.join(","), "restarting with the cluster's configuration");
-            Ok(drain(node)?.then_some(next))
+            Ok(drain(node, &need)?.then_some(next))
         }
     }
 }
 
+fn check_fit(node: &Sources, group: usize, settings: &[Arc<Revision>]) -> Result<(), RequestError> {
+    let number = settings.first().map_or(0, |it| it.number);
+    node.respond(group, node.misfit(settings)?.map_or(Ok(number), |it| Err(it.to_string())))
+}
+
 /// The files may have changed since the reload. Without them, the node could not even return to its previous configuration.
-fn check_files(config: NodeConfig) -> Result<NodeConfig, String> {
-    content_loader::load(&config.content_roots, |_| {}).map_err(|error| error.to_string())?;
-    TlsServices::load(&config, &mut Vec::new()).map(|_| config)
+fn load_files(config: NodeConfig) -> Result<(NodeConfig, Content), String> {
+    let content =
+        content_loader::load(&config.content_roots, |_| {}).map_err(|error| error.to_string())?;
+    TlsServices::load(&config, &mut Vec::new()).map(|_| (config, content))
 }
 
 /// Returns the configuration with which this node can join `primary`, or what prevents that.
@@ -100,7 +117,7 @@ fn following(
     file: &NodeConfig,
     running: &NodeConfig,
     primary: &PrimaryConfig,
-) -> Result<NodeConfig, String> {
+) -> Result<(NodeConfig, Content), String> {
     let joining = |own_paths| {
         let config = file.with_cluster(&primary.source, own_paths)?;
         let own = file.clone().succeeding(&config);
@@ -116,7 +133,7 @@ fn following(
         let is_awaited = own.manifest() != running.manifest()
             && primary.offered.is_some_and(|[config, _]| config == *own.manifest().digest());
         if is_awaited {
-            return check_files(own);
+            return load_files(own);
         }
         let content = content_loader::load(&config.content_roots, |_| {});
         let content = content.map_err(|error| error.to_string())?;
@@ -132,29 +149,30 @@ fn following(
                     Vec::from_iter(roots).join(", ")
                 ))
             }
-            _ => TlsServices::load(&config, &mut Vec::new()).map(|_| config),
+            _ => TlsServices::load(&config, &mut Vec::new()).map(|_| (config, content)),
         }
     };
     // The pending change may itself be a path.
     joining(true).or_else(|error| joining(false).map_err(|_| error))
 }
 
-/// Returns whether the node is a spare in all groups, and whether it is also drained as given.
-fn is_spare(node: &Sources, drained: bool) -> Result<bool, RequestError> {
-    Ok(node.members()?.iter().all(|it| it.state == NodeState::Spare && it.drained == drained))
-}
-
 /// Returns whether the node has given up all roles. A drained node gets no new ones, so it can then stop safely.
-fn drain(node: &Sources) -> Result<bool, RequestError> {
+fn drain(node: &Sources, need: &Need) -> Result<bool, RequestError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     while Instant::now() < deadline {
-        // A switchover of another group can be refused or fail, so the command is repeated.
+        // A group that is still starting refuses the command, so it is repeated.
         let _refused = node.role_command(RoleCommand::Drain);
         thread::sleep(RETRY_INTERVAL);
-        if is_spare(node, true) == Ok(true) {
+        let (Ok(members), Ok(current)) = (node.members(), node.need()) else { continue };
+        // If the primary has failed in the meantime, its configuration may no longer apply.
+        let is_outdated =
+            matches!(need, Need::RestartWith(_)) && current.is_none_or(|(_, it)| it != *need);
+        if is_outdated || members.iter().any(|it| it.state == NodeState::Primary) {
+            break;
+        }
+        if members.iter().all(|it| it.state == NodeState::Spare && it.drained) {
             return Ok(true);
         }
     }
-    node.role_command(RoleCommand::Undrain)?;
-    node.decline("this node could not pass its groups to another node").map(|()| false)
+    node.role_command(RoleCommand::Undrain).map(|_| false)
 }

@@ -1,34 +1,33 @@
 //! Opens a node's register and starts its thread.
 
-mod health;
+mod handle;
+
+use std::net::SocketAddr;
 
 use anyhow::Context;
-use controlplane::{
-    AnyRegister, FencedRegister, NodeName, PairRegister, QuorumChannels, QuorumRegister, View,
-};
+use controlplane::{AnyRegister, FencedRegister, NodeName, PairRegister, QuorumRegister, View};
 use quorum::{
     Key,
-    thread::{Prepared, Setup},
+    thread::{Addresses, Prepared, Setup},
 };
 
 use super::fence;
 use config::{Etcd, Fence, NodeConfig, Raft, Register, Secret};
-pub use health::Health;
+pub use handle::Handle;
 
 #[derive(Debug)]
 pub enum RegisterThread {
-    Raft(quorum::thread::RegisterThread),
+    Raft(quorum::thread::RegisterThread, Addresses),
     /// One thread per group.
     Etcd(Vec<etcd::thread::RegisterThread>),
 }
 
 impl RegisterThread {
-    /// Subscribes to the register's status.
-    pub fn health(&self) -> Health {
+    pub fn handle(&self) -> Handle {
         match self {
-            Self::Raft(thread) => Health::Raft(thread.status()),
+            Self::Raft(thread, addresses) => Handle::Raft(thread.status(), addresses.clone()),
             Self::Etcd(threads) => {
-                Health::Etcd(threads.iter().map(|thread| thread.status()).collect())
+                Handle::Etcd(threads.iter().map(|thread| thread.status()).collect())
             }
         }
     }
@@ -39,13 +38,13 @@ impl RegisterThread {
     /// Returns the thread's error if it had already failed.
     pub fn stop(self) -> anyhow::Result<()> {
         match self {
-            Self::Raft(thread) => Ok(thread.end()?),
+            Self::Raft(thread, _) => Ok(thread.end()?),
             Self::Etcd(threads) => threads.into_iter().try_for_each(|thread| Ok(thread.end()?)),
         }
     }
 }
 
-/// Opens a register for each group. The thread runs until it is dropped. If `init` is set, the state is created.
+/// Opens a register for each group. The thread runs until it is dropped. `init` declares that the register is new.
 pub fn open(
     config: &NodeConfig,
     incarnation: u64,
@@ -65,9 +64,11 @@ pub fn open(
             let cluster = (config.cluster.name.as_str(), &config.cluster.secret);
             let voter = Prepared::new(setup(raft, cluster, incarnation, init)?)
                 .context("cannot start the register's voter")?;
-            let (registers, channels) =
-                (0..groups).map(|group| binding(voter.view(group).clone())).unzip();
-            Ok((registers, Some(RegisterThread::Raft(voter.start(channels)?))))
+            let (registers, channels): (Vec<_>, _) =
+                (0..groups).map(|group| voter.voter().register(group)).unzip();
+            let addresses = voter.addresses();
+            let thread = RegisterThread::Raft(voter.start(channels)?, addresses);
+            Ok((registers.into_iter().map(AnyRegister::Quorum).collect(), Some(thread)))
         }
         Register::Etcd(etcd) => {
             let (registers, threads) =
@@ -77,9 +78,16 @@ pub fn open(
     }
 }
 
-fn binding(view: View) -> (AnyRegister, QuorumChannels) {
-    let (register, channels) = QuorumRegister::new(view);
-    (AnyRegister::Quorum(register), channels)
+/// Returns why a node that runs `running` cannot gain the witness of `new`, if it cannot. Blocks for up to 2 s.
+pub fn witness_obstacle(running: &NodeConfig, new: &NodeConfig) -> Option<String> {
+    let (Register::Pair(_), Register::Raft(raft)) = (&running.register, &new.register) else {
+        return None;
+    };
+    let probe = || {
+        let cluster = (new.cluster.name.as_str(), &new.cluster.secret);
+        anyhow::Ok(quorum::probe_witness(&setup(raft, cluster, super::incarnation()?.0, false)?)?)
+    };
+    probe().err().map(|error| format!("cannot add the witness: {error}"))
 }
 
 /// Opens the etcd registers without waiting for etcd. Until it responds, the node has no view and cannot change it.
@@ -93,8 +101,8 @@ fn open_etcd(
         etcd::thread::create_group_keys(&setup, groups)?;
     }
     let start = |group| {
-        let (register, channels) = binding(View::default());
-        Ok((register, setup.for_group(group).start(channels)?))
+        let (register, channels) = QuorumRegister::new(View::default());
+        Ok((AnyRegister::Quorum(register), setup.for_group(group).start(channels)?))
     };
     (0..groups).map(start).collect()
 }
@@ -119,17 +127,20 @@ pub fn setup(
     incarnation: u64,
     init: bool,
 ) -> anyhow::Result<Setup> {
-    let other = |(name, address): &(String, _)| Ok((NodeName::new(name)?, *address));
-    let others: Result<Vec<_>, controlplane::NameError> = raft.others.iter().map(other).collect();
     Ok(Setup {
         cluster: cluster.to_owned(),
         key: Key::derive(cluster, &secret.derive("register datagrams")),
         me: NodeName::new(&raft.name)?,
         address: raft.address,
-        peers: others?,
+        peers: other_voters(raft),
         witness: raft.witness.as_deref().map(NodeName::new).transpose()?,
         directory: raft.directory.clone(),
         init,
         incarnation,
     })
+}
+
+pub fn other_voters(raft: &Raft) -> Vec<(NodeName, SocketAddr)> {
+    let valid = |name| NodeName::new(name).expect("the names have been validated");
+    raft.others.iter().map(|(name, address)| (valid(name), *address)).collect()
 }

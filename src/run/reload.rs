@@ -17,7 +17,7 @@ use engine::{content::Content, settings::PoolSettings, shard::Misfit};
 use tracing::{info, warn};
 use worker::{Revision, checks::Findings};
 
-use super::{logging::Logging, marks::MarkStore};
+use super::{logging::Logging, marks::MarkStore, register::witness_obstacle};
 use crate::certificates::{Certificates, TlsServices};
 use config::{
     NodeConfig,
@@ -266,15 +266,10 @@ impl ConfigStore {
         let effect = changes.iter().map(|change| change.effect).max().unwrap_or(Effect::Reload);
         let mut offer =
             Offer { needs_switchover: effect > Effect::Reload, ..config.offer(&content) };
-        let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
-        let checks = Arc::new(checks.with_marks(self.marks.marks_for(&config.cluster)));
-        let number = offer.number();
-        let revision = |group| {
-            let (content, checks) = (Arc::clone(&content), Arc::clone(&checks));
-            Arc::new(Revision { number, config: config.settings(group), content, checks })
+        let settings = match effect > Effect::Switchover {
+            true => Vec::new(),
+            false => self.revisions(&config, &content, offer.number()),
         };
-        let groups = if effect > Effect::Switchover { 0 } else { config.cluster.groups };
-        let settings: Vec<_> = (0..groups).map(revision).collect();
         offer.refusal = match effect {
             Effect::Reload => tls_obstacle(&self.started, &config).map(Into::into),
             Effect::Switchover => node.misfit(&settings)?.map(|misfit| {
@@ -286,7 +281,24 @@ impl ConfigStore {
             let conflict = current.config.local_conflict(&config, &self.path);
             offer.refusal = conflict.or(node.local_obstacle(&current.config, &config)?);
         }
+        offer.refusal = offer.refusal.or_else(|| witness_obstacle(&current.config, &config));
         Ok(Proposal { config, content, changes, offer, settings })
+    }
+
+    /// Returns each group's settings.
+    pub fn revisions(
+        &self,
+        config: &NodeConfig,
+        content: &Arc<Content>,
+        number: u64,
+    ) -> Vec<Arc<Revision>> {
+        let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
+        let checks = Arc::new(checks.with_marks(self.marks.marks_for(&config.cluster)));
+        let revision = |group| {
+            let (content, checks) = (Arc::clone(content), Arc::clone(&checks));
+            Arc::new(Revision { number, config: config.settings(group), content, checks })
+        };
+        (0..config.cluster.groups).map(revision).collect()
     }
 
     /// Applies the local settings of `file`. All loaded configurations adopt them, because any of those may become the
@@ -311,9 +323,13 @@ impl ConfigStore {
         info!(files = content.len(), bytes = content.size(), "configuration and files loaded");
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let is_active = offer.digests() == active.map(|manifest| *manifest.digest());
-        let keys = changes.into_iter().map(|change| change.key);
-        let (applied, pending): (Vec<_>, _) =
-            keys.partition(|key| offer.refusal.is_none() && config::local::contains(key));
+        let keys = |are_applied| {
+            let changes = changes
+                .iter()
+                .filter(|it| (offer.refusal.is_none() && it.is_local()) == are_applied);
+            Vec::from_iter(changes.map(|change| change.key.clone()))
+        };
+        let (applied, pending) = (keys(true), keys(false));
         if !applied.is_empty() {
             self.apply_local(&config, node)?;
             info!(keys = applied.join(","), "local settings changed");

@@ -42,7 +42,7 @@ register_silent: etcd is unreachable, so roles cannot change. Action: Check etcd
 register_unfit: The etcd key is missing or has an unexpected value. Action: [Repair the key](high-availability.md#etcd).
 register_voter_ended: This voter stopped because it could not save its state. Action: Repair the disk, and restart the process.
 voter_heard: Another Raft voter became reachable.
-voter_silent: Another Raft voter became unreachable. Action: Restore it before another failure leaves the voters \
+voter_silent: A Raft voter has been unreachable for 10 s. Action: Restore it before another failure leaves the voters \
     without a majority.
 ";
 

@@ -32,8 +32,6 @@ fn one_command_on_each_machine_makes_a_pair() {
     for host in ["b", "w"] {
         lab.sh_on(host, &format!("holdfast init --directory {host} --join - <a/node.toml"));
     }
-    lab.sh_on("w", "rm -r w/register; holdfast init --voter w/witness.toml");
-    assert!(error("b", "holdfast init --voter b/node.toml").contains("cannot create"));
     assert_eq!(lab.sh("stat -c %a ?/*.toml | uniq"), "600");
 
     let _witness =

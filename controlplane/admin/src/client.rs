@@ -35,7 +35,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 30;
 #[derive(Debug, Error)]
 pub enum AdminError {
     #[error(
-        "no admin socket at {0}: is the node running? Start it with `holdfast run`, or specify the socket path"
+        "no admin socket at {0}: is the node running? Unless it is restarting, start it with `holdfast run`, or specify the socket path"
     )]
     NoSocket(PathBuf),
     #[error(

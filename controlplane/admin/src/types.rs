@@ -341,6 +341,9 @@ pub struct VoterStatus {
     pub name: String,
     /// Whether a datagram was received from the voter within the last second.
     pub heard: bool,
+    /// Why the voter does not vote together with this node, although it is reachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
 }
 
 /// The status of a physical or virtual NIC. Counters start at node startup.

@@ -293,6 +293,7 @@ impl Driver {
                 }
             }
         }
+        self.channels.set_redundant(status.problem.is_none() && status.last_response.is_some());
         self.report(&status);
         self.status.send_replace(status);
         if self.all_endpoints_failed() {

@@ -150,7 +150,8 @@ const TWO_DISKS: Voters = Voters { disk_losses: 2, views: 0, ..REPLACING };
 const DECLARED_NEW: Voters =
     Voters { init: true, disk_losses: 0, elections: 2, views: 0, ..CREATING };
 
-const VOTERS_BOUNDS: [Voters; 6] = [
+const VOTERS_BOUNDS: [Voters; 7] = [
+    Voters { trust_status: true, ..TWO_DISKS },
     Voters { crashes: 1, ..REPLACING },
     Voters { delays: 1, views: 0, ..REPLACING },
     Voters { elections: 2, views: 0, ..REPLACING },
@@ -180,7 +181,9 @@ const MOVING: Witness = Witness {
 };
 const USED_WITNESS: Witness = Witness { leftover: Some(Leftover::Applied), ..MOVING };
 
-const WITNESS_BOUNDS: [Witness; 7] = [
+const WITNESS_BOUNDS: [Witness; 9] = [
+    Witness { leftover: Some(Leftover::Logged), crashes: 0, ..MOVING },
+    Witness { reverts: 1, crashes: 2, restarts: 1, ..MOVING },
     MOVING,
     Witness { crashes: 2, restarts: 2, epochs: 5, ..MOVING },
     Witness { partitions: 1, restarts: 2, epochs: 5, ..MOVING },
@@ -366,12 +369,6 @@ fn voters_with_init_can_create_two_registers_of_which_one_decides() {
     assert!(!violates(DECLARED_NEW, ONE_DECISION));
 }
 
-/// A known limitation: an outdated announcement makes a new leader remove the voter that was just added.
-#[test]
-fn voters_report_redundancy_during_a_pending_removal() {
-    assert!(violates(Voters { trust_status: true, ..TWO_DISKS }, RECOVERS));
-}
-
 #[test]
 fn adding_a_witness_satisfies_all_properties() {
     assert_properties_hold(WITNESS_BOUNDS.map(check));
@@ -387,18 +384,8 @@ fn witness_mutants_are_detected() {
     }
 }
 
-/// A known limitation: the probe detects only applied views.
+/// `--init` declares that no node is serving, so it replaces the evidence that a partition withholds.
 #[test]
-fn witness_with_an_unapplied_view_deposes_the_successor() {
-    assert!(violates(
-        Witness { leftover: Some(Leftover::Logged), crashes: 0, ..MOVING },
-        STATE_SURVIVES
-    ));
-}
-
-/// A known limitation: if the pair's epoch is the higher one, neither primary accepts the other's view.
-#[test]
-fn witness_with_init_or_a_reverted_file_can_leave_two_primaries() {
+fn init_beside_a_serving_pair_can_leave_two_primaries() {
     assert!(violates(Witness { init: true, partitions: 1, ..MOVING }, SPLIT_ENDS));
-    assert!(violates(Witness { reverts: 1, crashes: 2, restarts: 1, ..MOVING }, SPLIT_ENDS));
 }

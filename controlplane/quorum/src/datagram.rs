@@ -1,7 +1,7 @@
-//! Authenticated datagrams between voters, each carrying one Raft message.
+//! Authenticated datagrams between voters, each carrying an announcement, a Raft message or both.
 //!
 //! The format is little-endian: the magic `HFRV`, the version (u16), the sender's and receiver's names (each with a u8
-//! length), four u64 values, the message (empty in a hello), and a 16-byte keyed BLAKE3 tag over all preceding bytes.
+//! length), four u64 values, the message, and a 16-byte keyed BLAKE3 tag over all preceding bytes.
 //! The u64 values are the sender's incarnation, the receiver's incarnation (0 if unknown), a sequence number that
 //! increases with each datagram of an incarnation, and the highest sequence number that the sender has received from
 //! the receiver's incarnation.
@@ -109,11 +109,6 @@ impl Channel {
         self.version = VERSION_WITH_GROUPS;
     }
 
-    /// Returns false as long as the peer might run a release that is too old to read this voter's datagrams.
-    pub fn is_compatible(&self) -> bool {
-        self.version == VERSION || self.peer_incarnation != 0
-    }
-
     pub fn seal(&mut self, message: &[u8]) -> Vec<u8> {
         self.sent += 1;
         let mut out = Vec::with_capacity(message.len() + 128);
@@ -132,12 +127,12 @@ impl Channel {
         out
     }
 
-    /// Verifies a datagram and returns its message. The message is empty for a hello, and also if the datagram is not
-    /// addressed to this incarnation, since it could then be a replay attack.
+    /// Verifies a datagram and returns its message, unless it is not addressed to this incarnation, since it could
+    /// then be a replay attack.
     ///
     /// # Errors
     /// Returns an error if the datagram is malformed, stale, or not an authentic one from the peer to this voter.
-    pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<&'a [u8], DatagramError> {
+    pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<Option<&'a [u8]>, DatagramError> {
         use DatagramError::{Malformed, Replayed, Unauthentic, UnknownNode};
         if datagram.get(..4) != Some(&MAGIC) {
             return Err(Malformed);
@@ -179,11 +174,11 @@ impl Channel {
         let knows_us = to == self.local_incarnation;
         let succeeds = self.peer_incarnation == 0 || knows_us && echo > self.accepted_at;
         if incarnation != self.peer_incarnation && !succeeds {
-            return Ok(&[]);
+            return Ok(None);
         }
         self.update_echo(incarnation, sequence);
         if !knows_us {
-            return Ok(&[]);
+            return Ok(None);
         }
         if incarnation != self.peer_incarnation {
             self.accept_incarnation(incarnation);
@@ -192,7 +187,7 @@ impl Channel {
             return Err(Replayed);
         }
         self.received = sequence;
-        Ok(rest)
+        Ok(Some(rest))
     }
 
     fn update_echo(&mut self, incarnation: u64, sequence: u64) {
@@ -230,8 +225,8 @@ mod tests {
     fn connected() -> (Channel, Channel) {
         let (mut left, mut right) = channels();
         for _ in 0..2 {
-            assert_eq!(right.open(&left.seal(b"")), Ok(&[][..]));
-            assert_eq!(left.open(&right.seal(b"")), Ok(&[][..]));
+            right.open(&left.seal(b"")).unwrap();
+            left.open(&right.seal(b"")).unwrap();
         }
         (left, right)
     }
@@ -239,9 +234,9 @@ mod tests {
     #[test]
     fn messages_are_ignored_until_incarnations_are_known() {
         let (mut left, mut right) = channels();
-        assert_eq!(right.open(&left.seal(b"one")), Ok(&[][..]));
-        assert_eq!(left.open(&right.seal(b"two")), Ok(&b"two"[..]));
-        assert_eq!(right.open(&left.seal(b"three")), Ok(&b"three"[..]));
+        assert_eq!(right.open(&left.seal(b"one")), Ok(None));
+        assert_eq!(left.open(&right.seal(b"two")), Ok(Some(&b"two"[..])));
+        assert_eq!(right.open(&left.seal(b"three")), Ok(Some(&b"three"[..])));
     }
 
     #[test]
@@ -249,13 +244,11 @@ mod tests {
         let (mut left, mut right) = channels();
         assert_eq!(left.seal(b"")[4], 1);
         left.require_groups();
-        left.open(&right.seal(b"")).unwrap();
-        assert!(!left.is_compatible());
+        assert_eq!(left.open(&right.seal(b"")), Ok(None));
         let hello = left.seal(b"");
         assert_eq!(hello[4], 2);
         right.open(&hello).unwrap();
-        left.open(&right.seal(b"")).unwrap();
-        assert!(left.is_compatible());
+        assert_eq!(left.open(&right.seal(b"")), Ok(Some(&[][..])));
     }
 
     #[test]
@@ -268,7 +261,7 @@ mod tests {
             assert!(right.open(&corrupt).is_err());
             assert!(right.open(&datagram[..offset]).is_err());
         }
-        assert_eq!(right.open(&datagram), Ok(&b"vote"[..]));
+        assert_eq!(right.open(&datagram), Ok(Some(&b"vote"[..])));
         assert_eq!(right.open(&datagram), Err(DatagramError::Replayed));
         assert_eq!(left.open(&datagram), Err(DatagramError::UnknownNode));
         let wrong_key = Key::derive("lab", b"other");
@@ -280,10 +273,10 @@ mod tests {
     /// Restarts the left voter and establishes its new incarnation with the right voter.
     fn restart(incarnation: u64, right: &mut Channel) -> Channel {
         let mut next = Channel { local_incarnation: incarnation, ..channels().0 };
-        assert_eq!(right.open(&next.seal(b"early")), Ok(&[][..]));
-        assert_eq!(next.open(&right.seal(b"")), Ok(&[][..]));
-        assert_eq!(right.open(&next.seal(b"vote")), Ok(&b"vote"[..]));
-        assert_eq!(next.open(&right.seal(b"hello")), Ok(&b"hello"[..]));
+        assert_eq!(right.open(&next.seal(b"early")), Ok(None));
+        assert_eq!(next.open(&right.seal(b"")), Ok(None));
+        assert_eq!(right.open(&next.seal(b"vote")), Ok(Some(&b"vote"[..])));
+        assert_eq!(next.open(&right.seal(b"hello")), Ok(Some(&b"hello"[..])));
         next
     }
 
@@ -299,10 +292,10 @@ mod tests {
     fn late_datagram_cannot_displace_a_newer_incarnation() {
         let (_, mut right) = connected();
         let mut unknown = Channel { local_incarnation: 33, ..channels().0 };
-        assert_eq!(unknown.open(&right.seal(b"")), Ok(&[][..]));
+        assert_eq!(unknown.open(&right.seal(b"")), Ok(None));
         let late = unknown.seal(b"late");
         let mut current = restart(44, &mut right);
-        assert_eq!(right.open(&late), Ok(&[][..]));
-        assert_eq!(right.open(&current.seal(b"vote")), Ok(&b"vote"[..]));
+        assert_eq!(right.open(&late), Ok(None));
+        assert_eq!(right.open(&current.seal(b"vote")), Ok(Some(&b"vote"[..])));
     }
 }

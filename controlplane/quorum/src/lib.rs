@@ -10,15 +10,25 @@
 //! [`controlplane::QuorumRegister`].
 //!
 //! Start reading at `voter.rs`. `log.rs` holds a voter's persistent state, `state_file.rs` stores it on disk, and
-//! `datagram.rs` defines the wire format.
+//! `datagram.rs` defines the wire format. `membership.rs` creates a register and replaces lost voters.
 
+mod announcement;
 mod datagram;
+mod fields;
 mod log;
+mod membership;
+mod probe;
+mod roster;
 mod state_file;
 pub mod thread;
 mod voter;
+mod voters;
 
+pub use announcement::is_announcement;
 pub use datagram::{DatagramError, Key};
-pub use log::{LogError, Voters};
+pub use log::LogError;
+pub use membership::PeerState;
+pub use probe::{ProbeError, probe_witness};
 pub use state_file::{StateError, StateFile};
 pub use voter::{Disk, RaftStatus, Role, Voter, VoterError};
+pub use voters::Voters;

@@ -7,33 +7,35 @@
 //!
 //! Version 2 is written once a second group has used the register. It stores one line of JSON per group, and entries of
 //! all groups except the first start with the group number (u8).
+//!
+//! Version 3 is written unless the voters still have the IDs that versions 1 and 2 derive from their names. The digest
+//! is followed by this voter's ID (u64) and the [roster](Roster::write), and each entry ends with whether it changes the
+//! roster (u8). A snapshot then starts with a zero byte and the roster.
 
 use contract::MAX_GROUPS;
-use controlplane::{NodeName, View, register::ViewError};
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
+use controlplane::{View, register::ViewError};
+use protobuf::Message as _;
+use raft::eraftpb::{ConfChange, Entry, EntryType, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use thiserror::Error as ThisError;
 
+use crate::fields::{Reader, put_bytes};
+use crate::roster::{Roster, legacy_id};
+use crate::voters::Voters;
+
 const VERSION: u16 = 1;
 const VERSION_WITH_GROUPS: u16 = 2;
+const VERSION_WITH_ROSTER: u16 = 3;
+const ROSTER_MARKER: u8 = 0;
 /// Number of committed entries retained for lagging voters. A voter that lags further receives a snapshot.
 const RETAINED: u64 = 16;
-
-/// The set of voters: all nodes, plus a witness if the number of nodes is even.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Voters {
-    cluster: String,
-    me: NodeName,
-    others: Vec<NodeName>,
-    witness: Option<NodeName>,
-}
 
 #[derive(Debug, ThisError)]
 pub enum LogError {
     #[error("the state is truncated or inconsistent")]
     Malformed,
     #[error(
-        "unsupported state version {0}: this release supports up to version {VERSION_WITH_GROUPS}"
+        "unsupported state version {0}: this release supports up to version {VERSION_WITH_ROSTER}"
     )]
     Version(u16),
     #[error(
@@ -45,81 +47,16 @@ pub enum LogError {
     View(#[from] ViewError),
 }
 
-impl Voters {
-    /// Creates a voter set. `witness` names the voter that is not a node, if any.
-    #[must_use]
-    pub fn new(
-        cluster: &str,
-        me: NodeName,
-        others: Vec<NodeName>,
-        witness: Option<NodeName>,
-    ) -> Voters {
-        Voters { cluster: cluster.to_owned(), me, others, witness }
-    }
-
-    /// Returns the witness, or else the node that serves the fewest groups, so that the leader outlives a failed
-    /// primary.
-    #[must_use]
-    pub fn preferred_leader(&self, views: &[View]) -> Option<NodeName> {
-        let primaries = || views.iter().filter_map(View::primary_name);
-        let served = |name: &NodeName| primaries().filter(|primary| primary == name).count();
-        self.witness
-            .or_else(|| primaries().next().and(self.sorted().into_iter().min_by_key(served)))
-    }
-
-    #[must_use]
-    pub fn me(&self) -> NodeName {
-        self.me
-    }
-
-    #[must_use]
-    pub fn others(&self) -> &[NodeName] {
-        &self.others
-    }
-
-    /// Returns a voter's Raft ID. The ID is derived from the name, so it needs no configuration.
-    #[must_use]
-    pub fn id(name: NodeName) -> u64 {
-        let hash = blake3::hash(name.as_str().as_bytes());
-        let first = hash.as_bytes().first_chunk().copied().unwrap_or_default();
-        u64::from_le_bytes(first).max(1)
-    }
-
-    #[must_use]
-    pub fn name_of(&self, id: u64) -> Option<NodeName> {
-        self.sorted().into_iter().find(|name| Voters::id(*name) == id)
-    }
-
-    /// Returns this voter's index among all voters, sorted by name.
-    #[must_use]
-    pub fn rank(&self) -> usize {
-        self.sorted().iter().position(|name| *name == self.me).unwrap_or_default()
-    }
-
-    /// Returns the nodes whose names sort before this voter's name.
-    pub(crate) fn nodes_before(&self) -> impl Iterator<Item = NodeName> {
-        self.others.iter().copied().filter(|name| *name < self.me && Some(*name) != self.witness)
-    }
-
-    fn sorted(&self) -> Vec<NodeName> {
-        let mut all: Vec<NodeName> = self.others.iter().copied().chain([self.me]).collect();
-        all.sort();
-        all
-    }
-
-    /// Returns a digest that identifies the owner of a saved state.
-    fn digest(&self) -> [u8; 32] {
-        let names: Vec<String> = self.sorted().iter().map(ToString::to_string).collect();
-        let text = format!("{}\n{}\n{}\n", self.cluster, self.me, names.join("\n"));
-        *blake3::hash(text.as_bytes()).as_bytes()
-    }
-}
-
 /// A voter's persistent state. It changes only together with the disk, so [`Storage`] always reads what is stored
 /// there.
 #[derive(Debug, Clone)]
 pub(crate) struct Log {
     voters: Voters,
+    id: u64,
+    /// The roster as of the last applied entry.
+    roster: Roster,
+    /// Whether the roster is still that of versions 1 and 2.
+    has_legacy_roster: bool,
     pub hard_state: HardState,
     /// The decided view of each group. `view_index` and `view_term` identify the last applied entry.
     views: [View; MAX_GROUPS],
@@ -132,9 +69,13 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub fn new(voters: Voters) -> Log {
+    /// Creates the state of a voter that belongs to no register yet.
+    pub fn blank(voters: Voters, id: u64) -> Log {
         Log {
             voters,
+            id,
+            roster: Roster::default(),
+            has_legacy_roster: false,
             hard_state: HardState::default(),
             views: Default::default(),
             view_index: 0,
@@ -142,6 +83,62 @@ impl Log {
             base_index: 0,
             base_term: 0,
             entries: Vec::new(),
+        }
+    }
+
+    /// Creates the initial state of versions 1 and 2.
+    pub fn legacy(voters: Voters) -> Log {
+        let (roster, id) = (Roster::legacy(voters.sorted()), legacy_id(voters.me()));
+        Log { roster, has_legacy_roster: true, ..Log::blank(voters, id) }
+    }
+
+    /// Returns this blank state as the first of a new register. It starts with a snapshot, from which the other voters
+    /// get the roster.
+    pub fn with_roster(&self, roster: Roster) -> Log {
+        let term = self.hard_state.term + 1;
+        Log {
+            roster,
+            hard_state: HardState { term, commit: 1, ..HardState::default() },
+            view_index: 1,
+            view_term: term,
+            base_index: 1,
+            base_term: term,
+            ..self.clone()
+        }
+    }
+
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    pub fn is_member(&self) -> bool {
+        self.roster.id_of(self.voters.me()) == Some(self.id)
+    }
+
+    /// Returns whether releases before 0.4.0 can read this state and take part in its register.
+    pub fn is_legacy(&self) -> bool {
+        self.has_legacy_roster && !self.has_pending_step()
+    }
+
+    /// Returns whether a change of the roster has been proposed, but not applied.
+    pub fn has_pending_step(&self) -> bool {
+        self.entries.iter().any(changes_roster)
+    }
+
+    /// Returns whether the group's next view may have any epoch. A first view may continue the epochs of a pair.
+    pub fn accepts_any_epoch(&self, group: u8) -> bool {
+        (self.roster.is_blank() || self.roster.origin != 0) && *self.view(group) == View::default()
+    }
+
+    pub fn version(&self) -> u16 {
+        match (self.is_legacy(), self.has_groups()) {
+            (true, false) => VERSION,
+            (true, true) => VERSION_WITH_GROUPS,
+            (false, _) => VERSION_WITH_ROSTER,
         }
     }
 
@@ -161,7 +158,8 @@ impl Log {
 
     /// Returns whether the log contains data for any group other than the first.
     pub fn has_groups(&self) -> bool {
-        self.views().len() > 1 || self.entries.iter().any(|entry| split_entry(&entry.data).0 > 0)
+        let mut proposals = self.entries.iter().filter(|entry| !changes_roster(entry));
+        self.views().len() > 1 || proposals.any(|entry| split_entry(&entry.data).0 > 0)
     }
 
     fn views_as_text(&self) -> String {
@@ -180,17 +178,33 @@ impl Log {
         self.entries.extend_from_slice(entries);
     }
 
-    /// Applies a committed entry to its group's view if it has the next epoch. This implements compare-and-set.
-    pub fn apply(&mut self, entry: &Entry) {
-        self.view_index = entry.index;
-        self.view_term = entry.term;
-        let (group, json) = split_entry(&entry.data);
+    /// Applies a committed entry, and returns the change of the roster if it is one.
+    pub fn apply(&mut self, entry: &Entry) -> Result<Option<ConfChange>, LogError> {
+        (self.view_index, self.view_term) = (entry.index, entry.term);
+        if !changes_roster(entry) {
+            self.compare_and_set(&entry.data);
+            self.compact(RETAINED);
+            return Ok(None);
+        }
+        let step = ConfChange::parse_from_bytes(&entry.data).map_err(|_| LogError::Malformed)?;
+        self.roster.apply(&step).ok_or(LogError::Malformed)?;
+        self.has_legacy_roster = false;
+        // A new voter needs a snapshot, because the entries do not contain the whole roster.
+        self.compact(0);
+        Ok(Some(step))
+    }
+
+    fn compare_and_set(&mut self, data: &[u8]) {
+        let (group, json) = split_entry(data);
         if let Ok(next) = View::from_json(json)
-            && next.epoch == self.view(group).epoch.next()
+            && (self.accepts_any_epoch(group) || next.epoch == self.view(group).epoch.next())
         {
             self.views[usize::from(group)] = next;
         }
-        let surplus = self.view_index.saturating_sub(self.base_index + RETAINED) as usize;
+    }
+
+    fn compact(&mut self, retained: u64) {
+        let surplus = self.view_index.saturating_sub(self.base_index + retained) as usize;
         let surplus = surplus.min(self.entries.len());
         if let Some(last) = self.entries[..surplus].last() {
             (self.base_index, self.base_term) = (last.index, last.term);
@@ -200,7 +214,13 @@ impl Log {
 
     /// Replaces the log with a leader's snapshot.
     pub fn restore(&mut self, snapshot: &Snapshot) -> Result<(), LogError> {
-        self.views = read_views(&snapshot.data)?;
+        let mut reader = Reader(&snapshot.data);
+        if let [ROSTER_MARKER, rest @ ..] = reader.0 {
+            reader = Reader(rest);
+            self.roster = Roster::read(&mut reader).ok_or(LogError::Malformed)?;
+            self.has_legacy_roster = false;
+        }
+        self.views = read_views(reader.0)?;
         let metadata = snapshot.get_metadata();
         (self.view_index, self.view_term) = (metadata.index, metadata.term);
         (self.base_index, self.base_term) = (metadata.index, metadata.term);
@@ -212,9 +232,13 @@ impl Log {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(1024);
-        let version = if self.has_groups() { VERSION_WITH_GROUPS } else { VERSION };
+        let version = self.version();
         out.extend(version.to_le_bytes());
         out.extend(self.voters.digest());
+        if version == VERSION_WITH_ROSTER {
+            out.extend(self.id.to_le_bytes());
+            self.roster.write(&mut out);
+        }
         let HardState { term, vote, commit, .. } = self.hard_state;
         let numbers = [term, vote, commit, self.view_index, self.view_term];
         let base = [self.base_index, self.base_term];
@@ -225,6 +249,7 @@ impl Log {
             out.extend(entry.term.to_le_bytes());
             out.extend(entry.index.to_le_bytes());
             put_bytes(&mut out, &entry.data);
+            out.extend((version == VERSION_WITH_ROSTER).then_some(u8::from(changes_roster(entry))));
         }
         out
     }
@@ -232,23 +257,28 @@ impl Log {
     pub fn decode(bytes: &[u8], voters: Voters) -> Result<Log, LogError> {
         let mut reader = Reader(bytes);
         let version = reader.u16().ok_or(LogError::Malformed)?;
-        if version != VERSION && version != VERSION_WITH_GROUPS {
+        if !(VERSION..=VERSION_WITH_ROSTER).contains(&version) {
             return Err(LogError::Version(version));
         }
         if reader.take(32).ok_or(LogError::Malformed)? != voters.digest() {
             return Err(LogError::Foreign);
         }
-        let mut log = Log::new(voters);
-        log.read(&mut reader).ok_or(LogError::Malformed)?;
+        let mut log = Log::legacy(voters);
+        log.read(&mut reader, version).ok_or(LogError::Malformed)?;
         log.views = read_views(reader.bytes().ok_or(LogError::Malformed)?)?;
-        log.entries = reader.entries(log.base_index).ok_or(LogError::Malformed)?;
+        log.entries =
+            read_entries(&mut reader, log.base_index, version).ok_or(LogError::Malformed)?;
         let last = log.base_index + log.entries.len() as u64;
         let consistent = (log.base_index..=last).contains(&log.view_index)
             && (log.view_index..=last).contains(&log.hard_state.commit);
         if consistent && reader.0.is_empty() { Ok(log) } else { Err(LogError::Malformed) }
     }
 
-    fn read(&mut self, reader: &mut Reader<'_>) -> Option<()> {
+    fn read(&mut self, reader: &mut Reader<'_>, version: u16) -> Option<()> {
+        if version == VERSION_WITH_ROSTER {
+            (self.id, self.roster) = (reader.u64()?, Roster::read(reader)?);
+            self.has_legacy_roster = false;
+        }
         self.hard_state.term = reader.u64()?;
         self.hard_state.vote = reader.u64()?;
         self.hard_state.commit = reader.u64()?;
@@ -263,8 +293,7 @@ impl Log {
 
 impl Storage for Log {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        let ids: Vec<u64> = self.voters.sorted().into_iter().map(Voters::id).collect();
-        Ok(RaftState::new(self.hard_state.clone(), ConfState::from((ids, Vec::new()))))
+        Ok(RaftState::new(self.hard_state.clone(), self.roster.conf_state()))
     }
 
     fn entries(
@@ -304,11 +333,15 @@ impl Storage for Log {
         if self.view_index < request_index {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
-        let data = self.views_as_text().into_bytes().into();
-        let mut snapshot = Snapshot { data, ..Snapshot::default() };
-        let conf_state = self.initial_state()?.conf_state;
+        let mut data = Vec::new();
+        if !self.has_legacy_roster {
+            data.push(ROSTER_MARKER);
+            self.roster.write(&mut data);
+        }
+        data.extend(self.views_as_text().into_bytes());
+        let mut snapshot = Snapshot { data: data.into(), ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
-        metadata.set_conf_state(conf_state);
+        metadata.set_conf_state(self.roster.conf_state());
         metadata.index = self.view_index;
         metadata.term = self.view_term;
         Ok(snapshot)
@@ -336,50 +369,31 @@ fn read_views(text: &[u8]) -> Result<[View; MAX_GROUPS], LogError> {
     Ok(views)
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    let length = u16::try_from(bytes.len()).expect("a view is only a few hundred bytes long");
-    out.extend(length.to_le_bytes());
-    out.extend_from_slice(bytes);
+fn changes_roster(entry: &Entry) -> bool {
+    entry.entry_type == EntryType::EntryConfChange
 }
 
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(taken)
+/// Reads entries whose indexes follow `base` without a gap.
+fn read_entries(reader: &mut Reader<'_>, base: u64, version: u16) -> Option<Vec<Entry>> {
+    let count = reader.u16()?;
+    let mut entries = Vec::with_capacity(count.into());
+    for offset in 1..=u64::from(count) {
+        let term = reader.u64()?;
+        let index = reader.u64().filter(|index| *index == base + offset)?;
+        let data = reader.bytes()?.to_vec().into();
+        let entry_type = match version == VERSION_WITH_ROSTER && reader.u8()? != 0 {
+            true => EntryType::EntryConfChange,
+            false => EntryType::EntryNormal,
+        };
+        entries.push(Entry { entry_type, term, index, data, ..Entry::default() });
     }
-
-    fn u16(&mut self) -> Option<u16> {
-        self.take(2)?.try_into().ok().map(u16::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.take(8)?.try_into().ok().map(u64::from_le_bytes)
-    }
-
-    fn bytes(&mut self) -> Option<&'a [u8]> {
-        let length = self.u16()?;
-        self.take(length.into())
-    }
-
-    /// Reads entries whose indexes follow `base` without a gap.
-    fn entries(&mut self, base: u64) -> Option<Vec<Entry>> {
-        let count = self.u16()?;
-        let mut entries = Vec::with_capacity(count.into());
-        for offset in 1..=u64::from(count) {
-            let term = self.u64()?;
-            let index = self.u64().filter(|index| *index == base + offset)?;
-            let data = self.bytes()?.to_vec().into();
-            entries.push(Entry { term, index, data, ..Entry::default() });
-        }
-        Some(entries)
-    }
+    Some(entries)
 }
 
 #[cfg(test)]
 mod tests {
+    use controlplane::NodeName;
+
     use super::*;
 
     fn voters(me: &str) -> Voters {
@@ -396,9 +410,9 @@ mod tests {
     }
 
     fn filled() -> Log {
-        let mut log = Log::new(voters("a"));
+        let mut log = Log::legacy(voters("a"));
         (1..=40).for_each(|index| log.append(&[entry(index, 2)]));
-        (1..=30).for_each(|index| log.apply(&entry(index, 2)));
+        (1..=30).for_each(|index| drop(log.apply(&entry(index, 2)).unwrap()));
         log.hard_state.term = 3;
         log.hard_state.commit = 30;
         log
@@ -427,10 +441,22 @@ mod tests {
         let third = Entry { data: entry_data(2, &view).into(), ..entry(1, 1) };
         log.append(std::slice::from_ref(&third));
         assert_eq!(log.encode()[0], 2, "an older release would skip the entry");
-        log.apply(&third);
+        log.apply(&third).unwrap();
         log.hard_state.commit = 1;
         let read = Log::decode(&log.encode(), voters("a")).unwrap();
         assert_eq!(read.views(), [view.clone(), View::default(), view]);
+    }
+
+    #[test]
+    fn pending_change_of_the_roster_is_stored_as_version_3() {
+        let (mut log, name) = (filled(), NodeName::new("b").unwrap());
+        let data = log.roster.step_toward(name, 7).write_to_bytes().unwrap().into();
+        log.append(&[Entry { entry_type: EntryType::EntryConfChange, data, ..entry(41, 3) }]);
+        let bytes = log.encode();
+        assert_eq!(bytes[0], 3, "an older release would skip the entry");
+        let read = Log::decode(&bytes, voters("a")).unwrap();
+        assert_eq!((read.id, read.roster, read.entries), (log.id, log.roster, log.entries));
+        assert!((0..bytes.len()).all(|end| Log::decode(&bytes[..end], voters("a")).is_err()));
     }
 
     #[test]
@@ -452,7 +478,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(Log::decode(&bytes[..length], voters("a")).is_err(), "{length} bytes");
         }
-        let newer = [&3u16.to_le_bytes(), &bytes[2..]].concat();
-        assert!(matches!(Log::decode(&newer, voters("a")), Err(LogError::Version(3))));
+        let newer = [&4u16.to_le_bytes(), &bytes[2..]].concat();
+        assert!(matches!(Log::decode(&newer, voters("a")), Err(LogError::Version(4))));
     }
 }

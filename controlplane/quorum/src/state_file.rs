@@ -23,21 +23,17 @@ const MAX_STATE_BYTES: usize = SLOT_BYTES - HEADER_BYTES - HASH_BYTES;
 
 #[derive(Debug, Error)]
 pub enum StateError {
-    #[error(
-        "{} does not exist, and a voter that has lost its state could contradict its earlier votes. If this cluster's \
-         register was never created, start each of its voters with --init",
-        .0.display()
-    )]
+    #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
     #[error(
         "{} already exists; start without --init. To reinitialize the register, stop all voters, remove this file on \
-         all of them, and start each with --init",
+         all of them, and start them",
         .0.display()
     )]
     Exists(PathBuf),
     #[error("{} is locked by another process; run only one instance of each voter", .0.display())]
     InUse(PathBuf),
-    #[error("{} contains no valid state: both slots are corrupt", .0.display())]
+    #[error("{} is corrupt; delete it, and this voter rejoins as a new one", .0.display())]
     Corrupt(PathBuf),
     #[error("cannot use {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
@@ -95,7 +91,10 @@ impl StateFile {
             return Err(StateError::InUse(path));
         }
         let mut bytes = vec![0; 2 * SLOT_BYTES];
-        file.read_exact_at(&mut bytes, 0).map_err(io_error)?;
+        file.read_exact_at(&mut bytes, 0).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => StateError::Corrupt(path.clone()),
+            _ => io_error(error),
+        })?;
         let slots = bytes.chunks(SLOT_BYTES).filter_map(read_slot);
         let newest = slots.max_by_key(|(sequence, _)| *sequence);
         let (sequence, data) = newest.ok_or_else(|| StateError::Corrupt(path.clone()))?;

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::task::Poll;
 use std::time::Duration;
 
-use controlplane::register::thread::{Handle, ThreadError, publish, runtime};
+use controlplane::NodeName;
+use controlplane::register::thread::{Handle, ThreadError, runtime};
 use controlplane::register::{Change, QuorumChannels};
-use controlplane::{NodeName, View};
 use thiserror::Error;
 use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
@@ -16,16 +16,15 @@ use tokio::time::MissedTickBehavior;
 use tracing::{error, info, warn};
 
 use crate::datagram::{Channel, Key};
-use crate::log::Voters;
+use crate::membership::PeerState;
 use crate::state_file::{StateError, StateFile};
 use crate::voter::{RaftStatus, Role, Voter, VoterError};
+use crate::voters::Voters;
 
 const TICK: Duration = Duration::from_millis(10);
-/// Interval between hello datagrams, in ticks. Hellos establish the incarnations before any vote is needed.
-const HELLO_TICKS: u64 = 25;
-/// Number of ticks without a datagram after which a voter is reported as unreachable.
-const UNREACHABLE_TICKS: u64 = 100;
-const MAX_DATAGRAM_BYTES: usize = 16 * 1024;
+/// An unreachable voter is logged only after this time, so that a restart causes no warning.
+const WARNING_TICKS: u64 = 1_000;
+pub(crate) const MAX_DATAGRAM_BYTES: usize = 16 * 1024;
 
 #[derive(Debug, Clone)]
 pub struct Setup {
@@ -39,11 +38,21 @@ pub struct Setup {
     pub witness: Option<NodeName>,
     /// The directory that contains the state file.
     pub directory: PathBuf,
-    /// Whether to create the state file, because this voter has never voted.
+    /// Whether an operator has declared that the register is new. The state file must then not exist.
     pub init: bool,
     /// The incarnation of this process. Must be random and nonzero.
     pub incarnation: u64,
 }
+
+impl Setup {
+    pub(crate) fn voters(&self) -> Voters {
+        let peers = self.peers.iter().map(|(name, _)| *name).collect();
+        Voters::new(&self.cluster, self.me, peers, self.witness)
+    }
+}
+
+/// Changes the addresses of the other voters while the thread runs.
+pub type Addresses = watch::Sender<Vec<(NodeName, SocketAddr)>>;
 
 #[derive(Debug, Error)]
 pub enum RegisterError {
@@ -60,8 +69,7 @@ pub enum RegisterError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     pub raft_status: RaftStatus,
-    /// The other voters, and whether each is reachable.
-    pub peers: Vec<(NodeName, bool)>,
+    pub peers: Vec<(NodeName, PeerState)>,
     pub datagrams_refused: u64,
 }
 
@@ -74,35 +82,45 @@ pub struct Prepared {
     voter: Voter,
     file: StateFile,
     socket: std::net::UdpSocket,
+    addresses: Addresses,
 }
 
 impl Prepared {
-    /// Opens the state file and binds the socket.
+    /// Binds the socket, and opens the state file or creates a blank one.
     ///
     /// # Errors
     /// Fails if the file or the socket cannot be opened, or if the state belongs to another voter.
     pub fn new(setup: Setup) -> Result<Prepared, RegisterError> {
-        let peers = setup.peers.iter().map(|(name, _)| *name).collect();
-        let voters = Voters::new(&setup.cluster, setup.me, peers, setup.witness);
-        let (voter, file) = if setup.init {
-            let voter = Voter::new(voters, None)?;
-            let file = StateFile::create(&setup.directory, &voter.encode_state())?;
-            (voter, file)
-        } else {
-            let (file, data) = StateFile::open(&setup.directory)?;
-            (Voter::new(voters, Some(&data))?, file)
-        };
         let address = setup.address;
         let socket = std::net::UdpSocket::bind(address)
             .and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
             .map_err(|source| RegisterError::Listen { address, source })?;
-        Ok(Prepared { setup, voter, file, socket })
+        let (mut voter, file) = match (!setup.init).then(|| StateFile::open(&setup.directory)) {
+            None | Some(Err(StateError::Missing(_))) => {
+                let voter = Voter::new(setup.voters(), None, setup.incarnation)?;
+                let file = StateFile::create(&setup.directory, &voter.encode_state())?;
+                (voter, file)
+            }
+            Some(opened) => {
+                let (file, data) = opened?;
+                (Voter::new(setup.voters(), Some(&data), setup.incarnation)?, file)
+            }
+        };
+        if setup.init {
+            voter.declare_new();
+        }
+        let addresses = Addresses::new(setup.peers.clone());
+        Ok(Prepared { setup, voter, file, socket, addresses })
     }
 
-    /// Returns the latest view of a group in the saved state.
     #[must_use]
-    pub fn view(&self, group: u8) -> &View {
-        self.voter.view(group)
+    pub fn voter(&self) -> &Voter {
+        &self.voter
+    }
+
+    #[must_use]
+    pub fn addresses(&self) -> Addresses {
+        self.addresses.clone()
     }
 
     /// Starts the thread. `channels` connects it to the local member of each group, and is empty for a witness.
@@ -110,13 +128,14 @@ impl Prepared {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn start(self, channels: Vec<QuorumChannels>) -> Result<RegisterThread, RegisterError> {
-        let Prepared { setup, voter, file, socket } = self;
+        let Prepared { setup, voter, file, socket, addresses } = self;
+        let addresses = addresses.subscribe();
         let mut driver = Driver::new(&setup, voter, file, channels);
         let status = driver.status.subscribe();
         let run = move |stopped| {
             runtime()?.block_on(async {
                 let socket = UdpSocket::from_std(socket).map_err(ThreadError::Start)?;
-                driver.run(&socket, stopped).await
+                driver.run(&socket, addresses, stopped).await
             })
         };
         Handle::spawn(status, run)
@@ -127,7 +146,8 @@ impl Prepared {
 struct Peer {
     channel: Channel,
     address: SocketAddr,
-    last_seen: Option<u64>,
+    /// The last tick at which the voter counted as reachable.
+    reachable_at: u64,
     reported_up: bool,
 }
 
@@ -147,13 +167,13 @@ impl Driver {
         let peer = |(name, address): &(NodeName, SocketAddr)| Peer {
             channel: Channel::new(setup.key.clone(), setup.me, *name, setup.incarnation),
             address: *address,
-            last_seen: None,
+            reachable_at: 0,
             reported_up: false,
         };
         let peers: Vec<Peer> = setup.peers.iter().map(peer).collect();
         let status = Status {
             raft_status: voter.raft_status(),
-            peers: setup.peers.iter().map(|(name, _)| (*name, false)).collect(),
+            peers: setup.peers.iter().map(|(name, _)| (*name, PeerState::Unreachable)).collect(),
             datagrams_refused: 0,
         };
         Driver {
@@ -171,13 +191,18 @@ impl Driver {
     async fn run(
         &mut self,
         socket: &UdpSocket,
+        mut addresses: watch::Receiver<Vec<(NodeName, SocketAddr)>>,
         mut stopped: oneshot::Receiver<()>,
     ) -> Result<(), RegisterError> {
         let mut clock = tokio::time::interval(TICK);
         clock.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
         self.choose_version();
-        self.send_hellos(socket).await;
+        if !self.voter.raft_status().is_member {
+            info!(
+                "this voter is new; waiting for the other voters to admit it, or to create the register"
+            );
+        }
         loop {
             tokio::select! {
                 biased;
@@ -188,7 +213,8 @@ impl Driver {
                     // The error is an ICMP error caused by a voter that is down.
                     Err(_) => continue,
                 },
-                _ = clock.tick() => self.tick(socket).await,
+                _ = clock.tick() => self.tick(),
+                Ok(()) = addresses.changed() => self.change_addresses(&addresses.borrow()),
             }
             if let Err(problem) = self.process_ready(socket).await {
                 error!(event = "register_voter_ended", "{problem}");
@@ -197,14 +223,16 @@ impl Driver {
         }
     }
 
-    async fn tick(&mut self, socket: &UdpSocket) {
+    fn tick(&mut self) {
         self.ticks += 1;
         self.voter.tick();
-        if self.ticks.is_multiple_of(HELLO_TICKS) {
-            self.send_hellos(socket).await;
-        }
         for peer in &mut self.peers {
-            let reachable = peer.is_reachable(self.ticks);
+            let reachable = self.voter.peer_state(peer.channel.peer()) != PeerState::Unreachable;
+            if reachable {
+                peer.reachable_at = self.ticks;
+            } else if self.ticks < peer.reachable_at + WARNING_TICKS {
+                continue;
+            }
             if reachable == peer.reported_up {
                 continue;
             }
@@ -223,10 +251,15 @@ impl Driver {
         }
     }
 
-    /// Sends a hello to every peer. Send errors are treated as packet loss, since the next hello follows soon.
-    async fn send_hellos(&mut self, socket: &UdpSocket) {
+    fn change_addresses(&mut self, addresses: &[(NodeName, SocketAddr)]) {
         for peer in &mut self.peers {
-            let _lost = socket.send_to(&peer.channel.seal(&[]), peer.address).await;
+            let voter = peer.channel.peer();
+            if let Some((_, address)) =
+                addresses.iter().find(|(name, address)| *name == voter && *address != peer.address)
+            {
+                info!("the address of register voter {voter} changed to {address}");
+                peer.address = *address;
+            }
         }
     }
 
@@ -236,12 +269,8 @@ impl Driver {
             return;
         };
         match peer.channel.open(datagram) {
-            Ok(message) => {
-                peer.last_seen = Some(self.ticks);
-                if !message.is_empty() {
-                    self.voter.receive(peer.channel.peer(), message);
-                }
-            }
+            Ok(Some(message)) => self.voter.receive(peer.channel.peer(), message),
+            Ok(None) => {}
             Err(_) => self.refused += 1,
         }
     }
@@ -256,9 +285,7 @@ impl Driver {
                 let _lost = socket.send_to(&peer.channel.seal(&bytes), peer.address).await;
             }
         }
-        for (group, channels) in (0..).zip(&self.channels) {
-            publish(&channels.views, self.voter.view(group));
-        }
+        self.voter.publish(&self.channels);
         self.publish_status();
         Ok(())
     }
@@ -271,10 +298,10 @@ impl Driver {
     }
 
     fn publish_status(&self) {
-        let reachable = |peer: &Peer| (peer.channel.peer(), peer.is_reachable(self.ticks));
+        let names = self.peers.iter().map(|peer| peer.channel.peer());
         let status = Status {
             raft_status: self.voter.raft_status(),
-            peers: self.peers.iter().map(reachable).collect(),
+            peers: names.map(|name| (name, self.voter.peer_state(name))).collect(),
             datagrams_refused: self.refused,
         };
         self.status.send_if_modified(|published| {
@@ -284,17 +311,16 @@ impl Driver {
                 let term = status.raft_status.term;
                 info!(event = "register_leader", term, "became the leader of the register voters");
             }
+            if status.raft_status.id != published.raft_status.id {
+                warn!("register.state lacked votes that this voter had cast, so it was discarded; rejoining as a new voter");
+            }
+            if status.raft_status.is_member && !published.raft_status.is_member {
+                info!("this voter joined the register");
+            }
             let changed = *published != status;
             *published = status;
             changed
         });
-    }
-}
-
-impl Peer {
-    fn is_reachable(&self, now: u64) -> bool {
-        self.channel.is_compatible()
-            && self.last_seen.is_some_and(|seen| now - seen <= UNREACHABLE_TICKS)
     }
 }
 

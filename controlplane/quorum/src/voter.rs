@@ -11,18 +11,21 @@
 //! All groups share the log, and each may have a pending change. Several nodes may then propose changes at the same
 //! time, so they use any leader that has not failed instead of deposing each other.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use contract::MAX_GROUPS;
-use controlplane::{NodeName, View, register::Change};
+use controlplane::register::{Change, QuorumChannels, QuorumRegister, thread::publish};
+use controlplane::{NodeName, View};
 use protobuf::Message as _;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Config, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
 use thiserror::Error;
 
-use crate::log::{Log, LogError, Voters, entry_data};
+use crate::log::{Log, LogError, entry_data};
+use crate::membership::{Membership, PeerState};
+use crate::roster::derive_id;
+use crate::voters::Voters;
 
 const HEARTBEAT_TICKS: usize = 10;
 /// The base election timeout. Each voter adds a different offset, so that split votes do not repeat.
@@ -75,6 +78,11 @@ pub struct RaftStatus {
     pub leader: Option<NodeName>,
     pub term: u64,
     pub commit: u64,
+    pub id: u64,
+    /// Whether the register counts this voter's votes.
+    pub is_member: bool,
+    /// The format version of the saved state.
+    pub state_version: u16,
 }
 
 /// A Raft voter. The caller must call [`Voter::tick`] every 10 ms.
@@ -83,10 +91,12 @@ pub struct Voter {
     pending: [Option<PendingChange>; MAX_GROUPS],
     /// The group and tick of the last election that this voter started.
     last_election: Option<(u8, u64)>,
-    ticks: u64,
     retry_ticks: u64,
-    /// The tick at which each other voter was last seen.
-    last_seen: BTreeMap<NodeName, u64>,
+    membership: Membership,
+    /// The ID that this voter takes if its state turns out to be outdated.
+    spare_id: u64,
+    is_outdated: bool,
+    has_ticked: bool,
 }
 
 /// An undecided change proposed by the local node.
@@ -109,40 +119,46 @@ impl fmt::Debug for Voter {
 }
 
 impl Voter {
-    /// Creates a voter from its saved state, or from `None` if it has never voted.
+    /// Creates a voter from its saved state. Without one, the voter is blank, and the caller must save
+    /// [its state](Self::encode_state) before it uses the voter. `random` must differ in each call.
     ///
     /// # Errors
     /// Returns an error if the saved state is invalid or belongs to another voter.
-    pub fn new(voters: Voters, data: Option<&[u8]>) -> Result<Voter, VoterError> {
-        let rank = voters.rank();
-        let id = Voters::id(voters.me());
+    pub fn new(voters: Voters, data: Option<&[u8]>, random: u64) -> Result<Voter, VoterError> {
+        let retry_ticks = RETRY_TICKS + voters.rank() as u64 * RETRY_STEP;
+        let (membership, id) = (Membership::new(voters.others()), derive_id(&random.to_le_bytes()));
         let log = match data {
             Some(data) => Log::decode(data, voters)?,
-            None => Log::new(voters),
+            None => Log::blank(voters, id),
         };
-        let election_tick = ELECTION_TICKS + rank * ELECTION_STEP;
-        let config = Config {
-            id,
-            election_tick,
-            min_election_tick: election_tick,
-            max_election_tick: election_tick + 1,
-            heartbeat_tick: HEARTBEAT_TICKS,
-            applied: log.view_index(),
-            max_size_per_msg: MESSAGE_BYTES,
-            max_uncommitted_size: UNCOMMITTED_BYTES,
-            pre_vote: true,
-            ..Config::default()
-        };
-        let raft = RawNode::new(&config, log, &Logger::root(slog::Discard, slog::o!()))?;
-        let retry_ticks = RETRY_TICKS + rank as u64 * RETRY_STEP;
         Ok(Voter {
-            raft,
+            raft: start_raft(log)?,
             pending: Default::default(),
             last_election: None,
-            ticks: 0,
             retry_ticks,
-            last_seen: BTreeMap::new(),
+            membership,
+            spare_id: derive_id(&id.to_le_bytes()),
+            is_outdated: false,
+            has_ticked: false,
         })
+    }
+
+    /// Records an operator's declaration that the register is new, so that a majority of the voters may create it.
+    pub fn declare_new(&mut self) {
+        self.membership.init = true;
+    }
+
+    /// Returns whether this voter would still be part of a majority after the loss of any other voter.
+    #[must_use]
+    pub fn is_redundant(&self) -> bool {
+        self.membership.is_redundant(self.raft.store())
+    }
+
+    /// # Panics
+    /// Panics if `name` is not one of the other voters.
+    #[must_use]
+    pub fn peer_state(&self, name: NodeName) -> PeerState {
+        self.membership.state_of(self.raft.store(), name)
     }
 
     #[must_use]
@@ -155,6 +171,25 @@ impl Voter {
     #[must_use]
     pub fn view(&self, group: u8) -> &View {
         self.raft.store().view(group)
+    }
+
+    /// Creates the interface between this voter and the local member of `group`.
+    #[must_use]
+    pub fn register(&self, group: u8) -> (QuorumRegister, QuorumChannels) {
+        let (mut register, channels) = QuorumRegister::new(self.view(group).clone());
+        let log = self.raft.store();
+        if log.accepts_any_epoch(group) && log.voters().is_pair_with_witness() {
+            register.mark_new(self.membership.init);
+        }
+        (register, channels)
+    }
+
+    /// Passes the decided views and the health of the register to the member of each group.
+    pub fn publish(&self, channels: &[QuorumChannels]) {
+        for (group, channels) in (0..).zip(channels) {
+            publish(&channels.views, self.view(group));
+            channels.set_redundant(self.is_redundant());
+        }
     }
 
     /// Returns whether the log contains data for any group other than the first.
@@ -171,34 +206,45 @@ impl Voter {
                 StateRole::Follower => Role::Follower,
                 StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
             },
-            leader: self.raft.store().voters().name_of(raft.leader_id),
+            leader: self.raft.store().roster().name_of(raft.leader_id),
             term: raft.term,
             commit: raft.raft_log.committed,
+            id: raft.id,
+            is_member: self.raft.store().is_member(),
+            state_version: self.raft.store().version(),
         }
     }
 
     /// Advances the clock by 10 ms.
     pub fn tick(&mut self) {
-        self.ticks += 1;
+        self.membership.ticks += 1;
+        self.has_ticked = true;
         self.raft.tick();
-        if self.ticks.is_multiple_of(TRANSFER_TICKS) {
+        if self.membership.ticks.is_multiple_of(TRANSFER_TICKS) {
             self.transfer_leadership();
         }
         self.drive_pending();
     }
 
-    /// Handles a message from voter `from`. Invalid messages are dropped.
+    /// Handles a message from voter `from`, which must have been sent after this voter started. Invalid messages are
+    /// dropped.
     pub fn receive(&mut self, from: NodeName, bytes: &[u8]) {
-        let Ok(message) = Message::parse_from_bytes(bytes) else { return };
-        if self.is_plausible(from, &message) {
-            self.last_seen.insert(from, self.ticks);
+        let Some((sender, bytes)) = self.membership.receive(self.raft.store(), from, bytes) else {
+            return;
+        };
+        let message = Message::parse_from_bytes(bytes).ok();
+        let Some(message) = message.filter(|it| self.is_plausible(sender, it)) else { return };
+        // A leader reports only commits that this voter has confirmed, so the state may be a restored backup.
+        self.is_outdated |= message.get_msg_type() == MessageType::MsgHeartbeat
+            && message.commit > self.raft.raft.raft_log.last_index();
+        if !self.is_outdated {
             // An early or late message is not an error, because Raft retransmits.
             let _ignored = self.raft.step(message);
             self.drive_pending();
         }
     }
 
-    fn is_plausible(&self, from: NodeName, message: &Message) -> bool {
+    fn is_plausible(&self, sender: u64, message: &Message) -> bool {
         use MessageType::{
             MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse, MsgPropose,
             MsgRequestPreVote, MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse,
@@ -218,12 +264,9 @@ impl Voter {
                 | MsgSnapshot
                 | MsgTimeoutNow
         );
-        let log = &self.raft.raft.raft_log;
-        // A commit index beyond the local log means that this voter has lost its state, so it must not rejoin.
-        let beyond = message.get_msg_type() == MsgHeartbeat && message.commit > log.last_index();
         let empty = message.get_msg_type() == MsgPropose && message.entries.is_empty();
-        let addressed = message.to == self.raft.raft.id && message.from == Voters::id(from);
-        known && addressed && !beyond && !empty
+        let addressed = message.to == self.raft.raft.id && message.from == sender;
+        known && addressed && !empty
     }
 
     /// Proposes a change on behalf of the local node. The change is retried until any view with its epoch is decided.
@@ -233,7 +276,7 @@ impl Voter {
             log.has_groups() && !is_presumed_failed(*node, log.view(group), &change.next)
         };
         let contenders = log.voters().nodes_before().filter(is_contender).count() as u64;
-        let next_at = self.ticks + contenders * STAGGER_TICKS;
+        let next_at = self.membership.ticks + contenders * STAGGER_TICKS;
         let (proposed_in, forwarded, fresh) = (None, false, true);
         self.pending[usize::from(group)] =
             Some(PendingChange { change, proposed_in, next_at, forwarded, fresh });
@@ -248,7 +291,8 @@ impl Voter {
         let (raft, log) = (&self.raft.raft, self.raft.store());
         let pending = &mut self.pending[usize::from(group)];
         pending.take_if(|pending| log.view(group).epoch >= pending.change.next.epoch);
-        let Some(pending) = pending else { return };
+        // Raft would let a voter without a roster elect itself.
+        let Some(pending) = pending.as_mut().filter(|_| log.is_member()) else { return };
         let entry = || entry_data(group, &pending.change.next);
         let term = raft.term;
         let is_new_term = pending.proposed_in != Some(term);
@@ -259,25 +303,25 @@ impl Voter {
             }
             return;
         }
-        let leader = log.voters().name_of(raft.leader_id);
+        let leader = log.roster().name_of(raft.leader_id);
         let leader = leader
             .filter(|leader| !is_presumed_failed(*leader, log.view(group), &pending.change.next));
         let is_untried = leader.is_some() && is_new_term && (group > 0 || log.has_groups());
-        if self.ticks < pending.next_at && !is_untried {
+        if self.membership.ticks < pending.next_at && !is_untried {
             return;
         }
         let is_preferred = leader.is_some() && leader == log.voters().preferred_leader(log.views());
         pending.forwarded = (is_untried || is_preferred && !pending.forwarded)
             && self.raft.propose(Vec::new(), entry()).is_ok();
-        pending.next_at = self.ticks + self.retry_ticks;
+        pending.next_at = self.membership.ticks + self.retry_ticks;
         let fresh = std::mem::take(&mut pending.fresh);
         // A second election would abort the one that is in progress for another group.
         let in_progress =
-            |(other, started)| other != group && self.ticks < started + self.retry_ticks;
+            |(other, started)| other != group && self.membership.ticks < started + self.retry_ticks;
         if pending.forwarded {
             pending.proposed_in = Some(term);
         } else if !self.last_election.is_some_and(in_progress) {
-            self.last_election = Some((group, self.ticks));
+            self.last_election = Some((group, self.membership.ticks));
             self.start_election(fresh);
         }
     }
@@ -286,10 +330,9 @@ impl Voter {
     fn transfer_leadership(&mut self) {
         let log = self.raft.store();
         let Some(preferred) = log.voters().preferred_leader(log.views()) else { return };
-        let (id, raft) = (Voters::id(preferred), &self.raft.raft);
+        let (Some(id), raft) = (log.roster().id_of(preferred), &self.raft.raft) else { return };
         let is_leader = raft.state == StateRole::Leader && raft.id != id;
-        let reachable =
-            self.last_seen.get(&preferred).is_some_and(|seen| self.ticks - seen <= RECENT_TICKS);
+        let reachable = self.membership.was_seen_within(preferred, RECENT_TICKS);
         let last = raft.raft_log.last_index();
         let caught_up = raft.prs().get(id).is_some_and(|progress| progress.matched == last);
         if is_leader && reachable && caught_up && self.pending.iter().all(Option::is_none) {
@@ -321,40 +364,86 @@ impl Voter {
         disk: &mut impl Disk,
         send: &mut impl FnMut(NodeName, &[u8]),
     ) -> Result<(), VoterError> {
+        if std::mem::take(&mut self.has_ticked) {
+            self.update_membership(disk)?;
+            self.membership.announce(self.raft.store(), send);
+        }
         while self.raft.has_ready() {
             let mut ready = self.raft.ready();
-            self.send(ready.take_messages(), send);
-            if !ready.snapshot().is_empty() {
-                self.raft.mut_store().restore(ready.snapshot())?;
-            }
-            let committed = ready.take_committed_entries();
             let log = self.raft.mut_store();
+            if !ready.snapshot().is_empty() {
+                log.restore(ready.snapshot())?;
+            }
             log.append(ready.entries());
             if let Some(hard_state) = ready.hs() {
                 log.hard_state = hard_state.clone();
             }
-            committed.iter().for_each(|entry| log.apply(entry));
+            self.send(ready.take_messages(), send);
             if ready.must_sync() || !ready.snapshot().is_empty() {
-                disk.save(&log.encode())?;
+                disk.save(&self.encode_state())?;
             }
             self.send(ready.take_persisted_messages(), send);
-            let mut light = self.raft.advance(ready);
-            let log = self.raft.mut_store();
+            let mut committed = ready.take_committed_entries();
+            let mut light = self.raft.advance_append(ready);
             if let Some(commit) = light.commit_index() {
-                log.hard_state.commit = commit;
+                self.raft.mut_store().hard_state.commit = commit;
             }
-            light.take_committed_entries().iter().for_each(|entry| log.apply(entry));
             self.send(light.take_messages(), send);
+            committed.extend(light.take_committed_entries());
+            committed.iter().try_for_each(|entry| self.apply(entry, disk))?;
             self.raft.advance_apply();
             self.drive_pending();
         }
         Ok(())
     }
 
+    fn update_membership(&mut self, disk: &mut impl Disk) -> Result<(), VoterError> {
+        let (raft, log) = (&self.raft.raft, self.raft.store());
+        if std::mem::take(&mut self.is_outdated) {
+            self.replace_state(Log::blank(log.voters().clone(), self.spare_id), disk)?;
+            self.spare_id = derive_id(&self.spare_id.to_le_bytes());
+        } else if let Some(roster) = self.membership.new_roster(log) {
+            self.replace_state(log.with_roster(roster), disk)?;
+            self.start_election(true);
+        } else if raft.state == StateRole::Leader
+            && !raft.has_pending_conf()
+            // Single steps are safe only once the leader has committed an entry of its own term.
+            && raft.commit_to_current_term()
+            && let Some(step) = self.membership.next_step(log)
+        {
+            let _retried = self.raft.propose_conf_change(Vec::new(), step);
+        }
+        Ok(())
+    }
+
+    fn replace_state(&mut self, log: Log, disk: &mut impl Disk) -> Result<(), VoterError> {
+        disk.save(&log.encode())?;
+        self.raft = start_raft(log)?;
+        Ok(())
+    }
+
+    fn apply(&mut self, entry: &Entry, disk: &mut impl Disk) -> Result<(), VoterError> {
+        let Some(step) = self.raft.mut_store().apply(entry)? else { return Ok(()) };
+        disk.save(&self.encode_state())?;
+        self.raft.apply_conf_change(&step)?;
+        if !self.raft.store().is_member() {
+            // A removed leader would otherwise keep its role, but refuse all proposals.
+            self.raft.raft.become_follower(self.raft.raft.term, raft::INVALID_ID);
+        }
+        Ok(())
+    }
+
     fn send(&mut self, messages: Vec<Message>, send: &mut impl FnMut(NodeName, &[u8])) {
         for message in messages {
-            let Some(to) = self.raft.store().voters().name_of(message.to) else { continue };
-            if let Ok(bytes) = message.write_to_bytes() {
+            let log = self.raft.store();
+            let to = log.roster().name_of(message.to).or(self.membership.name_of(message.to));
+            let Some(to) = to else { continue };
+            // The announcement hides the message from older releases, which would not apply a change of the roster.
+            let mut bytes = match log.is_legacy() {
+                true => Vec::new(),
+                false => self.membership.announcement(log, to).encode(),
+            };
+            if message.write_to_vec(&mut bytes).is_ok() {
                 send(to, &bytes);
             }
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -363,6 +452,23 @@ impl Voter {
             }
         }
     }
+}
+
+fn start_raft(log: Log) -> raft::Result<RawNode<Log>> {
+    let election_tick = ELECTION_TICKS + log.voters().rank() * ELECTION_STEP;
+    let config = Config {
+        id: log.id(),
+        election_tick,
+        min_election_tick: election_tick,
+        max_election_tick: election_tick + 1,
+        heartbeat_tick: HEARTBEAT_TICKS,
+        applied: log.view_index(),
+        max_size_per_msg: MESSAGE_BYTES,
+        max_uncommitted_size: UNCOMMITTED_BYTES,
+        pre_vote: true,
+        ..Config::default()
+    };
+    RawNode::new(&config, log, &Logger::root(slog::Discard, slog::o!()))
 }
 
 /// Returns whether the change presumes that `node` has failed: it is a primary being replaced, or a backup being

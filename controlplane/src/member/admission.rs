@@ -252,7 +252,7 @@ impl<R: Register> Member<R> {
             return false;
         }
         // The primary's proposal can still be accepted until the register names a different primary.
-        if self.register.is_binding() {
+        if self.register.is_binding() && !self.register.is_inherited() {
             return self.register.view().primary == Some(primary.id);
         }
         // In a pair, only the primary's heartbeats carry that view, and the primary drops its state only in a

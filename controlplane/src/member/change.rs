@@ -97,6 +97,9 @@ impl<R: Register> Member<R> {
         let mut next = self.register.view().next(self.me, others);
         if let Intent::Switchover(successor) = intent {
             next.primary = Some(successor.id);
+            if self.has_left_the_pair(successor.index) {
+                next.in_sync.retain(|node| *node == successor.id);
+            }
         }
         let fence_cleared = !intent.excludes_unresponsive_peer();
         self.pending_change =

@@ -7,9 +7,6 @@ use contract::PeerIndex;
 use super::Member;
 use crate::register::Register;
 
-/// Older nodes drop a heartbeat that contains the digest.
-const FIRST_LOG_VERSION: u16 = 7;
-
 impl<R: Register> Member<R> {
     /// Sets the digest of this node's files, or `None` if no service requires client certificates.
     pub fn set_client_trust(&mut self, digest: Option<u64>) {
@@ -17,7 +14,7 @@ impl<R: Register> Member<R> {
     }
 
     pub(super) fn client_trust_for(&self, to: PeerIndex) -> Option<u64> {
-        self.client_trust.filter(|_| self.peers[to].log_version() >= Some(FIRST_LOG_VERSION))
+        self.client_trust.filter(|_| self.peers[to].reads_extensions())
     }
 
     pub(super) fn client_trust_differs(&self, now_us: u64, index: PeerIndex) -> bool {

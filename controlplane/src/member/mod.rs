@@ -23,7 +23,8 @@
 //! are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`. `change.rs` handles register
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
 //! `isolation.rs` loss of the only network, `partners.rs` the nodes that share a log, and `holders.rs` the
-//! incarnations that may still hold connections. `reload.rs` and `reconfigure.rs` change the configuration.
+//! incarnations that may still hold connections. `reload.rs`, `reconfigure.rs`, `yielding.rs` and
+//! `new_register.rs` change the configuration.
 
 mod admission;
 mod backup;
@@ -34,9 +35,11 @@ mod holders;
 mod isolation;
 mod lan;
 mod majority;
+mod new_register;
 mod partners;
 mod placement;
 mod primary;
+mod protection;
 mod quarantine;
 #[cfg(test)]
 mod quorum_tests;
@@ -47,6 +50,7 @@ mod status;
 mod switchover;
 #[cfg(test)]
 mod tests;
+mod yielding;
 
 use std::mem::discriminant;
 
@@ -61,7 +65,7 @@ use crate::identity::{Identity, NodeId};
 use crate::message::{Body, Heartbeat, MessageError};
 use crate::node_state::NodeState;
 use crate::peers::Peers;
-use crate::register::{PairRegister, Register};
+use crate::register::{PairRegister, Register, RegisterKind};
 use crate::status::SwitchoverBy;
 
 use admission::Joins;
@@ -78,6 +82,7 @@ pub use reconfigure::{Need, PrimaryConfig};
 use reload::Reloads;
 pub use reload::{Offer, OfferMismatch, ReloadView};
 use switchover::{ActiveSwitchover, Switchovers};
+use yielding::Yield;
 
 /// Interval at which the register is polled while a change is pending, in µs.
 const REGISTER_POLL_US: u64 = 500;
@@ -109,6 +114,7 @@ pub struct Member<R = PairRegister> {
     majority: MajorityState,
     reloads: Reloads,
     reconfiguration: Reconfiguration,
+    yielding: Option<Yield>,
     client_trust: Option<u64>,
     switchovers: Switchovers,
     takeover: Takeover,
@@ -230,6 +236,7 @@ impl<R: Register> Member<R> {
             majority: MajorityState::default(),
             reloads: Reloads::default(),
             reconfiguration: Reconfiguration::default(),
+            yielding: None,
             client_trust: None,
             switchovers: Switchovers::default(),
             takeover: Takeover::default(),
@@ -256,17 +263,7 @@ impl<R: Register> Member<R> {
     ) -> Result<(), MessageError> {
         let from = self.peers.receive(now_us, path, datagram, &mut self.events)?;
         self.dirty = true;
-        if let Some(peer) = from.map(|index| &self.peers[index])
-            && let Some(newest) = peer.heartbeat()
-        {
-            let [ours, _] = self.peers.identity().manifests_for(Some(newest.log_version));
-            // A peer with a different configuration may use a different register, unless it is in our view and merely
-            // reloaded.
-            let is_member = peer.id().is_some_and(|id| self.register.view().has(id));
-            if !self.register.is_binding() || is_member || newest.config_digest == *ours.digest() {
-                self.register.observe(&newest.view);
-            }
-        }
+        from.into_iter().for_each(|index| self.observe_view_of(index));
         Ok(())
     }
 
@@ -443,6 +440,7 @@ impl<R: Register> Member<R> {
             converts_to,
             primary: self.serving_peer(now_us),
             differs: self.differs_from_a_peer(now_us),
+            yields_to: self.reconfiguration.yields_to,
         }
     }
 
@@ -485,15 +483,18 @@ impl<R: Register> Member<R> {
         }
     }
 
-    /// Returns whether this node's view still needs a peer's acknowledgment, or its proposal to start alone is pending.
+    /// Returns whether this node's view still needs a peer's acknowledgment, or its proposal to start is pending.
     fn is_pending(&self) -> bool {
         let waits = matches!(
             self.phase,
             Phase::Forming(_) | Phase::Primary(Serving { activity: Activity::Removing { .. }, .. })
         );
-        let starts_alone =
-            |change: &PendingChange| matches!(change.intent, Intent::StartAlone { .. });
-        waits || self.pending_change.as_ref().is_some_and(starts_alone)
+        let starts = |change: &PendingChange| match change.intent {
+            Intent::StartAlone { .. } => true,
+            Intent::Form(_) => self.register.kind() == RegisterKind::New,
+            _ => false,
+        };
+        waits || self.pending_change.as_ref().is_some_and(starts)
     }
 
     fn send(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
@@ -529,6 +530,8 @@ impl<R: Register> Member<R> {
             admitting,
             switching_over,
             selects: self.selects(to),
+            register: peer.reads_extensions().then(|| self.register.kind()),
+            lacks_voters: peer.reads_extensions() && !self.register.is_redundant(),
             keys: identity.keys.ids().collect(),
             log_version: identity.log_version,
             link_version: identity.link_version,

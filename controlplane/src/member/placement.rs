@@ -77,7 +77,9 @@ impl<R: Register> Member<R> {
     pub(super) fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
         let is_home =
             self.config.home_after_us.is_some() && self.home() == Some(self.peers[index].name);
-        backups.iter().count() < self.max_backups() || is_home
+        backups.iter().count() < self.max_backups()
+            || is_home
+            || self.last_poll.report.yields_to == Some(index)
     }
 
     /// Returns whether this node is spare only because the group already has enough copies.

@@ -31,6 +31,7 @@ impl<R: Register> Member<R> {
             Activity::Idle
                 if self.try_lan_switchover(now_us, serving)
                     || self.try_conversion(now_us, serving)
+                    || self.try_yield(now_us, serving)
                     || self.try_failback(now_us, serving) => {}
             Activity::Idle => self.consider_admission(now_us, serving),
             Activity::Admitting { partner, gated } => {
@@ -148,9 +149,12 @@ impl<R: Register> Member<R> {
             return;
         }
         let peer = &self.peers[partner.index];
-        let is_planned =
-            removal == Removal::Switchover || peer.id() == Some(partner.id) && peer.is_drained();
-        self.joins.note_removal(now_us, partner);
+        let is_drained = peer.id() == Some(partner.id) && peer.is_drained();
+        let is_planned = removal == Removal::Switchover || is_drained;
+        // A backoff would prolong the time without a backup in a series of planned restarts.
+        if !is_drained {
+            self.joins.note_removal(now_us, partner);
+        }
         let (epoch, backup) = (self.register.view().epoch, partner.id.name);
         self.events.push(now_us, Event::BackupRemoved { epoch, backup, removal, is_planned });
         self.quarantine = None;

@@ -13,7 +13,7 @@
 //! | follows the new primary, as do any other nodes | |
 //!
 //! If the change fails, the primary withdraws its offer, and the selected peer follows the primary again. With several
-//! groups, only the first group's primary triggers a peer's restart, and each group then switches over to that peer.
+//! groups, this applies to the first, and the others [follow it](super::yielding).
 
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ use crate::node_state::NodeState;
 use crate::register::Register;
 use crate::status::SwitchoverBy;
 
+use super::reload::number_of;
 use super::{Activity, Member, Offer, Phase, Serving};
 
 /// Older nodes neither share their configuration nor read portable snapshots.
@@ -38,17 +39,29 @@ const RESTART_US: u64 = 10_000_000;
 /// The heartbeat interval during a change. The nodes' timers may differ, and this suits the shortest valid timeout.
 const FAST_HEARTBEAT_US: u64 = 1_000;
 
-/// An action that the member needs from its caller.
+/// An action that the member needs from its caller. A restart must wait while an operator has drained the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     /// Check that the connections of all groups fit the offer, and call [`Member::approve`] or [`Member::decline`].
     Approval,
-    /// Drain the node and restart it with its offer, or call [`Member::decline`].
+    /// Pass this configuration to the group's workers, check that the connections fit it, and call
+    /// [`Member::approve`] or [`Member::decline`].
+    Conversion(PrimaryConfig),
+    /// Once the node serves no group, drain it and restart it with its offer, or call [`Member::decline`].
     RestartWithOffer,
     /// No node serves this group. Restart with the offer once the node is a spare in all groups.
     RestartUnused,
-    /// Restart the node with the primary's configuration, or call [`Member::decline`].
+    /// Once the node serves no group, drain it and restart it with the primary's configuration, or
+    /// call [`Member::decline`].
     RestartWith(PrimaryConfig),
+}
+
+impl Need {
+    /// Returns whether this is a restart, which comes after the needs of all other groups.
+    #[must_use]
+    pub fn is_restart(&self) -> bool {
+        !matches!(self, Need::Approval | Need::Conversion(_))
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +75,14 @@ pub struct PrimaryConfig {
     pub offered: Option<[[u8; 32]; 2]>,
 }
 
+impl PrimaryConfig {
+    /// Returns the [`Offer::number`] of the configuration.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        number_of(self.digests)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Reconfiguration {
     need: Option<Need>,
@@ -70,6 +91,8 @@ pub(super) struct Reconfiguration {
     selected: Option<Selection>,
     /// On a spare, the progress of following a primary with a different configuration.
     following: Option<Following>,
+    /// The primary for whose configuration or offer this node is about to restart.
+    pub yields_to: Option<PeerIndex>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -94,8 +117,9 @@ impl<R: Register> Member<R> {
         self.reconfiguration.need.as_ref()
     }
 
-    /// Confirms that the connections fit the offer with this number.
+    /// Confirms that the connections fit the configuration with this number.
     pub fn approve(&mut self, number: u64) {
+        self.yielding.iter_mut().for_each(|it| it.approve(number));
         self.reconfiguration.is_approved = self.pending().is_some_and(|it| it.number() == number);
         (self.reconfiguration.need, self.dirty) = (None, true);
     }
@@ -104,23 +128,35 @@ impl<R: Register> Member<R> {
     pub fn decline(&mut self, now_us: u64, reason: String) {
         match self.reconfiguration.need.take() {
             Some(Need::RestartWith(_)) => self.stop_following(now_us, reason),
-            Some(_) => self.withdraw_offer(now_us, reason),
+            Some(_) => self.fail_conversion(now_us, reason),
             None => {}
         }
     }
 
+    pub(super) fn fail_conversion(&mut self, now_us: u64, reason: String) {
+        match self.config.group {
+            0 => self.withdraw_offer(now_us, reason),
+            _ => self.postpone_yield(now_us, reason),
+        }
+    }
+
     pub(super) fn reconfigure(&mut self, now_us: u64) {
+        if self.config.group > 0 {
+            self.reconfiguration.need = self.prepare_yield(now_us);
+            return;
+        }
         self.select_successor(now_us);
-        self.reconfiguration.need = match self.phase {
-            Phase::Primary(_) if self.reconfiguration.selected.is_some() => {
-                (!self.reconfiguration.is_approved).then_some(Need::Approval)
-            }
-            _ if self.config.group > 0 || self.drained => None,
-            Phase::Spare(_) => self
-                .restart_for_offer(now_us)
-                .or_else(|| self.follow_primary(now_us).map(Need::RestartWith)),
-            _ => self.restart_for_offer(now_us),
+        let (need, yields_to) = if self.reconfiguration.selected.is_some() {
+            ((!self.reconfiguration.is_approved).then_some(Need::Approval), None)
+        } else if let Some(primary) = self.selecting_primary(now_us) {
+            (Some(Need::RestartWithOffer), Some(primary))
+        } else if let Some((primary, config)) = self.follow_primary(now_us) {
+            (Some(Need::RestartWith(config)), Some(primary))
+        } else {
+            (self.is_unused(now_us).then_some(Need::RestartUnused), None)
         };
+        self.reconfiguration.need = need;
+        self.reconfiguration.yields_to = yields_to;
     }
 
     /// Returns whether this node and the sender of `beat` can exchange their configurations.
@@ -138,6 +174,14 @@ impl<R: Register> Member<R> {
         self.pending().filter(|offer| offer.needs_switchover)
     }
 
+    /// Returns whether the nodes have agreed on a change for which one of them must restart.
+    pub(super) fn expects_restart(&self) -> bool {
+        self.config.group == 0 && self.switchover_offer().is_some() && {
+            let progress = self.reload_view();
+            progress.waits_for.is_empty() && progress.differs.is_empty()
+        }
+    }
+
     /// Returns whether the peer has restarted with this node's offer.
     fn runs_offer(&self, index: PeerIndex) -> bool {
         let running = self.peers[index].heartbeat().map(Heartbeat::digests);
@@ -153,11 +197,12 @@ impl<R: Register> Member<R> {
         };
         let has_offer = |index: &PeerIndex| {
             let beat = self.peers[*index].heartbeat().filter(|it| self.can_reconfigure_with(it));
-            offer.zip(beat).is_some_and(|(offer, beat)| offer.is_held_by(beat))
+            offer
+                .zip(beat)
+                .is_some_and(|(offer, beat)| offer.is_held_by(beat) && self.can_pass_view_to(beat))
         };
-        let candidates = self.peers.reachable(now_us).filter(|(index, beat)| {
-            has_offer(index) && !beat.drained && (self.config.group == 0 || self.runs_offer(*index))
-        });
+        let candidates =
+            self.peers.reachable(now_us).filter(|(index, beat)| has_offer(index) && !beat.drained);
         let best = candidates
             .max_by_key(|(index, beat)| (self.runs_offer(*index), beat.state.holds_nothing()))
             .map(|(peer, _)| Selection { peer, since_us: now_us, not_before_us: now_us });
@@ -185,13 +230,22 @@ impl<R: Register> Member<R> {
 
     /// Returns the value of [`Heartbeat::selects`].
     pub(super) fn selects(&self, to: PeerIndex) -> bool {
-        self.has_selected(to) && (self.reconfiguration.is_approved || self.runs_offer(to))
+        self.has_selected(to) && self.reconfiguration.is_approved
+            || self.conversion_target(to).is_some()
     }
 
-    /// Returns the number of the offer if a switchover to this peer would convert the state to it.
+    /// Returns the digests of the peer's configuration if a switchover would convert the state to it.
+    pub(super) fn conversion_target(&self, index: PeerIndex) -> Option<[[u8; 32]; 2]> {
+        let target = match &self.yielding {
+            Some(yielding) => yielding.target(index)?,
+            None => self.switchover_offer().filter(|_| self.has_selected(index))?.digests(),
+        };
+        (self.peers[index].heartbeat()?.digests() == target).then_some(target)
+    }
+
+    /// Returns the number of the [target](Self::conversion_target).
     pub(super) fn conversion_for(&self, index: PeerIndex) -> Option<u64> {
-        let converts = self.has_selected(index) && self.runs_offer(index);
-        self.switchover_offer().filter(|_| converts).map(Offer::number)
+        self.conversion_target(index).map(number_of)
     }
 
     /// Returns whether the sender of `beat` is about to switch over to the configuration that this node runs.
@@ -220,18 +274,27 @@ impl<R: Register> Member<R> {
         is_due
     }
 
-    fn restart_for_offer(&self, now_us: u64) -> Option<Need> {
-        let offer = self.switchover_offer()?;
-        let beats = || self.peers.reachable(now_us).map(|(_, beat)| beat);
-        if beats().any(|beat| beat.selects && beat.offered == Some(offer.digests())) {
-            return Some(Need::RestartWithOffer);
-        }
-        let is_unused = self.state().holds_nothing() && beats().all(|it| it.state.holds_nothing());
-        (is_unused && !offer.waits_for_all).then_some(Need::RestartUnused)
+    /// Returns the primary that waits for this node to restart with its offer.
+    fn selecting_primary(&self, now_us: u64) -> Option<PeerIndex> {
+        let offer = Some(self.switchover_offer()?.digests());
+        let mut peers = self.peers.reachable(now_us);
+        peers.find_map(|(index, beat)| (beat.selects && beat.offered == offer).then_some(index))
     }
 
-    /// Fetches the primary's configuration if it differs, and returns it once it is complete.
-    fn follow_primary(&mut self, now_us: u64) -> Option<PrimaryConfig> {
+    /// Returns whether this node's offer needs no switchover, because no node serves.
+    fn is_unused(&self, now_us: u64) -> bool {
+        self.switchover_offer().is_some_and(|offer| !offer.waits_for_all)
+            && self.state().holds_nothing()
+            // The successor may still need this incarnation's view.
+            && !matches!(self.phase, Phase::Spare(SpareReason::HandedOver))
+            && self.peers.reachable(now_us).all(|(_, beat)| beat.state.holds_nothing())
+    }
+
+    /// Fetches the primary's configuration if this spare's differs, and returns it once it is complete.
+    fn follow_primary(&mut self, now_us: u64) -> Option<(PeerIndex, PrimaryConfig)> {
+        if !matches!(self.phase, Phase::Spare(_)) {
+            return None;
+        }
         let is_other = |beat: &Heartbeat| {
             beat.state == NodeState::Primary
                 && self.can_align_with(beat)
@@ -262,12 +325,13 @@ impl<R: Register> Member<R> {
         let following =
             self.reconfiguration.following.as_ref().filter(|it| it.obstacle.is_none())?;
         let beat = self.peers[primary].heartbeat()?;
-        Some(PrimaryConfig {
+        let config = PrimaryConfig {
             source: following.source.clone()?,
             digests: following.digests,
             log_version: beat.log_version,
             offered: beat.offered,
-        })
+        };
+        Some((primary, config))
     }
 
     fn stop_following(&mut self, now_us: u64, reason: String) {
@@ -297,6 +361,7 @@ impl<R: Register> Member<R> {
         let peer = &self.peers[index];
         let is_new = peer.known_since_us().is_some_and(|at_us| now_us < at_us + RESTART_US);
         self.has_selected(index)
+            || self.last_poll.report.yields_to == Some(index)
             || is_new && peer.heartbeat().is_some_and(|beat| self.can_align_with(beat))
     }
 

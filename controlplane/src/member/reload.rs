@@ -68,10 +68,7 @@ impl Offer {
     /// Returns the number that identifies this offer in the log. It is the same on all nodes and never 0.
     #[must_use]
     pub fn number(&self) -> u64 {
-        let digest = blake3::hash(self.digests().as_flattened());
-        let mut number = [0; 8];
-        number.copy_from_slice(&digest.as_bytes()[..8]);
-        u64::from_le_bytes(number).max(1)
+        number_of(self.digests())
     }
 
     fn matches(&self, identity: &Identity) -> bool {
@@ -82,6 +79,13 @@ impl Offer {
     pub(super) fn is_held_by(&self, beat: &Heartbeat) -> bool {
         beat.offered == Some(self.digests()) || beat.digests() == self.digests()
     }
+}
+
+pub(super) fn number_of(digests: [[u8; 32]; 2]) -> u64 {
+    let digest = blake3::hash(digests.as_flattened());
+    let mut number = [0; 8];
+    number.copy_from_slice(&digest.as_bytes()[..8]);
+    u64::from_le_bytes(number).max(1)
 }
 
 #[derive(Debug, Default)]
@@ -157,7 +161,7 @@ impl<R: Register> Member<R> {
         let refusal = offer.refusal.clone();
         reloads.offers.push(offer);
         (reloads.peer_offers, reloads.failure) = Default::default();
-        self.reconfiguration = Reconfiguration::default();
+        (self.reconfiguration, self.yielding) = Default::default();
         self.peers
             .indices()
             .for_each(|index| *self.peers.offer_fetch(index) = ManifestFetch::default());
@@ -198,7 +202,8 @@ impl<R: Register> Member<R> {
         // Only the oldest releases lack reloads.
         let older = self.peers.identity().older.first().map_or(0, |older| older.log_version);
         let supports_reload = self.peers[index].log_version().is_some_and(|log| log > older);
-        self.pending().filter(|_| supports_reload).map(Offer::digests)
+        let pending = self.pending().filter(|_| supports_reload);
+        self.conversion_target(index).or(pending.map(Offer::digests))
     }
 
     /// Returns the other in-sync nodes and their last heartbeats.
@@ -259,6 +264,7 @@ impl<R: Register> Member<R> {
             offer.older.clone(),
         );
         self.reloads.current = offer.number();
+        self.yielding = None;
         self.reloads.source.clone_from(&offer.source);
         self.dirty = true;
         self.peers.expedite_heartbeat(now_us);

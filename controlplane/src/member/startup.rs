@@ -36,7 +36,7 @@ impl<R: Register> Member<R> {
             self.become_spare(now_us, if differs { refused } else { SpareReason::PeerServing });
             return;
         }
-        if self.last_poll.report.first_group_differs {
+        if self.last_poll.report.first_group_differs || self.awaits_other_register() {
             return;
         }
         if self.awaits_holder() {
@@ -119,7 +119,9 @@ impl<R: Register> Member<R> {
         let has_precedence = |index, beat: &Heartbeat| {
             // In a pair, a peer with a pending lone start is fencing this node and will serve afterwards.
             let is_fencing = beat.pending && !self.register.is_binding();
-            beat.state != NodeState::Starting || self.peers.outranks(index, beat) && !is_fencing
+            beat.state != NodeState::Starting
+                || self.has_left_the_pair(index)
+                || self.peers.outranks(index, beat) && !is_fencing
         };
         let has_precedence =
             self.peers.reachable(now_us).all(|(index, beat)| has_precedence(index, beat));
@@ -165,7 +167,10 @@ impl<R: Register> Member<R> {
             true => self.possible_holder().is_none(),
             false => self.lone_start_elapsed(now_us) || self.all_have_just_started(now_us),
         };
-        no_holder && !self.drained
+        // The peer may serve under another register.
+        let is_served =
+            self.peers.reachable(now_us).any(|(_, beat)| beat.state == NodeState::Primary);
+        no_holder && !is_served && !self.drained
     }
 
     /// Returns whether all peers are reachable and newly started. If so, the state is lost, and the nodes can form a

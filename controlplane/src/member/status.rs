@@ -28,6 +28,7 @@ impl<R: Register> Member<R> {
         };
         let mut in_sync = view.in_sync.clone();
         in_sync.sort_by_key(|node| view.primary != Some(*node));
+        let (pair_in_sync, standby) = (self.pair_in_sync(now_us), self.is_standby(now_us));
         MemberStatus {
             node: self.me.name.to_string(),
             incarnation: self.me.incarnation.to_string(),
@@ -41,7 +42,8 @@ impl<R: Register> Member<R> {
             epoch: view.epoch.0,
             primary: view.primary.map(|node| node.to_string()),
             in_sync: in_sync.iter().map(ToString::to_string).collect(),
-            pair_in_sync: self.pair_in_sync(now_us),
+            pair_in_sync,
+            takeover_obstacle: self.takeover_obstacle(now_us).filter(|_| pair_in_sync || standby),
             peers: self.peers.indices().map(|index| self.peer_status(now_us, index)).collect(),
             keys: self.peers.identity().keys.ids().map(|key| key.to_string()).collect(),
             takeover: self.takeover.timeline().filter(|_| matches!(self.phase, Phase::Primary(_))),
@@ -49,7 +51,7 @@ impl<R: Register> Member<R> {
             drained: self.drained,
             reload: self.reload_status(),
             home: self.home().map(|name| name.to_string()),
-            standby: self.is_standby(now_us),
+            standby,
             refusals: self.peers.refusals(),
             counters: MemberCounters {
                 events_dropped: self.events.dropped(),
@@ -68,7 +70,10 @@ impl<R: Register> Member<R> {
         };
         let view = self.register.view();
         let agrees = |node: &NodeId| {
-            let peer = self.peers.peer_of(*node).filter(|peer| !peer.is_silent(now_us));
+            let peer = self
+                .peers
+                .peer_of(*node)
+                .filter(|peer| !peer.is_silent(now_us) && !peer.has_ended(*node));
             let beat = peer.and_then(Peer::heartbeat);
             *node == self.me || beat.is_some_and(|beat| beat.view == *view)
         };
@@ -97,6 +102,11 @@ impl<R: Register> Member<R> {
                 "cannot run the primary's configuration: {obstacle}; fix that, then run `holdfast reload`"
             ));
         }
+        if let Some(failure) = self.yielding.as_ref().and_then(|it| it.failure.as_ref()) {
+            return Some(format!(
+                "cannot switch over to the configuration of group 0: {failure}; fix that or undo the change, then reload"
+            ));
+        }
         let text = match self.phase {
             _ if self.quarantine.is_some() => {
                 "in quarantine after a local stall; waiting for the peer to respond"
@@ -108,6 +118,9 @@ impl<R: Register> Member<R> {
                 match self.peers.saw_unknown_key(now_us) {
                     true => {
                         "this node is receiving messages on the link that use a key it does not have"
+                    }
+                    false if self.awaits_other_register() => {
+                        "waiting for its peer, because the register is new"
                     }
                     false => "waiting for its peer",
                 }
@@ -130,9 +143,20 @@ impl<R: Register> Member<R> {
             Phase::Spare(_) if !self.drained && self.expects_to_align() => {
                 "the configuration differs from the primary's; waiting to switch over or restart"
             }
+            Phase::Spare(_) if !self.drained && self.awaits_upgrade(now_us) => {
+                "the primary runs another release; continue to restart one node at a time"
+            }
             Phase::Spare(reason) => reason.description(),
         };
         Some(text.to_owned())
+    }
+
+    fn awaits_upgrade(&self, now_us: u64) -> bool {
+        self.peers.reachable(now_us).any(|(_, beat)| {
+            beat.state == NodeState::Primary
+                && beat.log_version != self.peers.identity().log_version
+                && self.peers.can_restore_snapshots(beat, false)
+        })
     }
 
     fn peer_status(&self, now_us: u64, index: PeerIndex) -> PeerStatus {

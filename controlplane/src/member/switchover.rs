@@ -22,7 +22,7 @@
 //! paused, so connections survive an upgrade between releases with compatible snapshots. The same applies to a peer that
 //! runs a [new configuration](super::reconfigure).
 //!
-//! The new view always contains the old primary, as its proposer. If that node cannot follow the successor's log, it
+//! The new view normally contains the old primary, as its proposer. If that node cannot follow the successor's log, it
 //! becomes spare, and the successor removes it with a second change before it starts serving.
 
 use contract::{Epoch, PeerIndex, Report, Transfer};
@@ -387,7 +387,7 @@ impl<R: Register> Member<R> {
                     && converts
                     && switchover.converts_to == self.conversion_for(partner.index)
                 {
-                    self.withdraw_offer(now_us, reason.into());
+                    self.fail_conversion(now_us, reason.into());
                 }
             }
         }
@@ -449,7 +449,7 @@ impl<R: Register> Member<R> {
     pub(super) fn promote_joining_node(&mut self, now_us: u64, from: Partner) {
         let switching_over =
             self.peers[from.index].heartbeat().is_some_and(|beat| beat.switching_over);
-        if switching_over || self.has_quiesced(from) {
+        if switching_over || self.has_quiesced(from) || self.register.is_inherited() {
             self.become_successor(now_us, from);
         } else {
             self.finish_join(now_us, from);
@@ -512,6 +512,11 @@ impl<R: Register> Member<R> {
         if let Some(last) = self.switchovers.last.as_mut().filter(|_| serves) {
             last.peer_serves_us.get_or_insert(now_us);
         }
+    }
+
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.drained
     }
 
     /// Drains this node. It keeps its state until the primary has removed it, since a switchover to it may be in

@@ -112,6 +112,13 @@ impl Peer {
         }
         let known = self.current.as_ref().map(|current| current.incarnation);
         if known != Some(sender) && !self.is_newer_incarnation(message) {
+            // After a rollback, the peer can echo only a heartbeat that its release can parse.
+            if self.is_silent(now_us)
+                && let (Some(introduced), Body::Heartbeat(beat)) =
+                    (&mut self.introduced, &message.body)
+            {
+                introduced.log_version = Some(beat.log_version);
+            }
             return Ok(SenderKind::Introduction);
         }
         self.introduce(sender, message);
@@ -219,6 +226,11 @@ impl Peer {
     /// Returns the log version of the most recently seen incarnation.
     pub fn log_version(&self) -> Option<u16> {
         self.introduced?.log_version
+    }
+
+    /// Returns whether the peer accepts the heartbeat fields that were added with log version 7.
+    pub fn reads_extensions(&self) -> bool {
+        self.log_version() >= Some(7)
     }
 
     pub fn last_sent_us(&self) -> u64 {

@@ -53,6 +53,22 @@ pub enum Observation {
     Ignored,
 }
 
+/// The discriminants are part of the wire format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RegisterKind {
+    Pair = 1,
+    /// A binding register that may be about to succeed a pair, because this node knows of no view in it.
+    New = 2,
+    Binding = 3,
+}
+
+impl RegisterKind {
+    #[must_use]
+    pub fn from_number(number: u8) -> Option<RegisterKind> {
+        [Self::Pair, Self::New, Self::Binding].into_iter().find(|kind| *kind as u8 == number)
+    }
+}
+
 /// A member's interface to the register. No method blocks.
 pub trait Register {
     /// Returns the newest view known to this node.
@@ -94,6 +110,28 @@ pub trait Register {
     /// an older view.
     fn is_binding(&self) -> bool {
         false
+    }
+
+    fn kind(&self) -> RegisterKind {
+        if self.is_binding() { RegisterKind::Binding } else { RegisterKind::Pair }
+    }
+
+    /// Copies the view of a pair into a [new](RegisterKind::New) register.
+    fn inherit(&mut self, _: &View) {}
+
+    /// Returns whether the current view was [inherited](Self::inherit).
+    fn is_inherited(&self) -> bool {
+        false
+    }
+
+    /// Returns whether an operator has declared that a [new](RegisterKind::New) register succeeds no pair.
+    fn is_declared_new(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node could still change the view after the loss of any other node.
+    fn is_redundant(&self) -> bool {
+        true
     }
 }
 
@@ -163,5 +201,25 @@ impl Register for AnyRegister {
 
     fn is_binding(&self) -> bool {
         self.inner().is_binding()
+    }
+
+    fn kind(&self) -> RegisterKind {
+        self.inner().kind()
+    }
+
+    fn is_declared_new(&self) -> bool {
+        self.inner().is_declared_new()
+    }
+
+    fn is_redundant(&self) -> bool {
+        self.inner().is_redundant()
+    }
+
+    fn inherit(&mut self, view: &View) {
+        self.inner_mut().inherit(view);
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.inner().is_inherited()
     }
 }

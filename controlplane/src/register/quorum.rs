@@ -3,10 +3,13 @@
 //! The register runs on its own thread and may be slow. The poll loop only accesses one channel in each direction, and
 //! never blocks on either.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use contract::Epoch;
 use tokio::sync::{mpsc, watch};
 
-use super::{Observation, Proposal, Register, View};
+use super::{Observation, Proposal, Register, RegisterKind, View};
 
 /// Capacity of the channel for proposed changes. A member proposes only one change at a time.
 const CHANGE_CAPACITY: usize = 4;
@@ -25,6 +28,11 @@ pub struct QuorumRegister {
     views: watch::Receiver<View>,
     changes: mpsc::Sender<Change>,
     sent: Option<View>,
+    is_redundant: Arc<AtomicBool>,
+    kind: RegisterKind,
+    is_declared_new: bool,
+    /// Whether `view` is that of a pair, which any decided view replaces.
+    is_inherited: bool,
 }
 
 /// The channels through which the register thread serves a [`QuorumRegister`].
@@ -35,6 +43,14 @@ pub struct QuorumChannels {
     /// The member's proposals. Each must be retried until a view for its epoch is decided, because the member sends it
     /// only once and does nothing else in the meantime.
     pub changes: mpsc::Receiver<Change>,
+    is_redundant: Arc<AtomicBool>,
+}
+
+impl QuorumChannels {
+    /// Sets the result of [`Register::is_redundant`], which is initially false.
+    pub fn set_redundant(&self, is_redundant: bool) {
+        self.is_redundant.store(is_redundant, Ordering::Relaxed);
+    }
 }
 
 impl QuorumRegister {
@@ -43,8 +59,23 @@ impl QuorumRegister {
     pub fn new(view: View) -> (QuorumRegister, QuorumChannels) {
         let (views, views_rx) = watch::channel(view.clone());
         let (changes, changes_rx) = mpsc::channel(CHANGE_CAPACITY);
-        let register = QuorumRegister { view, views: views_rx, changes, sent: None };
-        (register, QuorumChannels { views, changes: changes_rx })
+        let is_redundant = Arc::default();
+        let register = QuorumRegister {
+            view,
+            views: views_rx,
+            changes,
+            sent: None,
+            is_redundant: Arc::clone(&is_redundant),
+            kind: RegisterKind::Binding,
+            is_declared_new: false,
+            is_inherited: false,
+        };
+        (register, QuorumChannels { views, changes: changes_rx, is_redundant })
+    }
+
+    /// Marks the register as [new](RegisterKind::New) until its first view is decided.
+    pub fn mark_new(&mut self, is_declared: bool) {
+        (self.kind, self.is_declared_new) = (RegisterKind::New, is_declared);
     }
 }
 
@@ -58,7 +89,8 @@ impl Register for QuorumRegister {
             return false;
         }
         let newest = self.views.borrow_and_update();
-        let is_newer = newest.epoch > self.view.epoch;
+        self.kind = RegisterKind::Binding;
+        let is_newer = std::mem::take(&mut self.is_inherited) || newest.epoch > self.view.epoch;
         if is_newer {
             self.view.clone_from(&newest);
         }
@@ -89,6 +121,7 @@ impl Register for QuorumRegister {
         }
         if peer.epoch > self.view.epoch {
             self.view.clone_from(peer);
+            self.is_inherited = false;
             return Observation::Adopted;
         }
         if peer.epoch == self.view.epoch { Observation::Conflict } else { Observation::Older }
@@ -102,6 +135,28 @@ impl Register for QuorumRegister {
 
     fn is_binding(&self) -> bool {
         true
+    }
+
+    fn kind(&self) -> RegisterKind {
+        self.kind
+    }
+
+    fn inherit(&mut self, view: &View) {
+        self.view.clone_from(view);
+        self.is_inherited = true;
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.is_inherited
+    }
+
+    fn is_declared_new(&self) -> bool {
+        self.is_declared_new
+    }
+
+    /// The thread closes its channels if it fails, for example after a disk error.
+    fn is_redundant(&self) -> bool {
+        self.is_redundant.load(Ordering::Relaxed) && !self.changes.is_closed()
     }
 }
 

@@ -83,8 +83,8 @@ impl Trio {
     pub fn start(&mut self, index: usize) {
         let others = (0..3).filter(|other| *other != index).map(name).collect();
         let voters = Voters::new("sim", name(index), others, Some(name(WITNESS)));
-        let voter = Voter::new(voters, self.disks[index].data.as_deref()).unwrap();
-        self.disks[index].data.get_or_insert_with(|| voter.encode_state());
+        let data = self.disks[index].data.get_or_insert_with(|| voters.legacy_state());
+        let voter = Voter::new(voters, Some(data), self.sent).unwrap();
         self.voters[index] = Some(voter);
         self.paused_until_us[index] = 0;
         self.has_work[index] = true;

@@ -9,6 +9,7 @@ use engine::shard::Misfit;
 use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
+use super::Process;
 use super::trigger::{Point, Trigger};
 
 /// The state of a member that is shared with the simulator.
@@ -29,8 +30,22 @@ pub struct MemberView {
     /// The number of an offer that the connections fit, or the reason why they do not.
     pub fit: Rc<Cell<Option<Result<u64, Misfit>>>>,
     pub is_drained: Rc<Cell<bool>>,
+    /// The result of `status --check`. `None` requests a new one.
+    pub is_protected: Rc<Cell<Option<bool>>>,
     /// Whether probes of the gateway would fail.
     pub is_unplugged: Rc<Cell<bool>>,
+}
+
+impl Process {
+    pub fn request_status(&self) {
+        self.members.iter().for_each(|member| member.is_protected.set(None));
+    }
+
+    /// Returns whether `status --check` succeeded after the last [request](Self::request_status).
+    #[must_use]
+    pub fn is_protected(&self) -> bool {
+        self.members.iter().all(|member| member.is_protected.get() == Some(true))
+    }
 }
 
 /// A member that exposes its state to the simulator.
@@ -55,6 +70,7 @@ impl LocalMember {
             need: Rc::default(),
             fit: Rc::default(),
             is_drained: Rc::default(),
+            is_protected: Rc::default(),
             is_unplugged: Rc::default(),
         };
         (LocalMember { member, view: view.clone(), trigger }, view)
@@ -89,12 +105,10 @@ impl ControlPlane for LocalMember {
         self.member.note_connectivity(now_us, !self.view.is_unplugged.get());
         let directive = self.member.poll(now_us, report, emit);
         if !self.trigger.is_dead() {
-            let mut events = self.view.events.borrow_mut();
-            for event in std::iter::from_fn(|| self.member.next_event()) {
-                if let Event::Drained | Event::Undrained = event.1 {
-                    self.view.is_drained.set(event.1 == Event::Drained);
-                }
-                events.push(event);
+            self.view.events.borrow_mut().extend(std::iter::from_fn(|| self.member.next_event()));
+            self.view.is_drained.set(self.member.is_drained());
+            if self.view.is_protected.get().is_none() {
+                self.view.is_protected.set(Some(self.member.status(now_us).is_protected()));
             }
             self.view.need.replace(self.member.need().cloned());
             *self.view.directive.borrow_mut() = directive;

@@ -13,12 +13,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 150);
     let levels =
         [Level::Mixed, Level::Mixed, Level::Tls, Level::Standby, Level::Limits, Level::Host];
-    let mut plan = Plan::find(random, &levels, |it| {
-        let has_secrecy = |machine: &Machine| machine.member.forward_secrecy;
-        it.diverges.is_none()
-            && it.machines.iter().all(|other| has_secrecy(other) == has_secrecy(&it.machines[0]))
-            && !it.faults.iter().any(|timed| matches!(timed.fault, Fault::Misconfig { .. }))
-    });
+    let mut plan = Plan::find(random, &levels, can_change);
     plan.machines.iter_mut().for_each(|machine| machine.sizing = Some(0));
     let (nodes, mut at_ns) = (plan.machines.len(), 0);
     // The checker of forwarded segments expects one MTU.
@@ -36,6 +31,14 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     plan.finalize_faults(random);
     plan
+}
+
+/// Returns whether the nodes of a world can always rejoin each other.
+pub(super) fn can_change(plan: &Plan) -> bool {
+    let has_secrecy = |machine: &Machine| machine.member.forward_secrecy;
+    plan.diverges.is_none()
+        && plan.machines.iter().all(|other| has_secrecy(other) == has_secrecy(&plan.machines[0]))
+        && !plan.faults.iter().any(|timed| matches!(timed.fault, Fault::Misconfig { .. }))
 }
 
 impl Machine {

@@ -52,6 +52,10 @@ pub enum Fault {
     CutRegister { node: usize, for_ns: u64 },
     /// The witness crashes, and restarts from its disk.
     WitnessDown { for_ns: u64 },
+    /// A node or the witness, which follows the nodes, is replaced by a machine with an empty disk.
+    LoseDisk { voter: usize, for_ns: u64 },
+    /// A primary crashes if `status --check` would succeed on any node.
+    KillIfProtected,
     /// The fence command fails.
     FenceDown { for_ns: u64 },
     /// An operator changes a node's configuration file, and reloads it.
@@ -108,6 +112,8 @@ impl Fault {
             Fault::BlockPeer { .. } => "link blocked from one peer",
             Fault::CutRegister { .. } => "node cut off from the register",
             Fault::WitnessDown { .. } => "witness down",
+            Fault::LoseDisk { .. } => "disk lost",
+            Fault::KillIfProtected => "status check",
             Fault::FenceDown { .. } => "fence command fails",
             Fault::Reload { .. } => "reload",
             Fault::Resize { restarts: false, .. } => "reload with new sizes",

@@ -40,6 +40,11 @@ impl World {
         node.restart = Some(Restart { next, due_ns: self.now_ns });
     }
 
+    /// Starts a dead node with its file after a delay.
+    pub(super) fn boot_after(&mut self, index: usize, delay_ns: u64) {
+        self.nodes[index].restart = Some(Restart { next: None, due_ns: self.now_ns + delay_ns });
+    }
+
     /// Meets the needs that a node has reported in its last iteration.
     pub(super) fn meet_needs(&mut self, index: usize) {
         let node = &self.nodes[index];
@@ -47,16 +52,22 @@ impl World {
         let Some(process) = node.process.as_ref().filter(|_| !is_restarting) else {
             return;
         };
+        let Some((group, need)) = process.need() else { return };
         let is_spare = || self.plan.groups().all(|group| !process.holds_state(group));
-        let next = match process.need() {
-            Some(Need::Approval) => return process.check_fit(&self.plan.machines[index]),
-            Some(Need::RestartWithOffer) => self.plan.machines[index].clone(),
-            Some(Need::RestartUnused) if is_spare() => self.plan.machines[index].clone(),
-            Some(Need::RestartWith(primary)) if is_spare() => {
+        let next = match need {
+            Need::Approval => return process.check_fit(&self.plan.machines[index]),
+            Need::Conversion(target) => {
+                let machine = self.originals[index].with_source(&target.source);
+                return process.prepare_conversion(group, &machine, target.number());
+            }
+            _ if process.is_primary_of_any_group() => return,
+            Need::RestartWithOffer => self.plan.machines[index].clone(),
+            Need::RestartUnused if is_spare() => self.plan.machines[index].clone(),
+            Need::RestartWith(primary) => {
                 self.coverage.count("changes", "a node followed the primary");
                 self.originals[index].with_source(&primary.source)
             }
-            _ => return,
+            Need::RestartUnused => return,
         };
         self.plan_restart(index, Some(next));
     }
@@ -72,6 +83,10 @@ impl World {
                 return self.offer_own_file(index, restart.next.is_some());
             }
             Some(process) if process.frozen_until_ns > now_ns => {}
+            Some(process) if restart.next.is_some() && process.is_primary_of_any_group() => {
+                self.plan.groups().for_each(|group| process.command(group, RoleCommand::Undrain));
+                return;
+            }
             Some(process) if process.is_drained() => {
                 self.kill_node(index);
                 restart.due_ns = now_ns + self.random.magnitude(1, 300) * MS;
@@ -96,10 +111,12 @@ impl World {
         process.into_iter().for_each(|it| it.reload(&self.plan.machines[index], None, true));
     }
 
-    /// Returns whether a node's sizes differ from those of the node with this name.
-    pub(super) fn nodes_differ(&self, index: usize, name: &str) -> bool {
-        let sizing = |index: usize| Some(self.nodes[index].process.as_ref()?.sizing);
-        NAMES.iter().position(|it| *it == name).is_some_and(|other| sizing(other) != sizing(index))
+    /// Returns whether a switchover of a group to the node with this name would convert the state.
+    pub(super) fn nodes_differ(&self, group: usize, index: usize, name: &str) -> bool {
+        let source = |index: usize| self.nodes[index].process.as_ref()?.source_of(group);
+        let other = NAMES.iter().position(|it| *it == name);
+        self.plan.machines[index].sizing.is_some()
+            && other.is_some_and(|other| source(other) != source(index))
     }
 
     /// Describes a change that should have taken effect, because all nodes are running and have the same file.

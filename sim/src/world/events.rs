@@ -13,7 +13,7 @@ impl World {
         self.trace.note(self.now_ns, format_args!("node {index}: {decision}"));
         self.coverage.count("decisions", &name_of(decision));
         if let Decision::HandedOver { to, .. } = decision
-            && self.nodes_differ(index, to.as_str())
+            && self.nodes_differ(0, index, to.as_str())
         {
             self.coverage.count("changes", "a switchover converted the state");
         }

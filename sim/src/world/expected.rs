@@ -22,7 +22,16 @@ const EFFECTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("faults", &["divergence detected", "fenced while alive", "client permanently lost"]),
-    ("changes", &["a node followed the primary", "a switchover converted the state"]),
+    (
+        "changes",
+        &[
+            "a node followed the primary",
+            "a switchover converted the state",
+            "a voter lost its disk",
+            "a pair gained a witness",
+        ],
+    ),
+    ("status checks", &["failed", "passed, and the cluster survived"]),
     ("backends", &["found down"]),
     ("service", &["forwarded segment", "segment dispatched to its group"]),
     (

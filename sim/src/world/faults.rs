@@ -115,6 +115,8 @@ impl World {
                     raft.stop_witness(now_ns + for_ns);
                 }
             }
+            Fault::LoseDisk { voter, for_ns } => self.lose_disk(voter, for_ns),
+            Fault::KillIfProtected => self.processes().for_each(|(_, it)| it.request_status()),
             Fault::FenceDown { for_ns } => {
                 if let Registers::Fenced(fence) = &mut self.registers {
                     fence.fail_until(now_ns + for_ns);
@@ -177,7 +179,7 @@ impl World {
     pub(super) fn must_defer_crash(&self, node: usize) -> bool {
         let needs_vote =
             matches!(&self.registers, Registers::Raft(raft) if !raft.can_lose_a_node());
-        needs_vote && self.processes().count() > 1
+        needs_vote && self.plan.transition.is_none() && self.processes().count() > 1
             || !self.plan.may_lose_state && self.is_indispensable(node)
     }
 

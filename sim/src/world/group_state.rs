@@ -60,6 +60,8 @@ pub(super) struct GroupState {
     served_ns: u64,
     /// The last time at which no node served the group.
     pub unserved_ns: u64,
+    /// Whether a new register has decided its first view.
+    pub has_moved: bool,
     overlap_since_ns: Option<u64>,
 }
 
@@ -161,7 +163,8 @@ impl World {
             Some(Excuse::Unaware)
         } else if was_primary && successor.is_some_and(|next| workers(next) < workers(node)) {
             Some(Excuse::FewerWorkers)
-        } else if was_primary && successor.is_some_and(|next| self.nodes_differ(node, NAMES[next]))
+        } else if was_primary
+            && successor.is_some_and(|next| self.nodes_differ(group, node, NAMES[next]))
         {
             Some(Excuse::Converted)
         } else {

@@ -3,11 +3,12 @@
 use replication::{GateMode, Incarnation, Role};
 
 use super::record::Impact;
+use super::register::pair_registers;
 use super::{CheckResult, Node, World};
 use crate::net::Station;
 use crate::node::Process;
-use crate::plan::Machine;
 use crate::plan::misconfig::Misconfig;
+use crate::plan::{Machine, Transition};
 use crate::time::{DriftingClock, MS, S};
 
 /// Time within which the cluster must form.
@@ -72,7 +73,10 @@ impl World {
         let clock_ns = machine.clock_ns + node.starts * 7 * S;
         let clock = DriftingClock::new(self.now_ns, clock_ns, machine.drift_ppm);
         let incarnation = 1 + index as u64 + self.plan.machines.len() as u64 * node.starts;
-        let registers = self.registers.start(self.now_ns, index);
+        let registers = match (self.plan.transition, machine.sizing) {
+            (Some(Transition::Witness { .. }), Some(0)) => pair_registers(self.plan.groups().len()),
+            _ => self.registers.start(self.now_ns, index),
+        };
         node.process =
             Some(Process::start(self.now_ns, machine, registers, clock, incarnation, misconfig));
         node.misconfig = misconfig;
@@ -93,6 +97,10 @@ impl World {
     pub(super) fn kill_node(&mut self, index: usize) {
         let Some(process) = self.nodes[index].process.take() else { return };
         self.nodes[index].restart = None;
+        if self.plan.transition.is_some() {
+            let delay_ns = self.random.magnitude(1, 1000) * MS;
+            self.boot_after(index, delay_ns);
+        }
         self.plan.groups().for_each(|group| self.record_crash(group, &process));
         self.record
             .add(Impact::Dead { node: index, dead: process.incarnation }, self.now_ns..u64::MAX);

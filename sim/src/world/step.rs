@@ -36,6 +36,7 @@ impl World {
         self.repair();
         let events = self.registers.poll(self.now_ns, self.now_ns >= self.idle_from_ns);
         events.into_iter().try_for_each(|event| self.apply_fence(event))?;
+        self.check_new_register()?;
         for group in self.plan.groups() {
             // Check the group first, so that a fresh start cannot hide that all members of the previous view have died.
             self.check_group(group)?;

@@ -40,8 +40,7 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     };
     let Some(seconds) = args.watch else {
         print(&output()?)?;
-        let in_sync = previous.is_some_and(|status| is_healthy(&status));
-        let passes = in_sync || !args.check;
+        let passes = previous.is_some_and(|status| status.member.is_protected()) || !args.check;
         return Ok(if passes { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) });
     };
     let pause = Duration::try_from_secs_f64(seconds.max(0.1)).map_err(|_| {

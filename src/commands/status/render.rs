@@ -24,6 +24,9 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
         line("", reason.clone());
     }
     line("in sync", in_sync(status));
+    if let Some(obstacle) = &member.takeover_obstacle {
+        line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
+    }
     if let Some(reload) = &status.member.reload {
         line("reload", pending_reload(reload));
     }
@@ -109,8 +112,7 @@ fn pending_reload(reload: &ReloadStatus) -> String {
             "waiting for {waits} to load the same configuration: run `holdfast reload` there, or correct this file"
         ),
         (_, true, true) => {
-            "about to take effect; a switchover first needs a peer that is running and not drained"
-                .into()
+            "about to take effect, provided that a peer is running and not drained".into()
         }
     };
     match keys.split_at(keys.len().min(3)) {
@@ -198,7 +200,8 @@ fn etcd(etcd: &EtcdStatus) -> String {
 fn voting(voting: &VotingStatus) -> String {
     let voter = |voter: &VoterStatus| {
         let state = if voter.heard { "reachable" } else { "UNREACHABLE" };
-        format!("{} {state}", voter.name)
+        let problem = voter.problem.as_ref().map(|it| format!(" ({it})"));
+        format!("{} {state}{}", voter.name, problem.unwrap_or_default())
     };
     let others: Vec<String> = voting.others.iter().map(voter).collect();
     let leader = match &voting.leader {

@@ -17,6 +17,7 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     node.reason = needed
         .find_map(|(group, member)| Some(format!("group {group}: {}", member.reason.as_ref()?)));
     node.pair_in_sync = all().all(|member| member.pair_in_sync || member.standby);
+    node.takeover_obstacle = all().find_map(|member| member.takeover_obstacle.clone());
     node.drained = all().all(|member| member.drained);
     node.standby = all().all(|member| member.standby);
     node.silent = all().any(|member| member.silent);

@@ -33,7 +33,7 @@ use crate::run::host_mode;
 use crate::run::{
     member::MemberQuery,
     nics::NicStatus,
-    register::Health,
+    register,
     reload::{ConfigStore, LoadedConfig, RunningNode},
 };
 use config::{Cluster, KeySource, NodeConfig, versions};
@@ -54,7 +54,7 @@ pub struct Sources {
     /// One channel per worker and group, ordered by group.
     workers: Vec<WakingSender<Query>>,
     events: Arc<EventLog>,
-    register: Option<Health>,
+    register: Option<register::Handle>,
     captures: Captures,
     nics: NicStatus,
     /// Serializes commands, because a member handles only one at a time.
@@ -68,7 +68,7 @@ impl Sources {
         clock: MonotonicClock,
         (members, workers): (Vec<WakingSender<MemberQuery>>, Vec<WakingSender<Query>>),
         events: Arc<EventLog>,
-        register: Option<Health>,
+        register: Option<register::Handle>,
         nics: NicStatus,
     ) -> Self {
         let (keys, cores) = (config.key_source.clone(), config.node.cores.clone());
@@ -92,21 +92,30 @@ impl Sources {
         &self.workers[group * self.cores.len()..][..self.cores.len()]
     }
 
-    /// Returns a need of any group. Approvals come first, because a restart may have to wait for another group's switchover.
-    pub fn need(&self) -> Result<Option<Need>, Unavailable> {
+    /// Returns a need and its group. Restarts come last, because they wait for the switchovers of all groups.
+    pub fn need(&self) -> Result<Option<(usize, Need)>, Unavailable> {
         let needs = self.members.iter().map(|member| send_query(member, MemberQuery::Need));
-        let needs = needs.collect::<Result<Vec<_>, _>>()?.into_iter().flatten();
-        Ok(needs.min_by_key(|need| *need != Need::Approval))
+        let needs = needs.collect::<Result<Vec<_>, _>>()?.into_iter().enumerate();
+        Ok(needs
+            .filter_map(|(group, need)| Some((group, need?)))
+            .min_by_key(|it| it.1.is_restart()))
     }
 
-    pub fn approve(&self, number: u64) -> Result<(), RequestError> {
-        let approve = |member| send_query(member, |done| MemberQuery::Approve(number, done));
-        Ok(self.members.iter().try_for_each(approve)?)
+    /// Approves the configuration with this number, or declines the group's need with the reason.
+    pub fn respond(&self, group: usize, outcome: Result<u64, String>) -> Result<(), RequestError> {
+        Ok(send_query(&self.members[group], |done| match outcome {
+            Ok(number) => MemberQuery::Approve(number, done),
+            Err(reason) => MemberQuery::Decline(reason, done),
+        })?)
     }
 
-    pub fn decline(&self, reason: &str) -> Result<(), RequestError> {
-        let decline = |member| send_query(member, |done| MemberQuery::Decline(reason.into(), done));
-        Ok(self.members.iter().try_for_each(decline)?)
+    pub fn pass_settings(&self, settings: &[Arc<Revision>]) -> Result<(), Unavailable> {
+        for (group, settings) in settings.iter().enumerate() {
+            for worker in self.workers_of(group) {
+                send_query(worker, |reply| Query::Settings(Arc::clone(settings), reply))?;
+            }
+        }
+        Ok(())
     }
 
     pub fn members(&self) -> Result<Vec<MemberStatus>, Unavailable> {
@@ -169,7 +178,7 @@ impl AdminSource for Sources {
                 .map(|totals| self.configs.certificates.status(totals)),
             link: link(&summaries, now_us),
             handover: handover(&summaries),
-            register: self.register.as_ref().map(Health::status),
+            register: self.register.as_ref().map(register::Handle::status),
             ports: self.nics.ports(),
             workers: summaries[..cores].iter().map(worker).collect(),
         })
@@ -305,15 +314,12 @@ impl RunningNode for Sources {
 
     fn apply_local(&self, config: &NodeConfig) -> Result<(), RequestError> {
         self.set_peer_addresses(config)?;
+        self.register.iter().for_each(|register| register.set_addresses(&config.register));
         Ok(())
     }
 
     fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError> {
-        for (group, settings) in settings.iter().enumerate() {
-            for worker in self.workers_of(group) {
-                send_query(worker, |reply| Query::Settings(Arc::clone(settings), reply))?;
-            }
-        }
+        self.pass_settings(settings)?;
         for member in &self.members {
             send_query(member, |response| MemberQuery::Offer(offer.clone(), response))?;
         }

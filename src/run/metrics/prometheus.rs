@@ -280,7 +280,9 @@ fn register(status: &Status, metrics: &mut Metrics) {
         None => return,
         Some(RegisterStatus::Etcd(etcd)) => etcd.problem.is_none(),
         Some(RegisterStatus::Raft(voting)) => {
-            let reachable = voting.others.iter().filter(|voter| voter.heard).count() + 1;
+            let reachable =
+                voting.others.iter().filter(|voter| voter.heard && voter.problem.is_none()).count()
+                    + 1;
             2 * reachable > voting.others.len() + 1
         }
     };

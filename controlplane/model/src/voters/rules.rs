@@ -131,7 +131,12 @@ impl World {
     /// Models `Membership::is_redundant` on all voters.
     pub fn is_redundant(&self) -> bool {
         let ids = self.ids();
-        self.voters.iter().all(|it| it.announced == ids && it.disk.roster == ids.map(Some))
+        let is_step = |it: &Entry| matches!(it.change, Change::Remove(_) | Change::Add(..));
+        self.voters.iter().all(|Voter { disk, announced, .. }| {
+            *announced == ids
+                && disk.roster == ids.map(Some)
+                && !disk.log[disk.applied..].iter().any(is_step)
+        })
     }
 
     pub fn has_current_leader(&self) -> bool {

@@ -106,10 +106,9 @@ pub enum Step {
     Deliver,
 }
 
-/// `Follow` comes before `Poll`, because `Member::poll` reports that need as soon as a node becomes a spare.
 const PROGRESS: [Step; 11] = {
     use Step::*;
-    [Start, Edit, Offer, Receive, Follow, Poll, RestartWithOffer, Create, Append, Commit, Learn]
+    [Start, Edit, Offer, Receive, Poll, Follow, RestartWithOffer, Create, Append, Commit, Learn]
 };
 const FAULTS: [Step; 7] = {
     use Step::*;

@@ -169,9 +169,9 @@ impl World {
         }
     }
 
-    /// Models `Log::is_unused`, which `probe_witness` checks.
+    /// Models the check of `probe_witness`.
     pub fn is_unused(&self) -> bool {
-        self.decided.is_none()
+        !self.is_created
     }
 }
 
@@ -277,6 +277,9 @@ impl Witness {
             (Kind::New, Kind::Pair) if is_idle && own.pending.is_none() => {
                 node.adopt(beat.view, true)
             }
+            (Kind::New, Kind::New) if beat.view.epoch > own.view.epoch => {
+                node.adopt(beat.view, true)
+            }
             (Kind::New | Kind::Binding, Kind::Pair) => {}
             (Kind::Pair, Kind::New | Kind::Binding) if !beat.serves() => {}
             (Kind::Pair, _) if is_tie && own.serves() && own.id < beat.id => {
@@ -309,6 +312,7 @@ impl Witness {
             }
             // Models `Member::may_start_fresh`.
             Phase::Spare | Phase::HandedOver => {
+                require(!beat.serves())?;
                 require(match own.kind != Kind::Pair && own.view.primary.is_some() {
                     true => !node.awaits_holder(reply),
                     false => beat.phase == Phase::Starting && beat.pending.is_none(),
@@ -348,13 +352,16 @@ impl Witness {
         Some(())
     }
 
+    /// Models `Member::awaits_other_register` and the proposal that it guards.
     fn start_alone(&self, node: &mut Node, reply: Option<Heartbeat>) -> Option<()> {
         let may_succeed_a_pair = node.own.kind == Kind::New
             && node
                 .peer
                 .map_or(!node.is_declared_new, |it| it.kind == Kind::Pair || !it.holds_nothing())
             && !self.has_mutant(WitnessMutant::StartsWithoutEvidence);
-        require(!may_succeed_a_pair && !node.awaits_holder(reply))?;
+        let may_be_succeeded = node.own.kind == Kind::Pair
+            && node.peer.is_some_and(|it| it.kind == Kind::New && it.pending.is_some());
+        require(!may_succeed_a_pair && !may_be_succeeded && !node.awaits_holder(reply))?;
         node.propose(node.own.id, Phase::Primary);
         Some(())
     }

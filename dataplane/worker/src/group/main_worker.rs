@@ -1,7 +1,7 @@
 //! The duties of the main worker (worker 0). In each iteration it passes the merged report of all workers to the
 //! control plane and publishes the resulting directive.
 
-use replication::{GateMode, Path, Report, Role, Transfer};
+use replication::{GateMode, Path, PeerIndex, Report, Role, Transfer};
 
 use crate::control_plane::ControlPlane;
 use crate::io::lan_probe::LanProbe;
@@ -16,11 +16,17 @@ pub(crate) struct MainWorker<S> {
     /// Whether all workers had quiesced in the previous iteration.
     was_quiesced: bool,
     pub first_group_differs: bool,
+    pub yields_to: Option<PeerIndex>,
 }
 
 impl<S: ControlPlane> MainWorker<S> {
     pub fn new(control_plane: S) -> MainWorker<S> {
-        MainWorker { control_plane, was_quiesced: false, first_group_differs: false }
+        MainWorker {
+            control_plane,
+            was_quiesced: false,
+            first_group_differs: false,
+            yields_to: None,
+        }
     }
 
     /// Polls the control plane and publishes its directive to the other workers.
@@ -44,6 +50,7 @@ impl<S: ControlPlane> MainWorker<S> {
         let shards = || io.ports.lan.local.layout.shards_of(group).len() as u16;
         let report = Report {
             first_group_differs: self.first_group_differs,
+            yields_to: self.yields_to,
             stalled_for_us: gap_us.max(stalled_us),
             unconfirmed_since_us: report.unconfirmed_since_us,
             session_open: report.session_open,

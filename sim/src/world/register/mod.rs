@@ -6,7 +6,7 @@ mod raft;
 
 use controlplane::{AnyRegister, PairRegister, View};
 
-use crate::plan::{self, Plan};
+use crate::plan::{self, Plan, Transition};
 pub(super) use fence::{Fence, FenceEvent};
 use model::Model;
 pub(super) use raft::Raft;
@@ -25,6 +25,14 @@ impl Registers {
     pub fn new(plan: &Plan) -> Registers {
         let (nodes, groups) = (plan.machines.len(), plan.groups().len());
         let random = |group| Random::new(plan.seed, 10 + 300 * group as u64);
+        let raft = |delay_ns| {
+            let is_legacy =
+                matches!(plan.transition, None | Some(Transition::Replacement { legacy: true }));
+            Registers::Raft(Box::new(Raft::new(delay_ns, nodes, groups, is_legacy, random(0))))
+        };
+        if let Some(Transition::Witness { delay_ns }) = plan.transition {
+            return raft(delay_ns);
+        }
         match plan.register {
             plan::Register::Pair => Registers::Pair { groups },
             plan::Register::Fenced(timing) => {
@@ -33,18 +41,14 @@ impl Registers {
             plan::Register::Binding { delay_ns } => Registers::Model(
                 plan.groups().map(|group| Model::new(delay_ns, nodes, random(group))).collect(),
             ),
-            plan::Register::Raft { delay_ns } => {
-                Registers::Raft(Box::new(Raft::new(delay_ns, nodes, groups, random(0))))
-            }
+            plan::Register::Raft { delay_ns } => raft(delay_ns),
         }
     }
 
     /// Returns the register of each group for a node that is starting.
     pub fn start(&mut self, now_ns: u64, node: usize) -> Vec<AnyRegister> {
         match self {
-            Registers::Pair { groups } => {
-                (0..*groups).map(|_| AnyRegister::Pair(PairRegister::default())).collect()
-            }
+            Registers::Pair { groups } => pair_registers(*groups),
             Registers::Fenced(fence) => fence.start(now_ns, node),
             Registers::Model(models) => {
                 models.iter_mut().map(|it| it.start(now_ns, node)).collect()
@@ -116,7 +120,9 @@ impl Registers {
         match self {
             Registers::Pair { .. } | Registers::Fenced(_) => true,
             Registers::Model(_) => false,
-            Registers::Raft(raft) => raft.is_spreading(group),
+            Registers::Raft(raft) => {
+                raft.is_spreading(group) || raft.decided(group).primary.is_none()
+            }
         }
     }
 
@@ -128,4 +134,8 @@ impl Registers {
             Registers::Raft(raft) => Some(raft.decided(group)),
         }
     }
+}
+
+pub(super) fn pair_registers(groups: usize) -> Vec<AnyRegister> {
+    (0..groups).map(|_| AnyRegister::Pair(PairRegister::default())).collect()
 }

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use controlplane::register::thread::publish;
-use controlplane::register::{QuorumChannels, QuorumRegister};
+use controlplane::register::QuorumChannels;
 use controlplane::{AnyRegister, NodeName, View};
-use quorum::{Disk, Voter, Voters};
+use quorum::{Disk, Voter, Voters, is_announcement};
 
 use crate::node::NAMES;
 use crate::time::MS;
@@ -32,6 +31,10 @@ impl Disk for MemoryDisk {
 struct Machine {
     name: NodeName,
     disk: MemoryDisk,
+    /// Whether the disk starts with the state of a release before 0.4.0.
+    is_legacy: bool,
+    /// Whether the register counted the voter's votes when it last ran.
+    is_member: bool,
     voter: Option<Voter>,
     /// The channels to the node's members. Empty for a witness.
     channels: Vec<QuorumChannels>,
@@ -52,18 +55,27 @@ pub struct Raft {
     /// Sender, receiver and message, keyed by arrival time and a counter.
     in_flight: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
     sent: u64,
+    starts: u64,
     tick_ns: u64,
     delay_ns: u64,
     random: Random,
 }
 
 impl Raft {
-    pub fn new(delay_ns: u64, nodes: usize, groups: usize, random: Random) -> Raft {
+    pub fn new(
+        delay_ns: u64,
+        nodes: usize,
+        groups: usize,
+        is_legacy: bool,
+        random: Random,
+    ) -> Raft {
         let names =
             NAMES.into_iter().take(nodes).chain(nodes.is_multiple_of(2).then_some("witness"));
         let machine = |name| Machine {
             name: NodeName::new(name).expect("the voter names should be valid"),
             disk: MemoryDisk::default(),
+            is_legacy,
+            is_member: false,
             voter: None,
             channels: Vec::new(),
             frozen_until_ns: 0,
@@ -76,6 +88,7 @@ impl Raft {
             decided: vec![View::default(); groups],
             in_flight: BTreeMap::new(),
             sent: 0,
+            starts: 0,
             tick_ns: 0,
             delay_ns,
             random,
@@ -88,17 +101,41 @@ impl Raft {
         let others = self.machines.iter().map(|it| it.name).filter(|name| *name != me).collect();
         let witness = self.machines.get(self.nodes).map(|witness| witness.name);
         let machine = &mut self.machines[index];
-        let voter = Voter::new(Voters::new("sim", me, others, witness), machine.disk.0.as_deref());
+        let voters = Voters::new("sim", me, others, witness);
+        if std::mem::take(&mut machine.is_legacy) {
+            machine.disk.0 = Some(voters.legacy_state());
+        }
+        if machine.disk.0.is_none() {
+            // The real channels reject datagrams for an earlier incarnation, on which a blank voter relies.
+            self.in_flight.retain(|_, (_, to, _)| *to != index);
+        }
+        self.starts += 1;
+        let voter = Voter::new(voters, machine.disk.0.as_deref(), self.starts);
         let voter = voter.expect("a voter should be able to read its saved state");
+        machine.disk.0.get_or_insert_with(|| voter.encode_state());
         let groups = 0..if index < self.nodes { self.decided.len() as u8 } else { 0 };
-        let (registers, channels): (Vec<_>, _) =
-            groups.map(|group| QuorumRegister::new(voter.view(group).clone())).unzip();
+        let (registers, channels): (Vec<_>, _) = groups.map(|group| voter.register(group)).unzip();
         (machine.voter, machine.channels, machine.frozen_until_ns) = (Some(voter), channels, 0);
         registers.into_iter().map(AnyRegister::Quorum).collect()
     }
 
     pub fn stop(&mut self, index: usize) {
         self.machines[index].voter = None;
+    }
+
+    /// Erases a voter's disk and returns true, unless the other members are not a majority. The caller stops the voter.
+    pub fn erase_disk(&mut self, index: usize) -> bool {
+        let members = self.machines.iter().filter(|it| it.is_member).count();
+        let remaining = members - usize::from(self.machines[index].is_member);
+        let can_erase = remaining > self.machines.len() / 2;
+        if can_erase {
+            (self.machines[index].disk.0, self.machines[index].is_member) = (None, false);
+        }
+        can_erase
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.machines.iter().all(|machine| machine.is_member)
     }
 
     /// Kills the witness, which restarts at `until_ns`.
@@ -207,10 +244,9 @@ impl Raft {
             if view.epoch > decided.epoch {
                 decided.clone_from(view);
             }
-            if let Some(channels) = machine.channels.get(usize::from(group)) {
-                publish(&channels.views, view);
-            }
         }
+        voter.publish(&machine.channels);
+        machine.is_member = voter.raft_status().is_member;
         if machine.cut_until_ns > now_ns {
             return;
         }
@@ -220,8 +256,12 @@ impl Raft {
                 .iter()
                 .position(|it| it.name == name)
                 .expect("the recipient should be a known voter");
-            let at_ns = now_ns + self.random.between(self.delay_ns / 2, self.delay_ns * 2);
-            self.send(at_ns, index, to, message);
+            // Announcements draw no random number, so that seeds recorded without them keep their worlds.
+            let delay_ns = match is_announcement(&message) {
+                true => self.delay_ns,
+                false => self.random.between(self.delay_ns / 2, self.delay_ns * 2),
+            };
+            self.send(now_ns + delay_ns, index, to, message);
         }
     }
 

@@ -31,7 +31,7 @@ impl Sources {
             let name = &peer.name;
             Some(format!(
                 "cannot change the addresses of peer {name}: it is still active at {address}; drain or stop {name} \
-                 first, then reload again"
+                 first, and reload again once this node has detected that"
             ))
         };
         Ok(members.iter().flat_map(|member| member.peers.iter().enumerate()).find_map(obstacle))

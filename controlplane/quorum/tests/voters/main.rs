@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod membership;
+
 use std::collections::BTreeMap;
 use std::io;
 
@@ -60,6 +62,7 @@ struct World {
     cut: [[bool; 3]; 3],
     wire: BTreeMap<(u64, u64), (usize, usize, Vec<u8>)>,
     sent: u64,
+    starts: u64,
     /// Every view that any voter has reported as decided.
     decided: BTreeMap<(u8, Epoch), View>,
     /// The group that `propose` and `has_view` operate on.
@@ -82,18 +85,25 @@ impl World {
             cut: [[false; 3]; 3],
             wire: BTreeMap::new(),
             sent: 0,
+            starts: 0,
             decided: BTreeMap::new(),
             group: 0,
         };
-        (0..3).for_each(|index| world.start(index));
+        for index in 0..3 {
+            world.disks[index].durable = Some(voters(index, witness).legacy_state());
+            world.start(index);
+        }
         world
     }
 
     fn start(&mut self, index: usize) {
         let data = self.disks[index].durable.clone();
         self.disks[index].crashes = false;
-        let voter = Voter::new(voters(index, self.witness), data.as_deref()).unwrap();
+        self.starts += 1;
+        let voter = Voter::new(voters(index, self.witness), data.as_deref(), self.starts).unwrap();
         if data.is_none() {
+            // The real channels reject datagrams for an earlier incarnation.
+            self.wire.retain(|_, (_, to, _)| *to != index);
             self.disks[index].durable = Some(voter.encode_state());
         }
         self.voters[index] = Some(voter);

@@ -1,0 +1,194 @@
+//! Decides when to create a register, and when to replace a voter.
+//!
+//! A Raft ID belongs to a state file, not to a name. A voter that starts without its file is *blank*, and has a new
+//! random ID, so it cannot contradict the votes of its predecessor. Voters announce their IDs to each other:
+//!
+//! - If an ID is not in the roster, the leader removes the previous ID of that name, and then adds the new one. Each
+//!   step follows from the roster and the announcements, so any leader continues an interrupted replacement.
+//! - If all voters are blank, the one whose name sorts first creates the register. A majority is not enough, because
+//!   an unreachable voter could belong to a cluster that is serving, unless an operator rules that out with `--init`.
+
+use std::collections::BTreeMap;
+
+use controlplane::NodeName;
+use raft::eraftpb::ConfChange;
+
+use crate::announcement::Announcement;
+use crate::log::Log;
+use crate::roster::{Roster, derive_id, legacy_id};
+
+/// Interval between announcements. They also establish the channels before any vote is needed.
+const ANNOUNCE_TICKS: u64 = 25;
+/// The interval while a peer is not voting, so that its return is noticed quickly.
+const RETRY_TICKS: u64 = 5;
+/// Number of ticks without a message after which a voter counts as unreachable.
+const UNREACHABLE_TICKS: u64 = 100;
+
+/// The state of another voter, as this voter sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeerState {
+    Unreachable,
+    /// The peer does not receive this voter's messages.
+    OneWay,
+    /// One of the two voters is blank, or has not applied the latest change of the roster.
+    Joining,
+    /// The peer's state belongs to another register.
+    Foreign,
+    /// The peer runs a release that cannot change the roster.
+    Outdated,
+    Voting,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    seen_at: Option<u64>,
+    /// This is `None` for a release before 0.4.0.
+    announced: Option<Announcement>,
+    /// The last announcement to the peer, and its tick.
+    sent: Option<(Announcement, u64)>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Membership {
+    peers: BTreeMap<NodeName, Peer>,
+    pub init: bool,
+    pub ticks: u64,
+}
+
+impl Membership {
+    pub fn new(others: &[NodeName]) -> Membership {
+        let peers = others.iter().map(|name| (*name, Peer::default())).collect();
+        Membership { peers, init: false, ticks: 0 }
+    }
+
+    /// Records a message. If Raft may process it, returns the sender's ID and the Raft message.
+    pub fn receive<'a>(
+        &mut self,
+        log: &Log,
+        from: NodeName,
+        bytes: &'a [u8],
+    ) -> Option<(u64, &'a [u8])> {
+        let peer = self.peers.get_mut(&from)?;
+        peer.seen_at = Some(self.ticks);
+        let Some((announced, message)) = Announcement::split(bytes) else {
+            // Older releases send empty messages instead of announcements.
+            peer.announced.take_if(|_| bytes.is_empty());
+            return (log.roster().origin == 0).then(|| (legacy_id(from), bytes));
+        };
+        let announced = peer.announced.insert(announced);
+        (!is_foreign(log, announced)).then_some((announced.id, message))
+    }
+
+    pub fn was_seen_within(&self, name: NodeName, ticks: u64) -> bool {
+        let seen_at = self.peers.get(&name).and_then(|peer| peer.seen_at);
+        seen_at.is_some_and(|seen_at| self.ticks - seen_at <= ticks)
+    }
+
+    /// Returns the peer that has announced `id`. A lagging voter must respond to IDs that its roster lacks.
+    pub fn name_of(&self, id: u64) -> Option<NodeName> {
+        self.announcements().find_map(|(name, announced)| (announced.id == id).then_some(name))
+    }
+
+    pub fn announcement(&self, log: &Log, to: NodeName) -> Announcement {
+        Announcement {
+            id: log.id(),
+            roster: log.roster().clone(),
+            receives: self.was_seen_within(to, UNREACHABLE_TICKS),
+            init: self.init,
+        }
+    }
+
+    /// Sends the announcements that are due or have changed.
+    pub fn announce(&mut self, log: &Log, send: &mut impl FnMut(NodeName, &[u8])) {
+        for to in log.voters().others() {
+            let (next, state) = (self.announcement(log, *to), self.state_of(log, *to));
+            let interval = if state == PeerState::Voting { ANNOUNCE_TICKS } else { RETRY_TICKS };
+            let sent = &mut self.peers.entry(*to).or_default().sent;
+            if sent.as_ref().is_none_or(|(last, at)| *last != next || self.ticks >= at + interval) {
+                send(*to, &next.encode());
+                *sent = Some((next, self.ticks));
+            }
+        }
+    }
+
+    pub fn state_of(&self, log: &Log, name: NodeName) -> PeerState {
+        match &self.peers[&name].announced {
+            _ if !self.was_seen_within(name, UNREACHABLE_TICKS) => PeerState::Unreachable,
+            None if log.is_legacy() => PeerState::Voting,
+            None => PeerState::Outdated,
+            Some(peer) if !peer.receives => PeerState::OneWay,
+            Some(peer) if is_foreign(log, peer) => PeerState::Foreign,
+            Some(peer) if is_member(log, name, peer) => PeerState::Voting,
+            Some(_) => PeerState::Joining,
+        }
+    }
+
+    /// Returns whether this voter would still be part of a majority after the loss of any other voter.
+    pub fn is_redundant(&self, log: &Log) -> bool {
+        let voting = self.peers.keys().filter(|it| self.state_of(log, **it) == PeerState::Voting);
+        log.is_member() && !log.has_pending_step() && voting.count() >= self.majority()
+    }
+
+    /// Returns the roster of a new register, if this voter is to create one now.
+    pub fn new_roster(&self, log: &Log) -> Option<Roster> {
+        let me = log.voters().me();
+        let permits = |(name, peer): (&NodeName, &Peer)| match &peer.announced {
+            None => peer.seen_at.is_none(),
+            Some(announced) => {
+                let has_precedence = *name < me && self.was_seen_within(*name, UNREACHABLE_TICKS);
+                announced.roster.is_blank() && !has_precedence
+            }
+        };
+        if !log.roster().is_blank() || !self.peers.iter().all(permits) {
+            return None;
+        }
+        let is_declared_new = self.init
+            && self.ticks > UNREACHABLE_TICKS
+            && 1 + self.connected().filter(|(_, peer)| peer.init).count() >= self.majority();
+        (is_declared_new || self.connected().count() == self.peers.len()).then(|| {
+            // An absent voter gets an ID that no voter has, and replaces it later.
+            let unused = |name: &NodeName| derive_id(format!("{} {name}", log.id()).as_bytes());
+            let mut ids = BTreeMap::from_iter(self.peers.keys().map(|name| (*name, unused(name))));
+            ids.extend(self.connected().map(|(name, peer)| (name, peer.id)));
+            ids.insert(me, log.id());
+            Roster { origin: log.id(), ids }
+        })
+    }
+
+    /// Returns the change of the roster that a leader is to propose next, if any.
+    pub fn next_step(&self, log: &Log) -> Option<ConfChange> {
+        let roster = log.roster();
+        let newcomers = self
+            .connected()
+            .filter(|(name, peer)| !is_foreign(log, peer) && roster.id_of(*name) != Some(peer.id));
+        // Fill a vacancy before creating another.
+        let (name, newcomer) = newcomers.min_by_key(|(name, _)| roster.id_of(*name).is_some())?;
+        // The proposal excludes voters of older releases, so it must not depend on them.
+        let members = 1 + self.connected().filter(|(name, it)| is_member(log, *name, it)).count();
+        (members >= self.majority()).then(|| roster.step_toward(name, newcomer.id))
+    }
+
+    fn majority(&self) -> usize {
+        let voters = self.peers.len() + 1;
+        voters / 2 + 1
+    }
+
+    fn announcements(&self) -> impl Iterator<Item = (NodeName, &Announcement)> {
+        self.peers.iter().filter_map(|(name, peer)| Some((*name, peer.announced.as_ref()?)))
+    }
+
+    /// Returns the peers with which announcements are exchanged in both directions.
+    fn connected(&self) -> impl Iterator<Item = (NodeName, &Announcement)> {
+        self.announcements()
+            .filter(|(name, peer)| peer.receives && self.was_seen_within(*name, UNREACHABLE_TICKS))
+    }
+}
+
+fn is_foreign(log: &Log, peer: &Announcement) -> bool {
+    let (ours, theirs) = (log.roster(), &peer.roster);
+    !ours.is_blank() && !theirs.is_blank() && ours.origin != theirs.origin
+}
+
+fn is_member(log: &Log, name: NodeName, peer: &Announcement) -> bool {
+    peer.roster == *log.roster() && peer.roster.id_of(name) == Some(peer.id)
+}

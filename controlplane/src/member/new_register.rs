@@ -1,0 +1,77 @@
+//! Moves a running pair to a Raft register, so that the two registers never elect different primaries.
+//!
+//! An incarnation uses one register for its whole life. The move is a [change by switchover](super::reconfigure):
+//!
+//! 1. One node restarts with the *new* register, which has no view yet. It copies the views of its peer.
+//! 2. The primary switches over to it. That is the pair's last view, and it lists only the successor, which therefore
+//!    serves without a proposal.
+//! 3. The old primary restarts with the new register. All voters are now running, so they create it.
+//! 4. The successor admits that node. Its proposal is the register's first view, and continues the pair's epochs.
+//!
+//! Until then, the register would accept any view. A node therefore proposes a fresh start only after its peer has
+//! reported that it has left the pair's register too, and holds no state.
+
+use contract::PeerIndex;
+
+use crate::message::Heartbeat;
+use crate::register::{Register, RegisterKind};
+
+use super::Member;
+
+impl<R: Register> Member<R> {
+    /// Passes the view in a peer's newest heartbeat to the register, if it applies to this node.
+    pub(super) fn observe_view_of(&mut self, index: PeerIndex) {
+        use RegisterKind::{Binding, New, Pair};
+        let peer = &self.peers[index];
+        let Some(beat) = peer.heartbeat() else { return };
+        let applies = match (self.register.kind(), beat.register) {
+            (New, Some(Pair)) if !self.state().holds_service() && self.pending_change.is_none() => {
+                return self.register.inherit(&beat.view);
+            }
+            (New, Some(New)) if beat.view.epoch > self.register.view().epoch => {
+                return self.register.inherit(&beat.view);
+            }
+            (New | Binding, Some(Pair)) => false,
+            // The peer's view may be left over from an earlier cluster.
+            (Pair, Some(New | Binding)) => beat.state.holds_service(),
+            (Pair, _) => true,
+            // A peer with a different configuration may use a different register, unless it is in our view and merely
+            // reloaded.
+            _ => {
+                let [ours, _] = self.peers.identity().manifests_for(Some(beat.log_version));
+                peer.id().is_some_and(|id| self.register.view().has(id))
+                    || beat.config_digest == *ours.digest()
+            }
+        };
+        if applies {
+            self.register.observe(&beat.view);
+        }
+    }
+
+    /// Returns whether the peer may serve under the other register, so that this node must not start fresh.
+    pub(super) fn awaits_other_register(&self) -> bool {
+        use RegisterKind::{Binding, New, Pair};
+        self.peers.iter().any(|peer| match (self.register.kind(), peer.heartbeat()) {
+            (New, None) => !self.register.is_declared_new(),
+            (New, Some(beat)) => {
+                !matches!(beat.register, Some(New | Binding)) || !beat.state.holds_nothing()
+            }
+            (Pair, Some(beat)) => beat.register == Some(New) && beat.pending,
+            _ => false,
+        })
+    }
+
+    /// Returns whether this node still uses the pair's register, and the peer has restarted with the new one.
+    pub(super) fn has_left_the_pair(&self, index: PeerIndex) -> bool {
+        let kind = self.peers[index].heartbeat().and_then(|beat| beat.register);
+        (self.register.kind(), kind) == (RegisterKind::Pair, Some(RegisterKind::New))
+    }
+
+    /// Returns whether the sender of `beat` would accept this node's views.
+    pub(super) fn can_pass_view_to(&self, beat: &Heartbeat) -> bool {
+        match self.register.kind() {
+            RegisterKind::Pair => beat.register != Some(RegisterKind::Binding),
+            _ => beat.register != Some(RegisterKind::Pair),
+        }
+    }
+}
