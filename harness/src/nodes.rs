@@ -100,6 +100,7 @@ impl Lab {
             self.nodes().map(|node| self.node(node)).all(|Status { in_sync, details, .. }| {
                 in_sync
                     && items(&details["member"]["in_sync"]).len() == self.nodes().count()
+                    && details["member"]["takeover_obstacle"].is_null()
                     && items(&details["register"]["others"]).iter().all(|it| it["heard"] == true)
             })
         });

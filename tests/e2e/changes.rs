@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use config::changes::{Effect, KEYS};
+use config::changes::{Effect, KEYS, declaration};
 use serde_json::Value;
 
 use crate::host::{echo_client, verify};
@@ -12,7 +12,7 @@ use harness::{Client, Lab, Scenario, Signal, VIP, items, stdout_of, text, wait_f
 
 const BACKEND: &str = "10.77.0.10:9000";
 pub const MORE_CONNECTIONS: &str = "s/^max_connections = .*/max_connections = 30000/";
-const SECOND_VIP: &str = r#"s|^vip = \[|&"10.77.0.101/24", |"#;
+pub const SECOND_VIP: &str = r#"s|^vip = \[|&"10.77.0.101/24", |"#;
 
 /// For each entry of [`KEYS`], a sed script that changes it. Those that a reload can apply build on each other.
 const EDITS: &[(&str, &str)] = &[
@@ -47,8 +47,6 @@ const EDITS: &[(&str, &str)] = &[
     ("peer.lan", r#"s/^lan = .*/lan = "10.77.0.9"/"#),
     ("peer.link", r#"s/^link = .*/link = "10.78.0.9"/"#),
     ("register", r#"s/\.register"/.other"/"#),
-    ("register.kind", r"/^\[register\]/,/^folder/d"),
-    ("register.voters", "s/:7500/:7501/"),
     ("admin", r#"s/\.sock"/.socket"/"#),
     ("metrics", r#"$a [metrics]\nlisten = "127.0.0.1:9464""#),
     ("log.level", r#"/^\[admin\]/i [log]\nlevel = "info,worker=info""#),
@@ -56,21 +54,39 @@ const EDITS: &[(&str, &str)] = &[
 ];
 
 /// Keys that need another topology, and that this test therefore skips.
-const ELSEWHERE: [&str; 5] =
-    ["cluster.group_by", "cluster.copies", "peer.address", "node.profile_file", "register.prefix"];
+const ELSEWHERE: [&str; 7] = [
+    "cluster.group_by",
+    "cluster.copies",
+    "peer.address",
+    "node.profile_file",
+    "register.prefix",
+    "register.kind",
+    "register.voters",
+];
 
 /// Starts a cluster, and returns it with served, relayed, forwarded and optionally TLS connections.
 pub fn start(options: &[&str]) -> (Lab, Vec<Client>) {
+    let lab = Lab::up_with(options).with_slow_detection().set("LAB_HOME_AFTER_S", "1");
+    let services = services(&lab);
+    let lab = lab.serving(services);
+    let clients = connect(&lab, options.contains(&"--tls"));
+    (lab, clients)
+}
+
+/// Starts a backend, and returns the tables of a relayed and a forwarded service.
+pub fn services(lab: &Lab) -> String {
+    serve(lab, BACKEND);
     let forward = relay(1008, "swmu", &[BACKEND])
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");
-    let lab = Lab::up_with(options).with_slow_detection().set("LAB_HOME_AFTER_S", "1");
-    serve(&lab, BACKEND);
-    let lab = lab.serving(relay(1007, "swmu", &[BACKEND]) + &forward);
+    relay(1007, "swmu", &[BACKEND]) + &forward
+}
+
+pub fn connect(lab: &Lab, with_tls: bool) -> Vec<Client> {
     let mut targets = [7, 1007, 1008].map(|port| format!("TCP:{VIP}:{port}")).to_vec();
-    targets.extend(options.contains(&"--tls").then(|| format!("OPENSSL:{VIP}:7007,verify=0")));
-    let clients = targets.iter().map(|target| echo_client(&lab, "client", target)).collect();
-    Scenario::new(&lab, &clients).await_progress();
-    (lab, clients)
+    targets.extend(with_tls.then(|| format!("OPENSSL:{VIP}:7007,verify=0")));
+    let clients = targets.iter().map(|target| echo_client(lab, "client", target)).collect();
+    Scenario::new(lab, &clients).await_progress();
+    clients
 }
 
 pub fn edit(lab: &Lab, node: &str, script: &str) {
@@ -94,7 +110,7 @@ pub fn await_change(lab: &Lab) {
 }
 
 #[track_caller]
-fn reload_all(lab: &Lab, script: &str) {
+pub fn reload_all(lab: &Lab, script: &str) {
     for node in lab.nodes() {
         edit(lab, node, script);
         let (succeeded, text) = reload(lab, node, &[]);
@@ -121,6 +137,21 @@ pub fn restart(lab: &Lab, nodes: &[&str], script: &str) {
 
 fn without_indices(text: &str) -> String {
     text.replace("[0]", "").replace("[b]", "")
+}
+
+/// Restarts each node with its current file and the edits of all [`Effect::Restart`] keys.
+fn restart_with_all_local_edits(lab: &Lab) {
+    for node in lab.nodes() {
+        stop(lab, node);
+        let edits = EDITS.iter().filter(|(key, _)| declaration(key).unwrap().1 == Effect::Restart);
+        edits.for_each(|(_, script)| edit(lab, node, script));
+        lab.sh(&format!("cd $LAB_DIR; cp {node}.toml edited; ln -sf {node}.socket {node}.sock"));
+        let replace_file = format!("1r {}\nd", lab.file("edited").display());
+        lab.start_node(node, &[("LAB_EDIT", &replace_file)]);
+        await_change(lab);
+        assert!(lab.log(node).contains("{\"timestamp\""));
+        lab.sh_on(node, "curl -sf http://127.0.0.1:9464/metrics");
+    }
 }
 
 #[test]
@@ -163,6 +194,7 @@ fn every_key_changes_as_declared() {
             Scenario::new(&lab, clients.iter().chain(&load)).await_progress();
         }
     }
+    restart_with_all_local_edits(&lab);
     lab.fail_over_from(lab.primary());
     lab.sh("echo new | socat -t 5 - TCP:10.77.0.101:1007 | grep new");
     Scenario::new(&lab, &load).await_progress();
@@ -263,6 +295,22 @@ fn backup_does_not_restart_without_its_certificate() {
         text(&lab.node("b").details["member"]["reload"]["failure"]).contains("tls-b")
     });
     lab.fail_over_from("a");
+    verify(&lab, &clients);
+}
+
+#[test]
+fn status_check_fails_from_the_agreement_until_the_change_is_complete() {
+    let (lab, clients) = start(&[]);
+    lab.nodes().for_each(|node| edit(&lab, node, MORE_CONNECTIONS));
+    assert!(reload(&lab, "b", &[]).0);
+    let check = || lab.try_holdfast("status", "a", &["--check"]).status.success();
+    assert!(check());
+    // The pause keeps the backup in sync, just before its restart.
+    lab.signal("b", Signal::STOP);
+    assert!(reload(&lab, "a", &[]).0);
+    assert!(!check());
+    lab.signal("b", Signal::CONT);
+    await_change(&lab);
     verify(&lab, &clients);
 }
 

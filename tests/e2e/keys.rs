@@ -6,10 +6,10 @@ use crate::takeover::endless_clients;
 use harness::{ECHO, Lab, Scenario, Signal, elapse, wait_for};
 
 const NODES: [&str; 2] = ["a", "b"];
-const OLD: &str = "1111111111111111111111111111111111111111111111111111111111111111";
+pub const OLD: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 const NEW: &str = "2222222222222222222222222222222222222222222222222222222222222222";
 
-fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
+pub fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
     std::fs::write(lab.file(&format!("{node}.keys")), keys.join("\n"))
         .expect("cannot write the key file");
 }
@@ -17,6 +17,21 @@ fn write_keys(lab: &Lab, node: &str, keys: &[&str]) {
 fn key_names(lab: &Lab, node: &str) -> Value {
     serde_json::from_str(&lab.holdfast("keys", node, &["--json"]))
         .expect("the output is not valid JSON")
+}
+
+/// Replaces the key [`OLD`] in the three documented steps.
+pub fn rotate_keys(lab: &Lab) {
+    for keys in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
+        for node in NODES {
+            write_keys(lab, node, keys);
+            lab.holdfast("keys", node, &["reload"]);
+            wait_for("the peer to see the new keys", 5, || {
+                key_names(lab, NODES[usize::from(node == "a")])["peers"][node]
+                    == key_names(lab, node)["node"]
+            });
+        }
+        lab.await_traffic();
+    }
 }
 
 fn counter(status: &Value, node: &str, part: &str, name: &str) -> u64 {
@@ -34,17 +49,7 @@ fn keys_rotate_under_load_without_interruption() {
     let clients = endless_clients(&lab);
     lab.await_traffic();
     let first = key_names(&lab, "a")["node"][0].clone();
-    for keys in [&[OLD, NEW][..], &[NEW, OLD], &[NEW]] {
-        for node in NODES {
-            write_keys(&lab, node, keys);
-            lab.holdfast("keys", node, &["reload"]);
-            wait_for("the peer to see the new keys", 5, || {
-                key_names(&lab, NODES[usize::from(node == "a")])["peers"][node]
-                    == key_names(&lab, node)["node"]
-            });
-        }
-        lab.await_traffic();
-    }
+    rotate_keys(&lab);
     let status = lab.status();
     assert_ne!(key_names(&lab, "b")["node"][0], first, "the key should have changed");
     for node in NODES {

@@ -26,6 +26,7 @@ mod keys;
 mod kills;
 mod lan;
 mod latency;
+mod life;
 mod link_offload;
 mod links;
 mod machine;
