@@ -112,6 +112,8 @@ pub struct Connection {
     unacked: VecDeque<Transmission>,
     /// The connection that a late duplicate of the client's SYN opens after this one has closed.
     successor: Option<Box<Connection>>,
+    /// The successor if the service had already reset this connection, and its RST was still in the gate.
+    successor_after_reset: Option<Box<Connection>>,
     /// Whether a late duplicate of a cookie ACK has reopened the closed connection without the client's knowledge.
     reopened: bool,
     pub state: State,
@@ -165,6 +167,7 @@ impl Connection {
             path: Path::default(),
             unacked: VecDeque::new(),
             successor: None,
+            successor_after_reset: None,
             reopened: false,
             state: State::SynReceived,
             reset: false,
@@ -184,6 +187,8 @@ impl Connection {
         self.reset |= segment.has(flags::RST);
         if (self.state == State::Closed || self.reset) && segment.has(flags::SYN) {
             self.successor = Some(Box::new(Connection::new(segment, self.sender)));
+        } else if self.offer.is_some() && segment.has(flags::SYN) {
+            self.successor_after_reset = Some(Box::new(Connection::new(segment, self.sender)));
         }
         let start = offset(segment.seq, self.irs, self.max_delivered);
         let end = start.wrapping_add(segment.len_seq());
@@ -268,6 +273,7 @@ impl Connection {
         }
         if segment.has(flags::RST) {
             self.reset = true;
+            self.successor = self.successor.take().or(self.successor_after_reset.take());
             coverage.count("service", "RST");
             return Ok(Advance::default());
         }

@@ -56,6 +56,11 @@ impl Process {
         }
     }
 
+    #[must_use]
+    pub fn is_reloading(&self) -> bool {
+        self.reload.is_some() || self.members.iter().any(|member| member.offer.borrow().is_some())
+    }
+
     /// Returns a member's need and its group. As in the daemon, restarts come last, and all wait for a reload.
     #[must_use]
     pub fn need(&self) -> Option<(usize, Need)> {

@@ -116,7 +116,8 @@ impl World {
                 }
             }
             Fault::LoseDisk { voter, for_ns } => self.lose_disk(voter, for_ns),
-            Fault::KillIfProtected => self.processes().for_each(|(_, it)| it.request_status()),
+            // This takes time, so the caller runs it.
+            Fault::KillIfProtected => {}
             Fault::FenceDown { for_ns } => {
                 if let Registers::Fenced(fence) = &mut self.registers {
                     fence.fail_until(now_ns + for_ns);

@@ -70,6 +70,12 @@ impl World {
 
     /// Kills a primary if any node reports that the cluster is protected, and requires that all groups recover.
     pub(super) fn kill_if_protected(&mut self) -> CheckResult {
+        // The operator's previous command returns first.
+        while self.processes().any(|(_, process)| process.is_reloading()) {
+            self.run_until(self.now_ns + MS)?;
+        }
+        self.run_until(self.now_ns + MS)?;
+        self.processes().for_each(|(_, process)| process.request_status());
         self.run_until(self.now_ns + STATUS_NS)?;
         if !self.processes().any(|(_, process)| process.is_protected()) {
             self.coverage.count("status checks", "failed");
