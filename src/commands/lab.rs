@@ -19,13 +19,14 @@ use signal_hook::{
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 12] = [
+const SCRIPTS: [(&str, &str); 13] = [
     ("lab", include_str!("../../scripts/lab")),
     ("demo", include_str!("../../scripts/demo")),
     ("lib.sh", include_str!("../../scripts/lib.sh")),
     ("clients.sh", include_str!("../../scripts/clients.sh")),
     ("servers.sh", include_str!("../../scripts/servers.sh")),
     ("lab.d/host.sh", include_str!("../../scripts/lab.d/host.sh")),
+    ("lab.d/renumber.sh", include_str!("../../scripts/lab.d/renumber.sh")),
     ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
     ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),
@@ -103,7 +104,10 @@ mod tests {
     fn every_file_that_a_script_sources_is_embedded() {
         let lines = SCRIPTS.iter().flat_map(|(_, text)| text.lines()).map(str::trim);
         for line in lines.filter(|line| line.starts_with(". ")) {
-            assert!(SCRIPTS.iter().any(|(name, _)| line.contains(name)), "{line}");
+            assert!(
+                SCRIPTS.iter().any(|(name, _)| line.ends_with(&format!("/{name}\""))),
+                "{line}"
+            );
         }
     }
 }
