@@ -76,8 +76,10 @@ fn await_change(
             Some((_, Some(reload))) if let Some(failure) = &reload.failure => {
                 bail!("cannot apply the new configuration: {failure}")
             }
-            Some((now, Some(_)))
+            // The node has returned to the old configuration, and a peer has withdrawn the new one.
+            Some((now, Some(reload)))
                 if now.member.incarnation != before.member.incarnation
+                    && !(reload.waits_for.is_empty() && reload.differs_from.is_empty())
                     && status::is_healthy(now) =>
             {
                 bail!("the change was abandoned; `holdfast status` on the primary shows why")

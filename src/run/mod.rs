@@ -298,10 +298,6 @@ fn start(
     let lone_start = Duration::from_micros(config.member().lone_start_us);
     let supervisor = supervisor::watch(&sources, lone_start, own_file.is_some())?;
     api::execute_peer_commands(Arc::clone(&sources), channels.commands)?;
-    let reconfiguration =
-        reconfigure::start(Arc::clone(&sources), configs, channels.has_need, own_file, main)
-            .context("cannot start the reconfiguration thread")?;
-    let admin = api::start(socket, sources)?;
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::with_capacity(workers);
     for (worker, core) in built.workers.into_iter().zip(&config.node.cores) {
@@ -310,6 +306,12 @@ fn start(
         let thread = worker::spawn(worker, Some(usize::from(*core)), clock, stop, setup);
         threads.push(thread.context("cannot start a worker thread")?);
     }
+    // Requests wait for this offer, because a status without it would imply that the node's file is in effect.
+    own_file.iter().for_each(|text| configs.offer_own_file(&*sources, text));
+    let reconfiguration =
+        reconfigure::start(Arc::clone(&sources), configs, channels.has_need, main)
+            .context("cannot start the reconfiguration thread")?;
+    let admin = api::start(socket, sources)?;
     let logs = [log, connections];
     let (workers, register) = (threads, register_task);
     Ok(Node {

@@ -32,16 +32,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the thread, which exits when the members are dropped. It returns the configuration to restart with, if any,
-/// after it has drained the node and interrupted the main thread. If `file` is set, it first offers that text.
+/// after it has drained the node and interrupted the main thread.
 pub fn start(
     node: Arc<Sources>,
     configs: Arc<ConfigStore>,
     has_need: Receiver<()>,
-    file: Option<String>,
     main: Interrupter,
 ) -> std::io::Result<JoinHandle<Option<NodeConfig>>> {
     let work = move || {
-        file.iter().for_each(|text| configs.offer_own_file(&*node, text));
         for () in has_need {
             match meet_need(&node, &configs) {
                 Ok(None) => {}

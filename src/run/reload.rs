@@ -46,8 +46,7 @@ pub struct LoadedConfig {
 #[derive(Debug)]
 pub struct Newest {
     pub file: NodeConfig,
-    /// The number and each group's settings of a change that needs a switchover.
-    pub number: u64,
+    /// Each group's settings, if the change needs a switchover.
     pub settings: Vec<Arc<Revision>>,
     /// The digest of a configuration with which the node could not start, and the error. A reload clears it.
     pub failure: Option<([u8; 32], String)>,
@@ -116,8 +115,7 @@ impl ConfigStore {
         log: &Arc<Logging>,
     ) -> Arc<Self> {
         let started = config.clone();
-        let newest =
-            Newest { file: config.clone(), number: 0, settings: Vec::new(), failure: None };
+        let newest = Newest { file: config.clone(), settings: Vec::new(), failure: None };
         let newest = Mutex::new(newest);
         let first = Arc::new(LoadedConfig { number: 0, config, content });
         Arc::new(Self {
@@ -220,10 +218,6 @@ impl ConfigStore {
     /// Offers the operator's file after the node has restarted itself, possibly with another configuration.
     pub fn offer_own_file(self: &Arc<Self>, node: &impl RunningNode, text: &str) {
         let (mut newest, current, ignored) = (self.lock(), self.get(0), &mut Vec::new());
-        if newest.number != 0 {
-            // A reload has arrived first, and its text is newer.
-            return;
-        }
         let mut offer = || {
             let file = config::parse(text, &self.path, ignored);
             let file = file.map_err(|error| RequestError::Conflict(error.to_string()))?;
@@ -335,7 +329,7 @@ impl ConfigStore {
             info!(keys = applied.join(","), "local settings changed");
         }
         *self.pending_keys.write().unwrap_or_else(PoisonError::into_inner) = pending;
-        (newest.file, newest.number) = (config.clone(), offer.number());
+        newest.file = config.clone();
         newest.settings = if offer.needs_switchover { settings.clone() } else { Vec::new() };
         let number = offer.number();
         // Local values such as paths may have changed, and the next comparison must start from them.

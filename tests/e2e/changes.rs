@@ -277,6 +277,16 @@ fn change_that_cannot_work_leaves_the_cluster_serving() {
     let (succeeded, text) = reload(&lab, "b", &["--wait"]);
     assert!(!succeeded && text.contains("lower cluster.buffer_mib"), "{text}");
     lab.settle();
+    // A status without the pending change would make `reload --wait` report a success.
+    let incarnation = lab.node("b").details["member"]["incarnation"].clone();
+    assert!(reload(&lab, "b", &[]).0);
+    wait_for("the second attempt to fail", 30, || {
+        let status = lab.node("b").details;
+        let member = &status["member"];
+        assert!(member.is_null() || member["reload"].is_object(), "{member}");
+        member["incarnation"] != incarnation && member["reload"]["failure"].is_string()
+    });
+    lab.settle();
     lab.fail_over_from("a");
     idle.finish();
     verify(&lab, &clients);
