@@ -66,6 +66,18 @@ fn gate_opens_only_after_removal_is_decided() {
 }
 
 #[test]
+fn restarted_peer_is_not_in_sync_before_its_removal() {
+    for (restarted, survivor) in [(A, B), (B, A)] {
+        let mut world = World::formed();
+        world.register_cut[survivor] = true;
+        world.start(restarted, 7);
+        world.run_ms(200);
+        assert_eq!(world.status(survivor).in_sync, ["a", "b"]);
+        assert!(!world.status(survivor).pair_in_sync);
+    }
+}
+
+#[test]
 fn isolated_primary_goes_silent_while_an_admission_is_pending() {
     let mut world = World::formed_without_c();
     world.register_cut[A] = true;
