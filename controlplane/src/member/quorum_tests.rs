@@ -78,6 +78,18 @@ fn restarted_peer_is_not_in_sync_before_its_removal() {
 }
 
 #[test]
+fn path_of_a_restarted_peer_is_reported_only_after_the_timeout() {
+    let mut world = World::formed();
+    world.unplugged[B] = true;
+    world.start(B, 7);
+    world.run_until(|world| world.happened(A, |e| matches!(e, Event::PeerRestarted { .. })));
+    world.run_ms(20);
+    assert!(!world.happened(A, |e| matches!(e, Event::PathDown { .. })));
+    world.run_ms(100);
+    assert!(world.happened(A, |e| matches!(e, Event::PathDown { for_us: 50_000.., .. })));
+}
+
+#[test]
 fn isolated_primary_goes_silent_while_an_admission_is_pending() {
     let mut world = World::formed_without_c();
     world.register_cut[A] = true;

@@ -227,8 +227,8 @@ impl Peers {
         for path in self.config.paths() {
             for peer in &mut self.peers {
                 let name = peer.name;
-                let seen_us = peer.detector(path).last_seen_us().unwrap_or(now_us);
-                let for_us = now_us.saturating_sub(seen_us);
+                let seen_us = peer.detector(path).last_seen_us().or(peer.known_since_us());
+                let for_us = seen_us.map_or(0, |seen_us| now_us.saturating_sub(seen_us));
                 let event = match peer.path_change(path, now_us) {
                     None => continue,
                     Some(true) => Event::PathUp { path, peer: name },

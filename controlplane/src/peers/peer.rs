@@ -314,8 +314,13 @@ impl Peer {
     /// up; the grace period after a local stall does not.
     pub fn path_change(&mut self, path: Path, now_us: u64) -> Option<bool> {
         let is_up = self.is_up(path, now_us);
+        let known_for_us = now_us.saturating_sub(self.known_since_us()?);
         let state = self.path_mut(path);
         let seen_us = state.detector.last_seen_us();
+        // A restarted peer appears on one path after another.
+        if seen_us.is_none() && known_for_us <= state.detector.timeout_us() {
+            return None;
+        }
         if state.reported_up == is_up || is_up && seen_us == state.seen_at_report_us {
             return None;
         }
