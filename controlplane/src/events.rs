@@ -233,7 +233,7 @@ table! {
     SwitchedOver { epoch, from } => "switched_over", Info,
         "became primary in epoch {epoch} after a switchover from {from}";
     Drained => "drained", Info, "node drained: leaving the pair until it is undrained or restarted";
-    Undrained => "undrained", Info, "node undrained by an operator: it may now rejoin the pair";
+    Undrained => "undrained", Info, "node undrained: it may now rejoin the pair";
     Frozen { primary, suspicion } => "sealed", Warning,
         "primary {primary} {}: stopped confirming its log and started exchanging log tails with the other backups",
         match suspicion {

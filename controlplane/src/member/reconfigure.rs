@@ -142,6 +142,7 @@ impl<R: Register> Member<R> {
 
     pub(super) fn reconfigure(&mut self, now_us: u64) {
         if self.config.group > 0 {
+            self.accept_yield(now_us);
             self.reconfiguration.need = self.prepare_yield(now_us);
             return;
         }

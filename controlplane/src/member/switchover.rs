@@ -539,7 +539,7 @@ impl<R: Register> Member<R> {
         Ok(accepted)
     }
 
-    fn undrain(&mut self, now_us: u64) -> Accepted {
+    pub(super) fn undrain(&mut self, now_us: u64) -> Accepted {
         if !std::mem::take(&mut self.drained) {
             return Accepted::NothingToDo;
         }

@@ -74,6 +74,14 @@ impl<R: Register> Member<R> {
         Some(Need::Conversion(PrimaryConfig { source, digests, log_version, offered: None }))
     }
 
+    /// Cancels a drain if a peer waits to yield this group. That peer can take the first group from this node only after
+    /// its restart, so the two nodes would wait for each other.
+    pub(super) fn accept_yield(&mut self, now_us: u64) {
+        if self.drained && self.peers.reachable(now_us).any(|(_, beat)| self.is_selected_by(beat)) {
+            self.undrain(now_us);
+        }
+    }
+
     /// Starts the switchover once the peer is ready. Returns whether it did.
     pub(super) fn try_yield(&mut self, now_us: u64, serving: Serving) -> bool {
         let Some(state) = self.yielding.as_ref().filter(|it| now_us >= it.not_before_us) else {
