@@ -59,12 +59,14 @@ mod counted {
         frames: &[PoolFrame],
         egress: &mut BuildEgress<'_>,
     ) {
-        let packets = frames.iter().map(|frame| &frame.bytes()[ethernet::HEADER_LEN..]);
-        let segments: arrayvec::ArrayVec<Segment<'_>, { worker::nic::BURST }> = packets
-            .map(|packet| {
-                Segment::parse(packet, Checksums::Verify).expect("clients send valid segments")
-            })
-            .collect();
+        // `expect` and `collect` can copy the segments, which would count as the engine's work.
+        let mut segments = arrayvec::ArrayVec::<_, { worker::nic::BURST }>::new();
+        for frame in frames {
+            match Segment::parse(&frame.bytes()[ethernet::HEADER_LEN..], Checksums::Verify) {
+                Ok(segment) => segments.push(segment),
+                Err(error) => panic!("a client sent an invalid segment: {error:?}"),
+            }
+        }
         shard.step(now, &segments, egress);
     }
 
