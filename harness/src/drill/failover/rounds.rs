@@ -17,6 +17,8 @@ const FIRST_PACKET: Column = ("first packet", "first_packet_us", 13);
 const RESULT: Column = ("result", "ok", -1);
 
 fn start(lab: &Lab, args: &Args, ingress: &str) {
+    // The switch does not flood a virtual MAC that it has learned in an earlier round.
+    lab.sh("ip link set lan type bridge fdb_flush");
     lab.run_with(&[("LAB_INGRESS", ingress)], &["start"]);
     _ = ["lan", "link"].map(|network| lab.run(&["loss", network, &args.loss]));
 }
