@@ -200,8 +200,11 @@ impl Backend {
     }
 
     /// Processes an optional received frame and the timers, and returns the frames to send.
-    pub fn poll(&mut self, now_ns: u64, mut frame: Option<Vec<u8>>) -> Vec<Vec<u8>> {
+    pub fn poll(&mut self, now_ns: u64, frame: Option<Vec<u8>>) -> Vec<Vec<u8>> {
         let now = set_clock(now_ns);
+        // smoltcp ignores flooded frames for other hosts, so the corrections must not see them either.
+        let mac = self.settings.address.mac.0;
+        let mut frame = frame.filter(|frame| frame.starts_with(&mac) || frame[0] & 1 == 1);
         if let (Some(loopback), Some(frame)) = (&mut self.loopback, &mut frame) {
             loopback.receive(frame, self.settings.address.ip);
         }
