@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use super::writer::Election;
 use crate::group::View;
-use crate::ledger::{Ledger, Share, key};
+use crate::ledger::{Binding, Ledger, Name, Share, key};
 use crate::pool::Pool;
-use crate::settings::ServiceSettings;
+use crate::renumbering::match_services;
+use crate::settings::Settings;
 
 #[derive(Debug)]
 pub(super) struct Member {
     pub ledger: Arc<Ledger>,
+    /// Keeps the keys of `services` and `pools` assigned to their names.
+    _bindings: Vec<Binding>,
     /// The difference between the ledger's clock and shard time, in wrapping arithmetic.
     pub clock_offset_us: u64,
     /// The connections of each configured service that has a limit, including those of its retired versions.
@@ -43,15 +46,19 @@ impl Member {
     /// Creates a member that has not contributed anything yet.
     pub fn new(shard: &View<'_>, is_shared: &[bool], ledger: Arc<Ledger>) -> Member {
         let config = shard.config;
-        let service = |service: &ServiceSettings| {
-            service
-                .limits
-                .max_connections
-                .map(|_| Share::new(key(config, ("service", &service.name))))
+        let mut bindings = Vec::new();
+        let mut bind = |name| {
+            let binding = ledger.names.bind(config, name, None);
+            bindings.push(Arc::clone(&binding));
+            *binding
         };
-        let pool = |index: usize| {
+        let services = config.services[..shard.files.configured().len()].iter();
+        let services = services
+            .map(|it| it.limits.max_connections.map(|_| Share::new(bind(Name::Service(&it.name)))))
+            .collect();
+        let mut pool = |index: usize| {
             let pool = &config.pools[index];
-            let own = key(config, ("pool", &pool.name));
+            let own = bind(Name::Pool(&pool.name));
             SharedPool {
                 backends: pool
                     .backends
@@ -66,18 +73,33 @@ impl Member {
         };
         let pools = 0..config.pools.len();
         Member {
-            ledger,
-            clock_offset_us: 0,
-            services: config.services[..shard.files.configured().len()]
-                .iter()
-                .map(service)
-                .collect(),
+            services,
             pools: pools.clone().map(|index| is_shared.get(index)?.then(|| pool(index))).collect(),
             touched: pools.clone().collect(),
             elections: pools.filter_map(|index| Election::new(shard, index)).collect(),
+            ledger,
+            _bindings: bindings,
+            clock_offset_us: 0,
             queues: 0,
             search: (None, usize::MAX),
         }
+    }
+
+    /// Passes this member's keys on to the names that its services and pools have after a reload. The pools in `old`
+    /// already have their new names.
+    pub fn bind_successors(&self, old: &Settings, new: &Settings) -> Vec<Binding> {
+        let has_limits = self.services.iter().any(Option::is_some);
+        let successors = if has_limits { match_services(old, new) } else { Vec::new() };
+        let services = self.services.iter().zip(successors).filter_map(|(share, index)| {
+            Some((Name::Service(&new.services[usize::from(index?)].name), share.as_ref()?.key))
+        });
+        let pools = self.pools.iter().zip(&old.pools).filter_map(|(pool, config)| {
+            Some((Name::Pool(&config.name), pool.as_ref()?.waiting.key))
+        });
+        services
+            .chain(pools)
+            .map(|(name, key)| self.ledger.names.bind(new, name, Some(key)))
+            .collect()
     }
 
     pub fn touch(&mut self, index: usize) {
@@ -112,6 +134,7 @@ impl Drop for Member {
     fn drop(&mut self) {
         let ledger = Arc::clone(&self.ledger);
         self.shares().for_each(|share| _ = share.set(&ledger.counts, 0));
+        ledger.names.remove_unused();
         ledger.notify();
     }
 }

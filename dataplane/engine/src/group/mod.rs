@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use crate::connections::{List, Slots, Usage};
 use crate::digest::Digest;
-use crate::ledger::Ledger;
+use crate::ledger::{Binding, Ledger};
 use crate::pool::Pool;
 use crate::retired::Files;
 use crate::settings::{Balance, Settings};
@@ -138,6 +138,12 @@ impl Group {
         };
         digest.fold(decision.map_or(u64::MAX, u64::from));
         decision
+    }
+
+    /// Lets renamed services and pools keep their counters. The result must outlive the call to
+    /// [`reload`](Self::reload).
+    pub fn bind_successors(&self, old: &Settings, new: &Settings) -> Option<Vec<Binding>> {
+        Some(self.member.as_ref()?.bind_successors(old, new))
     }
 
     /// Moves the shard's contributions to the services and pools of a new configuration.

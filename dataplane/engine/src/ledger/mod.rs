@@ -2,10 +2,12 @@
 //! the group as a whole.
 //!
 //! The ledger is not replicated. Each new primary rebuilds it from its shards, and a step that consults it logs the
-//! outcome for the backups (see [`Membership::join_ledger`](crate::shard::Membership::join_ledger)). It is lock-free, so a stalled
-//! worker cannot block another. Its entries are keyed by hashes of names, so shards can reload one at a time.
+//! outcome for the backups (see [`Membership::join_ledger`](crate::shard::Membership::join_ledger)). Its counters are lock-free, so a
+//! stalled worker cannot block another's packets. They are keyed by `names` rather than indices, so shards can reload one
+//! at a time.
 
 mod counts;
+mod names;
 mod rates;
 
 use std::hash::{Hash, Hasher};
@@ -16,6 +18,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::settings::Settings;
 pub(crate) use counts::{Counts, Share};
+pub(crate) use names::{Binding, Name, Names};
 pub(crate) use rates::{Buckets, Rates};
 
 /// The state that the shards of one group share.
@@ -26,6 +29,7 @@ pub struct Ledger {
     /// The connections of each source. Clients choose these keys, so they must not displace the others.
     pub(crate) sources: Counts,
     pub(crate) rates: Rates,
+    pub(crate) names: Names,
     /// Advances whenever a shard may have to wake a queue or change a writer.
     version: AtomicU64,
 }
@@ -39,6 +43,7 @@ impl Ledger {
             counts: Counts::with_capacity(connections.clamp(1 << 12, 1 << 17)),
             sources: Counts::with_capacity(connections),
             rates: Rates::new(),
+            names: Names::default(),
             version: AtomicU64::new(0),
         }
     }

@@ -79,6 +79,7 @@ impl Shard {
         for (index, name) in renamed_pools(&self.config, &self.files, config) {
             Arc::make_mut(&mut self.config).0.pools[index].name = name.into();
         }
+        let _bindings = self.group.bind_successors(&self.config, config);
         let Plan { config: new, files, numbers } =
             self.files.plan(&self.config, &self.needs(), config, content);
         let changes_sources = config.sources != self.config.sources;

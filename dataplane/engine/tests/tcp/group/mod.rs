@@ -6,7 +6,7 @@ use engine::settings::{AtLimit, Balance, PoolMode, Rate, SettingsBuilder, Standb
 use engine::shard::ServerChange;
 
 use crate::relay::net::{backend_addr, relay_config};
-use rig::Rig;
+use rig::{Rig, SHARDS};
 
 fn rig(backends: u8, change: impl FnOnce(&mut SettingsBuilder)) -> Rig {
     let mut config = relay_config(backends);
@@ -187,7 +187,7 @@ fn renamed_pool_keeps_its_writer_even_if_only_one_shard_has_used_it() {
 }
 
 #[test]
-fn open_connections_count_toward_the_limits_of_a_renamed_service_and_pool() {
+fn limits_hold_while_a_service_and_its_pool_are_renamed() {
     let mut rig = rig(1, |config| {
         config.services[0].limits.max_connections = Some(6);
         limit_backends(config, 4);
@@ -195,8 +195,23 @@ fn open_connections_count_toward_the_limits_of_a_renamed_service_and_pool() {
     rig.connect(4);
     for name in ["second", "third", "third"] {
         (rig.config.services[0].name, rig.config.pools[0].name) = (name.into(), name.into());
-        rig.reload();
+        for index in 0..SHARDS {
+            rig.reload_shard(index);
+            rig.connect(4);
+            assert_eq!((rig.spread(), rig.open_clients()), ([4, 0, 0], 6));
+        }
     }
+}
+
+#[test]
+fn new_pool_does_not_share_the_limit_of_a_pool_that_once_had_its_name() {
+    let mut rig = rig(1, |config| limit_backends(config, 4));
     rig.connect(4);
-    assert_eq!((rig.spread(), rig.open_clients()), ([4, 0, 0], 6));
+    let original = rig.config.pools[0].clone();
+    rig.config.pools[0].name = "renamed".into();
+    rig.reload();
+    rig.config.pools.insert(0, original);
+    rig.reload();
+    rig.connect(6);
+    assert_eq!(rig.spread(), [8, 0, 0]);
 }

@@ -84,11 +84,13 @@ impl Rig {
 
     /// Applies `config` to one shard at a time.
     pub fn reload(&mut self) {
+        (0..SHARDS).for_each(|index| self.reload_shard(index));
+    }
+
+    pub fn reload_shard(&mut self, index: u16) {
         let config = self.config.clone();
-        for index in 0..SHARDS.into() {
-            self.input(index, |shard, now, out| reload(shard, now, &config, out));
-            self.settle();
-        }
+        self.input(index.into(), |shard, now, out| reload(shard, now, &config, out));
+        self.settle();
     }
 
     /// Applies a change to one shard at a time.
