@@ -234,6 +234,8 @@ impl World {
                     self.now_ns..run.frozen_until_ns,
                 );
                 self.registers.freeze(index, run.frozen_until_ns);
+                // The freeze can delay a retransmission, so that the next interval seems not to have doubled.
+                self.checker.restart_backoff();
             }
         }
         Ok(())
