@@ -37,6 +37,7 @@ mod page;
 mod relay;
 mod reload;
 mod replay;
+mod rollback;
 mod scale;
 mod services;
 mod standby;

@@ -13,7 +13,7 @@ use crate::replay::{TIMEOUT, accept, expect};
 use crate::switchover::in_sync;
 use crate::takeover::{paired, serving, survives, survives_in};
 use crate::unit::restart_like_systemd;
-use harness::{Lab, VIP, elapse, holdfast_path, items, text, wait_for};
+use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
 
 /// The builds of earlier releases. Only `scripts/test --all` provides the oldest.
 pub const RELEASES: [&str; 2] = ["oldest-release", "last-release"];
@@ -28,7 +28,7 @@ pub fn build(suffix: &str) -> String {
 }
 
 /// Runs `upgrade-check` on a node, and returns its JSON output.
-fn check(lab: &Lab, node: &str, arguments: &[&str]) -> Value {
+pub fn check(lab: &Lab, node: &str, arguments: &[&str]) -> Value {
     let output = lab.try_holdfast("upgrade-check", node, &[arguments, &["--json"]].concat());
     let verdict: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
@@ -37,14 +37,8 @@ fn check(lab: &Lab, node: &str, arguments: &[&str]) -> Value {
 }
 
 #[track_caller]
-fn assert_approved(verdict: &Value) {
+pub fn assert_approved(verdict: &Value) {
     assert!(verdict["way"] == "log" || verdict["way"] == "snapshot", "{verdict}");
-}
-
-#[track_caller]
-fn assert_refused(verdict: &Value, obstacle: &str) {
-    let is_named = items(&verdict["obstacles"]).iter().any(|it| text(it).contains(obstacle));
-    assert!(verdict["way"] == "none" && is_named, "{verdict}");
 }
 
 /// Upgrades a pair whose primary is node a to the build under test. Node b is the primary afterward.
@@ -203,7 +197,7 @@ fn two_groups_survive_an_upgrade_from_each_release() {
 }
 
 /// Opens enough connections to the echo service to use every group, and returns a function that verifies them.
-fn echo_connections(lab: &Lab) -> impl Fn() + use<> {
+pub fn echo_connections(lab: &Lab) -> impl Fn() + use<> {
     let connections: Vec<_> = (0..16).map(|_| Relayed::open(lab, 7, &[])).collect();
     let verify = move || connections.iter().for_each(|connection| connection.echo("hello"));
     verify();
@@ -233,48 +227,6 @@ fn nodes_can_be_upgraded_in_any_order() {
         restart_without_warnings(&lab, &order, &[SLOW_DETECTION]);
         verify();
     }
-}
-
-#[test]
-#[ignore = "slow: run with scripts/test --all"]
-fn rollback_is_refused_for_new_keys_and_pending_edits() {
-    let (lab, old) = (Lab::up(), build("last-release"));
-    let tables = relay(8080, "swmu", &["10.77.0.10:9000"]).replace(
-        "[[cluster.pool]]\n",
-        "[[cluster.pool]]\ncheck = \"connect\"\nbalance = \"single_writer\"\n",
-    );
-    lab.start_with(&[SLOW_DETECTION, ("LAB_EXTRA", &tables)]);
-    assert_refused(&check(&lab, "a", &[&old]), "single_writer");
-    lab.sh(r#"sed -i /single_writer/d "$LAB_DIR"/[ab].toml"#);
-    assert_refused(&check(&lab, "a", &[&old]), "balance is not in effect");
-    assert_approved(&check(&lab, "a", &[]));
-    lab.add_file("new.html", b"new");
-    assert_refused(&check(&lab, "a", &[]), "served files");
-    ["a", "b"].iter().for_each(|node| drop(lab.try_holdfast("reload", node, &[])));
-    wait_for("the rollback to be approved", 20, || check(&lab, "a", &[&old])["way"] == "snapshot");
-}
-
-#[test]
-#[ignore = "slow: run with scripts/test --all"]
-fn rollback_needs_the_retained_virtual_mac_in_the_file() {
-    let (lab, old) = (Lab::up(), build("last-release"));
-    lab.start_with(&[SLOW_DETECTION]);
-    let verify = echo_connections(&lab);
-    lab.sh(r#"sed -i '/^vmac/d' "$LAB_DIR"/[ab].toml"#);
-    assert_refused(&check(&lab, "a", &[&old]), &format!("cluster.vmac = \"{}\"", harness::VMAC));
-
-    let settings = [SLOW_DETECTION, ("LAB_HOLDFAST", &old), ("LAB_EDIT", "/^vmac/d")];
-    restart_like_systemd(&lab, "b", &settings);
-    let refusal = lab.try_holdfast("drain", "a", &["--wait=10"]);
-    assert!(String::from_utf8_lossy(&refusal.stderr).contains("configuration"), "{refusal:?}");
-    wait_for("node b to report the difference", 10, || {
-        check(&lab, "b", &["--peer"])["way"] == "none"
-    });
-
-    for node in ["b", "a"] {
-        restart_like_systemd(&lab, node, &settings[..2]);
-    }
-    verify();
 }
 
 /// Changes both configurations to two groups and restarts both nodes, which closes all connections. Node b must be the

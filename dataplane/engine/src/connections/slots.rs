@@ -184,18 +184,31 @@ impl Slots {
         Ok(())
     }
 
-    pub fn save_draining(&self, out: &mut Writer<'_>) {
-        let is_draining = |id: &u32| self.relay(*id).is_some_and(|relay| relay.is_draining);
-        (0..self.all.len() as u32).filter(is_draining).for_each(|id| out.u32(id));
+    /// Saves the service states that the base format stores [without their cache](ServiceState::without_cache).
+    pub fn save_caches(&self, out: &mut Writer<'_>) {
+        for (id, slot) in (0..).zip(&self.all) {
+            if let Some(slot) = slot.as_ref().filter(|it| it.service.without_cache().is_some()) {
+                out.u32(id);
+                slot.service.save(out);
+            }
+        }
     }
 
-    pub fn restore_draining(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+    pub fn restore_caches(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
         while input.remaining() > 0 {
-            let id = input.u32("draining leg")?;
-            let leg = self.leg(id).filter(|(_, it)| it.is_detached());
-            leg.ok_or_else(|| input.invalid("draining leg", id.into()))?.1.is_draining = true;
+            let id = input.u32("slot of a cache")?;
+            let full = ServiceState::restore_with(input, |_, _, _| false)?;
+            let slot =
+                self.get_mut(id).filter(|it| full.without_cache().as_ref() == Some(&it.service));
+            slot.ok_or_else(|| input.invalid("slot of a cache", id.into()))?.service = full;
         }
         Ok(())
+    }
+
+    /// Returns the backend legs that have outlived their clients.
+    pub fn draining(&self) -> impl Iterator<Item = (u32, &Relay)> {
+        let legs = (0..self.all.len() as u32).filter_map(|id| Some((id, self.relay(id)?)));
+        legs.filter(|(_, relay)| relay.is_draining)
     }
 
     pub fn check(&self, config: &Settings) -> Result<(), &'static str> {

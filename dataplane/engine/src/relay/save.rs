@@ -1,5 +1,7 @@
 //! The parts of a snapshot that belong to relays and their pools. Each part was added by a different version.
 
+use std::collections::BTreeMap;
+
 use super::{RelayContext, Relays};
 use crate::connections::Slots;
 use crate::pool::{Pool, ReplayCounts};
@@ -10,7 +12,14 @@ use crate::tcp::tcb::TcbFlags;
 
 impl Relays {
     pub fn save_clients(&self, pools: &[Pool], slots: &Slots, out: &mut Writer<'_>) {
-        pools.iter().for_each(|pool| pool.save(out));
+        // Earlier releases do not count draining legs, and reject a snapshot whose counts differ from theirs.
+        let mut draining = BTreeMap::new();
+        for (_, relay) in slots.draining() {
+            *draining.entry((relay.pool(), relay.own_backend)).or_insert(0) += 1;
+        }
+        for (index, pool) in pools.iter().enumerate() {
+            pool.save(|backend| *draining.get(&(Some(index), backend)).unwrap_or(&0), out);
+        }
         self.clients.save(slots, out);
     }
 
@@ -58,13 +67,29 @@ impl RelayContext<'_> {
         self.replays.standbys.restore_section(self.slots, section)
     }
 
-    /// Derives what a snapshot does not store: each relay's mode, and the side of each detached leg.
+    pub fn restore_draining(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let id = input.u32("draining leg")?;
+            let leg = self.slots.leg(id).filter(|(_, it)| it.is_detached());
+            leg.ok_or_else(|| input.invalid("draining leg", id.into()))?.1.is_draining = true;
+        }
+        Ok(())
+    }
+
+    /// Derives what a snapshot does not store: each relay's mode, the side of each detached leg, and the draining legs'
+    /// share of the backends' counts.
     pub fn finish_restore(&mut self) {
         for id in 0..self.slots.all().len() as u32 {
             let Some((tcb, relay)) = self.slots.leg(id) else { continue };
             relay.mode = self.replays.implied_mode(id).unwrap_or(Mode::Plain);
             if relay.is_detached() && tcb.has(TcbFlags::ACTIVE) {
                 relay.restore_as_backend();
+            }
+            if relay.is_draining
+                && let Some(pool) = relay.pool().and_then(|pool| self.pools.get_mut(pool))
+                && let Some(counts) = pool.backend(relay.own_backend)
+            {
+                counts.connections = counts.connections.saturating_add(1);
             }
         }
     }

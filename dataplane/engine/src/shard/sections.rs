@@ -3,6 +3,9 @@
 //! A section is a 16-bit tag and a length-prefixed body. A reader skips sections with unknown tags, and uses defaults
 //! for missing ones. A section that affects which packets a shard sends therefore needs a new log version. Empty
 //! sections are omitted, because releases up to 0.3.0 reject all sections.
+//!
+//! For a rollback, a snapshot must remain consistent and safe to continue without its sections. State for which that is
+//! impossible needs a new snapshot version.
 
 use std::sync::Arc;
 
@@ -25,6 +28,8 @@ const WRITERS: u16 = 3;
 const DRAINING: u16 = 4;
 /// The section that lists the SYN cookies that have opened a connection and have not expired.
 const SPENT_COOKIES: u16 = 5;
+/// The section that holds the service states that have a cache.
+const CACHES: u16 = 9;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -33,8 +38,9 @@ impl Shard {
         save_section(KEPT_POOLS, out, |out| self.files.save_kept(&self.config, out));
         save_section(STANDBY_INPUT, out, |out| self.relays.tables().standbys.save_section(out));
         save_section(WRITERS, out, |out| save_writers(&self.pools, out));
-        save_section(DRAINING, out, |out| self.slots.save_draining(out));
+        save_section(DRAINING, out, |out| self.slots.draining().for_each(|(id, _)| out.u32(id)));
         save_section(SPENT_COOKIES, out, |out| self.spent_cookies.save(self.now, out));
+        save_section(CACHES, out, |out| self.slots.save_caches(out));
     }
 
     /// Reads sections up to the end of `input`.
@@ -49,8 +55,9 @@ impl Shard {
                 DEFERRED => connections!(self).restore_deferred(&mut Reader::new(body))?,
                 STANDBY_INPUT => self.relays().restore_standby_input(body)?,
                 WRITERS => restore_writers(&mut self.pools, &mut Reader::new(body))?,
-                DRAINING => self.slots.restore_draining(&mut Reader::new(body))?,
+                DRAINING => self.relays().restore_draining(&mut Reader::new(body))?,
                 SPENT_COOKIES => self.spent_cookies.restore(&mut Reader::new(body))?,
+                CACHES => self.slots.restore_caches(&mut Reader::new(body))?,
                 _ => {}
             }
         }

@@ -2,10 +2,11 @@
 //! count effects, such as responses, wherever the work has any.
 
 use engine::settings::{SettingsBuilder, TcpConfig};
+use engine::snapshot::Reader;
 use engine::wire::tcp::Options;
 
 use crate::support::peer::{ACK, FIN_ACK, Peer, Reply, sack_options};
-use crate::support::{ECHO, HTTP, client, config, copy_of};
+use crate::support::{ECHO, HTTP, client, config, copy_of, saved};
 
 /// The budgets of both halves of a step, and the cost of one indivisible piece of work in each.
 pub const MAX_STEP_WORK: u64 = 2_100_000;
@@ -72,6 +73,7 @@ fn long_head_is_not_parsed_again_for_each_segment_of_its_body() {
         format!("GET /none HTTP/1.1\nHost:a\nContent-Length:64\n{}\n", "a:\n".repeat(10_000));
     let mut peer = Peer::established(config(), HTTP);
     peer.send(ACK, 1, 1, head.as_bytes());
+    assert!(saved(&copy_of(&peer.shard, &config())) == saved(&peer.shard));
     let byte = |index| peer.packet(ACK, head.len() as i64 + index, 1, b"x", Options::default());
     let packets: Vec<_> = (1..=64).map(byte).collect();
     let replies = step(&mut peer, &config(), &packets);
@@ -88,6 +90,20 @@ fn other_connections_are_served_while_work_is_deferred() {
     peer.handshake(&sack_options());
     let replies = peer.send(ACK, 1, 1, b"HEAD /file.bin HTTP/1.0\n\n");
     assert!(is_busy(&peer) && replies[0].payload.starts_with(b"HTTP/1.1 200"));
+}
+
+#[test]
+fn snapshot_has_a_newer_version_only_while_work_is_deferred() {
+    let mut peer = Peer::established(config(), HTTP);
+    let has_version =
+        |peer: &Peer, version| Reader::new(&saved(&peer.shard)).version(version).is_ok();
+    let packet = send_behind_gap(&mut peer, 1, &[b'\n'; 60_000]);
+    peer.deliver(&[packet]);
+    assert!(has_version(&peer, 14));
+    while is_busy(&peer) {
+        step(&mut peer, &config(), &[]);
+    }
+    assert!(has_version(&peer, 7));
 }
 
 #[test]

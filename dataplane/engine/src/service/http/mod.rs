@@ -329,6 +329,11 @@ impl Http {
         }
     }
 
+    /// Returns the state without the cached request length, if it has one.
+    pub(super) fn without_cache(&self) -> Option<Http> {
+        (self.awaited > 0 && self.phase == Phase::Head).then(|| Http { awaited: 0, ..self.clone() })
+    }
+
     pub(super) fn save(&self, out: &mut Writer<'_>) {
         match self.phase {
             Phase::Head if self.awaited > 0 => {
