@@ -48,6 +48,10 @@ impl Scheduler {
         if self.run_queue.is_empty() { self.wheel.next_deadline() } else { Some(now) }
     }
 
+    pub fn queued(&self) -> impl Iterator<Item = u32> {
+        self.run_queue.iter().copied()
+    }
+
     /// Adds a connection to the run queue unless it is already queued.
     #[inline(always)]
     pub fn push(&mut self, id: u32, tcb: &mut Tcb) {

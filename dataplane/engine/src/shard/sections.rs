@@ -4,8 +4,8 @@
 //! for missing ones. A section that affects which packets a shard sends therefore needs a new log version. Empty
 //! sections are omitted, because releases up to 0.3.0 reject all sections.
 //!
-//! For a rollback, a snapshot must remain consistent and safe to continue without its sections. State for which that is
-//! impossible needs a new snapshot version.
+//! For a rollback, the last release must accept a snapshot without its sections, and keep its open connections. State
+//! for which that is impossible needs a new snapshot version.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ const WRITERS: u16 = 3;
 const DRAINING: u16 = 4;
 /// The section that lists the SYN cookies that have opened a connection and have not expired.
 const SPENT_COOKIES: u16 = 5;
-/// The section that holds the service states that have a cache.
+/// The section that holds cached HTTP request lengths.
 const CACHES: u16 = 9;
 
 impl Shard {

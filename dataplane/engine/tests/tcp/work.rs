@@ -100,7 +100,7 @@ fn snapshot_has_a_newer_version_only_while_work_is_deferred() {
     let packet = send_behind_gap(&mut peer, 1, &[b'\n'; 60_000]);
     peer.deliver(&[packet]);
     assert!(has_version(&peer, 14));
-    while is_busy(&peer) {
+    while peer.shard.has_deferred_work() {
         step(&mut peer, &config(), &[]);
     }
     assert!(has_version(&peer, 7));

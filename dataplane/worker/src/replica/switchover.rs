@@ -8,7 +8,6 @@
 //! A NIC without a carrier accepts no frames. If the LAN is suspected to be down, quiescing therefore drops the queued
 //! frames instead of waiting for the NIC.
 
-use engine::shard::Shard;
 use engine::wire::ethernet::Mac;
 use replication::PeerIndex;
 
@@ -24,20 +23,20 @@ impl<N: Nic> Replica<N> {
         !follows || self.holds_segments || self.directive.forward_to.is_some()
     }
 
-    /// Returns whether stepping has stopped for a switchover. Pending kicks and settings changes are completed first.
+    /// Returns whether stepping has stopped for a switchover. Pending kicks, settings changes and deferred work are
+    /// completed first.
     pub(super) fn is_quiescing(&self) -> bool {
         let settled = self.kicks.shards >= self.shards.slots.len() && !self.settings_due;
         self.directive.quiesce != 0 && settled && !self.is_finishing_work()
     }
 
-    /// Returns whether the shards must finish the work that earlier steps left over, without new input. A switchover by
-    /// snapshot needs this, because an earlier release cannot continue deferred work.
+    /// Returns whether the shards must finish their deferred work before a switchover by snapshot, because an earlier
+    /// release cannot continue it. Without a carrier, the steps could be blocked indefinitely.
     pub(super) fn is_finishing_work(&self) -> bool {
-        let is_busy = |shard: &Shard| shard.next_deadline().is_some_and(|at| at <= shard.now());
         self.directive.quiesce != 0
             && !self.directive.probe_lan
             && self.log.transfer.as_ref().is_some_and(|it| it.is_sending() && !it.includes(0))
-            && self.shards.slots.iter().any(|slot| is_busy(&slot.shard))
+            && self.shards.slots.iter().any(|slot| slot.shard.has_deferred_work())
     }
 
     /// Runs an iteration without stepping: logs the digests of earlier steps, and leaves new input queued.

@@ -329,7 +329,6 @@ impl Http {
         }
     }
 
-    /// Returns the state without the cached request length, if it has one.
     pub(super) fn without_cache(&self) -> Option<Http> {
         (self.awaited > 0 && self.phase == Phase::Head).then(|| Http { awaited: 0, ..self.clone() })
     }
