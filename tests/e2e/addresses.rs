@@ -84,11 +84,14 @@ fn rolling_restart_adds_a_second_link() {
 fn backup_is_reloaded_after_the_replacement_has_joined() {
     let (lab, clients) = start(&["--nodes", "3", "--register", "etcd"]);
     replace_b(&lab, "32");
-    reload_addresses(&lab, "a");
-    wait_for("b to join", 30, || items(&lab.node("c").details["member"]["in_sync"]).len() == 3);
-    reload_addresses(&lab, "c");
+    // Any node can win the first election, and so can either survivor if that node was b.
+    let primary = lab.primary();
+    let backup = if primary == "a" { "c" } else { "a" };
+    reload_addresses(&lab, primary);
+    wait_for("b to join", 30, || items(&lab.node(backup).details["member"]["in_sync"]).len() == 3);
+    reload_addresses(&lab, backup);
     await_change(&lab);
-    lab.run(&["kill", "a"]);
+    lab.run(&["kill", primary]);
     Scenario::new(&lab, &clients).await_progress();
     verify(&lab, &clients);
 }
