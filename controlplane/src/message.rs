@@ -141,8 +141,9 @@ pub struct Heartbeat {
     pub admitting: bool,
     /// The receiver becomes primary once it holds the state.
     pub switching_over: bool,
-    /// The sender is the primary, and will switch over to the receiver once that runs the `offered` configuration. Not
-    /// sent to nodes with a log version below 7.
+    /// The sender is the primary, and will switch over to the receiver once that runs the `offered` configuration. In
+    /// groups other than the first, it is set even if the configuration stays the same. Not sent to nodes with a log
+    /// version below 7.
     pub selects: bool,
     /// Nodes with a log version below 7 neither send nor accept this field and the next.
     pub register: Option<RegisterKind>,

@@ -233,6 +233,7 @@ impl<R: Register> Member<R> {
     pub(super) fn selects(&self, to: PeerIndex) -> bool {
         self.has_selected(to) && self.reconfiguration.is_approved
             || self.conversion_target(to).is_some()
+            || self.yielding.as_ref().is_some_and(|it| it.to == to)
     }
 
     /// Returns the digests of the peer's configuration if a switchover would convert the state to it.

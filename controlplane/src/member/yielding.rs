@@ -20,7 +20,7 @@ const MAX_DOUBLINGS: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Yield {
-    to: PeerIndex,
+    pub to: PeerIndex,
     /// The digests of that peer's configuration.
     digests: [[u8; 32]; 2],
     source: Option<Arc<str>>,
@@ -77,7 +77,7 @@ impl<R: Register> Member<R> {
     /// Cancels a drain if a peer waits to yield this group. That peer can take the first group from this node only after
     /// its restart, so the two nodes would wait for each other.
     pub(super) fn accept_yield(&mut self, now_us: u64) {
-        if self.drained && self.peers.reachable(now_us).any(|(_, beat)| self.is_selected_by(beat)) {
+        if self.drained && self.peers.reachable(now_us).any(|(_, beat)| beat.selects) {
             self.undrain(now_us);
         }
     }
