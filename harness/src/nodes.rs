@@ -1,5 +1,6 @@
 //! Queries and signals for the nodes of a lab.
 
+use std::path::Path;
 use std::process::{Command, Output};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -160,5 +161,13 @@ impl Lab {
     pub fn signal(&self, node: &str, signal: Signal) {
         let pid = self.pid(node).and_then(Pid::from_raw).expect("the node is not running");
         kill_process(pid, signal).expect("cannot signal the node");
+    }
+
+    /// Sends SIGTERM to a node, and waits until its process is gone.
+    #[track_caller]
+    pub fn terminate(&self, node: &str) {
+        let process = format!("/proc/{}", self.pid(node).expect("the node is not running"));
+        self.signal(node, Signal::TERM);
+        wait_for("the node to exit", 20, || !Path::new(&process).exists());
     }
 }

@@ -122,8 +122,7 @@ pub fn reload_all(lab: &Lab, script: &str) {
 /// Stops a node as its systemd unit does.
 fn stop(lab: &Lab, node: &str) {
     lab.holdfast("drain", node, &["--wait=20"]);
-    lab.signal(node, Signal::TERM);
-    wait_for("the node to exit", 20, || lab.resident_kib(node).is_none());
+    lab.terminate(node);
 }
 
 /// Restarts the nodes in this order, each with an edited file.

@@ -1,11 +1,10 @@
 //! Runs nodes and witnesses the way systemd does with the packaged unit files.
 
 use std::os::unix::net::UnixDatagram;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use harness::{Lab, holdfast_path, wait_for};
+use harness::{Lab, holdfast_path};
 
 const WITNESS: &str = "w";
 
@@ -20,9 +19,7 @@ pub fn restart_like_systemd(lab: &Lab, node: &str, settings: &[(&str, &str)]) ->
         let messages = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(messages, "drained: the node can be stopped\n", "node {node}");
     }
-    let process = format!("/proc/{}", lab.pid(node).unwrap());
-    lab.signal(node, harness::Signal::TERM);
-    wait_for("the process to exit", 20, || !Path::new(&process).exists());
+    lab.terminate(node);
     let log = lab.log(node);
     let unit = Unit::new(lab, node);
     unit.start(settings);
