@@ -10,7 +10,12 @@ pub(super) struct Health {
     /// Time of the last state change.
     pub since_us: u64,
     pub fault: Option<Fault>,
-    /// Number of consecutive results that contradict the current state.
+    /// The shards have a state for this backend from another node, which a single result must not override.
+    pub needs_confirmation: bool,
+    /// The state follows from `rise` or `fall` consecutive results.
+    is_confirmed: bool,
+    last_passed: bool,
+    /// Number of consecutive results that equal the last one.
     streak: u8,
 }
 
@@ -19,15 +24,20 @@ impl Health {
     pub fn record(&mut self, now_us: u64, result: Result<(), Fault>, check: &PoolCheck) {
         let passed = result.is_ok();
         self.fault = result.err().or(self.fault);
-        if self.is_up == Some(passed) {
+        if std::mem::replace(&mut self.last_passed, passed) != passed {
             self.streak = 0;
-            return;
         }
         self.streak = self.streak.saturating_add(1);
-        let needed = if passed { check.rise } else { check.fall };
-        if self.is_up.is_none() || self.streak >= needed {
-            (self.is_up, self.since_us, self.streak) = (Some(passed), now_us, 0);
+        let is_decisive = self.streak >= if passed { check.rise } else { check.fall };
+        self.is_confirmed |= is_decisive;
+        if self.is_up.is_none_or(|is_up| is_decisive && is_up != passed) {
+            (self.is_up, self.since_us) = (Some(passed), now_us);
         }
+    }
+
+    /// Returns whether the shards should treat the backend as up, or `None` if they should keep their state.
+    pub fn verdict(&self) -> Option<bool> {
+        self.is_up.filter(|_| self.is_confirmed || !self.needs_confirmation)
     }
 }
 

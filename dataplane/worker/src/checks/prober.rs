@@ -160,8 +160,18 @@ impl Prober {
             if earlier.health.is_up == Some(true) || (&new.kind, new.port) == (&old.kind, old.port)
             {
                 (target.health, target.addr) = (earlier.health, earlier.addr);
-                self.findings.set_state(target.check, target.backend, target.health.is_up);
+                self.findings.set_state(target.check, target.backend, target.health.verdict());
             }
+        }
+    }
+
+    /// Makes the first results of the current backends subject to `rise` and `fall`. Otherwise one failed check on a
+    /// restarted node could end the connections to a backend that the cluster has found healthy.
+    pub fn require_confirmation(&mut self) {
+        for (target, remote) in self.targets.iter_mut().zip(&self.findings.remotes) {
+            target.move_to(remote.endpoint().addr);
+            target.health.needs_confirmation = true;
+            self.findings.set_state(target.check, target.backend, target.health.verdict());
         }
     }
 
@@ -306,10 +316,8 @@ impl Prober {
             return;
         }
         let target = &mut self.targets[index];
-        if std::mem::replace(&mut target.addr, remote.addr) != remote.addr {
-            target.health = Health::default();
-            self.findings.set_state(target.check, target.backend, None);
-        }
+        target.move_to(remote.addr);
+        self.findings.set_state(target.check, target.backend, target.health.verdict());
         let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
             return;
         };
@@ -372,7 +380,7 @@ impl Prober {
             running.has_result = true;
         }
         target.health.record(now_us, result, &self.findings.checks[target.check]);
-        self.findings.set_state(target.check, target.backend, target.health.is_up);
+        self.findings.set_state(target.check, target.backend, target.health.verdict());
     }
 
     fn handle_ready(&mut self, now_us: u64, ready: Ready) {
@@ -534,6 +542,15 @@ impl Prober {
             stream.abort();
         } else if stream.peer_closed() || !waits || failed {
             stream.close();
+        }
+    }
+}
+
+impl Target {
+    /// Discards the results if they are for another address.
+    fn move_to(&mut self, addr: Addr) {
+        if std::mem::replace(&mut self.addr, addr) != addr {
+            self.health = Health::default();
         }
     }
 }

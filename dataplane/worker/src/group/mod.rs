@@ -75,7 +75,10 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let replica = &mut self.replica;
         let busy = match replica.state {
             State::Spare => false,
-            State::Joining => replica.join(now_us, io),
+            State::Joining => {
+                self.monitor.record_joining();
+                replica.join(now_us, io)
+            }
             State::Following => replica.follow(now_us, io),
             State::Applying { .. } | State::Ready => {
                 replica.take_over(now_us, io);

@@ -35,6 +35,8 @@ pub(crate) struct Monitor<F> {
     /// The checker, present on the main worker if any checks are configured.
     checker: Option<Checker<F>>,
     next_sync_us: u64,
+    /// A state transfer to this node has been in progress since the shards were last compared with the results.
+    was_joining: bool,
 }
 
 struct Checker<F> {
@@ -57,7 +59,7 @@ impl<F: Frame> Monitor<F> {
             received: ArrayVec::new(),
         };
         let checker = (runs_checks && !findings.checks.is_empty()).then(checker);
-        Monitor { findings, runs_checks, checker, next_sync_us: 0 }
+        Monitor { findings, runs_checks, checker, next_sync_us: 0, was_joining: false }
     }
 
     /// Switches to a new configuration, keeping the results for the backends that remain.
@@ -68,6 +70,7 @@ impl<F: Frame> Monitor<F> {
         io: &mut Io<N>,
     ) {
         let old = std::mem::replace(self, Monitor::new(self.runs_checks, &io.node, findings));
+        self.was_joining = old.was_joining;
         let Some(mut old) = old.checker else { return };
         if let Some(new) = &mut self.checker {
             new.prober.inherit_results(&old.prober);
@@ -115,6 +118,13 @@ impl<F: Frame> Monitor<F> {
         received.clear();
     }
 
+    /// Records that the shards, and with them the backends' states, are arriving from a peer.
+    pub fn record_joining(&mut self) {
+        if !std::mem::replace(&mut self.was_joining, true) {
+            self.checker.iter_mut().for_each(|checker| checker.prober.require_confirmation());
+        }
+    }
+
     /// Applies the check results to the shards while this node is active.
     pub fn sync_shards<N: Nic<Frame = F>>(
         &mut self,
@@ -128,7 +138,7 @@ impl<F: Frame> Monitor<F> {
         if now_us < self.next_sync_us {
             return;
         }
-        let Monitor { findings, checker, next_sync_us, .. } = self;
+        let Monitor { findings, checker, next_sync_us, was_joining, .. } = self;
         let Shards { slots, known, .. } = &replica.shards;
         // Skip a shard that has not applied the current configuration yet, since its pool indices may differ.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
@@ -138,6 +148,11 @@ impl<F: Frame> Monitor<F> {
                     .backends_of(pool)
                     .map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
             });
+        }
+        // This covers the backends with host names, whose addresses arrive with the shards.
+        if *was_joining {
+            *was_joining = slot.is_none();
+            checker.iter_mut().for_each(|checker| checker.prober.require_confirmation());
         }
         let all_applied = replica.apply_findings(findings, io, |command, check, io| {
             if let Some(Checker { prober, .. }) = checker {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crossbeam::channel::Sender;
 use engine::content::Content;
 use engine::settings::{PoolSettings, SettingsBuilder};
+use replication::Role;
 use worker::checks::{CheckKind, Fault, Findings, PoolCheck};
 use worker::{Event, Query, Revision};
 
@@ -14,27 +15,30 @@ use crate::world::{World, relay_config};
 
 /// The name of the pool that has health checks.
 const CHECKED: &str = "checked";
+/// The name of a pool whose checks are ten times as far apart.
+const SLOW: &str = "checked-slowly";
 const INTERVAL_US: u64 = 100_000;
 /// Time within which a state change is guaranteed to be detected and logged.
 const SETTLE_US: u64 = 5 * INTERVAL_US;
 const REFUSED: Event = Event::BackendDown { pool: 0, backend: 0, fault: Fault::Refused };
 const RECOVERED: Event = Event::BackendUp { pool: 0, backend: 0 };
 
-/// Returns the health checks for the `CHECKED` pool, if `shard` has one.
+/// Returns the health checks for the `CHECKED` or `SLOW` pool, if `shard` has one.
 pub fn for_config(shard: &SettingsBuilder) -> Vec<PoolCheck> {
     let check = |(pool, config): (usize, &PoolSettings)| PoolCheck {
         name: config.name.clone(),
         pool: pool as u16,
         kind: CheckKind::Connect,
         port: None,
-        every_us: INTERVAL_US,
+        every_us: if config.name == SLOW { 10 * INTERVAL_US } else { INTERVAL_US },
         timeout_us: INTERVAL_US,
         rise: 2,
         fall: 3,
         resets: false,
         resets_backups: false,
     };
-    shard.pools.iter().enumerate().filter(|(_, pool)| pool.name == CHECKED).map(check).collect()
+    let pools = shard.pools.iter().enumerate();
+    pools.filter(|(_, pool)| pool.name.starts_with(CHECKED)).map(check).collect()
 }
 
 /// Returns a configuration that relays to backends on the hosts of both clients.
@@ -98,6 +102,28 @@ fn both_nodes_use_the_active_nodes_check_results() {
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 1), reported(&world, 1)), (vec![false; 2], vec![RECOVERED]));
     assert_no_fault(&world);
+}
+
+#[test]
+fn first_result_of_a_restarted_node_is_subject_to_rise_and_fall() {
+    for (before, after, event) in [(Some(9001), None, REFUSED), (None, Some(9001), RECOVERED)] {
+        let config = relay_config(SLOW, &[10, 11], 9001);
+        let mut world = World::with(10, 2, [2, 2], &config);
+        listen(&mut world, 9001);
+        world.clients[0].serve(before);
+        world.kill(1);
+        world.run_for(10 * SETTLE_US);
+        world.clients[0].serve(after);
+        world.restart_with(1, 2, config);
+        world.run(INTERVAL_US, |world| world.role(1) == Role::Backup);
+        world.fail_over();
+        world.run_for(2 * INTERVAL_US);
+        assert_eq!(world.summaries(1)[0].findings[0].is_up, Some(after.is_some()));
+        assert_eq!((down(&mut world, 1)[0], reported(&world, 1)), (before.is_none(), vec![]));
+        world.run_for(10 * SETTLE_US);
+        assert_eq!((down(&mut world, 1)[0], reported(&world, 1)), (after.is_none(), vec![event]));
+        assert_no_fault(&world);
+    }
 }
 
 #[test]
