@@ -240,6 +240,38 @@ fn rolling_restart_adds_the_first_tls_service() {
 }
 
 #[test]
+#[ignore = "starts three nodes several times"]
+fn rolling_restart_undoes_a_reload_that_reached_only_one_group() {
+    let (lab, mut clients) = start(&["--nodes", "3", "--groups", "3", "--copies", "2"]);
+    let group = |node, index: usize| lab.node(node).details["groups"][index]["member"].clone();
+    let await_groups = |node, groups: &[usize]| {
+        wait_for("the groups to be in sync", 30, || {
+            groups.iter().all(|it| items(&group(node, *it)["in_sync"]).len() == 2)
+        });
+    };
+    // Node a must hold group 0, but not group 1.
+    stop(&lab, "a");
+    await_groups("b", &[0, 1, 2]);
+    lab.run(&["start", "a"]);
+    wait_for("group 0 to return", 30, || group("a", 0)["standing"] == "primary");
+    for node in ["b", "c"] {
+        edit(&lab, node, "s/^port = 7$/port = 8/");
+        assert!(reload(&lab, node, &[]).0);
+    }
+    wait_for("group 1 to reload", 30, || group("b", 1)["reload"].is_null());
+    assert!(group("b", 0)["reload"].is_object());
+    clients.push(echo_client(&lab, "client", "TCP:10.77.0.101:8"));
+    Scenario::new(&lab, &clients).await_progress();
+    for node in ["b", "c"] {
+        stop(&lab, node);
+        lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", node]);
+    }
+    await_groups("a", &[0, 1, 2]);
+    lab.sh("echo new | socat -t 5 - TCP:10.77.0.101:7 | grep new");
+    verify(&lab, &clients);
+}
+
+#[test]
 fn backup_that_missed_a_reload_protects_the_connections() {
     let (lab, mut clients) = start(&[]);
     stop(&lab, "b");

@@ -358,13 +358,14 @@ impl<R: Register> Member<R> {
             && beats.any(|beat| !beat.state.holds_nothing() && self.can_align_with(beat))
     }
 
-    /// Returns whether the peer is probably restarting by itself, and will then be able to take over.
+    /// Returns whether the peer will probably be able to take over soon, after its restart or a conversion.
     pub(super) fn awaits_restart_of(&self, now_us: u64, index: PeerIndex) -> bool {
         let peer = &self.peers[index];
         let is_new = peer.known_since_us().is_some_and(|at_us| now_us < at_us + RESTART_US);
         self.has_selected(index)
             || self.last_poll.report.yields_to == Some(index)
-            || is_new && peer.heartbeat().is_some_and(|beat| self.can_align_with(beat))
+            || (is_new || self.wants_to_leave)
+                && peer.heartbeat().is_some_and(|beat| self.can_align_with(beat))
     }
 
     pub(super) fn heartbeat_interval_us(&self) -> u64 {
