@@ -289,11 +289,13 @@ impl World {
             return Ok(());
         }
         self.coverage.count("transient states", "two primaries");
-        // An old primary that receives nothing from the new primary keeps its gate closed.
-        let nodes = 0..self.nodes.len();
-        let is_cut_off = nodes.len() == 2
-            && self.registers.may_be_unaware(group)
-            && nodes.into_iter().any(|node| self.is_silenced(node, 1 - node, self.now_ns));
+        // An old primary that receives nothing from its peers or the register keeps its gate closed.
+        let is_cut_off = self.processes().any(|(node, process)| {
+            let mut peers = (0..self.nodes.len()).filter(|peer| *peer != node);
+            process.serves(group)
+                && self.registers.may_be_unaware(group, node, self.now_ns)
+                && peers.all(|peer| self.is_silenced(peer, node, self.now_ns))
+        });
         let since_ns = &mut self.groups[group].overlap_since_ns;
         *since_ns = since_ns.filter(|_| !is_cut_off).or(Some(self.now_ns));
         match since_ns {

@@ -116,10 +116,10 @@ impl Registers {
     }
 
     /// Returns whether the register may have left a node unaware of its successor.
-    pub fn may_be_unaware(&self, group: usize) -> bool {
+    pub fn may_be_unaware(&self, group: usize, node: usize, now_ns: u64) -> bool {
         match self {
             Registers::Pair { .. } | Registers::Fenced(_) => true,
-            Registers::Model(_) => false,
+            Registers::Model(models) => models[group].is_cut_off(node, now_ns),
             Registers::Raft(raft) => {
                 raft.is_spreading(group) || raft.decided(group).primary.is_none()
             }

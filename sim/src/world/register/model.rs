@@ -60,6 +60,10 @@ impl Model {
         self.cut_until_ns[node] = self.cut_until_ns[node].max(until_ns);
     }
 
+    pub fn is_cut_off(&self, node: usize, now_ns: u64) -> bool {
+        self.cut_until_ns[node] > now_ns
+    }
+
     pub fn reconnect(&mut self) {
         self.cut_until_ns.fill(0);
     }
