@@ -65,8 +65,8 @@ pub struct PoolSection {
     pub slow_start_s: Option<u32>,
     #[serde(default, rename = "backend")]
     pub backends: Vec<BackendSection>,
-    /// Type of [health check](load-balancing.md#health-checks). A backend's first result applies immediately. Default:
-    /// none.
+    /// Type of [health check](load-balancing.md#health-checks). A backend's first result applies immediately, except on
+    /// a node that has just joined the cluster. Default: none.
     pub check: Option<String>,
     /// TCP port to check. It must be set if a backend has no port. Default: the backend's.
     pub check_port: Option<u32>,
