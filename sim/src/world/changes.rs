@@ -17,6 +17,8 @@ const DRAIN_INTERVAL_NS: u64 = 20 * MS;
 pub(super) struct Restart {
     /// The configuration to start with, or `None` for the node's file.
     next: Option<Machine>,
+    /// Whether an operator has asked for a restart, which remains due if an automatic one is canceled.
+    is_requested: bool,
     pub due_ns: u64,
 }
 
@@ -37,12 +39,15 @@ impl World {
         let Some(process) = &node.process else { return };
         let impact = Impact::Drain { incarnation: process.incarnation };
         self.record.add(impact, self.now_ns..self.now_ns + S);
-        node.restart = Some(Restart { next, due_ns: self.now_ns });
+        let is_requested =
+            next.is_none() || node.restart.as_ref().is_some_and(|it| it.is_requested);
+        node.restart = Some(Restart { next, is_requested, due_ns: self.now_ns });
     }
 
     /// Starts a dead node with its file after a delay.
     pub(super) fn boot_after(&mut self, index: usize, delay_ns: u64) {
-        self.nodes[index].restart = Some(Restart { next: None, due_ns: self.now_ns + delay_ns });
+        self.nodes[index].restart =
+            Some(Restart { next: None, is_requested: true, due_ns: self.now_ns + delay_ns });
     }
 
     /// Meets the needs that a node has reported in its last iteration.
@@ -85,7 +90,10 @@ impl World {
             Some(process) if process.frozen_until_ns > now_ns => {}
             Some(process) if restart.next.is_some() && process.is_primary_of_any_group() => {
                 self.plan.groups().for_each(|group| process.command(group, RoleCommand::Undrain));
-                return;
+                if !restart.is_requested {
+                    return;
+                }
+                restart.next = None;
             }
             Some(process) if process.is_drained() => {
                 self.kill_node(index);
