@@ -118,6 +118,8 @@ impl World {
         }
         drop(copy);
         let serves_alone = role == Role::Primary(GateMode::Open) && process.serves(group);
+        // A primary pauses before it proposes a successor, which may learn of the decision first.
+        let is_paused = process.directive(group).quiesce != 0;
         let current = NodeCopy::Current { is_primary: matches!(role, Role::Primary(_)) };
         self.groups[group].node_copies[node] = match (held, role) {
             (_, Role::Spare) => NodeCopy::Nothing,
@@ -139,7 +141,7 @@ impl World {
                 .require_excuse(group, self.excuse_fork(node, None), || {
                     format!("node {node} started without state although another node holds it")
                 }),
-            NodeCopy::Stale { since_ns } if serves_alone => {
+            NodeCopy::Stale { since_ns } if serves_alone && !is_paused => {
                 self.require_excuse(group, self.excuse_fork(node, Some(since_ns)), || {
                     format!("node {node} is serving alone with stale state")
                 })
