@@ -91,7 +91,7 @@ pub struct Finding {
     /// Index of the pool in the configuration.
     pub pool: u16,
     pub backend: u16,
-    /// Whether the backend is up, or `None` before the first result.
+    /// Whether the backend is up, or `None` if that is not known yet.
     pub is_up: Option<bool>,
     /// Time since the last state change, in microseconds.
     pub for_us: u64,
@@ -243,13 +243,24 @@ impl Prober {
         self.shard.flush(egress);
     }
 
-    pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
-        self.targets.iter().map(move |target| Finding {
-            pool: self.findings.checks[target.check].pool,
-            backend: target.backend as u16,
-            is_up: target.health.is_up,
-            for_us: now_us.saturating_sub(target.health.since_us),
-            fault: target.health.fault,
+    ///
+    /// `is_down` returns the shards' state for a pool and a backend. A result that contradicts it is withheld until
+    /// it is confirmed.
+    pub fn findings(
+        &self,
+        now_us: u64,
+        is_down: impl Fn(u16, usize) -> Option<bool>,
+    ) -> impl Iterator<Item = Finding> {
+        self.targets.iter().map(move |target| {
+            let pool = self.findings.checks[target.check].pool;
+            let agrees = |is_up: &bool| is_down(pool, target.backend) != Some(*is_up);
+            Finding {
+                pool,
+                backend: target.backend as u16,
+                is_up: target.health.verdict().or_else(|| target.health.is_up.filter(agrees)),
+                for_us: now_us.saturating_sub(target.health.since_us),
+                fault: target.health.fault,
+            }
         })
     }
 

@@ -180,7 +180,7 @@ impl World {
 
     /// Returns the backend's state and most recent fault.
     fn status(&self) -> (Option<bool>, Option<Fault>) {
-        let finding = self.prober.findings(self.now_us).next().unwrap();
+        let finding = self.prober.findings(self.now_us, |_, _| None).next().unwrap();
         let (_, mut shared) = self.findings.pools().next().unwrap();
         assert_eq!(shared.next(), Some(finding.is_up), "the shared state must match the prober's");
         (finding.is_up, finding.fault)

@@ -153,7 +153,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             transfer_pause_ns: self.replica.transfer_pause_ns,
             events_lost,
             conflict: conflicting_host,
-            findings: self.monitor.findings(now_us).collect(),
+            findings: self.monitor.findings(now_us, &self.replica).collect(),
         }
     }
 

@@ -172,7 +172,14 @@ impl<F: Frame> Monitor<F> {
     }
 
     /// Returns the health status of each backend. The result is empty unless this worker runs the checks.
-    pub fn findings(&self, now_us: u64) -> impl Iterator<Item = Finding> {
-        self.checker.iter().flat_map(move |checker| checker.prober.findings(now_us))
+    pub fn findings<N: Nic>(
+        &self,
+        now_us: u64,
+        replica: &Replica<N>,
+    ) -> impl Iterator<Item = Finding> {
+        let is_down = |pool, backend| {
+            Some(replica.shards.slots.first()?.shard.backends_of(pool).nth(backend)?.down)
+        };
+        self.checker.iter().flat_map(move |checker| checker.prober.findings(now_us, is_down))
     }
 }

@@ -118,10 +118,11 @@ fn first_result_of_a_restarted_node_is_subject_to_rise_and_fall() {
         world.run(INTERVAL_US, |world| world.role(1) == Role::Backup);
         world.fail_over();
         world.run_for(2 * INTERVAL_US);
-        assert_eq!(world.summaries(1)[0].findings[0].is_up, Some(after.is_some()));
+        assert_eq!(world.summaries(1)[0].findings[0].is_up, None);
         assert_eq!((down(&mut world, 1)[0], reported(&world, 1)), (before.is_none(), vec![]));
         world.run_for(10 * SETTLE_US);
         assert_eq!((down(&mut world, 1)[0], reported(&world, 1)), (after.is_none(), vec![event]));
+        assert_eq!(world.summaries(1)[0].findings[0].is_up, Some(after.is_some()));
         assert_no_fault(&world);
     }
 }
