@@ -67,8 +67,14 @@ impl Membership<'_> {
     /// Returns an input that has become due because of other shards. Repeat the call until it returns
     /// `None`. If an update cannot be applied, [notify](crate::ledger::Ledger::notify) the ledger
     /// to get it again.
-    pub fn next_pool_update(&mut self) -> Option<PoolUpdate> {
-        self.group.next_pool_update(&self.shard)
+    ///
+    /// `is_healthy` takes the indices of a pool and a backend, and returns whether health checks have confirmed that
+    /// the backend is up. A failback waits for that.
+    pub fn next_pool_update(
+        &mut self,
+        is_healthy: impl Fn(u16, u16) -> bool,
+    ) -> Option<PoolUpdate> {
+        self.group.next_pool_update(&self.shard, is_healthy)
     }
 
     /// Lets new writers have clients once the old connections are gone. `logged` is a log position that covers all

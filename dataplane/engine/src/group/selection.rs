@@ -206,10 +206,14 @@ impl Group {
         self.member.as_ref().is_some_and(|it| it.queues > 0 || !it.elections.is_empty())
     }
 
-    pub fn next_pool_update(&mut self, shard: &View<'_>) -> Option<PoolUpdate> {
+    pub fn next_pool_update(
+        &mut self,
+        shard: &View<'_>,
+        is_healthy: impl Fn(u16, u16) -> bool,
+    ) -> Option<PoolUpdate> {
         let member = self.member.as_mut()?;
         member
-            .next_writer(shard)
+            .next_writer(shard, is_healthy)
             .or_else(|| Some(PoolUpdate::new(member.next_wake(shard)? as u16, None)))
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Election {
     used: Share,
     /// The log position by which the shard had reset its connections to other backends.
     cleared_at: Option<u64>,
-    /// The ledger's version when the writer was last reviewed, or `None` if the pool has changed since.
+    /// The ledger's version when the writer was last reviewed, or `None` if another review is due.
     reviewed_at: Option<u64>,
 }
 
@@ -59,7 +59,12 @@ impl Election {
     }
 
     /// Returns the backend that should be the writer, or `None` if the current one stays.
-    fn review(&mut self, shard: &View<'_>, ledger: &Ledger) -> Option<Endpoint> {
+    fn review(
+        &mut self,
+        shard: &View<'_>,
+        ledger: &Ledger,
+        is_healthy: impl Fn(u16, u16) -> bool,
+    ) -> Option<Endpoint> {
         let (pool, config) = (&shard.pools[self.pool], &shard.config.pools[self.pool]);
         if shard.index > 0 {
             let mut all =
@@ -70,10 +75,17 @@ impl Election {
             ledger.notify();
         }
         // An unused writer gives way, or else the timing of health checks and DNS responses would decide.
-        let stays = pool.usable_writer(config).is_some()
-            && config.balance != (Balance::SingleWriter { failback: true })
-            && ledger.counts.get(self.used.key) > 0;
-        pool.first_eligible(config).filter(|_| !stays)
+        let in_use = pool.usable_writer(config).filter(|_| ledger.counts.get(self.used.key) > 0);
+        if let Some(writer) = in_use {
+            let fails_back = config.balance == Balance::SingleWriter { failback: true };
+            let first = pool.first_in_rotation().filter(|first| fails_back && *first != writer)?;
+            // A new backend counts as up before its first check, which is no reason to reset the writer's clients.
+            if !is_healthy(self.pool as u16, first) {
+                self.reviewed_at = None;
+                return None;
+            }
+        }
+        pool.first_eligible(config)
     }
 
     /// Returns whether the shard has a writer and no connection to another backend, but has not voted.
@@ -133,11 +145,15 @@ impl Member {
         })
     }
 
-    pub fn next_writer(&mut self, shard: &View<'_>) -> Option<PoolUpdate> {
+    pub fn next_writer(
+        &mut self,
+        shard: &View<'_>,
+        is_healthy: impl Fn(u16, u16) -> bool,
+    ) -> Option<PoolUpdate> {
         let version = Some(self.ledger.version());
         self.elections.iter_mut().filter(|it| it.reviewed_at != version).find_map(|election| {
             election.reviewed_at = version;
-            let writer = Some(election.review(shard, &self.ledger)?);
+            let writer = Some(election.review(shard, &self.ledger, &is_healthy)?);
             (writer != shard.pools[election.pool].writer)
                 .then(|| PoolUpdate::new(election.pool as u16, writer))
         })

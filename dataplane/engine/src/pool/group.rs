@@ -44,8 +44,13 @@ impl Pool {
         (0..self.backends.len()).find(is_writer).map(|index| index as u16)
     }
 
-    /// Returns the first backend that may receive clients. Backup backends come last.
+    /// Returns the index of the first backend that may receive clients. Backup backends come last.
+    pub fn first_in_rotation(&self) -> Option<u16> {
+        self.backends.iter().position(self.in_rotation()).map(|index| index as u16)
+    }
+
+    /// Returns the endpoint of the [first backend in rotation](Self::first_in_rotation).
     pub fn first_eligible(&self, config: &PoolSettings) -> Option<Endpoint> {
-        self.endpoint(config, self.backends.iter().position(self.in_rotation())?)
+        self.endpoint(config, self.first_in_rotation()?.into())
     }
 }

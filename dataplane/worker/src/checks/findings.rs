@@ -166,6 +166,12 @@ impl Findings {
         self.checks.iter().zip(self.backends.iter().map(move |backends| backends.iter().map(is_up)))
     }
 
+    /// Returns whether a backend is known to be up, or has no check.
+    pub(crate) fn is_healthy(&self, pool: u16, backend: u16) -> bool {
+        let checked = self.pools().find(|(check, _)| check.pool == pool);
+        checked.is_none_or(|(_, mut states)| states.nth(backend.into()) == Some(Some(true)))
+    }
+
     /// Returns whether all backends of a check's pool are down. Backends without a resolved address are ignored.
     pub(crate) fn all_are_down(&self, check: usize) -> bool {
         let remotes = self.remotes_of(check);

@@ -1,6 +1,7 @@
 //! Logs the inputs that a shard needs because of other shards: the wake-ups of its queues, and new writers. See
 //! `engine/src/group`.
 
+use engine::shard::PoolUpdate;
 use replication::{GateMode, GateQueue};
 
 use crate::io::Io;
@@ -21,8 +22,7 @@ impl<N: Nic> Replica<N> {
     pub(super) fn update_pools(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let mut busy = false;
         for index in 0..self.shards.slots.len() {
-            while let Some(update) = self.shards.slots[index].shard.membership().next_pool_update()
-            {
+            while let Some(update) = self.next_pool_update(index) {
                 let input = Input::PoolUpdate(update);
                 let is_logged = match update.writer {
                     Some(_) => self.log_and_end(index, now, input, io, |shard, id| {
@@ -38,6 +38,13 @@ impl<N: Nic> Replica<N> {
             }
         }
         busy
+    }
+
+    fn next_pool_update(&mut self, index: usize) -> Option<PoolUpdate> {
+        // Pool indices may differ in settings that the shards have not applied yet.
+        let is_healthy =
+            |pool, backend| !self.settings_due && self.config.checks.is_healthy(pool, backend);
+        self.shards.slots[index].shard.membership().next_pool_update(is_healthy)
     }
 
     /// Reports to the shards which of their packets have been sent. Must be called while no batch is open.

@@ -186,7 +186,9 @@ impl Rig {
         }
         let mut busy = !out.packets.is_empty();
         for index in 0..SHARDS.into() {
-            while let Some(update) = self.shards[index][0].membership().next_pool_update() {
+            while let Some(update) =
+                self.shards[index][0].membership().next_pool_update(|_, _| true)
+            {
                 self.input(index, |shard, now, out| shard.update_pool(now, &update, out));
                 busy = true;
             }
