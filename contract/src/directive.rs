@@ -235,8 +235,8 @@ pub struct Report {
     pub conflict_us: Option<u64>,
     /// The first group's [`Directive::differs`]. The incompatible peer may serve all traffic and have no other groups.
     pub first_group_differs: bool,
-    /// The first group's [`Directive::primary`].
-    pub first_group_primary: Option<PeerIndex>,
+    /// The first group's [`Directive::settings`].
+    pub first_group_settings: u64,
     /// The first group's [`Directive::yields_to`].
     pub yields_to: Option<PeerIndex>,
 }

@@ -1,6 +1,7 @@
 //! Changes the configuration by reloads and rolling restarts, while all kinds of connections are open.
 
 use std::process::Command;
+use std::sync::atomic::Ordering;
 
 use config::changes::{Effect, KEYS, declaration};
 use serde_json::Value;
@@ -241,7 +242,7 @@ fn rolling_restart_adds_the_first_tls_service() {
 
 #[test]
 #[ignore = "starts three nodes several times"]
-fn rolling_restart_undoes_a_reload_that_reached_only_one_group() {
+fn rolling_restart_undoes_a_reload_that_only_one_groups_nodes_have() {
     let (lab, mut clients) = start(&["--nodes", "3", "--groups", "3", "--copies", "2"]);
     let group = |node, index: usize| lab.node(node).details["groups"][index]["member"].clone();
     let await_groups = |node, groups: &[usize]| {
@@ -258,17 +259,43 @@ fn rolling_restart_undoes_a_reload_that_reached_only_one_group() {
         edit(&lab, node, "s/^port = 7$/port = 8/");
         assert!(reload(&lab, node, &[]).0);
     }
-    wait_for("group 1 to reload", 30, || group("b", 1)["reload"].is_null());
-    assert!(group("b", 0)["reload"].is_object());
-    clients.push(echo_client(&lab, "client", "TCP:10.77.0.101:8"));
+    clients.push(echo_client(&lab, "client", "TCP:10.77.0.101:7"));
     Scenario::new(&lab, &clients).await_progress();
-    for node in ["b", "c"] {
+    assert!(group("b", 1)["reload"].is_object(), "group 1 should wait for group 0");
+    for node in ["c", "b"] {
         stop(&lab, node);
         lab.run_with(&[("LAB_NO_WAIT", "1")], &["start", node]);
+        await_groups("a", &[0, 1, 2]);
     }
-    await_groups("a", &[0, 1, 2]);
     lab.sh("echo new | socat -t 5 - TCP:10.77.0.101:7 | grep new");
     verify(&lab, &clients);
+}
+
+#[test]
+fn single_writer_fails_back_to_a_new_backend_only_after_its_check() {
+    const NEW: &str = "10.77.0.10:9001";
+    let keys = "[[cluster.pool]]\nbalance = \"single_writer\"\nfailback = true\ncheck = \"connect\"\n\
+                check_every_ms = 500\n";
+    let lab = Lab::up().with_slow_detection();
+    serve(&lab, BACKEND);
+    let lab = lab.serving(relay(1007, "swmu", &[BACKEND]).replace("[[cluster.pool]]\n", keys));
+    let clients = vec![echo_client(&lab, "client", &format!("TCP:{VIP}:1007"))];
+    let prepend = |name: &str, address: &str| {
+        format!(
+            r#"/^name = "1007"/a [[cluster.pool.backend]]\nname = "{name}"\naddress = "{address}""#
+        )
+    };
+    Scenario::new(&lab, &clients).await_progress();
+    reload_all(&lab, &prepend("dead", "10.77.0.10:9002"));
+    reload_all(&lab, &format!("{MORE_CONNECTIONS}\n{}", prepend("also-dead", "10.77.0.10:9003")));
+    verify(&lab, &clients);
+
+    let new = serve(&lab, NEW);
+    reload_all(&lab, &prepend("healthy", NEW));
+    wait_for("the failback", 20, || {
+        lab.sh(&format!("echo new | socat -t 1 - TCP:{VIP}:1007 || true"));
+        new.connections.load(Ordering::Relaxed) > 0
+    });
 }
 
 #[test]

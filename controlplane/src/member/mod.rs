@@ -102,8 +102,6 @@ pub struct Member<R = PairRegister> {
     role_since_us: u64,
     /// Whether an operator has drained this node.
     drained: bool,
-    /// Whether a drain has found this primary of a group other than the first without a backup. See [`yielding`].
-    wants_to_leave: bool,
     /// A change that the register has not decided yet. No other decision is made while it is pending.
     pending_change: Option<PendingChange>,
     quarantine: Option<Quarantine>,
@@ -228,7 +226,6 @@ impl<R: Register> Member<R> {
             phase_since_us: now_us,
             role_since_us: now_us,
             drained: false,
-            wants_to_leave: false,
             pending_change: None,
             quarantine: None,
             holders: Holders::new(now_us),

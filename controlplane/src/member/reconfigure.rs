@@ -302,17 +302,20 @@ impl<R: Register> Member<R> {
                 && self.can_align_with(beat)
                 && !self.is_selected_by(beat)
         };
-        // The timers may differ, so the primary can appear unreachable between its heartbeats.
+        // The timers may differ, so the primary can appear unreachable between its heartbeats. It is therefore
+        // given up only when another peer has its role.
+        let primaries =
+            || self.peers.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
         let is_current = |it: &Following| {
-            let beat = self.peers[it.primary].heartbeat();
+            let is_replaced =
+                primaries().next().is_some() && primaries().all(|(index, _)| index != it.primary);
+            let beat = self.peers[it.primary].heartbeat().filter(|_| !is_replaced);
             beat.is_some_and(|beat| is_other(beat) && beat.digests() == it.digests)
         };
         if !self.reconfiguration.following.as_ref().is_some_and(is_current) {
             // Wait until the primary has seen this node's heartbeat, which may complete an agreement.
-            let mut primaries = self.peers.reachable(now_us);
-            let found = primaries.find(|(_, beat)| is_other(beat) && beat.link_up);
+            let found = primaries().find(|(_, beat)| is_other(beat) && beat.link_up);
             let found = found.map(|(primary, beat)| (primary, beat.digests()));
-            drop(primaries);
             self.reconfiguration.following = found.map(|(primary, digests)| {
                 self.peers.fetch_source(primary);
                 Following { primary, digests, source: None, obstacle: None }
@@ -358,14 +361,13 @@ impl<R: Register> Member<R> {
             && beats.any(|beat| !beat.state.holds_nothing() && self.can_align_with(beat))
     }
 
-    /// Returns whether the peer will probably be able to take over soon, after its restart or a conversion.
+    /// Returns whether the peer is probably restarting by itself, and will then be able to take over.
     pub(super) fn awaits_restart_of(&self, now_us: u64, index: PeerIndex) -> bool {
         let peer = &self.peers[index];
         let is_new = peer.known_since_us().is_some_and(|at_us| now_us < at_us + RESTART_US);
         self.has_selected(index)
             || self.last_poll.report.yields_to == Some(index)
-            || (is_new || self.wants_to_leave)
-                && peer.heartbeat().is_some_and(|beat| self.can_align_with(beat))
+            || is_new && peer.heartbeat().is_some_and(|beat| self.can_align_with(beat))
     }
 
     pub(super) fn heartbeat_interval_us(&self) -> u64 {

@@ -4,6 +4,8 @@
 //! Once all in-sync nodes make the same offer, the primary adopts it and logs the change to its shards. The other nodes
 //! learn of it from the log and from heartbeats, so the log never refers to settings that a node has not read.
 //! [`super::reconfigure`] handles the offers that the log cannot carry.
+//!
+//! Only the first group decides. The others adopt what it runs, because a restarted node could not join them otherwise.
 
 use std::sync::Arc;
 
@@ -94,6 +96,8 @@ pub(super) struct Reloads {
     offers: ArrayVec<Offer, MAX_OFFERS>,
     /// The number of the configuration in effect; 0 until the first reload.
     pub current: u64,
+    /// The [`Offer::number`] of the configuration that the first reload replaced.
+    initial: u64,
     /// The [`Offer::source`] of the configuration in effect.
     pub source: Option<Manifest>,
     /// Why the newest offer was withdrawn.
@@ -148,7 +152,8 @@ impl<R: Register> Member<R> {
     }
 
     /// Adopts `offer` as soon as all in-sync nodes have made the same offer. The workers must already have it.
-    pub fn offer(&mut self, now_us: u64, offer: Offer) {
+    pub fn offer(&mut self, now_us: u64, mut offer: Offer) {
+        offer.waits_for_all &= self.config.group == 0;
         let reloads = &mut self.reloads;
         reloads.offers.retain(|known| known.digests() != offer.digests());
         if reloads.offers.is_full() {
@@ -170,10 +175,21 @@ impl<R: Register> Member<R> {
         refusal.into_iter().for_each(|reason| self.withdraw_offer(now_us, reason));
     }
 
-    /// Returns the newest offer, unless it is already in effect or has been withdrawn.
+    /// Returns the offer that the first group has adopted and this group has not.
+    fn offer_of_first_group(&self) -> Option<&Offer> {
+        let Reloads { offers, current, initial, .. } = &self.reloads;
+        let number = match self.last_poll.report.first_group_settings {
+            number if self.config.group == 0 || number == *current => return None,
+            0 => *initial,
+            number => number,
+        };
+        offers.iter().find(|it| !it.matches(self.peers.identity()) && it.number() == number)
+    }
+
+    /// Returns the offer to adopt next: the first group's, or else the newest unless it is in effect or withdrawn.
     pub(super) fn pending(&self) -> Option<&Offer> {
         let newest = self.reloads.offers.last().filter(|_| self.reloads.failure.is_none());
-        newest.filter(|offer| !offer.matches(self.peers.identity()))
+        self.offer_of_first_group().or(newest.filter(|offer| !offer.matches(self.peers.identity())))
     }
 
     pub(super) fn withdraw_offer(&mut self, now_us: u64, reason: String) {
@@ -219,10 +235,14 @@ impl<R: Register> Member<R> {
         if self.reloads.offers.is_empty() {
             return;
         }
-        let newest = self.pending().filter(|offer| !offer.needs_switchover);
+        let next = match self.config.group {
+            0 => self.pending().filter(|offer| !offer.needs_switchover),
+            _ => self.offer_of_first_group(),
+        };
         let agreed = match self.phase {
-            Phase::Primary(Serving { activity: Activity::Idle, backups }) => newest
-                .filter(|offer| self.pending_change.is_none() && self.all_have(offer, backups)),
+            Phase::Primary(Serving { activity: Activity::Idle, backups }) => {
+                next.filter(|offer| self.pending_change.is_none() && self.all_have(offer, backups))
+            }
             Phase::Primary(_) | Phase::Forming(_) | Phase::Joining(_) => None,
             Phase::Backup(_) | Phase::Spare(_) | Phase::Starting { .. } => {
                 let holders =
@@ -241,7 +261,7 @@ impl<R: Register> Member<R> {
                         by_log.find(|offer| Some(offer.digests()) == theirs)
                     }
                     // No node holds connections, so the offer can be adopted immediately.
-                    false => newest.filter(|offer| !offer.waits_for_all),
+                    false => next.filter(|offer| !offer.waits_for_all),
                 }
             }
         };
@@ -257,6 +277,9 @@ impl<R: Register> Member<R> {
         self.reloads.offers.drain(..=index.unwrap_or(0));
         if offer.matches(self.peers.identity()) {
             return;
+        }
+        if self.reloads.current == 0 {
+            self.reloads.initial = number_of(self.peers.identity().digests());
         }
         self.peers.change_manifests(
             offer.config.clone(),

@@ -94,7 +94,7 @@ impl<R: Register> Member<R> {
     /// Starts executing an operator's command. [`Self::status`] reports the outcome.
     ///
     /// # Errors
-    /// Fails without changing any role if the command is invalid or cannot be executed now.
+    /// Fails without changing anything if the command is invalid or cannot be executed now.
     pub fn command(
         &mut self,
         now_us: u64,
@@ -527,10 +527,7 @@ impl<R: Register> Member<R> {
         }
         let accepted = match self.phase {
             Phase::Starting { .. } | Phase::Forming(_) => return Err(RoleCommandError::Busy),
-            Phase::Primary(serving) => {
-                self.wants_to_leave = self.config.group > 0 && serving.backups.is_empty();
-                self.switch_over(now_us, None)?
-            }
+            Phase::Primary(_) => self.switch_over(now_us, None)?,
             Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => Accepted::Done,
         };
         self.drained = true;
@@ -543,7 +540,6 @@ impl<R: Register> Member<R> {
     }
 
     pub(super) fn undrain(&mut self, now_us: u64) -> Accepted {
-        self.wants_to_leave = false;
         if !std::mem::take(&mut self.drained) {
             return Accepted::NothingToDo;
         }

@@ -3,9 +3,6 @@
 //! Only the first group decides on a change. A node that must restart for it first *yields* its other groups to the
 //! first group's primary, and converts them to whatever configuration that node runs. No group depends on a node's own
 //! file, so a fault or another edit during a change cannot leave the groups with different configurations.
-//!
-//! Each group adopts a reload by itself, so a group can run one that was undone or replaced before the first group had
-//! it. Restarted nodes follow the first group, and cannot join such a group. A drain therefore converts it likewise.
 
 use std::sync::Arc;
 
@@ -49,8 +46,7 @@ impl<R: Register> Member<R> {
     /// Tracks the peer to which this group must move, and fetches its configuration if that differs.
     pub(super) fn prepare_yield(&mut self, now_us: u64) -> Option<Need> {
         let before = self.yielding.take();
-        self.wants_to_leave &= matches!(self.phase, Phase::Primary(it) if it.backups.is_empty());
-        let to = self.last_poll.report.yields_to.or_else(|| self.successor_by_conversion());
+        let to = self.last_poll.report.yields_to;
         let to = to.filter(|_| matches!(self.phase, Phase::Primary(_)))?;
         let beat = self.peers[to].heartbeat().filter(|beat| self.can_pass_view_to(beat))?;
         let (digests, log_version, differs) =
@@ -78,12 +74,6 @@ impl<R: Register> Member<R> {
         Some(Need::Conversion(PrimaryConfig { source, digests, log_version, offered: None }))
     }
 
-    /// Returns the first group's primary, if a drain needs it as the successor and its configuration differs.
-    fn successor_by_conversion(&self) -> Option<PeerIndex> {
-        let to = self.last_poll.report.first_group_primary.filter(|_| self.wants_to_leave)?;
-        self.can_align_with(self.peers[to].heartbeat()?).then_some(to)
-    }
-
     /// Cancels a drain if a peer waits to yield this group. That peer can take the first group from this node only after
     /// its restart, so the two nodes would wait for each other.
     pub(super) fn accept_yield(&mut self, now_us: u64) {
@@ -94,11 +84,7 @@ impl<R: Register> Member<R> {
 
     /// Starts the switchover once the peer is ready. Returns whether it did.
     pub(super) fn try_yield(&mut self, now_us: u64, serving: Serving) -> bool {
-        // After a refused drain, only the next drain starts the switchover.
-        let must_yield = self.last_poll.report.yields_to.is_some();
-        let Some(state) =
-            self.yielding.as_ref().filter(|it| must_yield && now_us >= it.not_before_us)
-        else {
+        let Some(state) = self.yielding.as_ref().filter(|it| now_us >= it.not_before_us) else {
             return false;
         };
         let successor = self.can_serve(now_us, serving, state.to).ok();

@@ -13,7 +13,11 @@ pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 150);
     let levels =
         [Level::Mixed, Level::Mixed, Level::Tls, Level::Standby, Level::Limits, Level::Host];
-    let mut plan = Plan::find(random, &levels, can_change);
+    // Few plans have both reloads and groups, which are the hardest combination.
+    let is_focused = Random::new(seed, 2967).one_in(3);
+    let mut plan = Plan::find(random, &levels, |plan| {
+        can_change(plan) && (!is_focused || reloads_groups(plan))
+    });
     plan.machines.iter_mut().for_each(|machine| machine.sizing = Some(0));
     let (nodes, mut at_ns) = (plan.machines.len(), 0);
     // The checker of forwarded segments expects one MTU.
@@ -31,6 +35,11 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     plan.finalize_faults(random);
     plan
+}
+
+fn reloads_groups(plan: &Plan) -> bool {
+    plan.groups().len() > 1
+        && plan.faults.iter().any(|timed| matches!(timed.fault, Fault::Reload { .. }))
 }
 
 /// Returns whether the nodes of a world can always rejoin each other.

@@ -59,7 +59,7 @@ impl Node {
         let serves = matches!(self.directive.role, Role::Primary(_));
         Report {
             first_group_differs: false,
-            first_group_primary: None,
+            first_group_settings: 0,
             yields_to: None,
             stalled_for_us: now_us - self.last_poll_us,
             unconfirmed_since_us: [self.unconfirmed_since_us, None, None],

@@ -16,7 +16,7 @@ pub(crate) struct MainWorker<S> {
     /// Whether all workers had quiesced in the previous iteration.
     was_quiesced: bool,
     pub first_group_differs: bool,
-    pub first_group_primary: Option<PeerIndex>,
+    pub first_group_settings: u64,
     pub yields_to: Option<PeerIndex>,
 }
 
@@ -26,7 +26,7 @@ impl<S: ControlPlane> MainWorker<S> {
             control_plane,
             was_quiesced: false,
             first_group_differs: false,
-            first_group_primary: None,
+            first_group_settings: 0,
             yields_to: None,
         }
     }
@@ -52,7 +52,7 @@ impl<S: ControlPlane> MainWorker<S> {
         let shards = || io.ports.lan.local.layout.shards_of(group).len() as u16;
         let report = Report {
             first_group_differs: self.first_group_differs,
-            first_group_primary: self.first_group_primary,
+            first_group_settings: self.first_group_settings,
             yields_to: self.yields_to,
             stalled_for_us: gap_us.max(stalled_us),
             unconfirmed_since_us: report.unconfirmed_since_us,

@@ -112,7 +112,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     pub(crate) fn sync_from_first_group(&mut self, first: &Replica<N>) {
         let (Some(main), ownership) = (&mut self.main, &mut self.replica.ownership) else { return };
         main.first_group_differs = first.directive.differs;
-        main.first_group_primary = first.directive.primary;
+        main.first_group_settings = first.directive.settings;
         main.yields_to = first.directive.yields_to;
         if let (true, Some(own), Some(first)) =
             (ownership.vips.is_empty(), &mut ownership.conflict, &first.ownership.conflict)
