@@ -598,8 +598,8 @@ pub struct UpgradeCheckArgs {
 
 /// Change the configuration without dropping connections
 ///
-/// The node rereads its configuration and the files of its `http` services. The change takes effect once all in-sync
-/// nodes have loaded the same version, so update the files and run this command on every node. For some keys, such as
+/// The node rereads its configuration and the files of its `http` services. The change takes effect once all nodes in
+/// service have loaded the same version, so update the files and run this command on every node. For some keys, such as
 /// VIPs and limits, the nodes then restart one at a time and switch over. The node also applies the log level and
 /// rereads its key file. If any key needs a restart, nothing else is changed.
 #[derive(Debug, Args)]

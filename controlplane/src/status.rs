@@ -210,7 +210,7 @@ impl SwitchoverStatus {
 pub struct ReloadStatus {
     /// The nodes that have yet to load the same files.
     pub waits_for: Vec<String>,
-    /// In-sync nodes that have reloaded a different configuration.
+    /// Nodes that have reloaded a different configuration.
     pub differs_from: Vec<String>,
     /// Why the change was abandoned. The next reload tries again.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! Reloads a node's files, and applies them once all in-sync nodes have loaded the same configuration. Only the
+//! Reloads a node's files, and applies them once all nodes in service have loaded the same configuration. Only the
 //! [local settings](config::local) take effect immediately.
 
 use std::{

@@ -272,6 +272,25 @@ fn rolling_restart_undoes_a_reload_that_only_one_groups_nodes_have() {
 }
 
 #[test]
+#[ignore = "starts three nodes"]
+fn reload_waits_for_a_node_outside_the_first_group() {
+    let (lab, clients) = start(&["--nodes", "3", "--groups", "3", "--copies", "2"]);
+    let member = |node| lab.node(node).details["groups"][0]["member"].clone();
+    let outsider = || ["b", "c"].into_iter().find(|node| member(node)["standing"] == "spare");
+    wait_for("group 0 to settle", 30, || {
+        let home = member("a");
+        home["standing"] == "primary" && items(&home["in_sync"]).len() == 2 && outsider().is_some()
+    });
+    let last = outsider().unwrap();
+    lab.nodes().for_each(|node| edit(&lab, node, "s/^port = 20$/port = 21/"));
+    lab.nodes().filter(|node| *node != last).for_each(|node| assert!(reload(&lab, node, &[]).0));
+    Scenario::new(&lab, &clients).await_progress();
+    assert_eq!(member("a")["reload"]["waits_for"][0], last);
+    assert!(reload(&lab, last, &["--wait"]).0);
+    verify(&lab, &clients);
+}
+
+#[test]
 fn single_writer_fails_back_to_a_new_backend_only_after_its_check() {
     const NEW: &str = "10.77.0.10:9001";
     let keys = "[[cluster.pool]]\nbalance = \"single_writer\"\nfailback = true\ncheck = \"connect\"\n\

@@ -100,7 +100,7 @@ pub trait AdminSource: Send + Sync + 'static {
     /// Fails if the keys cannot be used or a poll loop is unresponsive.
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError>;
 
-    /// Reloads the configuration and files. They take effect once all in-sync nodes have loaded the same content.
+    /// Reloads the configuration and files. They take effect once all nodes in service have loaded the same content.
     ///
     /// # Errors
     /// Fails if the files are invalid, a setting cannot be changed at run time, or a poll loop is unresponsive.

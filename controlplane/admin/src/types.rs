@@ -582,7 +582,7 @@ pub struct ReloadReport {
     pub changes: String,
     /// The nodes that have yet to load the same configuration.
     pub waits_for: Vec<String>,
-    /// In-sync nodes that have loaded a different configuration.
+    /// Nodes that have loaded a different configuration.
     pub differs: Vec<ReloadMismatch>,
     /// The services whose certificates this node has replaced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -1,7 +1,7 @@
 //! Agreement on a new configuration, and its adoption through the log.
 //!
 //! Each node reads its own file and offers the result by sending its digests in heartbeats, alongside the current ones.
-//! Once all in-sync nodes make the same offer, the primary adopts it and logs the change to its shards. The other nodes
+//! Once all nodes in service make the same offer, the primary adopts it and logs the change to its shards. The others
 //! learn of it from the log and from heartbeats, so the log never refers to settings that a node has not read.
 //! [`super::reconfigure`] handles the offers that the log cannot carry.
 //!
@@ -39,7 +39,7 @@ pub struct Offer {
     pub source: Option<Manifest>,
     /// Whether the log cannot carry the change.
     pub needs_switchover: bool,
-    /// Whether nodes that are not in sync must have the offer too. This is set for a file that a node merely found at
+    /// Whether nodes out of service must have the offer too. This is set for a file that a node merely found at
     /// its start, which may be outdated.
     pub waits_for_all: bool,
     /// Why the offer cannot take effect. It is then only shown in the status.
@@ -132,7 +132,7 @@ pub struct ReloadView {
     pub current: u64,
     /// The nodes that have yet to read the new configuration.
     pub waits_for: Vec<NodeName>,
-    /// In-sync nodes that have read a different configuration.
+    /// Nodes in service that have read a different configuration.
     pub differs: Vec<OfferMismatch>,
 }
 
@@ -151,7 +151,7 @@ impl<R: Register> Member<R> {
         self.reloads.source = Some(source);
     }
 
-    /// Adopts `offer` as soon as all in-sync nodes have made the same offer. The workers must already have it.
+    /// Adopts `offer` as soon as all nodes in service have made the same offer. The workers must already have it.
     pub fn offer(&mut self, now_us: u64, mut offer: Offer) {
         offer.waits_for_all &= self.config.group == 0;
         let reloads = &mut self.reloads;
@@ -204,12 +204,21 @@ impl<R: Register> Member<R> {
         self.peers[index].heartbeat().is_some_and(|beat| offer.is_held_by(beat))
     }
 
+    /// Returns whether the first group must wait for a peer even if it is not in sync. It may hold other groups
+    /// or be about to rejoin, and a change without it would force it to restart.
+    fn stands_by(&self, index: PeerIndex) -> bool {
+        let peer = &self.peers[index];
+        let can_join = |beat: &Heartbeat| !beat.drained && self.peers.differences(beat).is_empty();
+        self.config.group == 0
+            && !peer.is_silent(self.last_poll.at_us)
+            && peer.heartbeat().is_some_and(can_join)
+    }
+
     /// Returns whether enough nodes have the offer for this primary to proceed.
     pub(super) fn all_have(&self, offer: &Offer, backups: Partners) -> bool {
-        let mut needed = self
-            .peers
-            .indices()
-            .filter(|index| offer.waits_for_all || backups.get(*index).is_some());
+        let mut needed = self.peers.indices().filter(|index| {
+            offer.waits_for_all || backups.get(*index).is_some() || self.stands_by(*index)
+        });
         needed.all(|index| self.has(index, offer))
     }
 
@@ -222,12 +231,14 @@ impl<R: Register> Member<R> {
         self.conversion_target(index).or(pending.map(Offer::digests))
     }
 
-    /// Returns the other in-sync nodes and their last heartbeats.
-    fn others_in_sync(&self) -> impl Iterator<Item = (PeerIndex, Option<&Heartbeat>)> {
+    /// Returns the peers in service, which are in sync or [stand by](Self::stands_by), and their last heartbeats.
+    fn participants(&self) -> impl Iterator<Item = (PeerIndex, Option<&Heartbeat>)> {
         let view = self.register.view();
         self.peers.indices().filter_map(move |index| {
             let peer = &self.peers[index];
-            peer.id().filter(|id| view.has(*id)).map(|_| (index, peer.heartbeat()))
+            peer.id()
+                .filter(|id| view.has(*id) || self.stands_by(index))
+                .map(|_| (index, peer.heartbeat()))
         })
     }
 
@@ -298,7 +309,7 @@ impl<R: Register> Member<R> {
     fn fetch_peer_offers(&mut self) {
         let Some(ours) = self.pending().map(Offer::digests) else { return };
         let theirs: ArrayVec<_, MAX_PEERS> = self
-            .others_in_sync()
+            .participants()
             .filter_map(|(index, beat)| Some((index, beat?.offered?)))
             .filter(|(_, theirs)| *theirs != ours)
             .collect();
@@ -327,7 +338,7 @@ impl<R: Register> Member<R> {
     pub fn reload_view(&self) -> ReloadView {
         let mut view = ReloadView { current: self.reloads.current, ..ReloadView::default() };
         let Some(ours) = self.pending() else { return view };
-        for (index, beat) in self.others_in_sync() {
+        for (index, beat) in self.participants() {
             let node = self.peers[index].name;
             match beat {
                 Some(beat) if ours.is_held_by(beat) => {}
@@ -348,9 +359,9 @@ impl<R: Register> Member<R> {
         // A switchover needs a successor, even if no peer is in sync.
         let lacks_successor =
             ours.needs_switchover && !self.peers.indices().any(|index| self.has(index, ours));
-        if ours.waits_for_all || lacks_successor && self.others_in_sync().next().is_none() {
-            let is_in_sync = |index| self.others_in_sync().any(|(other, _)| other == index);
-            let absent = self.peers.indices().filter(|it| !is_in_sync(*it) && !self.has(*it, ours));
+        if ours.waits_for_all || lacks_successor && self.participants().next().is_none() {
+            let takes_part = |index| self.participants().any(|(other, _)| other == index);
+            let absent = self.peers.indices().filter(|it| !takes_part(*it) && !self.has(*it, ours));
             view.waits_for.extend(absent.map(|index| self.peers[index].name));
         }
         view
