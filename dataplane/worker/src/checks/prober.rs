@@ -243,6 +243,7 @@ impl Prober {
         self.shard.flush(egress);
     }
 
+    /// Returns the health of each backend.
     ///
     /// `is_down` returns the shards' state for a pool and a backend. A result that contradicts it is withheld until
     /// it is confirmed.
