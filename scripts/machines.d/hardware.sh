@@ -79,7 +79,7 @@ power_on() {
     in_net qemu-system-x86_64 -name "$node" -machine q35 -accel tcg,thread=multi -cpu max -smp 2 -m 3G "${iommu[@]}" \
         -display none -daemonize -pidfile "$(own "$node.pid")" -serial "file:$(own "$node.console")" \
         -monitor "unix:$(own "$node.monitor"),server=on,wait=off" -kernel "$DISK/vmlinuz" -initrd "$DISK/initrd" \
-        -append "root=/dev/vda rw console=ttyS0 quiet systemd.mask=apt-daily.timer systemd.mask=apt-daily-upgrade.timer systemd.hostname=$node" \
+        -append "root=/dev/vda rw console=ttyS0 quiet systemd.hostname=$node" \
         -drive "file=$(own "$node.qcow2"),if=virtio,cache=unsafe" ${2:+-loadvm "$2"} \
         -netdev "user,id=management,restrict=on,hostfwd=tcp:127.0.0.1:220$number-:22" \
         -device "virtio-net-pci,netdev=management,mac=$(management_mac "$number"),addr=0x10,romfile=" "${cards[@]}"

@@ -73,4 +73,6 @@ DHCP=ipv4
 LinkLocalAddressing=no
 END
     quietly inside "$root" systemctl enable systemd-networkd ssh
+    # Setting the clock of a resumed machine would trigger these timers, whose jobs hold the dpkg lock.
+    quietly inside "$root" systemctl mask apt-daily.timer apt-daily-upgrade.timer
 }
