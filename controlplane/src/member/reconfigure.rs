@@ -297,10 +297,11 @@ impl<R: Register> Member<R> {
         if !matches!(self.phase, Phase::Spare(_)) {
             return None;
         }
+        // A drained node cannot take over even if it was selected, and must still yield its other groups.
         let is_other = |beat: &Heartbeat| {
             beat.state == NodeState::Primary
                 && self.can_align_with(beat)
-                && !self.is_selected_by(beat)
+                && (self.drained || !self.is_selected_by(beat))
         };
         // The timers may differ, so the primary can appear unreachable between its heartbeats. It is therefore
         // given up only when another peer has its role.

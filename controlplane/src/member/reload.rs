@@ -79,7 +79,9 @@ impl Offer {
 
     /// Returns whether the sender of `beat` makes the same offer or already runs it.
     pub(super) fn is_held_by(&self, beat: &Heartbeat) -> bool {
-        beat.offered == Some(self.digests()) || beat.digests() == self.digests()
+        // Two nodes that run each other's offers would otherwise switch over back and forth.
+        let is_leaving = self.needs_switchover && beat.offered.is_some();
+        beat.offered == Some(self.digests()) || beat.digests() == self.digests() && !is_leaving
     }
 }
 

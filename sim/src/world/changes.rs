@@ -1,10 +1,10 @@
 //! Edits the nodes' files, and does the daemon's part of a configuration change: it meets the members' needs, and drains
 //! and restarts nodes.
 
-use controlplane::{Need, RoleCommand};
+use controlplane::{Event, Need, RoleCommand};
 
-use super::World;
 use super::record::Impact;
+use super::{CheckResult, World};
 use crate::node::NAMES;
 use crate::plan::Machine;
 use crate::time::{MS, S};
@@ -32,6 +32,7 @@ impl World {
             None => {}
         }
         self.plan.machines[index] = file;
+        self.conversions_left += self.plan.groups().len();
     }
 
     fn plan_restart(&mut self, index: usize, next: Option<Machine>) {
@@ -125,6 +126,19 @@ impl World {
         let other = NAMES.iter().position(|it| *it == name);
         self.plan.machines[index].sizing.is_some()
             && other.is_some_and(|other| source(other) != source(index))
+    }
+
+    /// Counts the switchovers that convert the state. Each pauses the clients, so an edit may cause only one per group.
+    pub(super) fn check_conversion(&mut self, index: usize, event: &Event) -> CheckResult {
+        if let Event::HandedOver { to, .. } = event
+            && self.processes().any(|(other, _)| NAMES[other] == to.as_str())
+            && self.nodes_differ(0, index, to.as_str())
+        {
+            self.coverage.count("changes", "a switchover converted the state");
+            self.conversions_left =
+                self.conversions_left.checked_sub(1).ok_or("more conversions than edits")?;
+        }
+        Ok(())
     }
 
     /// Describes a change that should have taken effect, because all nodes are running and have the same file.

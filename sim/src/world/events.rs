@@ -12,11 +12,6 @@ impl World {
     pub(super) fn record_decision(&mut self, index: usize, decision: &Decision) {
         self.trace.note(self.now_ns, format_args!("node {index}: {decision}"));
         self.coverage.count("decisions", &name_of(decision));
-        if let Decision::HandedOver { to, .. } = decision
-            && self.nodes_differ(0, index, to.as_str())
-        {
-            self.coverage.count("changes", "a switchover converted the state");
-        }
         // A node that starts to serve alone may kick the connections of its other groups, which restarts their timers.
         if self.plan.groups().len() > 1 && matches!(decision, Decision::GateOpened { .. }) {
             self.checker.restart_backoff();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::identity::LegacyManifests;
 use crate::manifest::difference;
-use crate::member::Offer;
+use crate::member::{Need, Offer};
 
 fn offer(config: &str) -> Offer {
     Offer::new(Manifest::new(config), Manifest::new("c0ffee 12 index.html\n"))
@@ -107,4 +107,44 @@ fn offer_is_not_sent_to_previous_release() {
     assert!(pair.status(1).peers[0].link.heard);
     let heartbeat = pair.member(1).peers[PeerIndex(0)].heartbeat().unwrap();
     assert_eq!(heartbeat.offered, None);
+}
+
+/// Returns a pair in which node b has restarted with node a's offer, and waits for the switchover.
+fn awaiting_switchover() -> Pair {
+    let running = |name, incarnation, config| {
+        let config = Manifest::new(config);
+        Identity { log_version: 7, config, ..identity(name, incarnation) }
+    };
+    let mut pair = Pair::new(Some(running("a", 1, "old\n")), None);
+    pair.member(0).share_source(Manifest::new("old\n"));
+    pair.run_ms(3_100);
+    let now_us = pair.now_us;
+    pair.member(0).offer(now_us, Offer { needs_switchover: true, ..offer("new\n") });
+    pair.start(1, running("b", 2, "new\n"));
+    pair.member(1).share_source(Manifest::new("new\n"));
+    pair.run_ms(500);
+    assert_eq!(pair.member(0).need(), Some(&Need::Approval));
+    assert_eq!(pair.member(1).need(), None);
+    pair
+}
+
+#[test]
+fn successor_that_reverts_its_file_follows_the_primary() {
+    let mut pair = awaiting_switchover();
+    let now_us = pair.now_us;
+    pair.member(1).offer(now_us, Offer { needs_switchover: true, ..offer("old\n") });
+    pair.run_ms(100);
+    assert_eq!(pair.member(0).need(), None);
+    assert_eq!(pair.member(0).reload_view().waits_for.len(), 1);
+    assert!(matches!(pair.member(1).need(), Some(Need::RestartWith(_))));
+}
+
+#[test]
+fn successor_follows_the_primary_while_it_is_drained() {
+    let mut pair = awaiting_switchover();
+    for (command, follows) in [(RoleCommand::Drain, true), (RoleCommand::Undrain, false)] {
+        pair.command(1, &command).unwrap();
+        pair.run_ms(100);
+        assert_eq!(matches!(pair.member(1).need(), Some(Need::RestartWith(_))), follows);
+    }
 }
