@@ -72,9 +72,6 @@ fn add_clients(plan: &mut Plan, random: &mut Random, port: u16, reads_ns: Option
             let kind = if reads { RequestKind::Load } else { RequestKind::Store };
             let up = if reads { 0 } else { random.magnitude(1, 4000) };
             let request = Request { kind, exchange: Exchange::of(index, 1 + nth, up, 1) };
-            // The checkers identify a client by its exchange.
-            host.jobs
-                .retain(|job| !matches!(job.work, Work::Exchange(it) if it == request.exchange));
             let work = Work::Session(Session { port, requests: vec![request], pipelined: false });
             let job =
                 JobPlan::new(reads_ns.filter(|_| nth >= 4).unwrap_or(0), work, Behavior::PROMPT);
