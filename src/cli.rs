@@ -600,7 +600,7 @@ pub struct UpgradeCheckArgs {
 ///
 /// The node rereads its configuration and the files of its `http` services. The change takes effect once all nodes in
 /// service have loaded the same version, so update the files and run this command on every node. For some keys, such as
-/// VIPs and limits, the nodes then restart one at a time and switch over. The node also applies the log level and
+/// VIPs and limits, the nodes then restart by themselves and switch over. The node also applies the log level and
 /// rereads its key file. If any key needs a restart, nothing else is changed.
 #[derive(Debug, Args)]
 #[command(after_help = "\

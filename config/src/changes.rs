@@ -16,7 +16,7 @@ use Effect::{Reload, Restart, Stop, Switchover};
 pub enum Effect {
     /// The log carries the change, or each node applies it [by itself](crate::local).
     Reload,
-    /// The nodes restart by themselves, one at a time, and switch over with snapshots.
+    /// The nodes restart by themselves and switch over with snapshots.
     Switchover,
     /// The key is local to a node, which must be restarted.
     Restart,

@@ -147,7 +147,7 @@ pub fn describe(report: &ReloadReport) -> String {
     } else if *holds && !changes.is_empty() {
         text += "the changes now apply to new connections\n";
     } else if !holds && differs.is_empty() && needs_switchover(report) {
-        text += "the nodes are now restarting one at a time and switching over; use `holdfast status` to follow that\n";
+        text += "the nodes are now restarting and switching over; use `holdfast status` to follow that\n";
     } else if !holds && differs.is_empty() {
         text += "not applied yet: the primary is busy with another node; use `holdfast status` to see when the changes \
              take effect\n";

@@ -28,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// Time allowed for a node that was drained for a restart to resume sending heartbeats.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of times that a drain is repeated while the node itself may be restarting.
+const RESTART_RETRIES: u32 = 50;
 /// Time allowed for the peers to learn that a node has left.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -131,9 +133,6 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
             Err(_) if gave_up => bail!(SWITCHOVER_FAILED),
             accepted => accepted?,
         };
-        if accepted == Accepted::NothingToDo {
-            return print_result("the node is already drained");
-        }
         let done = |status: &Status| {
             let gave_up = !status.member.drained;
             (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
@@ -141,7 +140,10 @@ fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
         gave_up = wait_until(client, remaining, "the node to leave the pair", done)?;
         if !gave_up {
             await_notice(client, deadline);
-            return print_result("drained: the node can be stopped");
+            return print_result(match accepted {
+                Accepted::NothingToDo => "the node is already drained",
+                _ => "drained: the node can be stopped",
+            });
         }
         thread::sleep(FAILURE_BACKOFF);
     }
@@ -194,20 +196,27 @@ fn send_with_retry(
     command: RoleCommand,
     timeout: Option<Duration>,
 ) -> anyhow::Result<Accepted> {
-    let started = Instant::now();
+    let (started, is_drain) = (Instant::now(), command == RoleCommand::Drain);
+    let (mut has_responded, mut restart_retries) = (false, 0..RESTART_RETRIES);
     loop {
         let refusal = match send_command(client, group, command) {
             Err(refusal) if timeout.is_some_and(|timeout| started.elapsed() < timeout) => refusal,
             outcome => return outcome,
         };
-        let Ok(status) = client.status() else { return Err(refusal) };
-        let Some(reason) = refusal.downcast_ref::<ApiError>() else { return Err(refusal) };
-        let should_retry = |member: &MemberStatus| {
-            let restarts =
-                command == RoleCommand::Drain && awaits_restart(reason, member, started.elapsed());
-            member.state == NodeState::Primary && (restarts || is_transient(reason))
+        let reason = refusal.downcast_ref::<ApiError>();
+        has_responded |= reason.is_some();
+        let status = reason.and_then(|_| client.status().ok());
+        let members = status.iter().flat_map(Status::members);
+        let primaries: Vec<_> = members.filter(|it| it.state == NodeState::Primary).collect();
+        let should_retry = match reason {
+            Some(reason) if !primaries.is_empty() => {
+                let restarts = |member| awaits_restart(reason, member, started.elapsed());
+                is_transient(reason) || is_drain && primaries.into_iter().any(restarts)
+            }
+            // A node that restarts itself is busy, then has no socket, and is then busy until it finds its peers.
+            _ => is_drain && has_responded && restart_retries.next().is_some(),
         };
-        if !status.members().any(should_retry) {
+        if !should_retry {
             return Err(refusal);
         }
         thread::sleep(RETRY_INTERVAL);

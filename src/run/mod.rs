@@ -132,7 +132,6 @@ fn serve(
     configs.lock().failure = resumed.and_then(|restart| restart.failure.clone());
     let core = Core {
         own_file: resumed.map(|restart| restart.file.clone()),
-        main: signals.interrupter(),
         incarnation,
         registers,
         register_task,
@@ -143,7 +142,7 @@ fn serve(
         attachment,
         host,
     };
-    let node = start(&config, core, &eal, ports)?;
+    let node = start(&config, core, &eal, ports, signals)?;
     info!(
         node = config.node.name,
         cluster = config.cluster.name,
@@ -179,7 +178,6 @@ fn reload(running: &NodeConfig) {
 struct Core {
     /// The operator's file, if the node has restarted itself and so may run another configuration.
     own_file: Option<String>,
-    main: process::Interrupter,
     incarnation: Incarnation,
     /// One register per group.
     registers: Vec<AnyRegister>,
@@ -214,10 +212,10 @@ fn start(
     core: Core,
     eal: &Arc<Eal>,
     mut ports: Ports,
+    signals: &Signals,
 ) -> anyhow::Result<Node> {
     let Core {
         own_file,
-        main,
         incarnation,
         registers,
         register_task,
@@ -298,7 +296,9 @@ fn start(
     let lone_start = Duration::from_micros(config.member().lone_start_us);
     let supervisor = supervisor::watch(&sources, lone_start, own_file.is_some())?;
     api::execute_peer_commands(Arc::clone(&sources), channels.commands)?;
-    let stop = Arc::new(AtomicBool::new(false));
+    // A node that was terminated during startup must not run at all, because a peer may be waiting to switch over to it.
+    let is_terminated = signals.is_terminated();
+    let stop = Arc::new(AtomicBool::new(is_terminated));
     let mut threads = Vec::with_capacity(workers);
     for (worker, core) in built.workers.into_iter().zip(&config.node.cores) {
         let (stop, eal) = (Arc::clone(&stop), Arc::clone(eal));
@@ -307,9 +307,11 @@ fn start(
         threads.push(thread.context("cannot start a worker thread")?);
     }
     // Requests wait for this offer, because a status without it would imply that the node's file is in effect.
-    own_file.iter().for_each(|text| configs.offer_own_file(&*sources, text));
+    if let Some(text) = own_file.filter(|_| !is_terminated) {
+        configs.offer_own_file(&*sources, &text);
+    }
     let reconfiguration =
-        reconfigure::start(Arc::clone(&sources), configs, channels.has_need, main)
+        reconfigure::start(Arc::clone(&sources), configs, channels.has_need, signals.interrupter())
             .context("cannot start the reconfiguration thread")?;
     let admin = api::start(socket, sources)?;
     let logs = [log, connections];

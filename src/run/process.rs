@@ -1,6 +1,16 @@
 //! Process-wide concerns: the incarnation number, signal handling, panics and core dumps.
 
-use std::{fs::File, io::Read, panic, process, thread, time::Duration};
+use std::{
+    fs::File,
+    io::Read,
+    panic, process,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
 
 use anyhow::Context;
 use dpdk::WipingAllocator;
@@ -29,18 +39,31 @@ pub fn random_bytes<const N: usize>() -> anyhow::Result<Zeroizing<[u8; N]>> {
 
 /// The signal handlers of a node or witness. Closing the terminal or rotating the log does not stop the process.
 #[derive(Debug)]
-pub struct Signals(Caught);
+pub struct Signals {
+    caught: Caught,
+    is_terminated: Arc<AtomicBool>,
+}
 
 impl Signals {
     /// Installs handlers for the signals that would otherwise terminate the process.
     pub fn catch() -> anyhow::Result<Self> {
         let signals = [SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGUSR2];
-        Caught::new(signals).map(Self).context("cannot install signal handlers")
+        let caught = Caught::new(signals).context("cannot install signal handlers")?;
+        let is_terminated = Arc::default();
+        for signal in [SIGTERM, SIGINT] {
+            signal_hook::flag::register(signal, Arc::clone(&is_terminated))?;
+        }
+        Ok(Self { caught, is_terminated })
+    }
+
+    /// Returns whether a termination signal has arrived, and leaves it pending.
+    pub fn is_terminated(&self) -> bool {
+        self.is_terminated.load(Ordering::Relaxed)
     }
 
     /// Handles pending signals, calling `reload` on SIGHUP. Returns true to exit; otherwise sleeps for `interval`.
     pub fn poll_exit(&mut self, interval: Duration, reload: impl Fn()) -> bool {
-        let should_exit = self.0.pending().any(|signal| handle_signal(signal, &reload));
+        let should_exit = self.caught.pending().any(|signal| handle_signal(signal, &reload));
         if !should_exit {
             thread::sleep(interval);
         }
@@ -49,11 +72,11 @@ impl Signals {
 
     /// Calls `reload` on each SIGHUP. Returns true once a termination signal arrives, or false if it is interrupted.
     pub fn wait(&mut self, reload: impl Fn()) -> bool {
-        self.0.forever().any(|signal| handle_signal(signal, &reload))
+        self.caught.forever().any(|signal| handle_signal(signal, &reload))
     }
 
     pub fn interrupter(&self) -> Interrupter {
-        Interrupter(self.0.handle())
+        Interrupter(self.caught.handle())
     }
 }
 

@@ -7,13 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use admin::{AdminSource, RequestError};
+use admin::RequestError;
 use config::{
     NodeConfig,
     changes::{self, Effect},
     content_loader,
 };
-use controlplane::{Need, NodeState, PrimaryConfig, RoleCommand};
+use controlplane::{Need, NodeState, PrimaryConfig};
 use crossbeam::channel::Receiver;
 use engine::content::Content;
 use replication::Incarnation;
@@ -21,7 +21,7 @@ use tracing::{debug, info};
 use worker::Revision;
 
 use super::{
-    api::Sources,
+    api::{RestartStage, Sources},
     process::Interrupter,
     reload::{ConfigStore, RunningNode},
 };
@@ -158,9 +158,14 @@ fn following(
 fn drain(node: &Sources, need: &Need) -> Result<bool, RequestError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     while Instant::now() < deadline {
-        // A group that is still starting refuses the command, so it is repeated.
-        let _refused = node.role_command(RoleCommand::Drain);
-        thread::sleep(RETRY_INTERVAL);
+        match node.drain_for_restart() {
+            Ok(RestartStage::Committed) => return Ok(true),
+            Ok(RestartStage::Idle) => {
+                info!("the restart is postponed until the node is undrained");
+                return Ok(false);
+            }
+            Ok(RestartStage::Draining) | Err(_) => thread::sleep(RETRY_INTERVAL),
+        }
         let (Ok(members), Ok(current)) = (node.members(), node.need()) else { continue };
         // If the primary has failed in the meantime, its configuration may no longer apply.
         let is_outdated =
@@ -168,9 +173,6 @@ fn drain(node: &Sources, need: &Need) -> Result<bool, RequestError> {
         if is_outdated || members.iter().any(|it| it.state == NodeState::Primary) {
             break;
         }
-        if members.iter().all(|it| it.state == NodeState::Spare && it.drained) {
-            return Ok(true);
-        }
     }
-    node.role_command(RoleCommand::Undrain).map(|_| false)
+    node.cancel_restart().map(|()| false)
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::host::{echo_client, verify};
 use crate::relay::{relay, serve};
 use crate::reload::SERVICE;
-use harness::{Client, Lab, Scenario, Signal, VIP, items, stdout_of, text, wait_for};
+use harness::{Client, Lab, Scenario, Signal, VIP, elapse, items, stdout_of, text, wait_for};
 
 const BACKEND: &str = "10.77.0.10:9000";
 pub const MORE_CONNECTIONS: &str = "s/^max_connections = .*/max_connections = 30000/";
@@ -398,6 +398,54 @@ fn status_check_fails_from_the_agreement_until_the_change_is_complete() {
     assert!(!check());
     lab.signal("b", Signal::CONT);
     await_change(&lab);
+    verify(&lab, &clients);
+}
+
+#[test]
+fn drain_postpones_an_automatic_restart() {
+    let lab = Lab::up().set("LAB_DETECTION_MS", "5000").set("LAB_LONE_START_MS", "50000");
+    let services = services(&lab);
+    let lab = lab.serving(services);
+    let clients = connect(&lab, false);
+    lab.nodes().for_each(|node| edit(&lab, node, MORE_CONNECTIONS));
+    assert!(reload(&lab, "b", &[]).0);
+    // The backup is selected while it is paused. It then drains itself, and waits for the paused primary to remove it.
+    lab.signal("b", Signal::STOP);
+    assert!(reload(&lab, "a", &[]).0);
+    elapse(1500);
+    lab.signal("a", Signal::STOP);
+    lab.signal("b", Signal::CONT);
+    wait_for("the backup to drain itself", 4, || lab.log("b").contains("node drained"));
+    lab.holdfast("drain", "b", &[]);
+    lab.signal("a", Signal::CONT);
+    lab.holdfast("drain", "b", &["--wait=20"]);
+    // A restart would begin within this time.
+    elapse(500);
+    assert!(!lab.log("b").contains("node stopped"));
+    lab.holdfast("undrain", "b", &[]);
+    await_change(&lab);
+    verify(&lab, &clients);
+}
+
+#[test]
+fn node_that_is_terminated_during_its_restart_does_not_take_over() {
+    let (lab, clients) = start(&[]);
+    for node in ["b", "a"] {
+        edit(&lab, node, MORE_CONNECTIONS);
+        assert!(reload(&lab, node, &[]).0);
+    }
+    wait_for("the backup to restart", 20, || lab.log("b").matches("content loaded").count() == 2);
+    lab.signal("b", Signal::STOP);
+    // On a busy machine, the signal can arrive after the startup.
+    if lab.log("b").matches("port opened").count() == 4 {
+        lab.signal("b", Signal::CONT);
+        stop(&lab, "b");
+    } else {
+        lab.signal("b", Signal::TERM);
+        lab.signal("b", Signal::CONT);
+        wait_for("the node to stop", 20, || lab.log("b").matches("node stopped").count() == 2);
+        assert!(!lab.log("a").contains("peer b restarted"));
+    }
     verify(&lab, &clients);
 }
 

@@ -22,7 +22,7 @@ use tracing::error;
 
 use super::member::PeerCommand;
 pub use event_log::EventLog;
-pub use sources::Sources;
+pub use sources::{RestartStage, Sources};
 
 #[derive(Debug)]
 pub struct AdminThread {

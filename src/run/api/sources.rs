@@ -1,6 +1,7 @@
 //! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
+mod drain;
 mod peers;
 
 use std::{
@@ -37,6 +38,7 @@ use crate::run::{
     reload::{ConfigStore, LoadedConfig, RunningNode},
 };
 use config::{Cluster, KeySource, NodeConfig, versions};
+pub use drain::RestartStage;
 
 /// Time allowed for a poll loop to reply. A poll loop checks for queries every few iterations, so one that takes this
 /// long is stuck.
@@ -59,6 +61,7 @@ pub struct Sources {
     nics: NicStatus,
     /// Serializes commands, because a member handles only one at a time.
     command_lock: Mutex<()>,
+    restart_stage: Mutex<RestartStage>,
 }
 
 impl Sources {
@@ -84,6 +87,7 @@ impl Sources {
             captures: Captures::default(),
             nics,
             command_lock: Mutex::new(()),
+            restart_stage: Mutex::default(),
         }
     }
 
@@ -218,7 +222,7 @@ impl AdminSource for Sources {
     }
 
     fn role_command(&self, command: RoleCommand) -> Result<Accepted, RequestError> {
-        groups::dispatch(command, &self.members()?, |group| self.send_command(group, command))
+        self.operator_command(command)
     }
 
     fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, RequestError> {
