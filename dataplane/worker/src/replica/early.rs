@@ -6,11 +6,13 @@
 //! the next sequence number after all sent data, and the latest timestamp. SYN, FIN and RST segments are always gated.
 //!
 //! `engine/src/tcp/inherited.rs` implements the takeover side. The new primary continues shard time from the value that
-//! the old primary's clock would have reached, so timestamps never go backward.
+//! the old primary's clock would have reached, so timestamps never go backward. It cannot predict a jump of that clock,
+//! so after a possible jump, payload is gated until the backups have the new time.
 
 use engine::egress::Outgoing;
 use engine::seq::SeqNumber;
 use engine::settings::{CommitRule, Settings};
+use engine::time::Instant;
 use engine::wire::edit::{self, Acknowledgment};
 use engine::wire::tcp::Flags;
 
@@ -33,6 +35,8 @@ struct Entry {
 pub(crate) struct LastSent {
     entries: Box<[Entry]>,
     period: u16,
+    /// All packets are gated until this shard time has been replicated.
+    awaited_time: Option<Instant>,
 }
 
 /// The header fields of a packet that must be recorded when the packet is sent.
@@ -111,7 +115,8 @@ impl LastSent {
     pub fn new(config: &Settings) -> LastSent {
         let is_used = config.services.iter().any(|service| service.commit == CommitRule::Early);
         let slots = if is_used { config.max_connections as usize } else { 0 };
-        LastSent { entries: vec![Entry::default(); slots].into_boxed_slice(), period: 1 }
+        let entries = vec![Entry::default(); slots].into_boxed_slice();
+        LastSent { entries, period: 1, awaited_time: None }
     }
 
     #[inline]
@@ -121,10 +126,19 @@ impl LastSent {
 
     /// Starts a new active period. This invalidates all entries, because other nodes have been active in the meantime.
     pub fn begin(&mut self) {
+        self.awaited_time = None;
         self.period = self.period.checked_add(1).unwrap_or_else(|| {
             self.entries.fill(Entry::default());
             1
         });
+    }
+
+    pub fn gate_until_replicated(&mut self, time: Instant) {
+        self.awaited_time = Some(time);
+    }
+
+    pub fn set_replicated_time(&mut self, time: Instant) {
+        self.awaited_time.take_if(|awaited| *awaited <= time);
     }
 
     fn entry(&mut self, info: &PacketInfo) -> Option<&mut Entry> {
@@ -137,7 +151,9 @@ impl LastSent {
     pub fn decide(&mut self, packet: &Outgoing<'_>, mut info: PacketInfo) -> SendDecision {
         let flags = edit::flags(packet.header, packet.ip_header_len.into());
         // SYN, FIN and RST are gated, because they depend on more than the client's bytes.
-        let early = info.len > 0 && !flags.intersects(Flags::SYN | Flags::FIN | Flags::RST);
+        let early = info.len > 0
+            && !flags.intersects(Flags::SYN | Flags::FIN | Flags::RST)
+            && self.awaited_time.is_none();
         let Some(entry) = self.entry(&info) else { return SendDecision::Later(info) };
         if !early {
             let bare = info.len == 0 && flags.without(Flags::ECE) == Flags::ACK;
@@ -328,6 +344,17 @@ mod tests {
         // A new active period invalidates the entry.
         sent.begin();
         expect_later(packet(113, 6, 507, Flags::ACK).decide(&mut sent));
+    }
+
+    #[test]
+    fn payload_is_gated_until_a_clock_jump_is_replicated() {
+        let mut sent = opened();
+        sent.gate_until_replicated(Instant::from_micros(900));
+        sent.set_replicated_time(Instant::from_micros(899));
+        expect_later(packet(101, 6, 507, Flags::ACK).decide(&mut sent));
+        sent.set_replicated_time(Instant::from_micros(900));
+        let (acked, _) = expect_now(packet(107, 6, 507, Flags::ACK).decide(&mut sent));
+        assert_eq!(acked.ack, SeqNumber(501));
     }
 
     #[test]
