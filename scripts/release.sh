@@ -1,12 +1,12 @@
 # The releases that upgrade tests and API checks use as baselines. Source it after lib.sh.
 # shellcheck shell=bash
 
-LAST_RELEASE=${LAST_RELEASE:-bcb1895151132c6057be379d564d394d0be5c4f9}
-# The oldest release that can be upgraded without losing connections.
-OLDEST_RELEASE=${OLDEST_RELEASE:-88ad61fcd329844c1ca63b303411bc697a904262}
+LAST_RELEASE=${LAST_RELEASE:-d4b92067fd9c1e23b9038ec2ce9de70bb0e28761}
+# The other releases that can be upgraded without losing connections. Tests refer to them by their first eight digits.
+OLDER_RELEASES=(88ad61fcd329844c1ca63b303411bc697a904262 bcb1895151132c6057be379d564d394d0be5c4f9)
 
-# Both releases compile only against DPDK 22.11.
-can_build_releases() {
+# The older releases compile only against DPDK 22.11.
+can_build_older_releases() {
     [[ $(pkg-config --modversion libdpdk) == 22.11.* ]]
 }
 

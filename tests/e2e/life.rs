@@ -165,8 +165,8 @@ fn pair_with_groups_gains_a_witness_by_a_rolling_restart() {
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn voters_of_a_released_register_can_be_replaced() {
-    let lab = Lab::up_with(&["--tls"]).with_binary(&build("last-release"));
+fn voters_of_a_version_1_register_can_be_replaced() {
+    let lab = Lab::up_with(&["--tls"]).with_binary(&build("bcb18951"));
     let (clients, services, edits) = (Vec::new(), services(&lab), String::new());
     let mut cluster = Cluster { clients, services, edits, lab };
     cluster.lab.run_with(&[&cluster.settings()[..], &[("LAB_NO_INIT", "")]].concat(), &["start"]);

@@ -1,4 +1,5 @@
-//! Rollbacks to the last release: `upgrade-check` must refuse them, or the connections must survive.
+//! Rollbacks to a release with an older log and snapshot format: `upgrade-check` must refuse them, or the connections
+//! must survive.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -11,6 +12,8 @@ use crate::replay::{TIMEOUT, accept, expect};
 use crate::unit::restart_like_systemd;
 use crate::upgrade::{SLOW_DETECTION, assert_approved, build, check, echo_connections};
 use harness::{Lab, VIP, items, text, wait_for};
+
+const RELEASE: &str = "bcb18951";
 
 #[track_caller]
 fn assert_refused(verdict: &Value, obstacle: &str) {
@@ -27,7 +30,7 @@ fn connect(lab: &Lab, port: u16) -> TcpStream {
 
 /// Starts a pair and rolls back node b, and then calls `prepare`. The first switchover to node b must succeed.
 fn roll_back<T>(lab: &Lab, tables: &str, prepare: impl FnOnce() -> T) -> T {
-    let old = build("last-release");
+    let old = build(RELEASE);
     let settings = [SLOW_DETECTION, ("LAB_EXTRA", tables), ("LAB_HOLDFAST", &old)];
     lab.start_with(&settings[..2]);
     assert_approved(&check(lab, "a", &[&old]));
@@ -104,7 +107,7 @@ fn client_that_exceeds_the_work_budget_survives() {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn rollback_is_refused_for_new_keys_and_pending_edits() {
-    let (lab, old) = (Lab::up(), build("last-release"));
+    let (lab, old) = (Lab::up(), build(RELEASE));
     let tables = relay(8080, "swmu", &["10.77.0.10:9000"]).replace(
         "[[cluster.pool]]\n",
         "[[cluster.pool]]\ncheck = \"connect\"\nbalance = \"single_writer\"\n",
@@ -123,7 +126,7 @@ fn rollback_is_refused_for_new_keys_and_pending_edits() {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn rollback_needs_the_retained_virtual_mac_in_the_file() {
-    let (lab, old) = (Lab::up(), build("last-release"));
+    let (lab, old) = (Lab::up(), build(RELEASE));
     lab.start_with(&[SLOW_DETECTION]);
     let verify = echo_connections(&lab);
     lab.sh(r#"sed -i '/^vmac/d' "$LAB_DIR"/[ab].toml"#);
