@@ -6,27 +6,51 @@ mod majority;
 mod many;
 mod placement;
 mod successor;
-mod world;
 
 use contract::{Epoch, Incarnation, Role, Transfer};
 
-use super::tests::{CONFIRMED, CommandResult, OPEN, SWITCHOVER};
+use super::tests::world::{ALL, NAMES, NONE, World};
+use super::tests::{CONFIRMED, OPEN, SWITCHOVER};
 use crate::config::MemberConfig;
 use crate::events::{Event, SpareReason};
 use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
-use crate::{Manifest, Offer};
-
-use world::{LONE_START_MS, World, id};
+use crate::{Manifest, NodeId, NodeName, Offer};
 
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
+const LONE_START_MS: u64 = 3_000;
+
+fn id(side: usize, incarnation: u64) -> NodeId {
+    NodeId { name: NodeName::new(NAMES[side]).unwrap(), incarnation: Incarnation(incarnation) }
+}
+
+impl World {
+    /// Returns a world of three nodes, of which only a and b have started.
+    fn formed_without_c() -> World {
+        let mut world = World::external(3);
+        world.start(A, 1);
+        world.start(B, 2);
+        world.run_ms(50);
+        world
+    }
+
+    fn serves(&self, side: usize) -> bool {
+        matches!(self.role(side), Role::Primary(_))
+    }
+
+    fn is_in_sync(&self, side: usize) -> bool {
+        self.decided.in_sync.iter().any(|node| node.name.as_str() == NAMES[side])
+    }
+
+    fn reason(&self, side: usize) -> String {
+        self.status(side).reason.unwrap_or_default()
+    }
+}
 
 #[test]
 fn pair_forms_only_after_register_decides() {
-    let mut world = World { register_cut: [true; 3], ..World::default() };
-    world.start(A, 1);
-    world.start(B, 2);
+    let mut world = World { register_cut: [true; 3], ..World::external(2) }.start_all();
     world.run_ms(500);
     assert_eq!(world.roles(), (Role::Spare, Role::Spare));
     assert!(world.reason(A).contains("to form a pair"), "{}", world.reason(A));
@@ -38,8 +62,8 @@ fn pair_forms_only_after_register_decides() {
 
 #[test]
 fn takeover_waits_for_the_register() {
-    let mut world = World::formed();
-    world.nodes[A] = None;
+    let mut world = World::formed(2);
+    world.members[A] = None;
     world.register_cut[B] = true;
     world.run_ms(2_000);
     assert_eq!(world.role(B), Role::Backup);
@@ -53,22 +77,22 @@ fn takeover_waits_for_the_register() {
 
 #[test]
 fn gate_opens_only_after_removal_is_decided() {
-    let mut world = World::formed();
-    world.nodes[B] = None;
+    let mut world = World::formed(2);
+    world.members[B] = None;
     world.register_cut[A] = true;
     world.run_ms(2_000);
     assert_eq!(world.role(A), CONFIRMED);
-    assert!(world.node(A).directive.silent, "b may already be serving");
+    assert!(world.directive(A).silent, "b may already be serving");
     world.register_cut[A] = false;
     world.run_ms(2);
     assert_eq!(world.role(A), OPEN);
-    assert!(!world.node(A).directive.silent);
+    assert!(!world.directive(A).silent);
 }
 
 #[test]
 fn restarted_peer_is_not_in_sync_before_its_removal() {
     for (restarted, survivor) in [(A, B), (B, A)] {
-        let mut world = World::formed();
+        let mut world = World::formed(2);
         world.register_cut[survivor] = true;
         world.start(restarted, 7);
         world.run_ms(200);
@@ -79,8 +103,8 @@ fn restarted_peer_is_not_in_sync_before_its_removal() {
 
 #[test]
 fn path_of_a_restarted_peer_is_reported_only_after_the_timeout() {
-    let mut world = World::formed();
-    world.unplugged[B] = true;
+    let mut world = World::formed(2);
+    world.set_unplugged(B, true);
     world.start(B, 7);
     world.run_until(|world| world.happened(A, |e| matches!(e, Event::PeerRestarted { .. })));
     world.run_ms(20);
@@ -97,17 +121,17 @@ fn isolated_primary_goes_silent_while_an_admission_is_pending() {
     world.run_ms(200);
     let is_delayed =
         |event: &Event| matches!(event, Event::RegisterDelayed { what: "to admit a peer", .. });
-    assert!(world.happened(A, is_delayed), "{:?}", world.node(A).events);
-    assert!(!world.node(A).directive.silent, "b is still reachable");
-    world.nodes[B] = None;
+    assert!(world.happened(A, is_delayed), "{:?}", world.events[A]);
+    assert!(!world.directive(A).silent, "b is still reachable");
+    world.members[B] = None;
     world.run_ms(100);
-    assert!(world.node(A).directive.silent, "b may already be serving");
+    assert!(world.directive(A).silent, "b may already be serving");
 }
 
 #[test]
 fn decided_removal_needs_no_acknowledgment() {
-    let mut world = World::formed();
-    world.report(A).unconfirmed_since_us[0] = Some(world.now_us);
+    let mut world = World::formed(2);
+    world.reports[A].unconfirmed_since_us[0] = Some(world.now_us);
     let removed = |world: &World| world.happened(A, |e| matches!(e, Event::BackupRemoved { .. }));
     while !removed(&world) {
         assert_eq!(world.role(A), CONFIRMED);
@@ -120,8 +144,8 @@ fn decided_removal_needs_no_acknowledgment() {
 
 #[test]
 fn only_one_node_serves_in_partition() {
-    let mut world = World::formed();
-    world.cut = true;
+    let mut world = World::formed(2);
+    world.cut.fill(ALL);
     for _ in 0..300 {
         world.run_ms(1);
         let serves = |side| world.role(side) == OPEN;
@@ -133,14 +157,14 @@ fn only_one_node_serves_in_partition() {
 
 #[test]
 fn isolated_primary_steps_down_on_newer_view() {
-    let mut world = World::formed();
-    world.cut = true;
+    let mut world = World::formed(2);
+    world.cut.fill(ALL);
     world.register_cut[A] = true;
     world.run_ms(200);
     assert_eq!(world.role(A), CONFIRMED);
-    assert!(world.node(A).directive.silent);
+    assert!(world.directive(A).silent);
     assert_eq!(world.role(B), OPEN);
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(10);
     assert!(matches!(world.role(A), Role::Spare | Role::Joining));
     let reason = SpareReason::Superseded;
@@ -149,29 +173,29 @@ fn isolated_primary_steps_down_on_newer_view() {
 
 #[test]
 fn old_primary_accepts_view_of_reloaded_successor() {
-    let mut world = World::formed();
-    (world.cut, world.register_cut[A]) = (true, true);
+    let mut world = World::formed(2);
+    (world.cut, world.register_cut[A]) = ([ALL; 3], true);
     world.run_ms(200);
     let (config, content) = (Manifest::new("reloaded\n"), Manifest::new(""));
     let offer = Offer::new(config, content);
-    world.nodes[B].as_mut().unwrap().member.offer(world.now_us, offer);
+    world.members[B].as_mut().unwrap().offer(world.now_us, offer);
     world.run_ms(10);
     assert!(world.happened(B, |e| *e == Event::Reloaded));
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(10);
     assert_eq!(world.role(A), Role::Spare);
 }
 
 #[test]
 fn decided_takeover_completes_even_if_primary_returns() {
-    let mut world = World::formed();
-    world.cut = true;
+    let mut world = World::formed(2);
+    world.cut.fill(ALL);
     world.responses_lost[B] = true;
     world.register_cut[A] = true;
     world.run_ms(70);
     assert_eq!(world.decided.primary, Some(id(B, 2)));
     assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
-    world.cut = false;
+    world.cut.fill(NONE);
     world.register_cut[A] = false;
     world.responses_lost[B] = false;
     world.run_ms(10);
@@ -181,22 +205,22 @@ fn decided_takeover_completes_even_if_primary_returns() {
 
 #[test]
 fn gate_stays_closed_while_adding_backup_is_pending() {
-    let mut world = World::formed();
-    world.nodes[A] = None;
+    let mut world = World::formed(2);
+    world.members[A] = None;
     world.run_ms(200);
     world.start(A, 7);
     world.run_ms(100);
-    world.report(A).transfer = Transfer::Complete;
-    world.report(B).transfer = Transfer::Complete;
+    world.reports[A].transfer = Transfer::Complete;
+    world.reports[B].transfer = Transfer::Complete;
     world.run_ms(20);
     assert_eq!(world.role(B), CONFIRMED);
     world.register_cut[B] = true;
-    world.report(B).transfer = Transfer::Settled;
+    world.reports[B].transfer = Transfer::Settled;
     world.run_ms(20);
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(500);
     assert_eq!(world.role(B), CONFIRMED, "a may be in sync");
-    assert!(world.node(B).directive.silent, "a may have taken over");
+    assert!(world.directive(B).silent, "a may have taken over");
     world.register_cut[B] = false;
     world.run_ms(20);
     assert_eq!(world.role(B), OPEN, "a should have been added and then removed");
@@ -204,15 +228,15 @@ fn gate_stays_closed_while_adding_backup_is_pending() {
 
 #[test]
 fn stalled_backup_never_takes_over_after_its_removal() {
-    let mut world = World::formed();
-    world.cut = true;
+    let mut world = World::formed(2);
+    world.cut.fill(ALL);
     world.register_cut[B] = true;
-    world.report(B).stalled_for_us = 5_000_000;
+    world.reports[B].stalled_for_us = 5_000_000;
     world.run_ms(1);
-    world.report(B).stalled_for_us = 0;
+    world.reports[B].stalled_for_us = 0;
     world.run_ms(300);
     assert_eq!(world.role(A), OPEN);
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.register_cut[B] = false;
     world.run_ms(300);
     assert_eq!(world.role(B), Role::Spare);
@@ -220,20 +244,20 @@ fn stalled_backup_never_takes_over_after_its_removal() {
 
 #[test]
 fn stalled_backup_takes_over_if_register_accepts() {
-    let mut world = World::formed();
-    world.nodes[A] = None;
-    world.report(B).stalled_for_us = 5_000_000;
+    let mut world = World::formed(2);
+    world.members[A] = None;
+    world.reports[B].stalled_for_us = 5_000_000;
     world.run_ms(1);
-    world.report(B).stalled_for_us = 0;
+    world.reports[B].stalled_for_us = 0;
     world.run_ms(200);
     assert_eq!(world.role(B), OPEN, "the length of the stall should not matter");
-    assert!(!world.node(B).directive.silent);
+    assert!(!world.directive(B).silent);
 }
 
 #[test]
 fn restarted_node_waits_for_possible_state_holder() {
-    let mut world = World::formed();
-    world.nodes = [None, None, None];
+    let mut world = World::formed(2);
+    world.members = [None, None, None];
     world.start(A, 7);
     world.run_ms(10 * LONE_START_MS);
     assert_eq!(world.role(A), Role::Spare);
@@ -248,10 +272,10 @@ fn restarted_node_waits_for_possible_state_holder() {
 
 #[test]
 fn assume_ended_unblocks_fresh_start() {
-    let mut world = World::formed();
-    world.nodes = [None, None, None];
+    let mut world = World::formed(2);
+    world.members = [None, None, None];
     world.start(A, 7);
-    world.nodes[A].as_mut().unwrap().member.assume_ended(Incarnation(2));
+    world.member_mut(A).assume_ended(Incarnation(2));
     world.run_ms(LONE_START_MS + 10);
     assert_eq!(world.role(A), OPEN);
     assert_eq!(world.decided.in_sync.as_slice(), [id(A, 7)]);
@@ -259,10 +283,10 @@ fn assume_ended_unblocks_fresh_start() {
 
 #[test]
 fn node_that_served_alone_may_start_alone_again() {
-    let mut world = World::formed();
-    world.nodes[B] = None;
+    let mut world = World::formed(2);
+    world.members[B] = None;
     world.run_ms(200);
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.start(A, 7);
     world.run_ms(LONE_START_MS + 10);
     assert_eq!(world.role(A), OPEN);
@@ -270,26 +294,26 @@ fn node_that_served_alone_may_start_alone_again() {
 
 #[test]
 fn removed_backup_waits_while_primary_may_be_alive() {
-    let mut world = World::formed();
-    world.nodes[B] = None;
+    let mut world = World::formed(2);
+    world.members[B] = None;
     world.run_ms(200);
-    world.cut = true;
+    world.cut.fill(ALL);
     world.start(B, 8);
     world.run_ms(10 * LONE_START_MS);
     assert_eq!(world.role(B), Role::Spare);
     assert!(world.reason(B).contains("waiting for a "), "{}", world.reason(B));
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(50);
     assert_eq!(world.role(B), Role::Joining);
 }
 
 #[test]
 fn spare_starts_fresh_after_all_holders_have_ended() {
-    let mut world = World::formed();
-    world.report(A).unconfirmed_since_us[0] = Some(world.now_us);
+    let mut world = World::formed(2);
+    world.reports[A].unconfirmed_since_us[0] = Some(world.now_us);
     world.run_ms(60);
     assert_eq!(world.role(A), OPEN, "b should have been removed");
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(LONE_START_MS / 2);
     assert_eq!(world.role(B), Role::Spare, "a may still be running");
     world.start(A, 7);
@@ -301,16 +325,17 @@ fn spare_starts_fresh_after_all_holders_have_ended() {
 /// A node that has proposed to serve alone may become primary although it still reports `Starting`.
 #[test]
 fn peer_with_pending_lone_start_blocks_fresh_start() {
-    let mut world = World { cut: true, responses_lost: [false, true, false], ..World::default() };
+    let mut world = World::external(2);
+    (world.cut, world.responses_lost[B]) = ([ALL; 3], true);
     world.start(B, 2);
     world.run_ms(20);
     world.start(A, 1);
     world.run_until(|world| world.decided.epoch != Epoch(0));
     assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)]);
     // Node a briefly receives heartbeats from b, which has not learned of the decision yet.
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_until(|world| world.happened(A, |e| matches!(e, Event::PeerDiscovered { .. })));
-    world.cut = true;
+    world.cut.fill(ALL);
     world.run_ms(2 * LONE_START_MS);
     assert_eq!(world.role(A), Role::Spare);
     world.responses_lost[B] = false;
@@ -322,8 +347,8 @@ fn peer_with_pending_lone_start_blocks_fresh_start() {
 impl World {
     /// Returns a world in which a has started a switchover to b.
     fn switching_over() -> World {
-        let mut world = World::formed();
-        world.report(B).log_applied = true;
+        let mut world = World::formed(2);
+        world.reports[B].log_applied = true;
         world.run_ms(20);
         world.command(A, &SWITCHOVER).unwrap();
         world
@@ -334,14 +359,14 @@ impl World {
         let mut world = World::switching_over();
         world.run_ms(10);
         assert_eq!(world.decided.primary, Some(id(B, 2)));
-        assert_ne!(world.node(A).directive.quiesce, 0);
+        assert_ne!(world.directive(A).quiesce, 0);
         world
     }
 
     fn finish_quiescing(&mut self) {
-        self.report(A).quiesced = true;
+        self.reports[A].quiesced = true;
         self.run_ms(10);
-        self.report(A).quiesced = false;
+        self.reports[A].quiesced = false;
     }
 }
 
@@ -350,13 +375,13 @@ fn primary_serves_until_switchover_is_decided() {
     let mut world = World::switching_over();
     world.register_cut = [true; 3];
     world.run_ms(2_000);
-    let a = world.node(A).directive;
+    let a = world.directive(A);
     assert_eq!((a.role, a.quiesce, a.silent), (CONFIRMED, 0, false));
     assert!(world.reason(A).contains("to switch over"), "{}", world.reason(A));
     assert_eq!(world.command(A, &SWITCHOVER), Err(RoleCommandError::Busy));
     world.register_cut = [false; 3];
     world.run_ms(10);
-    assert_ne!(world.node(A).directive.quiesce, 0);
+    assert_ne!(world.directive(A).quiesce, 0);
     world.finish_quiescing();
     assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
     assert_eq!(
@@ -373,15 +398,15 @@ fn successor_serves_only_after_primary_has_quiesced() {
     let mut world = World::quiescing();
     world.run_ms(50);
     assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
-    world.cut = true;
-    world.report(A).quiesced = true;
+    world.cut.fill(ALL);
+    world.reports[A].quiesced = true;
     world.run_ms(5);
     assert_eq!(
         world.roles(),
         (Role::Backup, Role::Backup),
         "b has not received the heartbeat from a yet"
     );
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(10);
     assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
     assert!(!world.happened(B, |e| matches!(e, Event::TookOver { .. })));
@@ -392,7 +417,7 @@ fn switchover_is_reverted_if_primary_cannot_quiesce() {
     let mut world = World::quiescing();
     world.register_cut[A] = true;
     world.run_ms(150);
-    let a = world.node(A).directive;
+    let a = world.directive(A);
     assert_eq!((a.role, a.quiesce), (CONFIRMED, 0), "a should keep serving");
     assert!(world.reason(A).contains("to stay primary"), "{}", world.reason(A));
     assert_eq!(world.role(B), Role::Backup);
@@ -411,7 +436,7 @@ fn switchover_is_reverted_if_primary_cannot_quiesce() {
 #[test]
 fn either_node_may_die_before_old_primary_quiesces() {
     let mut world = World::quiescing();
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(300);
     assert_eq!(world.role(B), OPEN);
     assert_eq!(
@@ -421,28 +446,28 @@ fn either_node_may_die_before_old_primary_quiesces() {
     );
 
     let mut world = World::quiescing();
-    world.nodes[B] = None;
+    world.members[B] = None;
     world.register_cut[A] = true;
     world.run_ms(100);
-    let a = world.node(A).directive;
+    let a = world.directive(A);
     assert_eq!((a.role, a.quiesce), (CONFIRMED, 0));
     assert!(a.silent, "b may have taken over");
     world.register_cut[A] = false;
     world.run_ms(10);
     assert_eq!(world.role(A), OPEN);
-    assert!(!world.node(A).directive.silent);
+    assert!(!world.directive(A).silent);
 }
 
 #[test]
 fn either_node_may_die_after_old_primary_quiesces() {
     let mut world = World::quiescing();
     world.finish_quiescing();
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(300);
     assert_eq!(world.role(B), OPEN);
 
     let mut world = World::quiescing();
-    world.nodes[B] = None;
+    world.members[B] = None;
     world.finish_quiescing();
     assert!(world.happened(A, |e| matches!(e, Event::HandedOver { epoch: Epoch(2), .. })));
     world.run_ms(300);
@@ -453,27 +478,27 @@ fn either_node_may_die_after_old_primary_quiesces() {
 /// The successor holds the state, but missed both its addition to the in-sync set and its promotion.
 #[test]
 fn uninformed_successor_waits_for_primary_to_quiesce() {
-    let mut world = World::formed();
-    world.nodes[B] = None;
+    let mut world = World::formed(2);
+    world.members[B] = None;
     world.run_ms(200);
     world.start(B, 7);
     world.run_ms(1_100);
     assert_eq!(world.role(B), Role::Joining);
-    world.report(A).transfer = Transfer::Complete;
-    world.report(B).transfer = Transfer::Complete;
+    world.reports[A].transfer = Transfer::Complete;
+    world.reports[B].transfer = Transfer::Complete;
     world.run_ms(20);
     world.responses_lost[B] = true;
-    world.report(A).transfer = Transfer::Settled;
+    world.reports[A].transfer = Transfer::Settled;
     world.run_until(|world| world.decided.in_sync.contains(&id(B, 7)));
     assert!(world.now_us <= 3_000_000);
-    world.cut = true;
+    world.cut.fill(ALL);
     world.command(A, &SWITCHOVER).unwrap();
     world.run_ms(5);
     assert_eq!((world.decided.primary, world.role(B)), (Some(id(B, 7)), Role::Joining));
     world.responses_lost[B] = false;
     world.run_ms(5);
     assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
-    world.cut = false;
+    world.cut.fill(NONE);
     world.finish_quiescing();
     assert_eq!(world.roles(), (Role::Backup, CONFIRMED));
 }
@@ -481,11 +506,11 @@ fn uninformed_successor_waits_for_primary_to_quiesce() {
 #[test]
 fn takeover_wins_against_undecided_switchover() {
     let mut world = World::switching_over();
-    (world.register_cut[A], world.cut) = (true, true);
+    (world.register_cut[A], world.cut) = (true, [ALL; 3]);
     world.run_ms(300);
     assert_eq!(world.decided.in_sync.as_slice(), [id(B, 2)], "b should have taken over");
     assert_eq!(world.role(B), OPEN);
-    assert!(world.node(A).directive.silent);
+    assert!(world.directive(A).silent);
     world.register_cut[A] = false;
     world.run_ms(10);
     assert_eq!(world.role(A), Role::Spare);
@@ -493,13 +518,13 @@ fn takeover_wins_against_undecided_switchover() {
 
 #[test]
 fn drained_backup_stays_while_takeover_is_pending() {
-    let mut world = World::formed();
-    world.cut = true;
+    let mut world = World::formed(2);
+    world.cut.fill(ALL);
     world.register_cut = [true; 3];
     world.run_ms(100);
     assert!(world.reason(B).contains("to take over"), "{}", world.reason(B));
     world.command(B, &RoleCommand::Drain).unwrap();
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(100);
     assert_eq!(world.role(B), Role::Backup);
     world.register_cut[B] = false;
@@ -512,12 +537,12 @@ fn withdrawn_node_stays_spare_after_removal_is_decided() {
     let mut world = World::quiescing();
     world.finish_quiescing();
     assert_eq!(world.role(B), CONFIRMED);
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.register_cut[B] = true;
     world.run_ms(200);
     assert!(world.reason(B).contains("to remove a backup"), "{}", world.reason(B));
     // The remaining log cannot be applied.
-    world.report(B).log_rejected = true;
+    world.reports[B].log_rejected = true;
     world.run_ms(2);
     assert_eq!(world.role(B), Role::Spare);
     world.register_cut[B] = false;
@@ -529,20 +554,20 @@ fn withdrawn_node_stays_spare_after_removal_is_decided() {
 #[test]
 fn late_successor_does_not_serve_from_stale_view() {
     let mut world = World::switching_over();
-    world.report(A).quiesced = true;
+    world.reports[A].quiesced = true;
     world.responses_lost[B] = true;
     world.run_until(|world| world.decided.primary == Some(id(B, 2)));
     let switchover_view = world.decided.clone();
-    world.cut = true;
+    world.cut.fill(ALL);
     world.run_ms(200);
     assert_eq!(world.decided.in_sync.as_slice(), [id(A, 1)], "a should have taken over again");
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.responses_lost[A] = true;
     world.start(A, 7);
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(20);
     assert!(world.happened(B, |e| matches!(e, Event::PeerRestarted { .. })));
-    world.nodes[B].as_ref().unwrap().channels.views.send_replace(switchover_view);
+    world.channels[B].as_ref().unwrap().views.send_replace(switchover_view);
     world.run_ms(20);
     assert_ne!(world.role(B), OPEN, "b lacks input that clients depend on");
     world.responses_lost[B] = false;

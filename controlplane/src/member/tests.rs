@@ -22,12 +22,12 @@ mod fence;
 mod host;
 mod lan;
 mod links;
-mod pair;
 mod rejoin;
 mod reload;
 mod switchover;
+pub mod world;
 
-use pair::{ALL, FIRST, LAN, LINKS, NONE, Pair, SECOND, identity};
+use world::{ALL, FIRST, LAN, LINKS, NONE, SECOND, World, identity};
 
 pub const CONFIRMED: Role = Role::Primary(GateMode::Confirmed);
 pub const OPEN: Role = Role::Primary(GateMode::Open);
@@ -36,11 +36,21 @@ const MISMATCH: Mismatch = Mismatch { shard: 3, position: BatchNumber(9), primar
 
 pub type CommandResult = Result<Accepted, RoleCommandError>;
 
+/// Runs until `side` sends a datagram, and returns it.
+fn next_from(pair: &mut World, side: usize) -> (Path, Vec<u8>) {
+    loop {
+        pair.run_ms(1);
+        if let Some((.., path, bytes)) = pair.sent.iter().find(|(from, ..)| *from == side) {
+            return (*path, bytes.clone());
+        }
+    }
+}
+
 #[test]
 fn startup_picks_higher_priority_then_smaller_name() {
     for (priority_b, primary) in [(100, 0), (101, 1)] {
         let config = MemberConfig { priority: priority_b, ..MemberConfig::default() };
-        let mut pair = Pair::with_configs([MemberConfig::default(), config]);
+        let mut pair = World::pair_with([MemberConfig::default(), config]);
         pair.run_ms(50);
         assert_eq!(pair.role(primary), CONFIRMED);
         assert_eq!(pair.role(1 - primary), Role::Backup);
@@ -54,7 +64,7 @@ fn startup_picks_higher_priority_then_smaller_name() {
 
 #[test]
 fn primary_does_not_serve_before_peer_acknowledges() {
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
+    let mut pair = World::pair(Some(identity("a", 1)), Some(identity("b", 2)));
     for _ in 0..50 {
         pair.run_ms(1);
         let serves = matches!(pair.role(0), Role::Primary(_));
@@ -64,7 +74,7 @@ fn primary_does_not_serve_before_peer_acknowledges() {
 
 #[test]
 fn no_lone_start_while_another_host_uses_vip() {
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
+    let mut pair = World::pair(Some(identity("a", 1)), None);
     for _ in 0..20 {
         pair.reports[0].served_elsewhere_us = Some(pair.now_us);
         pair.run_ms(1_000);
@@ -77,8 +87,8 @@ fn no_lone_start_while_another_host_uses_vip() {
 #[test]
 fn vips_are_probed_several_times_before_a_lone_start() {
     let lone_start_us = MemberConfig::default().lone_start_us;
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
-    let interval_us = |pair: &Pair| pair.directive(0).vip_probe_interval_us;
+    let mut pair = World::pair(Some(identity("a", 1)), None);
+    let interval_us = |pair: &World| pair.directive(0).vip_probe_interval_us;
     pair.run_ms(1);
     assert!(interval_us(&pair).is_some_and(|interval_us| 3 * interval_us < lone_start_us));
     pair.run_ms(lone_start_us / 1000 + 100);
@@ -87,13 +97,13 @@ fn vips_are_probed_several_times_before_a_lone_start() {
 
 #[test]
 fn lone_node_serves_only_after_lone_start_time() {
-    let mut pair = Pair::new(Some(identity("a", 1)), None);
+    let mut pair = World::pair(Some(identity("a", 1)), None);
     pair.run_ms(3_000);
     assert_eq!(pair.role(0), Role::Spare);
     pair.run_ms(10);
     assert_eq!(pair.role(0), OPEN);
     assert_eq!(pair.directive(0).epoch, Epoch(1));
-    pair.start(1, identity("b", 2));
+    pair.start_as(1, identity("b", 2));
     pair.run_ms(5_000);
     assert_eq!(pair.roles(), (OPEN, Role::Joining));
     let reason = SpareReason::PeerServing;
@@ -104,7 +114,7 @@ fn lone_node_serves_only_after_lone_start_time() {
 fn config_mismatch_is_refused_with_diff() {
     let mut b = identity("b", 2);
     b.config = Manifest::new("service[web].port = 8080\nshards = 4\n");
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(b));
+    let mut pair = World::pair(Some(identity("a", 1)), Some(b));
     pair.run_ms(200);
     assert_eq!(pair.roles(), (Role::Spare, Role::Spare));
     let diff = "- service[web].port = 80\n+ service[web].port = 8080\n".to_owned();
@@ -127,7 +137,7 @@ fn large_content_mismatch_is_refused_with_diff() {
     a.content = Manifest::new(list(700));
     b.content = Manifest::new(list(1_500));
     b.log_version = 2;
-    let mut pair = Pair::new(Some(a), Some(b));
+    let mut pair = World::pair(Some(a), Some(b));
     pair.run_ms(1_000);
     let refusals = pair.status(0).refusals;
     assert_eq!(refusals[0].what, "log version (local 1, peer 2)");
@@ -138,10 +148,10 @@ fn large_content_mismatch_is_refused_with_diff() {
 
 #[test]
 fn content_mismatch_does_not_disturb_serving_peer() {
-    let mut pair = Pair::serving_alone();
+    let mut pair = World::serving_alone();
     let mut b = identity("b", 2);
     b.content = Manifest::new("");
-    pair.start(1, b);
+    pair.start_as(1, b);
     pair.run_ms(300);
     assert_eq!(pair.role(0), OPEN);
     assert!(pair.happened(1, |e| matches!(e, Event::Refused { what: Difference::Content, .. })));
@@ -150,8 +160,8 @@ fn content_mismatch_does_not_disturb_serving_peer() {
 
 #[test]
 fn pair_does_not_form_on_a_single_path() {
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
-    pair.cut = [LAN; 2];
+    let mut pair = World::pair(Some(identity("a", 1)), Some(identity("b", 2)));
+    pair.cut.fill(LAN);
     pair.run_ms(3_200);
     assert_eq!(pair.roles(), (OPEN, Role::Spare));
     let (link_up, lan_up) = (true, false);
@@ -161,7 +171,7 @@ fn pair_does_not_form_on_a_single_path() {
 
 #[test]
 fn local_stall_logs_no_path_events_for_dead_peer() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.members[0] = None;
     pair.run_ms(200);
     pair.events[1].clear();
@@ -174,7 +184,7 @@ fn local_stall_logs_no_path_events_for_dead_peer() {
 
 #[test]
 fn takeover_meets_detection_time_and_records_timeline() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.run_ms(500);
     let died_us = pair.now_us;
     pair.members[0] = None;
@@ -198,8 +208,8 @@ fn takeover_meets_detection_time_and_records_timeline() {
 
 #[test]
 fn primary_restart_triggers_immediate_takeover() {
-    let mut pair = Pair::formed();
-    pair.start(0, identity("a", 3));
+    let mut pair = World::formed_pair();
+    pair.start_as(0, identity("a", 3));
     pair.run_ms(20);
     assert_eq!(pair.role(1), OPEN);
     pair.run_ms(5_000);
@@ -208,7 +218,7 @@ fn primary_restart_triggers_immediate_takeover() {
 
 #[test]
 fn gate_opens_after_backup_acknowledges_its_removal() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.run_ms(100);
     pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
     pair.run_ms(49);
@@ -234,7 +244,7 @@ fn gate_opens_after_backup_acknowledges_its_removal() {
 
 #[test]
 fn diverged_backup_logs_error_and_primary_serves_alone() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.reports[1].digest_mismatch = Some(MISMATCH);
     pair.run_ms(3);
     assert_eq!(pair.role(1), Role::Spare);
@@ -247,7 +257,7 @@ fn diverged_backup_logs_error_and_primary_serves_alone() {
 
 #[test]
 fn fresh_start_ignores_stale_view_of_dead_peer() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.reports[1].digest_mismatch = Some(MISMATCH);
     pair.run_ms(1);
     pair.members[0] = None;
@@ -264,7 +274,7 @@ fn fresh_start_ignores_stale_view_of_dead_peer() {
 fn stall_reported_in_several_polls_counts_once() {
     let timeout_us = MemberConfig::default().detection_timeout_us;
     for (stalled_us, takes_over) in [(3 * timeout_us, true), (5 * timeout_us, false)] {
-        let mut pair = Pair::formed();
+        let mut pair = World::formed_pair();
         pair.run_ms(1_000);
         (pair.members[0], pair.sent) = (None, Default::default());
         pair.now_us += stalled_us;
@@ -278,7 +288,7 @@ fn stall_reported_in_several_polls_counts_once() {
 
 #[test]
 fn stalled_primary_is_silent_until_peer_responds() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.run_ms(100);
     pair.reports[0].stalled_for_us = 45_000;
     pair.poll_once();
@@ -304,7 +314,7 @@ fn stalled_primary_is_silent_until_peer_responds() {
 
 #[test]
 fn replayed_foreign_and_stale_datagrams_are_rejected() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     let stale = Member::new(MemberConfig::default(), identity("a", 1), 0).map(|mut member| {
         let mut sent = Vec::new();
         member.poll(0, &Report::default(), &mut |_, _, bytes: &[u8]| sent.push(bytes.to_vec()));
@@ -312,10 +322,10 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
     });
     let stale = stale.unwrap();
     let now_us = pair.now_us;
-    let (path, recorded) = pair.next_from(0);
-    let (_, own) = pair.next_from(1);
+    let (path, recorded) = next_from(&mut pair, 0);
+    let (_, own) = next_from(&mut pair, 1);
     pair.run_ms(10);
-    let b = pair.member(1);
+    let b = pair.member_mut(1);
     assert_eq!(b.receive(now_us, path, &recorded), Err(MessageError::Replayed));
     assert_eq!(b.receive(now_us, path, &own), Err(MessageError::Reflected));
     let mut other = identity("c", 9);
@@ -329,7 +339,7 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
     // Once a new incarnation of the primary is seen, messages from the previous one are rejected.
     pair.start_with(0, MemberConfig::default(), identity("a", 7), now_us);
     pair.run_ms(20);
-    let b = pair.member(1);
+    let b = pair.member_mut(1);
     assert_eq!(
         b.receive(now_us, Path::Link(Link::First), &stale),
         Err(MessageError::StaleIncarnation)
@@ -340,8 +350,8 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
 
 #[test]
 fn late_datagram_does_not_revive_old_incarnation() {
-    let mut pair = Pair::new(None, Some(identity("b", 2)));
-    let (path, introduction) = pair.next_from(1);
+    let mut pair = World::pair(None, Some(identity("b", 2)));
+    let (path, introduction) = next_from(&mut pair, 1);
     let mut earlier = Member::new(MemberConfig::default(), identity("a", 1), 0).unwrap();
     earlier.receive(pair.now_us, path, &introduction).unwrap();
     let mut late = Vec::new();
@@ -349,7 +359,7 @@ fn late_datagram_does_not_revive_old_incarnation() {
         late.push(bytes.to_vec());
     });
     // The delayed datagrams are addressed to b's current incarnation. Node a restarts before they arrive.
-    pair.start(0, identity("a", 7));
+    pair.start_as(0, identity("a", 7));
     pair.run_ms(50);
     assert_eq!(pair.role(1), Role::Backup);
     for datagram in &late {
@@ -361,8 +371,8 @@ fn late_datagram_does_not_revive_old_incarnation() {
 
 #[test]
 fn unacknowledged_proposal_does_not_create_primary() {
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(identity("b", 2)));
-    let state = |pair: &Pair| pair.status(0).state;
+    let mut pair = World::pair(Some(identity("a", 1)), Some(identity("b", 2)));
+    let state = |pair: &World| pair.status(0).state;
     while state(&pair) != NodeState::Forming {
         pair.run_ms(1);
     }
@@ -375,7 +385,7 @@ fn unacknowledged_proposal_does_not_create_primary() {
 
 #[test]
 fn deadline_covers_heartbeats_and_detection_timeout() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.members[0] = None;
     for _ in 0..200 {
         let deadline_us = pair.member(1).next_deadline_us();
@@ -395,7 +405,7 @@ fn deadline_covers_heartbeats_and_detection_timeout() {
 fn key_mismatch_prevents_pairing_and_lone_start() {
     let mut outsider = identity("b", 2);
     outsider.keys = KeyRing::single("lab", b"other");
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(outsider));
+    let mut pair = World::pair(Some(identity("a", 1)), Some(outsider));
     pair.run_ms(5_000);
     for node in [0, 1] {
         assert_eq!(
@@ -410,7 +420,7 @@ fn key_mismatch_prevents_pairing_and_lone_start() {
         let logged = logged.filter(|e| matches!(e, Event::Intrusion { key: Some(_), .. })).count();
         assert_eq!(logged, 1, "expected one event for all rejected datagrams");
     }
-    pair.member(0).change_keys(KeyRing::single("lab", b"other"));
+    pair.member_mut(0).change_keys(KeyRing::single("lab", b"other"));
     pair.run_ms(50);
     assert_eq!(pair.role(0), CONFIRMED, "the nodes should pair once their keys match");
     assert_eq!(pair.role(1), Role::Backup);
@@ -419,10 +429,10 @@ fn key_mismatch_prevents_pairing_and_lone_start() {
 #[test]
 fn rolling_key_rotation_loses_no_heartbeats() {
     let ring = |secrets: &[&[u8]]| KeyRing::new("lab", secrets).unwrap();
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     for keys in [ring(&[b"secret", b"new"]), ring(&[b"new", b"secret"]), ring(&[b"new"])] {
         for node in [0, 1] {
-            pair.member(node).change_keys(keys.clone());
+            pair.member_mut(node).change_keys(keys.clone());
             pair.run_ms(100);
         }
     }
@@ -439,7 +449,7 @@ fn rolling_key_rotation_loses_no_heartbeats() {
 #[test]
 fn pair_ignores_the_backup_timeout() {
     let config = MemberConfig { backup_timeout_us: Some(10_000), ..MemberConfig::default() };
-    let mut pair = Pair::with_configs([config, MemberConfig::default()]);
+    let mut pair = World::pair_with([config, MemberConfig::default()]);
     pair.run_ms(50);
     pair.members[1] = None;
     pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);

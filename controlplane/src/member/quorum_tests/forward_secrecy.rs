@@ -3,9 +3,9 @@
 use contract::{Address, KeyRing, LinkSecret, Path};
 use x25519_dalek::{PublicKey, StaticSecret};
 
-use super::world::others;
 use super::*;
 use crate::events::Difference;
+use crate::member::tests::world::others;
 use crate::message::{Body, Datagram, KeyExchange, Message};
 
 fn cluster_key() -> KeyRing {
@@ -16,12 +16,13 @@ fn cluster_key() -> KeyRing {
 fn start(world: &mut World, side: usize, incarnation: u8, forward_secrecy: bool) {
     world.config.forward_secrecy = forward_secrecy;
     world.start(side, incarnation.into());
-    world.nodes[side].as_mut().unwrap().member.seed_key_exchange(&[incarnation; 32]);
+    world.member_mut(side).seed_key_exchange(&[incarnation; 32]);
 }
 
 /// Starts one node for each of the `settings`.
 fn started(settings: &[bool]) -> World {
-    let mut world = World { size: settings.len(), by_majority: true, ..World::default() };
+    let mut world = World::external(settings.len());
+    world.config.by_majority = true;
     for (side, setting) in settings.iter().enumerate() {
         start(&mut world, side, side as u8 + 1, *setting);
     }
@@ -40,7 +41,7 @@ fn index(world: &World, side: usize, peer: usize) -> usize {
 }
 
 fn secret(world: &World, side: usize, peer: usize) -> Option<LinkSecret> {
-    world.node(side).member.link_secrets()[index(world, side, peer)].clone()
+    world.member(side).link_secrets()[index(world, side, peer)].clone()
 }
 
 /// Returns a value that is equal for two secrets only if they yield the same log keys.
@@ -54,7 +55,7 @@ fn fingerprint(secret: LinkSecret) -> [u8; 16] {
 /// Asserts that `side` has a forward-secret log with `peer`, and that both have the same secret, which is returned.
 #[track_caller]
 fn assert_protected(world: &World, side: usize, peer: usize) -> [u8; 16] {
-    let (directive, index) = (world.node(side).directive, index(world, side, peer));
+    let (directive, index) = (world.directive(side), index(world, side, peer));
     let log = directive.logs[index].or(directive.majority.tails[index]).unwrap();
     let ours = secret(world, side, peer).unwrap();
     assert!(log.forward_secret && log.incarnation == ours.peer());
@@ -120,7 +121,7 @@ fn nodes_without_the_setting_do_not_exchange_keys() {
         world.run_ms(1);
         assert!(world.sent.iter().all(|(.., datagram)| step_in(datagram) == KeyExchange::Off));
     }
-    assert!(!world.node(A).directive.logs[0].unwrap().forward_secret);
+    assert!(!world.directive(A).logs[0].unwrap().forward_secret);
 }
 
 #[test]
@@ -129,7 +130,7 @@ fn one_node_with_the_setting_protects_both_directions() {
         let mut world = formed(&settings);
         assert_protected(&world, A, B);
         assert_protected(&world, B, A);
-        (world.report(A).quiesced, world.report(B).log_applied) = (true, true);
+        (world.reports[A].quiesced, world.reports[B].log_applied) = (true, true);
         world.command(A, &SWITCHOVER).unwrap();
         world.run_ms(30);
         assert_eq!(world.role(B), CONFIRMED);
@@ -155,7 +156,7 @@ fn log_to_an_ended_incarnation_keeps_requiring_its_secret() {
     world.register_cut[A] = true;
     start(&mut world, B, 3, false);
     world.run_ms(20);
-    let log = world.node(A).directive.logs[0].unwrap();
+    let log = world.directive(A).logs[0].unwrap();
     assert_eq!((log.incarnation, log.forward_secret), (id(B, 2).incarnation, true));
     assert_eq!(secret(&world, A, B), None, "the old secret should have been dropped");
 }
@@ -165,7 +166,7 @@ fn backups_have_their_own_secret_before_they_exchange_tails() {
     let mut world = formed(&[true, true, true]);
     let with_primary = assert_protected(&world, B, A);
     assert!(secret(&world, B, C).is_some());
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(200);
     assert_ne!(assert_protected(&world, B, C), with_primary);
     assert_protected(&world, C, B);
@@ -178,10 +179,10 @@ fn tails_wait_for_the_key_exchange() {
         world.run_ms(1);
         world.sent.retain(|(from, to, ..)| (*from, *to) != (C, B) || ms >= 250);
         if ms == 50 {
-            world.nodes[A] = None;
+            world.members[A] = None;
         }
         for (side, peer) in [(B, C), (C, B)] {
-            if world.node(side).directive.majority.tails.iter().any(Option::is_some) {
+            if world.directive(side).majority.tails.iter().any(Option::is_some) {
                 assert!(secret(&world, side, peer).is_some());
             }
         }
@@ -193,6 +194,7 @@ fn tails_wait_for_the_key_exchange() {
 fn no_log_starts_without_the_secret_despite_loss_duplication_and_reordering() {
     for seed in 0..60_u64 {
         let mut world = started(&[[true, true], [true, false], [false, true]][seed as usize % 3]);
+        world.allows_rejections = true;
         let (mut random, mut delayed) = (seed, Vec::<(usize, usize, Path, Vec<u8>)>::new());
         let mut draw = |bound: usize| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -206,7 +208,7 @@ fn no_log_starts_without_the_secret_despite_loss_duplication_and_reordering() {
                 world.sent.push(delayed.swap_remove(draw(delayed.len())));
             }
             for (side, peer) in [(A, B), (B, A)] {
-                if world.node(side).directive.logs[0].is_some() {
+                if world.directive(side).logs[0].is_some() {
                     assert_protected(&world, side, peer);
                 }
             }
@@ -218,13 +220,13 @@ fn no_log_starts_without_the_secret_despite_loss_duplication_and_reordering() {
 #[test]
 fn peer_that_cannot_exchange_keys_gets_no_log() {
     for (strict, other) in [(A, B), (B, A)] {
-        let mut world = World::default();
+        let mut world = World::external(2);
         // A member without a seed ignores requests.
         world.start(other, 1);
         start(&mut world, strict, 2, true);
         for _ in 0..2 * LONE_START_MS {
             world.run_ms(1);
-            assert!([A, B].iter().all(|side| world.node(*side).directive.logs[0].is_none()));
+            assert!([A, B].iter().all(|side| world.directive(*side).logs[0].is_none()));
         }
         assert_eq!(world.role(A), OPEN);
         let what = Difference::ForwardSecrecy;
@@ -238,10 +240,10 @@ fn peer_that_cannot_exchange_keys_gets_no_log() {
 fn debug_output_does_not_depend_on_the_seed() {
     let debug = |seed| {
         let mut world = started(&[true, true]);
-        world.nodes[A].as_mut().unwrap().member.seed_key_exchange(&[seed; 32]);
+        world.member_mut(A).seed_key_exchange(&[seed; 32]);
         world.run_ms(50);
         assert_protected(&world, A, B);
-        format!("{:?}", world.node(A).member.peers.exchanges)
+        format!("{:?}", world.member(A).peers.exchanges)
     };
     assert_eq!(debug(7), debug(8));
 }

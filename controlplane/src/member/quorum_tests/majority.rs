@@ -5,45 +5,46 @@ use contract::Votes;
 use super::*;
 
 fn formed() -> World {
-    World::formed_with(World { size: 3, by_majority: true, ..World::default() })
+    let config = MemberConfig { by_majority: true, ..MemberConfig::default() };
+    World { config, ..World::external(3) }.start_all().form()
 }
 
 fn is_frozen(world: &World, side: usize) -> bool {
-    world.node(side).directive.majority.frozen
+    world.directive(side).majority.frozen
 }
 
 /// Reports that the workers of backup `side` have received the log tail of the only other backup.
 fn finish_tail_exchange(world: &mut World, side: usize) {
-    let tails = world.node(side).directive.majority.tails;
+    let tails = world.directive(side).majority.tails;
     assert_eq!(tails.iter().flatten().count(), 1, "expected exactly one other frozen backup");
-    world.report(side).exchanged = tails.map(|tail| tail.map(|log| log.epoch));
+    world.reports[side].exchanged = tails.map(|tail| tail.map(|log| log.epoch));
 }
 
 /// Reports that a majority of the remaining nodes holds the input for all packets released by primary `side`.
 fn report_removal_ready(world: &mut World, side: usize) {
-    world.report(side).removal_ready = world.node(side).directive.majority.removal;
+    world.reports[side].removal_ready = world.directive(side).majority.removal;
 }
 
 fn votes(world: &World, side: usize) -> Option<Votes> {
-    let mut logs = world.node(A).directive.logs.into_iter().flatten();
+    let mut logs = world.directive(A).logs.into_iter().flatten();
     logs.find(|log| log.incarnation == id(side, side as u64 + 1).incarnation).map(|log| log.votes)
 }
 
 #[test]
 fn takeover_waits_for_another_backups_tail() {
     let mut world = formed();
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(200);
     for side in [B, C] {
         assert_eq!(world.role(side), Role::Backup);
         assert!(is_frozen(&world, side) && world.is_in_sync(side));
         assert!(world.happened(side, |e| matches!(e, Event::Frozen { .. })));
     }
-    let tails = |side: usize| world.node(side).directive.majority.tails.into_iter().flatten();
+    let tails = |side: usize| world.directive(side).majority.tails.into_iter().flatten();
     let (of_b, of_c) = (tails(B).next().unwrap(), tails(C).next().unwrap());
     assert_eq!((of_b.incarnation, of_c.incarnation), (id(C, 3).incarnation, id(B, 2).incarnation));
     assert_eq!((of_b.epoch, of_c.epoch), (world.decided.epoch, world.decided.epoch));
-    world.report(B).exchanged = [None, Some(Epoch(of_b.epoch.0 - 1)), None];
+    world.reports[B].exchanged = [None, Some(Epoch(of_b.epoch.0 - 1)), None];
     world.run_ms(50);
     assert_eq!(world.role(B), Role::Backup, "an exchange from an earlier view must not count");
     finish_tail_exchange(&mut world, B);
@@ -56,7 +57,7 @@ fn takeover_waits_for_another_backups_tail() {
 #[test]
 fn sole_survivor_of_three_waits_and_logs_it() {
     let mut world = formed();
-    (world.nodes[A], world.nodes[C]) = (None, None);
+    (world.members[A], world.members[C]) = (None, None);
     world.run_ms(2_000);
     assert_eq!(world.role(B), Role::Backup);
     assert!(world.happened(B, |e| matches!(e, Event::AwaitingTails { needed: 1 })));
@@ -78,10 +79,10 @@ fn removal_is_proposed_after_remaining_nodes_catch_up() {
     let mut world = formed();
     assert_eq!(votes(&world, C), Some(Votes::steady(true)));
     let epoch = world.decided.epoch;
-    world.nodes[C] = None;
+    world.members[C] = None;
     world.run_ms(200);
     assert_eq!(world.decided.epoch, epoch, "no change should be proposed yet");
-    assert_ne!(world.node(A).directive.majority.removal, 0);
+    assert_ne!(world.directive(A).majority.removal, 0);
     assert_eq!(votes(&world, C), Some(Votes { now: true, next: false }));
     assert_eq!(votes(&world, B), Some(Votes::steady(true)));
     // The votes do not change until the register responds.
@@ -93,9 +94,9 @@ fn removal_is_proposed_after_remaining_nodes_catch_up() {
     world.run_ms(20);
     assert!(!world.is_in_sync(C) && world.is_in_sync(B));
     assert_eq!((world.role(A), votes(&world, C)), (CONFIRMED, None));
-    assert_eq!(world.node(A).directive.majority.removal, 0);
+    assert_eq!(world.directive(A).majority.removal, 0);
     // With two nodes, each has the input for all released packets, so no tail exchange is needed.
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(200);
     assert_eq!(world.role(B), OPEN);
 }
@@ -103,13 +104,13 @@ fn removal_is_proposed_after_remaining_nodes_catch_up() {
 #[test]
 fn lost_backups_are_removed_in_one_change() {
     let mut world = formed();
-    world.nodes[C] = None;
+    world.members[C] = None;
     world.run_ms(200);
-    let first = world.node(A).directive.majority.removal;
-    world.nodes[B] = None;
+    let first = world.directive(A).majority.removal;
+    world.members[B] = None;
     world.run_ms(200);
-    assert_ne!(world.node(A).directive.majority.removal, first, "expected a new removal plan");
-    world.report(A).removal_ready = first;
+    assert_ne!(world.directive(A).majority.removal, first, "expected a new removal plan");
+    world.reports[A].removal_ready = first;
     world.run_ms(20);
     assert_eq!(world.decided.in_sync.len(), 3, "a report for the first plan must not count");
     report_removal_ready(&mut world, A);
@@ -123,7 +124,7 @@ fn switchover_aborts_if_successor_dies_during_removal() {
     let mut world = formed();
     let command = RoleCommand::Switchover { to: Some(id(B, 2).name) };
     world.command(A, &command).unwrap();
-    world.nodes[B] = None;
+    world.members[B] = None;
     world.run_ms(200);
     assert!(world.happened(A, |event| matches!(event, Event::SwitchoverFailed { .. })));
     assert_eq!(
@@ -141,10 +142,10 @@ fn switchover_aborts_if_successor_dies_during_removal() {
 #[test]
 fn false_suspicion_costs_a_rejoin() {
     let mut world = formed();
-    world.cut = true;
+    world.cut.fill(ALL);
     world.run_ms(110);
     assert!(is_frozen(&world, B) && is_frozen(&world, C));
-    world.cut = false;
+    world.cut.fill(NONE);
     world.run_ms(20);
     report_removal_ready(&mut world, A);
     world.run_ms(20);

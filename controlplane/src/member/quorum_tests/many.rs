@@ -6,7 +6,7 @@ use super::*;
 use crate::status::LanState;
 
 fn logs(world: &World, side: usize) -> Vec<PeerLog> {
-    world.node(side).directive.logs.into_iter().flatten().collect()
+    world.directive(side).logs.into_iter().flatten().collect()
 }
 
 /// Runs until the joining node is in sync. The simulated state transfer completes immediately.
@@ -18,19 +18,19 @@ fn run_until_in_sync(world: &mut World, primary: usize, joining: usize) {
             Role::Joining => Transfer::Complete,
             _ => Transfer::Incomplete,
         };
-        world.report(joining).transfer = transfer;
+        world.reports[joining].transfer = transfer;
         let gated = logs(world, primary).iter().all(|log| log.required);
         let settled = if gated { Transfer::Settled } else { transfer };
-        world.report(primary).transfer = settled;
+        world.reports[primary].transfer = settled;
     }
     assert_eq!(world.role(joining), Role::Backup);
-    (world.report(primary).transfer, world.report(joining).transfer) = Default::default();
+    (world.reports[primary].transfer, world.reports[joining].transfer) = Default::default();
     assert!(world.is_in_sync(joining));
 }
 
 #[test]
 fn nodes_started_together_are_all_in_sync() {
-    let world = World::formed_of(3);
+    let world = World::formed(3);
     assert_eq!(world.decided.in_sync.len(), 3);
     let logs = logs(&world, A);
     assert_eq!(logs.len(), 2);
@@ -44,30 +44,30 @@ fn nodes_started_together_are_all_in_sync() {
 /// The dead primary's last heartbeat still admits the node.
 #[test]
 fn joining_node_joins_successor_of_dead_primary() {
-    let mut world = World::formed_of(3);
+    let mut world = World::formed(3);
     world.start(C, 9);
     world.run_until(|world| world.role(C) == Role::Joining);
-    world.nodes[A] = None;
+    world.members[A] = None;
     world.run_ms(200);
     run_until_in_sync(&mut world, B, C);
 }
 
 #[test]
 fn backup_failure_leaves_other_backup_in_sync() {
-    let mut world = World::formed_of(3);
-    let before = world.node(C).directive;
-    world.nodes[B] = None;
+    let mut world = World::formed(3);
+    let before = world.directive(C);
+    world.members[B] = None;
     world.run_ms(200);
     assert_eq!((world.role(A), world.role(C)), (CONFIRMED, Role::Backup));
     assert!(world.is_in_sync(C) && !world.is_in_sync(B));
-    assert_eq!(world.node(C).directive.logs, before.logs, "the log for c should be unchanged");
+    assert_eq!(world.directive(C).logs, before.logs, "the log for c should be unchanged");
     assert!(!world.happened(A, |e| matches!(e, Event::GateOpened { .. })));
 }
 
 #[test]
 fn one_backup_takes_over_and_the_other_joins_it() {
-    let mut world = World::formed_of(3);
-    world.nodes[A] = None;
+    let mut world = World::formed(3);
+    world.members[A] = None;
     world.run_ms(100);
     let serves = |side: &usize| world.serves(*side);
     let primaries: Vec<usize> = [B, C].into_iter().filter(serves).collect();
@@ -92,20 +92,20 @@ fn one_backup_takes_over_and_the_other_joins_it() {
 #[test]
 fn backup_without_lan_defers_takeover() {
     for unplugged in [B, C] {
-        let mut world = World::formed_of(3);
-        world.unplugged[unplugged] = true;
+        let mut world = World::formed(3);
+        world.set_unplugged(unplugged, true);
         world.run_ms(500);
         let lan = |side| world.status(side).lan;
         assert_eq!((lan(A), lan(unplugged)), (LanState::Answers, LanState::Silent));
-        world.nodes[A] = None;
+        world.members[A] = None;
         world.run_ms(100);
         let other = B + C - unplugged;
         assert!(world.serves(other), "node {other} has a working LAN and should take over");
         // A backup without a LAN still takes over if there is no better candidate.
-        let mut world = World::formed_of(3);
-        world.unplugged[unplugged] = true;
+        let mut world = World::formed(3);
+        world.set_unplugged(unplugged, true);
         world.run_ms(500);
-        (world.nodes[A], world.nodes[B + C - unplugged]) = (None, None);
+        (world.members[A], world.members[B + C - unplugged]) = (None, None);
         world.run_ms(300);
         assert!(world.serves(unplugged));
     }
@@ -114,10 +114,11 @@ fn backup_without_lan_defers_takeover() {
 #[test]
 fn switchover_picks_backup_with_working_lan() {
     for manual in [false, true] {
-        let mut world = World::formed_of(3);
-        (world.unplugged[A], world.unplugged[B]) = (!manual, true);
-        world.report(A).quiesced = true;
-        [B, C].into_iter().for_each(|side| world.report(side).log_applied = true);
+        let mut world = World::formed(3);
+        world.set_unplugged(A, !manual);
+        world.set_unplugged(B, true);
+        world.reports[A].quiesced = true;
+        [B, C].into_iter().for_each(|side| world.reports[side].log_applied = true);
         if manual {
             world.run_ms(500);
             assert_eq!(world.command(A, &SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
@@ -131,7 +132,7 @@ fn switchover_picks_backup_with_working_lan() {
 fn node_joins_while_another_backup_is_in_sync() {
     let mut world = World::formed_without_c();
     assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
-    let of_b = world.node(B).directive.logs;
+    let of_b = world.directive(B).logs;
     world.start(C, 3);
     world.run_until(|world| world.role(C) == Role::Joining);
     assert_eq!(world.role(A), CONFIRMED, "the gate should still wait for the existing backup");
@@ -139,9 +140,9 @@ fn node_joins_while_another_backup_is_in_sync() {
     assert_eq!((logs(&world, A).len(), counting(&world)), (2, 1));
     run_until_in_sync(&mut world, A, C);
     assert_eq!(counting(&world), 2);
-    assert_eq!((world.role(B), world.node(B).directive.logs), (Role::Backup, of_b));
+    assert_eq!((world.role(B), world.directive(B).logs), (Role::Backup, of_b));
     // A backup that joined later can take over just like an initial backup.
-    (world.nodes[A], world.nodes[B]) = (None, None);
+    (world.members[A], world.members[B]) = (None, None);
     world.run_ms(200);
     assert!(world.serves(C));
 }
@@ -152,7 +153,7 @@ fn backup_failure_does_not_disturb_a_join() {
     world.start(C, 3);
     world.run_until(|world| world.role(C) == Role::Joining);
     let log = logs(&world, C)[0];
-    world.nodes[B] = None;
+    world.members[B] = None;
     world.run_ms(200);
     assert_eq!(world.role(A), OPEN, "no backup is in sync, so the gate should open");
     assert!(world.happened(A, |e| matches!(e, Event::GateOpened { .. })));
@@ -163,18 +164,18 @@ fn backup_failure_does_not_disturb_a_join() {
 
 #[test]
 fn switchover_goes_to_requested_node() {
-    let mut world = World::formed_of(3);
+    let mut world = World::formed(3);
     let command = RoleCommand::Switchover { to: Some(id(C, 3).name) };
     assert_eq!(world.command(A, &command), Ok(Accepted::Began { attempt: 1 }));
     for side in [A, B, C] {
-        world.report(side).log_applied = true;
+        world.reports[side].log_applied = true;
     }
     world.run_ms(20);
-    assert_ne!(world.node(A).directive.quiesce, 0);
-    world.report(A).quiesced = true;
+    assert_ne!(world.directive(A).quiesce, 0);
+    world.reports[A].quiesced = true;
     world.run_ms(20);
     assert_eq!((world.role(C), world.role(A)), (CONFIRMED, Role::Backup));
-    world.report(A).quiesced = false;
+    world.reports[A].quiesced = false;
     assert!(!world.is_in_sync(B));
     run_until_in_sync(&mut world, C, B);
     assert_eq!(world.role(A), Role::Backup);
@@ -183,8 +184,8 @@ fn switchover_goes_to_requested_node() {
 
 #[test]
 fn drain_is_busy_during_join_even_if_other_peer_is_down() {
-    let mut world = World::formed_of(3);
-    (world.nodes[B], world.nodes[C]) = (None, None);
+    let mut world = World::formed(3);
+    (world.members[B], world.members[C]) = (None, None);
     world.run_ms(200);
     world.start(C, 5);
     world.run_until(|world| world.role(C) == Role::Joining);

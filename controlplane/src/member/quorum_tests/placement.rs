@@ -9,11 +9,11 @@ fn unstarted(nodes: u8, group: u8, copies: Option<u8>) -> World {
     let home_after_us = Some(WAIT_MS * 1_000);
     let config =
         MemberConfig { group, groups: nodes, copies, home_after_us, ..MemberConfig::default() };
-    World { size: nodes.into(), config, ..World::default() }
+    World { config, ..World::external(nodes.into()) }
 }
 
-fn started(mut world: World) -> World {
-    (0..world.size).for_each(|side| world.start(side, side as u64 + 1));
+fn started(world: World) -> World {
+    let mut world = world.start_all();
     run_ms(&mut world, 50);
     world
 }
@@ -21,15 +21,17 @@ fn started(mut world: World) -> World {
 /// Advances the world by `ms`, simulating workers that complete every directive immediately.
 fn run_ms(world: &mut World, ms: u64) {
     for _ in 0..ms {
-        for node in world.nodes.iter_mut().flatten() {
-            let is_gated = node.directive.logs.iter().flatten().all(|log| log.required);
-            node.report.transfer = match node.directive.role {
+        for (member, report) in world.members.iter().zip(&mut world.reports) {
+            let Some(member) = member else { continue };
+            let directive = member.directive();
+            let is_gated = directive.logs.iter().flatten().all(|log| log.required);
+            report.transfer = match directive.role {
                 Role::Primary(_) if is_gated => Transfer::Settled,
                 Role::Primary(_) | Role::Joining => Transfer::Complete,
                 _ => Transfer::Incomplete,
             };
-            node.report.quiesced = node.directive.quiesce != 0;
-            node.report.log_applied = true;
+            report.quiesced = directive.quiesce != 0;
+            report.log_applied = true;
         }
         world.run_ms(1);
     }
@@ -102,10 +104,10 @@ fn no_failback_if_disabled_or_home_is_drained() {
 fn failback_delay_restarts_when_home_recovers() {
     let mut world = started(unstarted(2, 1, None));
     move_from_b_to_a(&mut world);
-    world.unplugged[B] = true;
+    world.set_unplugged(B, true);
     assert_stays_on_a(&mut world);
     assert_eq!(world.role(B), Role::Backup);
-    world.unplugged[B] = false;
+    world.set_unplugged(B, false);
     assert!(ms_until(&mut world, |world| world.serves(B)) >= WAIT_MS);
 }
 
@@ -117,7 +119,7 @@ fn standby_replaces_failed_node_and_only_home_returns() {
         run_ms(&mut world, WAIT_MS);
         assert_eq!(holders(&world), "bc");
         assert!(is_standby(&world, A) && !is_standby(&world, C));
-        world.nodes[dies] = None;
+        world.members[dies] = None;
         ms_until(&mut world, |world| holders(world) == meanwhile);
         world.start(dies, 9);
         for _ in 0..3_000 {
@@ -137,7 +139,7 @@ fn message_decrypts_only_in_its_own_group() {
         receiver.start(B, 2);
         ms_until(&mut sender, |world| !world.sent.is_empty());
         let (.., path, bytes) = sender.sent.iter().find(|sent| sent.1 == B).unwrap();
-        let result = receiver.nodes[B].as_mut().unwrap().member.receive(1_000, *path, bytes);
+        let result = receiver.member_mut(B).receive(1_000, *path, bytes);
         assert_eq!(result.is_ok(), from == to, "{from} to {to}: {result:?}");
     }
 }
@@ -146,9 +148,9 @@ fn message_decrypts_only_in_its_own_group() {
 fn no_lone_start_while_first_group_differs_from_peer() {
     let mut world = unstarted(2, 1, None);
     world.start(B, 2);
-    world.report(B).first_group_differs = true;
+    world.reports[B].first_group_differs = true;
     world.run_ms(2 * LONE_START_MS);
     assert!(!world.serves(B) && world.reason(B).contains("see group 0"));
-    world.report(B).first_group_differs = false;
+    world.reports[B].first_group_differs = false;
     ms_until(&mut world, |world| world.serves(B));
 }

@@ -1,15 +1,15 @@
 //! The comparison of the nodes' TLS client CAs and revocation lists.
 
-use super::pair::{Pair, identity};
+use super::world::{World, identity};
 
-fn pair(log_versions: [u16; 2]) -> Pair {
+fn pair(log_versions: [u16; 2]) -> World {
     let (mut a, mut b) = (identity("a", 1), identity("b", 2));
     [a.log_version, b.log_version] = log_versions;
-    Pair::new(Some(a), Some(b))
+    World::pair(Some(a), Some(b))
 }
 
 /// Sets each node's digest, and returns whether each node then reports a difference.
-fn differs(pair: &mut Pair, digests: [u64; 2]) -> Vec<bool> {
+fn differs(pair: &mut World, digests: [u64; 2]) -> Vec<bool> {
     for (member, digest) in pair.members.iter_mut().flatten().zip(digests) {
         member.set_client_trust(Some(digest));
     }

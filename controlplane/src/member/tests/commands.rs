@@ -2,80 +2,80 @@
 
 use super::*;
 
-fn send(pair: &mut Pair, text: &str) -> bool {
+fn send(pair: &mut World, text: &str) -> bool {
     let now_us = pair.now_us;
-    pair.member(1).send_command(now_us, text.into())
+    pair.member_mut(1).send_command(now_us, text.into())
 }
 
 /// Drops the datagrams that the members send in their next poll.
-fn lose_next_datagrams(pair: &mut Pair) {
+fn lose_next_datagrams(pair: &mut World) {
     pair.run_ms(1);
     pair.sent.clear();
 }
 
 #[test]
 fn command_is_executed_once_despite_lost_messages() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert!(send(&mut pair, "drain"));
     lose_next_datagrams(&mut pair);
     pair.run_ms(200);
-    let (id, text) = pair.member(0).take_command().unwrap();
+    let (id, text) = pair.member_mut(0).take_command().unwrap();
     assert_eq!(text, b"drain");
     pair.run_ms(200);
-    assert_eq!(pair.member(1).take_command_outcome(), None);
+    assert_eq!(pair.member_mut(1).take_command_outcome(), None);
 
-    pair.member(0).finish_command(id, true);
+    pair.member_mut(0).finish_command(id, true);
     lose_next_datagrams(&mut pair);
     pair.run_ms(200);
-    assert_eq!(pair.member(1).take_command_outcome(), Some(true));
-    assert_eq!(pair.member(0).take_command(), None);
+    assert_eq!(pair.member_mut(1).take_command_outcome(), Some(true));
+    assert_eq!(pair.member_mut(0).take_command(), None);
 }
 
 #[test]
 fn late_outcome_does_not_count_for_the_next_command() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert!(send(&mut pair, "drain"));
     pair.run_ms(1_100);
     assert_eq!(
-        pair.member(1).take_command_outcome(),
+        pair.member_mut(1).take_command_outcome(),
         Some(false),
         "the command should have timed out"
     );
-    let (first, _) = pair.member(0).take_command().unwrap();
+    let (first, _) = pair.member_mut(0).take_command().unwrap();
 
     assert!(send(&mut pair, "undrain"));
-    pair.member(0).finish_command(first, true);
+    pair.member_mut(0).finish_command(first, true);
     pair.run_ms(200);
-    assert_eq!(pair.member(1).take_command_outcome(), None);
-    let (second, text) = pair.member(0).take_command().unwrap();
+    assert_eq!(pair.member_mut(1).take_command_outcome(), None);
+    let (second, text) = pair.member_mut(0).take_command().unwrap();
     assert_eq!(text, b"undrain");
-    pair.member(0).finish_command(second, false);
+    pair.member_mut(0).finish_command(second, false);
     pair.run_ms(5);
-    assert_eq!(pair.member(1).take_command_outcome(), Some(false));
+    assert_eq!(pair.member_mut(1).take_command_outcome(), Some(false));
 }
 
 #[test]
 fn restarted_node_resets_command_numbers() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert!(send(&mut pair, "before"));
     pair.run_ms(5);
-    let (before, _) = pair.member(0).take_command().unwrap();
+    let (before, _) = pair.member_mut(0).take_command().unwrap();
     pair.sent.clear();
-    pair.start(1, identity("b", 3));
+    pair.start_as(1, identity("b", 3));
     pair.run_ms(100);
 
     assert!(send(&mut pair, "after"));
     pair.run_ms(5);
-    pair.member(0).finish_command(before, true);
+    pair.member_mut(0).finish_command(before, true);
     pair.run_ms(5);
-    assert_eq!(pair.member(0).take_command().unwrap().1, b"after");
-    assert_eq!(pair.member(1).take_command_outcome(), None);
+    assert_eq!(pair.member_mut(0).take_command().unwrap().1, b"after");
+    assert_eq!(pair.member_mut(1).take_command_outcome(), None);
 }
 
 #[test]
 fn command_is_not_sent_to_primary_of_other_release() {
     let older = Identity { log_version: 5, ..identity("a", 1) };
-    let mut pair = Pair::new(Some(older), Some(identity("b", 2)));
+    let mut pair = World::pair(Some(older), Some(identity("b", 2)));
     pair.run_ms(4_000);
     assert!(pair.happened(0, |event| event.name() == "lone_start"));
     assert!(!send(&mut pair, "drain"));

@@ -1,20 +1,21 @@
 //! Tests which decisions in a pair with a fence must wait for the peer to be powered off.
 
+use super::world::RegisterType;
 use super::*;
 use crate::register::{FencePriority, FenceRequest};
 
-impl Pair {
-    fn with_fence() -> Pair {
-        let mut pair = Pair { has_fence: true, ..Pair::default() };
-        pair.start(0, identity("a", 1));
-        pair.start(1, identity("b", 2));
+impl World {
+    fn with_fence() -> World {
+        let mut pair = World { size: 2, register: RegisterType::Fenced, ..World::default() };
+        pair.start_as(0, identity("a", 1));
+        pair.start_as(1, identity("b", 2));
         pair
     }
 
     /// Returns a pair in which a has just added a restarted b to the in-sync set, with that heartbeat still in flight.
-    fn adding_backup() -> Pair {
-        let mut pair = Pair::with_fence().form();
-        pair.start(1, identity("b", 3));
+    fn adding_backup() -> World {
+        let mut pair = World::with_fence().form();
+        pair.start_as(1, identity("b", 3));
         pair.run_ms(1_100);
         (0..2).for_each(|side| pair.reports[side].transfer = Transfer::Complete);
         pair.run_ms(20);
@@ -47,7 +48,7 @@ impl Pair {
 
 #[test]
 fn takeover_waits_until_silent_primary_is_fenced() {
-    let mut pair = Pair::with_fence().form();
+    let mut pair = World::with_fence().form();
     pair.members[0] = None;
     pair.run_ms(500);
     assert_eq!(pair.role(1), Role::Backup);
@@ -64,8 +65,8 @@ fn takeover_waits_until_silent_primary_is_fenced() {
 
 #[test]
 fn gate_stays_closed_until_silent_backup_is_fenced() {
-    let mut pair = Pair::with_fence().form();
-    pair.cut = [ALL; 2];
+    let mut pair = World::with_fence().form();
+    pair.cut.fill(ALL);
     pair.run_ms(500);
     assert_eq!(pair.role(0), CONFIRMED);
     assert_eq!(pair.role(1), Role::Backup, "neither node may proceed before the other is fenced");
@@ -76,11 +77,11 @@ fn gate_stays_closed_until_silent_backup_is_fenced() {
 
 #[test]
 fn fence_is_canceled_if_peer_responds_in_time() {
-    let mut pair = Pair::with_fence().form();
-    pair.cut = [ALL; 2];
+    let mut pair = World::with_fence().form();
+    pair.cut.fill(ALL);
     pair.run_ms(500);
     let requests = [0, 1].map(|side| pair.fence_request(side).unwrap());
-    pair.cut = [NONE; 2];
+    pair.cut.fill(NONE);
     pair.run_ms(50);
     assert!(requests.iter().all(FenceRequest::is_canceled));
     assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
@@ -88,8 +89,8 @@ fn fence_is_canceled_if_peer_responds_in_time() {
 
 #[test]
 fn restarted_peer_is_not_fenced() {
-    let mut pair = Pair::with_fence().form();
-    pair.start(0, identity("a", 3));
+    let mut pair = World::with_fence().form();
+    pair.start_as(0, identity("a", 3));
     pair.run_ms(20);
     assert_eq!(pair.role(1), OPEN);
     assert!(pair.fence_request(1).is_none());
@@ -98,10 +99,10 @@ fn restarted_peer_is_not_fenced() {
 #[test]
 fn gate_stays_closed_if_lan_fails_shortly_after_link() {
     for lag_ms in (0..50).step_by(5) {
-        let mut pair = Pair::with_fence().form();
-        pair.cut = [LINKS; 2];
+        let mut pair = World::with_fence().form();
+        pair.cut.fill(LINKS);
         pair.run_ms(lag_ms);
-        pair.cut = [ALL; 2];
+        pair.cut.fill(ALL);
         pair.run_ms(500);
         assert_eq!(pair.role(1), Role::Backup, "lag of {lag_ms} ms");
         for succeeds in [false, true] {
@@ -116,15 +117,15 @@ fn gate_stays_closed_if_lan_fails_shortly_after_link() {
 #[test]
 fn gate_stays_closed_for_backup_last_seen_joining() {
     for lag_ms in [0, 40] {
-        let mut pair = Pair::adding_backup();
+        let mut pair = World::adding_backup();
         // Node b learns late that it is in sync, and a never receives its reply.
         let in_flight = std::mem::take(&mut pair.sent);
-        pair.cut = [ALL, LINKS];
+        (pair.cut[0], pair.cut[1]) = (ALL, LINKS);
         pair.run_ms(lag_ms);
-        pair.cut = [NONE, ALL];
+        (pair.cut[0], pair.cut[1]) = (NONE, ALL);
         pair.sent = in_flight;
         pair.run_ms(1);
-        pair.cut = [ALL; 2];
+        pair.cut.fill(ALL);
         pair.run_ms(500);
         assert_eq!(pair.role(1), Role::Backup);
         pair.begin_fence(0);
@@ -136,11 +137,11 @@ fn gate_stays_closed_for_backup_last_seen_joining() {
 #[test]
 fn backup_does_not_acknowledge_removal_while_fencing() {
     for succeeds in [true, false] {
-        let mut pair = Pair::with_fence().form();
-        pair.cut = [ALL, NONE];
+        let mut pair = World::with_fence().form();
+        (pair.cut[0], pair.cut[1]) = (ALL, NONE);
         pair.run_ms(500);
         pair.begin_fence(1);
-        pair.cut = [LINKS; 2];
+        pair.cut.fill(LINKS);
         pair.run_ms(500);
         assert_eq!(pair.role(0), CONFIRMED);
         pair.end_fence(1, succeeds);
@@ -151,27 +152,27 @@ fn backup_does_not_acknowledge_removal_while_fencing() {
 
 #[test]
 fn node_does_not_start_alone_while_peer_fences_it() {
-    let mut pair = Pair { cut: [LINKS; 2], ..Pair::with_fence() };
+    let mut pair = World { cut: [LINKS; 3], ..World::with_fence() };
     pair.run_ms(50);
     pair.members[0] = None;
     pair.run_ms(3_200);
     pair.begin_fence(1);
     // The fence command has found node a powered off, but has not exited yet.
-    pair.start(0, identity("a", 3));
+    pair.start_as(0, identity("a", 3));
     pair.run_ms(3_200);
     assert_eq!(pair.role(0), Role::Spare);
 }
 
 #[test]
 fn stale_view_does_not_make_stateless_node_a_backup() {
-    let mut pair = Pair::with_fence().form();
-    pair.cut = [ALL; 2];
+    let mut pair = World::with_fence().form();
+    pair.cut.fill(ALL);
     pair.reports[1].log_rejected = true;
     pair.run_ms(10);
     pair.reports[1].log_rejected = false;
     pair.run_ms(3_200);
     assert!(pair.happened(1, |event| matches!(event, Event::FreshStart { .. })));
-    pair.cut = [NONE, ALL];
+    (pair.cut[0], pair.cut[1]) = (NONE, ALL);
     pair.run_ms(50);
     assert_eq!(pair.role(1), Role::Spare);
 }

@@ -2,18 +2,20 @@
 
 use super::*;
 
-fn shared() -> Pair {
-    Pair::with_configs(
+fn shared() -> World {
+    World::pair_with(
         [(); 2].map(|()| MemberConfig { shared_path: true, ..MemberConfig::default() }),
     )
     .form()
 }
 
-fn run(pair: &mut Pair, ms: u64, connected: [bool; 2]) {
+fn run(pair: &mut World, ms: u64, connected: [bool; 2]) {
     for _ in 0..ms {
         pair.run_ms(1);
         for (member, is_connected) in pair.members.iter_mut().zip(connected) {
-            member.iter_mut().for_each(|it| it.note_connectivity(pair.now_us, is_connected));
+            member
+                .iter_mut()
+                .for_each(|member| member.note_connectivity(pair.now_us, is_connected));
         }
     }
 }
@@ -22,13 +24,13 @@ fn run(pair: &mut Pair, ms: u64, connected: [bool; 2]) {
 fn unplugged_node_yields_although_the_gateway_returns_before_the_peer() {
     for side in 0..2 {
         let mut pair = shared();
-        pair.cut = [ALL; 2];
+        pair.cut.fill(ALL);
         run(&mut pair, 60, [side != 0, side != 1]);
         assert_eq!(pair.role(1 - side), OPEN);
         run(&mut pair, 5_000, [side != 0, side != 1]);
         run(&mut pair, 1_500, [true; 2]);
         assert!(pair.directive(side).silent && pair.role(side) != OPEN);
-        pair.cut = [NONE; 2];
+        pair.cut.fill(NONE);
         run(&mut pair, 50, [true; 2]);
         assert!(matches!(pair.role(side), Role::Spare | Role::Joining));
     }
@@ -37,10 +39,10 @@ fn unplugged_node_yields_although_the_gateway_returns_before_the_peer() {
 #[test]
 fn switch_outage_changes_no_role() {
     let mut pair = shared();
-    pair.cut = [ALL; 2];
+    pair.cut.fill(ALL);
     (0..2).for_each(|side| pair.note_carrier(side, false));
     run(&mut pair, 5_000, [false; 2]);
-    pair.cut = [NONE; 2];
+    pair.cut.fill(NONE);
     (0..2).for_each(|side| pair.note_carrier(side, true));
     run(&mut pair, 50, [true; 2]);
     assert!(matches!(pair.role(0), Role::Primary(_)) && !pair.directive(0).silent);
@@ -50,7 +52,7 @@ fn switch_outage_changes_no_role() {
 #[test]
 fn backup_that_cannot_receive_does_not_block_the_primary() {
     let mut pair = shared();
-    pair.cut = [ALL, NONE];
+    (pair.cut[0], pair.cut[1]) = (ALL, NONE);
     run(&mut pair, 200, [true, false]);
     assert_eq!(pair.roles(), (OPEN, Role::Backup));
 }
@@ -58,7 +60,7 @@ fn backup_that_cannot_receive_does_not_block_the_primary() {
 #[test]
 fn conflict_delays_a_cold_start_but_not_a_takeover() {
     let config = MemberConfig { vip_probe_us: Some(300_000), ..MemberConfig::default() };
-    let mut pair = Pair::with_configs([config.clone(), config]);
+    let mut pair = World::pair_with([config.clone(), config]);
     for _ in 0..50 {
         pair.run_ms(100);
         pair.reports[0].conflict_us = Some(pair.now_us);

@@ -6,34 +6,22 @@ use super::*;
 /// Half the detection timeout, plus half a heartbeat interval for the phase offset between the nodes.
 const BOUND_MS: u64 = 28;
 
-impl Pair {
-    fn started_with_links(links: [u8; 2]) -> Pair {
-        Pair::with_configs(links.map(|links| MemberConfig { links, ..MemberConfig::default() }))
+impl World {
+    fn started_with_links(links: [u8; 2]) -> World {
+        World::pair_with(links.map(|links| MemberConfig { links, ..MemberConfig::default() }))
     }
 
-    fn with_links(links: [u8; 2]) -> Pair {
-        let mut pair = Pair::started_with_links(links);
+    fn with_links(links: [u8; 2]) -> World {
+        let mut pair = World::started_with_links(links);
         pair.run_ms(200);
         assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
         pair.events = Default::default();
         pair
     }
 
-    /// Runs until `until` returns true, and returns the elapsed milliseconds.
-    #[track_caller]
-    fn run_until(&mut self, until: impl Fn(&Pair) -> bool) -> u64 {
-        for ms in 0..1_000 {
-            if until(self) {
-                return ms;
-            }
-            self.run_ms(1);
-        }
-        panic!("condition not met within one second");
-    }
-
     /// Returns the link on which each node sends its log traffic.
     fn links(&self) -> [Link; 2] {
-        self.directives.map(|directive| directive.unwrap().logs[0].unwrap().link)
+        [0, 1].map(|side| self.log(side).unwrap().link)
     }
 
     /// Asserts that both nodes kept their roles and logged only link events.
@@ -55,19 +43,19 @@ impl Pair {
 
 #[test]
 fn pair_stays_on_first_link() {
-    let mut pair = Pair::with_links([2, 2]);
+    let mut pair = World::with_links([2, 2]);
     pair.run_ms(5_000);
     assert_eq!(pair.links(), [Link::First; 2]);
-    assert_eq!(pair.events, [Vec::new(), Vec::new()]);
+    assert_eq!(pair.events[..2], [Vec::new(), Vec::new()]);
     assert_eq!(pair.status(0).counters.link_changes, 0);
 }
 
 #[test]
 fn link_failover_takes_half_a_timeout_and_logs_once() {
     for moment_ms in 0..10 {
-        let mut pair = Pair::with_links([2, 2]);
+        let mut pair = World::with_links([2, 2]);
         pair.run_ms(moment_ms);
-        pair.cut = [FIRST; 2];
+        pair.cut.fill(FIRST);
         let after_ms = pair.run_until(|pair| pair.links() == [Link::Second; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
@@ -83,13 +71,13 @@ fn link_failover_takes_half_a_timeout_and_logs_once() {
             assert!(!peer.link.heard && peer.second_link.unwrap().heard);
         }
         // When the first link recovers, the log stays on the second link.
-        pair.cut = [NONE; 2];
+        pair.cut.fill(NONE);
         pair.run_ms(1_000);
         pair.assert_roles_unchanged();
         assert_eq!(pair.links(), [Link::Second; 2]);
-        assert!(pair.events.iter().all(|events| events.len() == 2), "{:?}", pair.events);
+        assert!(pair.events[..2].iter().all(|events| events.len() == 2), "{:?}", pair.events);
         // The log moves back only when the second link fails.
-        pair.cut = [SECOND; 2];
+        pair.cut.fill(SECOND);
         let after_ms = pair.run_until(|pair| pair.links() == [Link::First; 2]);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
         pair.run_ms(1_000);
@@ -100,7 +88,7 @@ fn link_failover_takes_half_a_timeout_and_logs_once() {
 #[test]
 fn one_way_link_failure_moves_only_affected_sender() {
     for from in 0..2 {
-        let mut pair = Pair::with_links([2, 2]);
+        let mut pair = World::with_links([2, 2]);
         pair.cut[from] = FIRST;
         let after_ms = pair.run_until(|pair| pair.links()[from] == Link::Second);
         assert!(after_ms <= BOUND_MS, "{after_ms} ms");
@@ -114,7 +102,7 @@ fn one_way_link_failure_moves_only_affected_sender() {
 
 #[test]
 fn one_working_direction_per_link_is_enough() {
-    let mut pair = Pair::with_links([2, 2]);
+    let mut pair = World::with_links([2, 2]);
     pair.cut[0] = FIRST;
     pair.run_ms(100);
     pair.cut[1] = SECOND;
@@ -126,8 +114,8 @@ fn one_working_direction_per_link_is_enough() {
 #[test]
 fn losing_all_links_removes_backup() {
     for (links, paths) in [(1, FIRST), (2, LINKS)] {
-        let mut pair = Pair::with_links([links; 2]);
-        pair.cut = [paths; 2];
+        let mut pair = World::with_links([links; 2]);
+        pair.cut.fill(paths);
         let after_ms = pair.run_until(|pair| pair.role(0) == OPEN);
         assert!((50..=70).contains(&after_ms), "{after_ms} ms");
         let removed = |event: &Event| {
@@ -141,9 +129,9 @@ fn losing_all_links_removes_backup() {
 
 #[test]
 fn alternating_link_failures_keep_pair_in_sync() {
-    let mut pair = Pair::with_links([2, 2]);
+    let mut pair = World::with_links([2, 2]);
     for round in 0..40 {
-        pair.cut = if round % 2 == 0 { [FIRST; 2] } else { [SECOND; 2] };
+        pair.cut.fill(if round % 2 == 0 { FIRST } else { SECOND });
         pair.run_ms(30 + round * 7 % 40);
     }
     let changes = pair.status(0).counters.link_changes;
@@ -153,11 +141,11 @@ fn alternating_link_failures_keep_pair_in_sync() {
 
 #[test]
 fn flapping_link_causes_one_link_change() {
-    let mut pair = Pair::with_links([2, 2]);
+    let mut pair = World::with_links([2, 2]);
     for _ in 0..40 {
-        pair.cut = [FIRST; 2];
+        pair.cut.fill(FIRST);
         pair.run_ms(40);
-        pair.cut = [NONE; 2];
+        pair.cut.fill(NONE);
         pair.run_ms(40);
     }
     pair.assert_roles_unchanged();
@@ -166,9 +154,9 @@ fn flapping_link_causes_one_link_change() {
 
 #[test]
 fn link_is_kept_while_log_is_confirmed() {
-    let mut pair = Pair::with_links([2, 2]);
+    let mut pair = World::with_links([2, 2]);
     // Heartbeats on the first link are stuck in a long queue, but the log sent on it is still being confirmed.
-    pair.cut = [FIRST; 2];
+    pair.cut.fill(FIRST);
     for _ in 0..40 {
         pair.reports[0].unconfirmed_since_us[0] = Some(pair.now_us);
         pair.run_ms(1);
@@ -185,7 +173,7 @@ fn link_is_kept_while_log_is_confirmed() {
 
 #[test]
 fn single_link_peer_is_reached_on_first_link() {
-    let mut pair = Pair::with_links([2, 1]);
+    let mut pair = World::with_links([2, 1]);
     pair.run_ms(1_000);
     assert_eq!(pair.links(), [Link::First; 2]);
     assert_eq!(pair.status(0).counters.link_changes, 0);
@@ -193,8 +181,8 @@ fn single_link_peer_is_reached_on_first_link() {
 
 #[test]
 fn pair_forms_if_one_link_never_works() {
-    let mut pair = Pair::started_with_links([2, 2]);
-    pair.cut = [FIRST; 2];
+    let mut pair = World::started_with_links([2, 2]);
+    pair.cut.fill(FIRST);
     pair.run_ms(500);
     assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
     assert_eq!(pair.links(), [Link::Second; 2]);

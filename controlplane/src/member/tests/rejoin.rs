@@ -3,20 +3,20 @@
 use super::*;
 
 /// Returns a pair in which a has died and restarted, while b is serving alone.
-fn with_restarted_node() -> Pair {
-    let mut pair = Pair::formed();
+fn with_restarted_node() -> World {
+    let mut pair = World::formed_pair();
     pair.members[0] = None;
     pair.run_ms(200);
     assert_eq!(pair.role(1), OPEN);
-    pair.start(0, identity("a", 7));
+    pair.start_as(0, identity("a", 7));
     pair.run_ms(100);
     pair
 }
 
 /// Returns a pair in which b has closed its gate for a, which is not yet in sync.
-fn with_transferred_state() -> Pair {
+fn with_transferred_state() -> World {
     let mut pair = with_restarted_node();
-    pair.reports = [Report { transfer: Transfer::Complete, ..Report::default() }; 2];
+    pair.reports.fill(Report { transfer: Transfer::Complete, ..Report::default() });
     pair.run_ms(20);
     assert_eq!(pair.role(1), CONFIRMED);
     pair
@@ -71,7 +71,7 @@ fn node_stalled_while_being_added_does_not_take_over() {
     let queued = pair.sent.clone();
     pair.run_ms(500);
     assert_eq!(pair.role(1), OPEN);
-    (pair.members, pair.sent) = ([stalled, None], queued);
+    (pair.members, pair.sent) = ([stalled, None, None], queued);
     pair.run_ms(500);
     assert_eq!(pair.role(0), Role::Backup, "a must not take over with a stale state");
 }
@@ -84,14 +84,14 @@ fn isolated_spare_starts_fresh_then_yields_to_primary() {
     pair.run_ms(20);
     assert_eq!(pair.role(0), Role::Spare);
     // All paths are down, but the primary is still running.
-    pair.cut = [ALL; 2];
-    pair.reports = [Report::default(); 2];
+    pair.cut.fill(ALL);
+    pair.reports.fill(Report::default());
     pair.run_ms(MemberConfig::default().lone_start_us / 1000 - 100);
     assert_eq!(pair.role(0), Role::Spare);
     pair.run_ms(200);
     assert_eq!(pair.role(0), OPEN);
     assert!(pair.directive(0).epoch < serving);
-    pair.cut = [NONE; 2];
+    pair.cut.fill(NONE);
     pair.run_ms(50);
     let role = pair.role(0);
     assert!(
@@ -107,7 +107,7 @@ fn spare_and_restarted_primary_pair_in_later_epoch() {
     let before = pair.directive(0).epoch;
     pair.command(0, &RoleCommand::Drain).unwrap();
     pair.run_ms(20);
-    pair.start(1, identity("b", 8));
+    pair.start_as(1, identity("b", 8));
     pair.run_ms(50);
     pair.command(0, &RoleCommand::Undrain).unwrap();
     for _ in 0..50 {
@@ -151,12 +151,12 @@ fn join_retry_uses_new_epoch_after_backoff() {
 
 #[test]
 fn node_with_different_config_is_not_admitted() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.members[0] = None;
     pair.run_ms(200);
     let config = Manifest::new("shards = 8\n");
     let other = Identity { config, ..identity("a", 7) };
-    pair.start(0, other);
+    pair.start_as(0, other);
     pair.run_ms(5_000);
     assert_eq!(pair.role(0), Role::Spare);
     assert_eq!(pair.log(1), None);
@@ -164,7 +164,7 @@ fn node_with_different_config_is_not_admitted() {
 
 #[test]
 fn flapping_peer_is_admitted_with_growing_backoff() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.reports[0].transfer = Transfer::Complete;
     for _ in 0..20_000 {
         pair.run_ms(1);
@@ -179,7 +179,7 @@ fn flapping_peer_is_admitted_with_growing_backoff() {
 
 #[test]
 fn restarted_nodes_form_pair_immediately() {
-    let mut pair = Pair::serving_alone();
+    let mut pair = World::serving_alone();
     let changed = |identity| Identity { config: Manifest::new("shards = 8\n"), ..identity };
     pair.start_with(1, MemberConfig::default(), changed(identity("b", 2)), 0);
     pair.run_ms(500);

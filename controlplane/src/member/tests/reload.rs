@@ -9,20 +9,20 @@ fn offer(config: &str) -> Offer {
     Offer::new(Manifest::new(config), Manifest::new("c0ffee 12 index.html\n"))
 }
 
-fn read(pair: &mut Pair, side: usize, config: &str) {
+fn read(pair: &mut World, side: usize, config: &str) {
     let now_us = pair.now_us;
-    pair.member(side).offer(now_us, offer(config));
+    pair.member_mut(side).offer(now_us, offer(config));
 }
 
 /// Returns the number of the settings in effect on each node.
-fn settings(pair: &Pair) -> [u64; 2] {
-    pair.directives.map(|directive| directive.unwrap().settings)
+fn settings(pair: &World) -> [u64; 2] {
+    [0, 1].map(|side| pair.directive(side).settings)
 }
 
 #[test]
 fn config_takes_effect_after_both_nodes_reload() {
     for first in [0, 1] {
-        let mut pair = Pair::formed();
+        let mut pair = World::formed_pair();
         read(&mut pair, first, "new\n");
         pair.run_ms(100);
         assert_eq!(settings(&pair), [0, 0]);
@@ -41,7 +41,7 @@ fn config_takes_effect_after_both_nodes_reload() {
 
 #[test]
 fn conflicting_offer_is_shown_as_diff() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     read(&mut pair, 0, "a = 1\nb = 2\n");
     read(&mut pair, 1, "a = 1\nb = 3\n");
     pair.run_ms(100);
@@ -59,9 +59,9 @@ fn conflicting_offer_is_shown_as_diff() {
 
 #[test]
 fn file_found_at_startup_waits_even_for_a_dead_node() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     let now_us = pair.now_us;
-    pair.member(1).offer(now_us, Offer { waits_for_all: true, ..offer("outdated\n") });
+    pair.member_mut(1).offer(now_us, Offer { waits_for_all: true, ..offer("outdated\n") });
     pair.members[0] = None;
     pair.sent.clear();
     pair.run_ms(500);
@@ -71,7 +71,7 @@ fn file_found_at_startup_waits_even_for_a_dead_node() {
 
 #[test]
 fn new_primary_adopts_its_pending_offer() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     read(&mut pair, 1, "new\n");
     pair.run_ms(100);
     pair.members[0] = None;
@@ -80,11 +80,11 @@ fn new_primary_adopts_its_pending_offer() {
     assert_eq!(pair.role(1), OPEN);
     assert_eq!(pair.directive(1).settings, offer("new\n").number());
     // Node a restarts with the old file, and joins once it has read the new one.
-    pair.members[0] = Pair::new(Some(identity("a", 3)), None).members[0].take();
+    pair.members[0] = World::pair(Some(identity("a", 3)), None).members[0].take();
     pair.run_ms(2_000);
     assert!(pair.happened(0, |event| matches!(event, Event::Refused { .. })));
     read(&mut pair, 0, "new\n");
-    pair.reports = [Transfer::Complete; 2].map(|transfer| Report { transfer, ..Report::default() });
+    pair.reports.fill(Report { transfer: Transfer::Complete, ..Report::default() });
     pair.run_ms(100);
     pair.reports[1].transfer = Transfer::Settled;
     pair.run_ms(3_000);
@@ -100,9 +100,9 @@ fn offer_is_not_sent_to_previous_release() {
     };
     let mut new = identity("a", 1);
     (new.log_version, new.older) = (2, vec![older]);
-    let mut pair = Pair::new(Some(new), Some(identity("b", 2)));
+    let mut pair = World::pair(Some(new), Some(identity("b", 2)));
     read(&mut pair, 0, "new\n");
-    // The previous release would reject a heartbeat with an unknown field, and `Pair` panics on rejections.
+    // The previous release would reject a heartbeat with an unknown field, and `World` panics on rejections.
     pair.run_ms(100);
     assert!(pair.status(1).peers[0].link.heard);
     let heartbeat = pair.member(1).peers[PeerIndex(0)].heartbeat().unwrap();
@@ -110,18 +110,18 @@ fn offer_is_not_sent_to_previous_release() {
 }
 
 /// Returns a pair in which node b has restarted with node a's offer, and waits for the switchover.
-fn awaiting_switchover() -> Pair {
+fn awaiting_switchover() -> World {
     let running = |name, incarnation, config| {
         let config = Manifest::new(config);
         Identity { log_version: 7, config, ..identity(name, incarnation) }
     };
-    let mut pair = Pair::new(Some(running("a", 1, "old\n")), None);
-    pair.member(0).share_source(Manifest::new("old\n"));
+    let mut pair = World::pair(Some(running("a", 1, "old\n")), None);
+    pair.member_mut(0).share_source(Manifest::new("old\n"));
     pair.run_ms(3_100);
     let now_us = pair.now_us;
-    pair.member(0).offer(now_us, Offer { needs_switchover: true, ..offer("new\n") });
-    pair.start(1, running("b", 2, "new\n"));
-    pair.member(1).share_source(Manifest::new("new\n"));
+    pair.member_mut(0).offer(now_us, Offer { needs_switchover: true, ..offer("new\n") });
+    pair.start_as(1, running("b", 2, "new\n"));
+    pair.member_mut(1).share_source(Manifest::new("new\n"));
     pair.run_ms(500);
     assert_eq!(pair.member(0).need(), Some(&Need::Approval));
     assert_eq!(pair.member(1).need(), None);
@@ -132,7 +132,7 @@ fn awaiting_switchover() -> Pair {
 fn successor_that_reverts_its_file_follows_the_primary() {
     let mut pair = awaiting_switchover();
     let now_us = pair.now_us;
-    pair.member(1).offer(now_us, Offer { needs_switchover: true, ..offer("old\n") });
+    pair.member_mut(1).offer(now_us, Offer { needs_switchover: true, ..offer("old\n") });
     pair.run_ms(100);
     assert_eq!(pair.member(0).need(), None);
     assert_eq!(pair.member(0).reload_view().waits_for.len(), 1);

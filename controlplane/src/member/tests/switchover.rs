@@ -5,7 +5,7 @@ use crate::identity::LegacyManifests;
 
 #[test]
 fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert_eq!(pair.command(0, &SWITCHOVER), Ok(Accepted::Began { attempt: 1 }));
     pair.run_ms(5);
     let directive = pair.directive(0);
@@ -40,7 +40,7 @@ fn switchover_quiesces_and_keeps_both_nodes_in_sync() {
 #[test]
 fn either_node_may_die_after_register_change() {
     for dead in [0, 1] {
-        let mut pair = Pair::formed();
+        let mut pair = World::formed_pair();
         assert!(pair.command(0, &SWITCHOVER).is_ok());
         pair.reports[0].quiesced = true;
         while pair.directive(0).role != Role::Backup {
@@ -55,7 +55,7 @@ fn either_node_may_die_after_register_change() {
 
 #[test]
 fn switchover_fails_if_backup_does_not_confirm() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert!(pair.command(0, &SWITCHOVER).is_ok());
     assert_eq!(pair.command(0, &SWITCHOVER), Err(RoleCommandError::Busy));
     pair.run_ms(110);
@@ -72,7 +72,7 @@ fn switchover_fails_if_backup_does_not_confirm() {
 
 #[test]
 fn primary_keeps_serving_while_backup_catches_up() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     pair.reports[1].log_applied = false;
     pair.run_ms(20);
     assert!(pair.command(0, &SWITCHOVER).is_ok());
@@ -92,7 +92,7 @@ fn primary_keeps_serving_while_backup_catches_up() {
 
 #[test]
 fn invalid_commands_are_rejected_with_reason() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     let to = |name| RoleCommand::Switchover { to: Some(NodeName::new(name).unwrap()) };
     let primary = Some(NodeName::new("a").unwrap());
     assert_eq!(pair.command(1, &SWITCHOVER), Err(RoleCommandError::NotPrimary { primary }));
@@ -102,11 +102,11 @@ fn invalid_commands_are_rejected_with_reason() {
     let node = NodeName::new("c").unwrap();
     assert_eq!(pair.command(0, &to("c")), Err(RoleCommandError::UnknownNode { node }));
     let peer = NodeName::new("b").unwrap();
-    pair.cut = [LAN; 2];
+    pair.cut.fill(LAN);
     pair.run_ms(200);
     assert_eq!(pair.role(0), CONFIRMED);
     assert_eq!(pair.command(0, &to("b")), Err(RoleCommandError::PeerUnreachable { peer }));
-    pair.cut = [NONE; 2];
+    pair.cut.fill(NONE);
     pair.members[1] = None;
     pair.run_ms(200);
     assert_eq!(
@@ -118,7 +118,7 @@ fn invalid_commands_are_rejected_with_reason() {
 
 #[test]
 fn drained_backup_stays_out_until_undrained() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert_eq!(pair.command(1, &RoleCommand::Drain), Ok(Accepted::Done));
     pair.run_ms(3_000);
     assert_eq!(pair.roles(), (OPEN, Role::Spare));
@@ -131,9 +131,9 @@ fn drained_backup_stays_out_until_undrained() {
     assert_eq!(pair.command(1, &RoleCommand::Undrain), Ok(Accepted::NothingToDo));
 }
 
-fn switching_over_to_fewer_workers() -> Pair {
+fn switching_over_to_fewer_workers() -> World {
     let b = Identity { workers: 1, ..identity("b", 2) };
-    let mut pair = Pair::new(Some(identity("a", 1)), Some(b)).form();
+    let mut pair = World::pair(Some(identity("a", 1)), Some(b)).form();
     assert!(pair.command(0, &SWITCHOVER).is_ok());
     pair
 }
@@ -151,7 +151,7 @@ fn successor_drained_during_switchover_keeps_state() {
 
 #[test]
 fn drained_primary_switches_over_before_leaving() {
-    let mut pair = Pair::formed();
+    let mut pair = World::formed_pair();
     assert_eq!(pair.command(0, &RoleCommand::Drain), Ok(Accepted::Began { attempt: 1 }));
     pair.reports[0].quiesced = true;
     pair.run_ms(20);
@@ -180,13 +180,13 @@ fn old_primary_rejoins_successor_with_fewer_workers() {
 }
 
 /// Returns a pair in which a serves alone, and b has a different log version and snapshot version `snapshots`.
-fn upgraded(snapshots: u16) -> Pair {
+fn upgraded(snapshots: u16) -> World {
     upgraded_to(Identity { log_version: 2, snapshot_version: snapshots, ..identity("b", 2) })
 }
 
-fn upgraded_to(b: Identity) -> Pair {
-    let mut pair = Pair::serving_alone();
-    pair.start(1, b);
+fn upgraded_to(b: Identity) -> World {
+    let mut pair = World::serving_alone();
+    pair.start_as(1, b);
     pair.run_ms(500);
     assert_eq!(pair.roles(), (OPEN, Role::Spare));
     pair
@@ -219,11 +219,11 @@ fn restored_successor_keeps_state_while_primary_is_silent() {
     pair.run_ms(20);
     pair.reports[1].transfer = Transfer::Complete;
     pair.run_ms(20);
-    pair.cut = [ALL; 2];
+    pair.cut.fill(ALL);
     pair.reports[0] = Report { quiesced: true, transfer: Transfer::Complete, ..Report::default() };
     pair.run_ms(1_000);
     assert_eq!(pair.roles(), (Role::Spare, Role::Joining));
-    pair.cut = [NONE; 2];
+    pair.cut.fill(NONE);
     pair.run_ms(20);
     assert_eq!(pair.roles(), (Role::Spare, OPEN));
 }
