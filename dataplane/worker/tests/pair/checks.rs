@@ -10,8 +10,7 @@ use worker::checks::{CheckKind, Fault, Findings, PoolCheck};
 use worker::{Event, Query, Revision};
 
 use crate::cluster::assert_no_fault;
-use crate::control::RELOAD;
-use crate::world::{World, relay_config};
+use crate::world::{World, offer, relay_config};
 
 /// The name of the pool that has health checks.
 const CHECKED: &str = "checked";
@@ -156,15 +155,16 @@ fn pool_down_and_backends_unreachable_are_reported_once() {
 }
 
 /// Reloads both nodes with the same pools and the given health checks.
-fn reload(world: &mut World, number: u8, checks: &[PoolCheck]) {
+fn reload(world: &mut World, name: &str, checks: &[PoolCheck]) {
+    let offer = offer(name);
     for node in 0..2 {
         let config = relay().build().unwrap();
         let checks = Arc::new(Findings::new(checks, &config.pools));
         let content = Arc::new(Content::new([]).unwrap());
-        let settings = Arc::new(Revision { number: number.into(), config, content, checks });
+        let settings = Arc::new(Revision { number: offer.number(), config, content, checks });
         world.query(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
     }
-    world.send_command(0, number);
+    world.reload(&offer);
 }
 
 #[test]
@@ -175,17 +175,17 @@ fn reload_adds_changes_and_removes_checks() {
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![true, false], vec![true, false]));
 
-    reload(&mut world, RELOAD + 1, &[]);
+    reload(&mut world, "none", &[]);
     world.run_for(SETTLE_US);
     assert_eq!(down(&mut world, 0), [false; 2], "backends without a health check should be up");
     assert_eq!(down(&mut world, 1), [false; 2]);
 
     let slow = PoolCheck { every_us: 2 * INTERVAL_US, ..for_config(&relay()).remove(0) };
-    reload(&mut world, RELOAD + 2, std::slice::from_ref(&slow));
+    reload(&mut world, "slow", std::slice::from_ref(&slow));
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![true, false], vec![true, false]));
 
-    reload(&mut world, RELOAD + 3, &[PoolCheck { port: Some(9002), ..slow }]);
+    reload(&mut world, "other port", &[PoolCheck { port: Some(9002), ..slow }]);
     world.run_for(3 * SETTLE_US);
     assert_eq!(
         down(&mut world, 0),

@@ -8,14 +8,13 @@ use engine::wire::ethernet::{ETHERTYPE_IPV4, Header, Mac};
 use worker::{Event, FloodLimits, Ingress};
 
 use crate::client::Workload;
-use crate::control::DETECTION_US;
 use crate::neighbors::conflict_probes;
 use crate::network::Location;
 use crate::packets::{
     TEST_HOST_MAC, arp_request, echo_request, frame, syn, syn_from, tcp_segments,
 };
 use crate::rejoin::rejoin;
-use crate::world::{self, VIP, VMAC, World, shard_config};
+use crate::world::{self, DETECTION_US, VIP, VMAC, World, shard_config};
 use crate::{OPEN, kill_under_load, start_all, survive_kill};
 
 const BUFFER_LIMITS: FloodLimits = FloodLimits { max_age_us: 200_000, frames: 4096 };
@@ -195,7 +194,9 @@ fn all_data_survives_successive_failures_of_both_nodes() {
         world.run_up_to(20_000);
         kill_under_load(&mut world, 0);
         world.run(1_000_000, |world| world.role(1) == OPEN);
+        world.start(0, Workload::Upload(4_000_000));
         rejoin(&mut world, 1);
+        assert!(!world.clients[0].is_done(), "seed {seed}: the client should still be active");
         start_all(&mut world);
         let moment_us = 2_000 + world.random.below(20_000);
         world.run_for(moment_us);

@@ -12,10 +12,9 @@ use replication::Role;
 
 use crate::client::Workload;
 use crate::cluster::LOSSY;
-use crate::control::DETECTION_US;
 use crate::network::{Impairments, Location};
 use crate::packets::{TEST_HOST_MAC, TEST_HOST_V6, frame, icmpv6_frame, packet, sent_from};
-use crate::world::{self, VIP_V6, VMAC, World, own_v6, shard_config};
+use crate::world::{self, DETECTION_US, VIP_V6, VMAC, World, own_v6, shard_config};
 use crate::{OPEN, kill_under_load};
 
 /// Starts an echo, a download and an upload over IPv6 on each client, and an echo over IPv4.
@@ -83,13 +82,14 @@ fn ipv6_only_lan_carries_heartbeats() {
     let mut world = without_ipv4(50, [1, 1]);
     world.start_over_ipv6(0, Workload::Echo(400_000));
     world.run_clients();
-    // With the link down, only the heartbeats on the LAN show the backup that the primary is alive.
+    // With the link down, only heartbeats on the LAN can inform the backup of its removal. Otherwise it takes over.
     world.impairments(Impairments { link_loss: 1000, ..Impairments::default() });
     world.run_for(10 * DETECTION_US);
-    assert_eq!((world.role(1), world.is_serving(0)), (Role::Backup, true));
+    assert_eq!((world.role(1), world.is_serving(0)), (Role::Spare, true));
     let counters = world.counters(0);
     assert_eq!((counters.arp_requests, counters.gratuitous_arps), (0, 0));
     world.impairments(Impairments::default());
+    world.run(3_000_000, |world| world.role(1) == Role::Backup);
     world.start_over_ipv6(0, Workload::Download(1_500_000));
     world.run_for(10_000);
     world.kill(0);

@@ -8,7 +8,6 @@ mod capture;
 mod checks;
 mod client;
 mod cluster;
-mod control;
 mod conversations;
 mod direct;
 mod flood;
@@ -51,12 +50,11 @@ use worker::{Event, MonotonicClock, spawn};
 
 use crate::client::{Client, Workload};
 use crate::cluster::{CONFIRMED, directive};
-use crate::control::DETECTION_US;
 use crate::network::{Impairments, Location, Random};
 use crate::packets::{
     TEST_HOST_MAC, arp_request, echo_request, fragmentation_needed, frame, syn, syn_from,
 };
-use crate::world::{VIP, VMAC, World, shard_config, single_node};
+use crate::world::{DETECTION_US, VIP, VMAC, World, shard_config, single_node};
 
 const OPEN: Role = Role::Primary(GateMode::Open);
 
@@ -143,8 +141,11 @@ fn stalled_primary_steps_down_without_sending() {
         world.pause(0, 200_000);
         world.run_for(60_000);
         let before = world.network.service_tx[0].frames;
-        world.run_for(300_000);
+        let end_us = world.now_us + 300_000;
+        world.run(300_000, |world| world.role(0) != CONFIRMED);
         assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
+        world.run_for(end_us - world.now_us);
+        assert_eq!((world.role(0), world.role(1)), (Role::Backup, CONFIRMED), "seed {seed}");
         assert_eq!(
             world.network.service_tx[0].frames, before,
             "seed {seed}: the stalled node sent service frames"

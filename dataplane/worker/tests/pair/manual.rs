@@ -2,10 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use controlplane::Member;
 use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
-
-use crate::control::TestControl;
 
 /// A control plane that returns whichever directive the test has set.
 #[derive(Clone, Debug)]
@@ -41,15 +40,17 @@ impl Manual {
 /// The control plane of a test node, which is either autonomous or driven by the test.
 #[derive(Clone, Debug)]
 pub enum AnyControl {
-    Auto(TestControl),
+    /// The production control plane. It performs no key exchange here, so its link secrets are empty.
+    Member(Arc<Mutex<Member>>, LinkSecrets),
     /// Includes the link secrets as of the last poll.
     Manual(Manual, LinkSecrets),
 }
 
 impl ControlPlane for AnyControl {
     fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
-        if let AnyControl::Auto(auto) = self {
-            auto.receive(now_us, path, datagram);
+        if let AnyControl::Member(member, _) = self {
+            // The member counts rejected datagrams itself.
+            let _rejected = member.lock().unwrap().receive(now_us, path, datagram);
         }
     }
 
@@ -60,7 +61,7 @@ impl ControlPlane for AnyControl {
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         match self {
-            AnyControl::Auto(auto) => auto.poll(now_us, report, emit),
+            AnyControl::Member(member, _) => member.lock().unwrap().poll(now_us, report, emit),
             AnyControl::Manual(manual, secrets) => {
                 let mut manual = manual.0.lock().unwrap();
                 manual.1 = *report;
@@ -71,15 +72,13 @@ impl ControlPlane for AnyControl {
     }
 
     fn link_secrets(&self) -> &LinkSecrets {
-        match self {
-            AnyControl::Auto(auto) => auto.link_secrets(),
-            AnyControl::Manual(_, secrets) => secrets,
-        }
+        let (AnyControl::Member(_, secrets) | AnyControl::Manual(_, secrets)) = self;
+        secrets
     }
 
     fn next_deadline_us(&self) -> Option<u64> {
         match self {
-            AnyControl::Auto(auto) => auto.next_deadline_us(),
+            AnyControl::Member(member, _) => Some(member.lock().unwrap().next_deadline_us()),
             AnyControl::Manual(..) => None,
         }
     }

@@ -76,7 +76,14 @@ fn failure_of_a_joining_node_does_not_affect_clients() {
         kill_under_load(&mut world, 0);
         world.run(1_000_000, |world| world.role(1) == OPEN);
         world.restart(0, 1);
-        world.run_up_to(40_000);
+        world.run(1_000_000, |world| world.role(0) == Role::Joining);
+        if seed % 4 == 0 {
+            // The gate waits for the joining node only briefly, so a random time would miss that stage.
+            world.run(1_000_000, |world| world.role(1) == CONFIRMED);
+            assert_eq!(world.role(0), Role::Joining, "seed {seed}");
+        } else {
+            world.run_up_to(2_000);
+        }
         world.kill(0);
         world.run_clients();
         rejoin(&mut world, 1);

@@ -9,11 +9,10 @@ use replication::Role;
 use worker::{Query, Revision};
 
 use crate::client::Workload;
-use crate::control::{RELOAD, SWITCH_OVER};
 use crate::start_all;
-use crate::world::{World, shard_config};
+use crate::world::{World, offer, shard_config};
 
-const NUMBER: u8 = RELOAD + 7;
+const NEW: &str = "new configuration";
 
 /// Returns a configuration without the discard service, and with a modified echo service that follows a new service.
 fn changed() -> SettingsBuilder {
@@ -25,11 +24,11 @@ fn changed() -> SettingsBuilder {
     config
 }
 
-fn register_settings(world: &mut World, node: usize, number: u8, config: SettingsBuilder) {
+fn register_settings(world: &mut World, node: usize, config: SettingsBuilder) {
     let content = Arc::new(Content::new([]).unwrap());
     let checks = Arc::default();
     let settings =
-        Revision { number: number.into(), config: config.build().unwrap(), content, checks };
+        Revision { number: offer(NEW).number(), config: config.build().unwrap(), content, checks };
     let settings = Arc::new(settings);
     world.query(node, |done: Sender<()>| Query::Settings(Arc::clone(&settings), done));
 }
@@ -46,16 +45,15 @@ fn reload_under_load_survives_primary_failure_at_any_time() {
         start_all(&mut world);
         world.start(0, Workload::Upload(60_000));
         world.run_for(3_000);
-        (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, changed()));
-        world.send_command(0, NUMBER);
+        (0..2).for_each(|node| register_settings(&mut world, node, changed()));
+        world.reload(&offer(NEW));
         world.run_for(after_us);
         world.kill(0);
         // A reload that has reached some of the shards must reach all of them.
-        world.send_command(1, NUMBER);
         world.run(1_000_000, |world| world.is_serving(1));
         // Existing connections to port 9 keep their original service until they end.
         world.run_clients();
-        assert_eq!(settings(&mut world, 1), [u64::from(NUMBER); 4], "after {after_us} us");
+        assert_eq!(settings(&mut world, 1), [offer(NEW).number(); 4], "after {after_us} us");
         world.start(1, Workload::Echo(20_000));
         world.run_clients();
     }
@@ -64,10 +62,12 @@ fn reload_under_load_survives_primary_failure_at_any_time() {
 #[test]
 fn joining_node_receives_retired_services() {
     let mut world = World::new(72, 3);
+    // A backup that fails within ten seconds could rejoin only after a backoff, which outlasts the clients.
+    world.run_for(10_000_000);
     start_all(&mut world);
     world.start(0, Workload::Upload(10_000_000));
-    (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, changed()));
-    world.send_command(0, NUMBER);
+    (0..2).for_each(|node| register_settings(&mut world, node, changed()));
+    world.reload(&offer(NEW));
     world.run_for(2_000);
     world.kill(1);
     world.run_for(60_000);
@@ -75,7 +75,7 @@ fn joining_node_receives_retired_services() {
     world.restart_with(1, 1, changed());
     world.run(5_000_000, |world| world.role(1) == Role::Backup);
     world.run_for(1_000);
-    world.send_command(0, SWITCH_OVER);
+    world.begin_switchover(0);
     world.run(1_000_000, |world| world.is_serving(1));
     assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
     world.run_clients();
@@ -90,8 +90,8 @@ fn connections_survive_a_change_of_service_port() {
     world.run_for(3_000);
     let mut moved = shard_config();
     moved.services.iter_mut().for_each(|service| service.port += 1000);
-    (0..2).for_each(|node| register_settings(&mut world, node, NUMBER, moved.clone()));
-    world.send_command(0, NUMBER);
+    (0..2).for_each(|node| register_settings(&mut world, node, moved.clone()));
+    world.reload(&offer(NEW));
     world.run_for(100);
     assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
     world.run_clients();
@@ -101,9 +101,9 @@ fn connections_survive_a_change_of_service_port() {
 fn backup_with_unknown_settings_leaves_without_outage() {
     let mut world = World::new(73, 2);
     start_all(&mut world);
-    register_settings(&mut world, 0, NUMBER, changed());
-    world.send_command(0, NUMBER);
+    register_settings(&mut world, 0, changed());
+    world.reload(&offer(NEW));
     world.run(1_000_000, |world| world.role(1) == Role::Spare);
     world.run_clients();
-    assert_eq!(settings(&mut world, 0), [u64::from(NUMBER); 4]);
+    assert_eq!(settings(&mut world, 0), [offer(NEW).number(); 4]);
 }

@@ -5,14 +5,13 @@ use worker::Event;
 
 use crate::client::Workload;
 use crate::cluster::{CONFIRMED, LOSSY};
-use crate::control::{SWITCH_OVER, SWITCH_OVER_BY_SNAPSHOT};
 use crate::network::Impairments;
-use crate::world::World;
+use crate::world::{HEARTBEAT_US, World, offer};
 use crate::{OPEN, kill_under_load, start_all};
 
 /// Switches over from node `from` to its peer.
 fn switch_over(world: &mut World, from: usize) {
-    world.send_command(from, SWITCH_OVER);
+    world.begin_switchover(from);
     world.run(200_000, |world| world.role(from) == Role::Backup);
     world.run(200_000, |world| world.is_serving(1 - from));
     assert_eq!(world.role(1 - from), CONFIRMED);
@@ -26,6 +25,8 @@ fn switch_back_and_forth(seed: u64, workers: [u16; 2], impairments: Impairments)
         // Wait until forwarded frames have arrived, because they are never forwarded twice.
         let moment_us = 600 + world.random.below(3_000);
         world.run_for(moment_us);
+        // The primary waits for a heartbeat from its new backup. A reload without changes sends one immediately.
+        world.reload(&offer(""));
         switch_over(&mut world, turn % 2);
     }
     assert!(!world.clients.iter().all(crate::Client::is_done), "clients should still be active");
@@ -92,7 +93,7 @@ fn all_data_survives_node_failure_during_switchover() {
         let mut world = World::new(seed, 2);
         start_all(&mut world);
         world.run_up_to(8_000);
-        world.send_command(0, SWITCH_OVER);
+        world.begin_switchover(0);
         world.run_up_to(600);
         let dead = world.random.below(2) as usize;
         world.kill(dead);
@@ -119,7 +120,7 @@ fn old_primary_takes_over_if_its_successor_fails() {
 fn clients_connect_without_delay_during_switchover() {
     for seed in 700..720 {
         let mut world = World::new(seed, 2);
-        world.send_command(0, SWITCH_OVER);
+        world.begin_switchover(0);
         world.run_up_to(300);
         for client in 0..2 {
             world.start(client, Workload::Echo(2_000));
@@ -140,8 +141,13 @@ fn switchover_by_snapshot_preserves_connections() {
         kill_under_load(&mut world, 1);
         world.run(1_000_000, |world| world.role(0) == OPEN);
         world.run_up_to(60_000);
-        world.send_command(0, SWITCH_OVER_BY_SNAPSHOT);
+        world.log_version += 1;
         world.restart(1, workers);
+        world.run_for(2 * HEARTBEAT_US);
+        // The first clients may have finished by now.
+        start_all(&mut world);
+        world.run_up_to(8_000);
+        world.begin_switchover(0);
         world.run(3_000_000, |world| world.is_serving(1));
         assert_eq!((world.role(0), world.role(1)), (Role::Spare, OPEN), "seed {seed}");
         world.run_clients();

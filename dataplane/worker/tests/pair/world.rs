@@ -1,16 +1,16 @@
 //! The test world: nodes, clients, the network between them, and a shared simulated clock.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
 
+use controlplane::{Identity, Manifest, Member, MemberConfig, NodeName, Offer, RoleCommand};
 use crossbeam::channel::{Receiver, Sender};
 use engine::addr::{Addr, Endpoint};
 use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
 use engine::shard::ConnectionEnd;
 use engine::wire::ethernet::{ETHERTYPE_IPV4, Mac};
 use hw_profiles::{Idle, IdleStrategy};
-use replication::{Directive, Incarnation, KeyRing, Protection, Role};
+use replication::{Directive, Incarnation, KeyRing, LinkSecrets, Protection, Role};
 use worker::checks::Findings;
 use worker::latency::Latency;
 use worker::query::{AfterReading, ShardSummary, Summary};
@@ -20,11 +20,12 @@ use worker::{
 };
 
 use crate::client::{Client, Workload};
-use crate::control::{DETECTION_US, TestControl};
 use crate::manual::{AnyControl, Manual};
 use crate::network::{Impairments, Location, Network, Random};
 use crate::packets::frame;
 
+pub const DETECTION_US: u64 = 50_000;
+pub const HEARTBEAT_US: u64 = 10_000;
 /// The port numbers that identify the link NICs in their MAC addresses.
 pub const LINK_NICS: [u8; 2] = [2, 3];
 pub const VMAC: Mac = Mac([2, 0x48, 0x46, 0, 0, 0x64]);
@@ -50,8 +51,8 @@ pub struct Node {
     /// If the workers block, when the wait of each one ends. Otherwise, all workers run in every step.
     pub blocked_until_us: Vec<u64>,
     pub event_log: Vec<Event>,
-    /// The pending command for the node's control plane.
-    command: Arc<AtomicU8>,
+    /// The node's member, unless the test controls this node.
+    member: Option<Arc<Mutex<Member>>>,
     /// The manual control plane, if the test controls this node.
     pub manual: Option<Manual>,
 }
@@ -63,6 +64,9 @@ pub struct World {
     pub network: Network,
     pub random: Random,
     ingress: Ingress,
+    /// The configuration and the log version that a restarted node reports to its peer.
+    manifest: Manifest,
+    pub log_version: u16,
 }
 
 pub fn shard_config() -> SettingsBuilder {
@@ -104,6 +108,11 @@ pub fn mac(node: usize, port: u8) -> Mac {
 /// Returns a node's own address on an IPv6 link.
 fn link_v6(node: usize) -> Ipv6Addr {
     Ipv6Addr::new(0xfd78, 0, 0, 0, 0, 0, 0, 1 + node as u16)
+}
+
+/// Returns an offer whose number is unique to `name`.
+pub fn offer(name: &str) -> Offer {
+    Offer::new(Manifest::new(name), Manifest::new(""))
 }
 
 /// Returns the log encryption that all test nodes use.
@@ -202,15 +211,9 @@ pub fn build_from(config: WorkerConfig, index: usize, workers: u16, control: Any
     (build(config, shares, [control]).unwrap(), lan_wire, link_wires)
 }
 
-fn start_node(config: WorkerConfig, index: usize, workers: u16) -> Node {
-    let command = Arc::new(AtomicU8::new(0));
-    let control = TestControl::new(index, workers, config.incarnation, Arc::clone(&command));
-    node_of(build_from(config, index, workers, AnyControl::Auto(control)), command)
-}
-
 type Built = (Workers<MemoryNic, AnyControl>, Wire, Vec<Wire>);
 
-fn node_of((built, lan, links): Built, command: Arc<AtomicU8>) -> Node {
+fn node_of((built, lan, links): Built) -> Node {
     Node {
         workers: built.workers,
         queries: built.queries,
@@ -222,7 +225,7 @@ fn node_of((built, lan, links): Built, command: Arc<AtomicU8>) -> Node {
         paused_until_us: 0,
         blocked_until_us: Vec::new(),
         event_log: Vec::new(),
-        command,
+        member: None,
         manual: None,
     }
 }
@@ -231,7 +234,7 @@ fn node_of((built, lan, links): Built, command: Arc<AtomicU8>) -> Node {
 fn manual_node(config: WorkerConfig, index: usize, workers: u16, directive: Directive) -> Node {
     let manual = Manual::new(directive);
     let built = build_from(config, index, workers, manual.plane());
-    Node { manual: Some(manual), ..node_of(built, Arc::default()) }
+    Node { manual: Some(manual), ..node_of(built) }
 }
 
 /// Returns the first incarnation of a node.
@@ -268,14 +271,13 @@ impl World {
         shard: &SettingsBuilder,
         change: impl Fn(usize, &mut WorkerConfig),
     ) -> World {
-        let mut ingress = Ingress::Switch;
-        let nodes = [0, 1].map(|index| {
+        let mut world = World::unstarted(seed, clients, 2);
+        for (index, workers) in workers.into_iter().enumerate() {
             let mut config = config_of(index, incarnation_of(index), shard.clone());
             change(index, &mut config);
-            ingress = config.ingress;
-            start_node(config, index, workers[index])
-        });
-        let mut world = World::unstarted(seed, clients, nodes.into(), ingress);
+            world.ingress = config.ingress;
+            world.nodes.push(world.start_node(config, index, workers));
+        }
         world.run(100_000, |world| world.is_serving(0) && world.role(1) == Role::Backup);
         world.run_for(20_000);
         world
@@ -294,19 +296,48 @@ impl World {
                 cluster_config(nodes.len(), links, index, incarnation_of(index), shard.clone());
             manual_node(config, index, *workers, *directive)
         };
-        let nodes = nodes.iter().enumerate().map(manual).collect();
-        World::unstarted(seed, clients, nodes, Ingress::Switch)
+        let world = World::unstarted(seed, clients, nodes.len());
+        World { nodes: nodes.iter().enumerate().map(manual).collect(), ..world }
     }
 
-    fn unstarted(seed: u64, clients: usize, nodes: Vec<Node>, ingress: Ingress) -> World {
+    /// Creates a node of a pair, with the production control plane.
+    fn start_node(&self, config: WorkerConfig, index: usize, workers: u16) -> Node {
+        let name = |node: usize| NodeName::new(["a", "b"][node]).unwrap();
+        let identity = Identity {
+            name: name(index),
+            incarnation: config.incarnation,
+            peers: [name(1 - index)].into_iter().collect(),
+            keys: KeyRing::single("lab", b"secret"),
+            config: self.manifest.clone(),
+            content: Manifest::new(""),
+            log_version: self.log_version,
+            link_version: 1,
+            snapshot_version: 1,
+            workers,
+            older: Vec::new(),
+        };
+        let settings = MemberConfig {
+            heartbeat_us: HEARTBEAT_US,
+            detection_timeout_us: DETECTION_US,
+            ..MemberConfig::default()
+        };
+        let member = Member::new(settings, identity, self.clock_us(index)).unwrap();
+        let member = Arc::new(Mutex::new(member));
+        let control = AnyControl::Member(Arc::clone(&member), LinkSecrets::default());
+        Node { member: Some(member), ..node_of(build_from(config, index, workers, control)) }
+    }
+
+    fn unstarted(seed: u64, clients: usize, nodes: usize) -> World {
         let mut random = Random(seed);
         World {
             now_us: 0,
             clients: (0..clients).map(|index| Client::new(index, random.bits())).collect(),
-            network: Network::new(random.bits(), nodes.len(), clients),
-            nodes,
+            network: Network::new(random.bits(), nodes, clients),
+            nodes: Vec::new(),
             random,
-            ingress,
+            ingress: Ingress::Switch,
+            manifest: Manifest::new(""),
+            log_version: 1,
         }
     }
 
@@ -424,7 +455,7 @@ impl World {
     pub fn restart_with(&mut self, index: usize, workers: u16, shard: SettingsBuilder) {
         let incarnation = Incarnation(200 + self.random.below(1_000_000));
         let config = WorkerConfig { ingress: self.ingress, ..config_of(index, incarnation, shard) };
-        self.nodes[index] = start_node(config, index, workers);
+        self.nodes[index] = self.start_node(config, index, workers);
     }
 
     /// Runs for a random duration shorter than `max_us`.
@@ -458,9 +489,25 @@ impl World {
         })
     }
 
-    /// Sends a command to a node's control plane.
-    pub fn send_command(&mut self, node: usize, send_command: u8) {
-        self.nodes[node].command.store(send_command, Ordering::Relaxed);
+    fn clock_us(&self, node: usize) -> u64 {
+        self.now_us + CLOCK_ORIGIN_US[node]
+    }
+
+    /// Commands a node to switch over to its peer.
+    #[track_caller]
+    pub fn begin_switchover(&mut self, node: usize) {
+        let mut member = self.nodes[node].member.as_ref().unwrap().lock().unwrap();
+        member.command(self.clock_us(node), &RoleCommand::Switchover { to: None }).unwrap();
+    }
+
+    /// Passes `offer` to the members of a pair. Node 0 receives it last, and adopts it in its next iteration.
+    pub fn reload(&mut self, offer: &Offer) {
+        self.manifest = offer.config.clone();
+        for (node, wait_us) in [(1, 100), (0, 0)] {
+            let member = self.nodes[node].member.as_ref().unwrap();
+            member.lock().unwrap().offer(self.clock_us(node), offer.clone());
+            self.run_for(wait_us);
+        }
     }
 
     pub fn pause(&mut self, node: usize, time_us: u64) {

@@ -17,7 +17,6 @@ use engine::wire::segment::Segment;
 use engine::wire::tcp::Flags;
 use engine::wire::{Checksums, checksum, ipv4};
 
-use crate::control::SWITCH_OVER;
 use crate::network::{Location, Random};
 use crate::packets::{TEST_HOST, TEST_HOST_MAC, arp_request_from, client_flow, packet};
 use crate::world::{VIP, VMAC, World, shard_config};
@@ -240,7 +239,7 @@ impl Rig {
     fn step(&mut self) {
         let now_us = self.world.now_us;
         match self.failover.take_if(|(at_us, _)| *at_us <= now_us) {
-            Some((_, true)) => self.world.send_command(self.primary(), SWITCH_OVER),
+            Some((_, true)) => self.world.begin_switchover(self.primary()),
             Some((_, false)) => self.world.kill(self.primary()),
             None => {}
         }
