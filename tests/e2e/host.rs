@@ -191,6 +191,24 @@ fn host_routes_nothing_else_and_recovers_from_a_killed_agent() {
 }
 
 #[test]
+fn saved_firewall_loads_at_boot_and_does_not_replace_the_current_table() {
+    let lab = up(&[]);
+    lab.sh_on("a", "ip link add docker0 type bridge");
+    lab.run(&["start"]);
+    let table = || lab.sh_on("a", "nft list table inet holdfast || true");
+    let current = table();
+    // A new network namespace has no interfaces, like a machine that is booting.
+    lab.sh_on("a", "nft list ruleset >saved; unshare --net nft -f saved");
+    for flush in ["flush ruleset", ""] {
+        lab.sh_on("a", &format!("(echo {flush}; sed s/$VIP/10.77.0.99/ saved) | nft -f -"));
+        wait_for("the node to restore its table", 5, || table() == current);
+    }
+
+    lab.sh_on("a", r#"ip link add 'a"b*' type bridge"#);
+    wait_for("a rule for the oddly named interface", 5, || table().contains(r#"a"b*"#));
+}
+
+#[test]
 #[ignore = "takes 30 s, and needs BIRD"]
 fn bird_moves_the_vip_between_subnets() {
     let edit = r#"s/"10.77.0.\([12]\)"/"10.82.\1.2"/; s|^vip = .*|vip = ["10.77.0.100/32"]|"#;

@@ -34,6 +34,8 @@ pub struct Changes {
     /// IPv6 forwarding has one switch for all interfaces.
     pub ipv6: bool,
     ruleset: String,
+    /// The table as nft printed it after it was loaded.
+    listing: Option<String>,
 }
 
 /// A sysctl of an interface, or of `all` or `default`.
@@ -148,8 +150,9 @@ pub fn clean_up() -> anyhow::Result<()> {
     if fs::exists(DIRECTORY)? { update(false) } else { Ok(()) }
 }
 
-/// Makes the host's settings match the running nodes. With `reloads`, even an unchanged ruleset is loaded.
-pub fn update(reloads: bool) -> anyhow::Result<()> {
+/// Makes the host's settings match the running nodes. With `verifies`, this also restores a table that
+/// another program has deleted, or replaced with a saved copy.
+pub fn update(verifies: bool) -> anyhow::Result<()> {
     let files = Files::lock()?;
     if !files.directory.exists() {
         return Ok(());
@@ -187,8 +190,9 @@ pub fn update(reloads: bool) -> anyhow::Result<()> {
     new.ipv6 |= enables_ipv6;
     new.ruleset = ruleset::build(&plans, &topology, &new);
     // The restrictions and the record must exist before forwarding is enabled.
-    if reloads || new != old {
+    if new != old || verifies && ruleset::list().is_none_or(|table| Some(table) != old.listing) {
         ruleset::load(&new.ruleset)?;
+        new.listing = ruleset::list();
         files.store(&new)?;
     }
     let names = new.ipv4.iter().filter_map(|index| topology.at(*index)).map(|it| &it.name);
@@ -219,10 +223,10 @@ fn enable_ipv6(topology: &Topology) -> anyhow::Result<()> {
     learners.iter().try_for_each(|it| it.replace(2, 1))
 }
 
-/// Returns a task that calls [`update`] periodically, and as soon as a firewall reload has deleted the ruleset.
+/// Returns a task that calls [`update`] periodically, and as soon as a firewall reload has changed the table.
 pub fn watch() -> io::Result<impl FnOnce()> {
-    const TABLE_DELETED: [u8; 2] =
-        ((libc::NFNL_SUBSYS_NFTABLES << 8 | libc::NFT_MSG_DELTABLE) as u16).to_ne_bytes();
+    /// Every event about a table, a chain or a rule contains the table's name.
+    const TABLE: &[u8] = b"holdfast\0";
     let socket = net::socket_with(
         AddressFamily::NETLINK,
         SocketType::RAW,
@@ -235,15 +239,12 @@ pub fn watch() -> io::Result<impl FnOnce()> {
         let (mut events, mut updated, mut has_failed) = (vec![0; 1 << 16], Instant::now(), false);
         loop {
             // A false match only costs a query.
-            let may_be_deleted = match net::recv(&socket, &mut events[..], RecvFlags::empty()) {
-                Ok((len, _)) => {
-                    events[..len].chunks(4).any(|word| word.starts_with(&TABLE_DELETED))
-                }
+            let may_have_changed = match net::recv(&socket, &mut events[..], RecvFlags::empty()) {
+                Ok((len, _)) => events[..len].windows(TABLE.len()).any(|bytes| bytes == TABLE),
                 Err(error) => error == rustix::io::Errno::NOBUFS,
             };
-            let is_deleted = may_be_deleted && !ruleset::exists();
-            if is_deleted || updated.elapsed() >= UPDATE_INTERVAL / 2 {
-                let result = update(is_deleted || has_failed);
+            if may_have_changed || updated.elapsed() >= UPDATE_INTERVAL / 2 {
+                let result = update(may_have_changed || has_failed);
                 if let (Err(error), false) = (&result, has_failed) {
                     eprintln!(
                         "holdfast: cannot update the host's forwarding settings; retrying: {error:#}"

@@ -11,19 +11,16 @@ use engine::wire::ethernet::Mac;
 use crate::forwarding::Changes;
 use crate::{Plan, Topology};
 
-/// Returns the chains of the table. Interfaces appear by index, because their names can contain quotes.
+/// Returns the chains of the table.
 pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
     let [mut raw, mut forward, mut remote, mut local] = [const { String::new() }; 4];
-    let containers = set(topology
-        .interfaces
-        .iter()
-        .filter(|it| is_container_bridge(&it.name))
-        .map(|it| it.index));
+    let bridges = topology.interfaces.iter().filter(|bridge| is_container_bridge(&bridge.name));
+    let containers = interface_sets(topology, bridges.map(|bridge| bridge.index));
     for Plan { device, vips, internal, address, .. } in plans {
         let facing =
             vips.iter().filter_map(|vip| topology.interface_for(*vip, *address)).map(|it| it.index);
-        let uplinks =
-            set(facing.chain(topology.default_routes.iter().map(|route| route.interface)));
+        let routed = topology.default_routes.iter().map(|route| route.interface);
+        let uplinks = interface_sets(topology, facing.chain(routed));
         for side in ["iifname", "oifname"] {
             // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a smaller MTU.
             forward += &format!(
@@ -36,16 +33,17 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
             forward += &format!("{ip} daddr {vip} accept\n");
             // The kernel deletes a masqueraded connection when its route changes, as it does in a failover.
             let source = topology.interface_for(*vip, *address).and_then(|it| it.source_for(*vip));
-            if let Some((source, bridges)) = source.zip(containers.as_ref()) {
-                remote += &format!("{ip} daddr {vip} iif {bridges} snat {ip} to {source}\n");
+            if let Some(source) = source {
+                for bridges in &containers {
+                    remote += &format!("{ip} daddr {vip} i{bridges} snat {ip} to {source}\n");
+                }
             }
             // A host sees only part of a connection that fails over, so conntrack would find its packets invalid.
             // Connections of local programs and containers remain tracked, because they may depend on NAT.
-            if let Some(uplinks) = &uplinks {
-                raw += &format!("{ip} daddr {vip} iif {uplinks} notrack\n");
+            for uplinks in &uplinks {
+                raw += &format!("{ip} daddr {vip} i{uplinks} notrack\n");
                 raw += &format!("{ip} daddr {vip} iifname {device} notrack\n");
-                raw +=
-                    &format!("{ip} saddr {vip} iifname {device} fib daddr oif {uplinks} notrack\n");
+                raw += &format!("{ip} saddr {vip} iifname {device} fib daddr o{uplinks} notrack\n");
             }
         }
         for source in internal {
@@ -54,8 +52,10 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
             local += &format!("{ip} saddr {source} iifname {device} snat {ip} to {ip} daddr\n");
         }
     }
-    let mut drops =
-        set(&changes.ipv4).map_or(String::new(), |it| format!("meta nfproto ipv4 iif {it} drop\n"));
+    let mut drops = String::new();
+    for interfaces in interface_sets(topology, changes.ipv4.iter().copied()) {
+        drops += &format!("meta nfproto ipv4 i{interfaces} drop\n");
+    }
     drops += if changes.ipv6 { "meta nfproto ipv6 drop\n" } else { "" };
     let macs = set(topology.interfaces.iter().filter_map(|it| it.mac().map(Mac)));
     if let Some(macs) = macs.filter(|_| !drops.is_empty()) {
@@ -68,6 +68,21 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
          chain sources {{ type nat hook postrouting priority 99;\n{remote}}}\n\
          chain local_sources {{ type nat hook input priority 99;\n{local}}}\n"
     )
+}
+
+/// Returns the expressions that together match these interfaces. Each lacks its first letter, `i` or `o`.
+///
+/// Operators save this table along with their firewall, and load the file at boot, before all interfaces exist. nft
+/// then rejects the whole file if a rule has an index. So an index is used only for a name that nft cannot quote.
+fn interface_sets(topology: &Topology, indices: impl Iterator<Item = u32>) -> Vec<String> {
+    let is_literal = |byte: u8| byte.is_ascii_graphic() && !br#""*\"#.contains(&byte);
+    let (named, numbered): (Vec<_>, Vec<_>) = indices
+        .filter_map(|index| topology.at(index))
+        .partition(|interface| interface.name.bytes().all(is_literal));
+    let names = set(named.iter().map(|interface| format!("\"{}\"", interface.name)));
+    let numbers = set(numbered.iter().map(|interface| interface.index));
+    let names = names.map(|names| format!("ifname {names}"));
+    names.into_iter().chain(numbers.map(|numbers| format!("if {numbers}"))).collect()
 }
 
 /// Returns whether this is a bridge of Docker or Podman, which masquerade their containers.
@@ -96,16 +111,17 @@ pub fn load(chains: &str) -> anyhow::Result<()> {
     } else {
         format!("table inet holdfast {{\n{chains}}}\n")
     };
-    nft(&format!("add table inet holdfast\ndelete table inet holdfast\n{table}"))
+    nft(&format!("add table inet holdfast\ndelete table inet holdfast\n{table}")).map(drop)
 }
 
-pub fn exists() -> bool {
-    nft("list table inet holdfast\n").is_ok()
+/// Returns the table as nft prints it, if it exists.
+pub fn list() -> Option<String> {
+    nft("list table inet holdfast\n").ok()
 }
 
-fn nft(script: &str) -> anyhow::Result<()> {
+fn nft(script: &str) -> anyhow::Result<String> {
     let mut command = Command::new("nft");
-    command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command
         .spawn()
         .context("cannot run nft, which host mode needs; install the package nftables")?;
@@ -117,5 +133,5 @@ fn nft(script: &str) -> anyhow::Result<()> {
         "cannot load the nftables rules: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into())
 }
