@@ -15,6 +15,7 @@ use crate::{
 
 const AREA: &str = "firewall";
 const HOOKS: [&str; 3] = ["input", "forward", "output"];
+const BLOCKING_VERDICTS: [&str; 4] = ["drop", "reject", "DROP", "REJECT"];
 
 /// A base chain that can drop packets.
 struct Chain {
@@ -57,6 +58,9 @@ impl Need {
     /// Returns whether a rule, in the syntax of iptables or nftables, seems to accept this traffic.
     fn is_met_by(&self, rule: &str) -> bool {
         let has = |words: &[&str]| words.iter().any(|word| mentions(rule, word));
+        if has(&BLOCKING_VERDICTS) {
+            return false;
+        }
         let has_address = self
             .address()
             .is_some_and(|it| rule.split([' ', '"', '/']).any(|word| word.parse() == Ok(it)));
@@ -203,9 +207,7 @@ fn chains(system: &System) -> Vec<Chain> {
             rules: reachable(name, rules.collect()) + &chain["policy"].to_string(),
         });
     }
-    chains.retain(|chain| {
-        ["drop", "reject", "DROP", "REJECT"].iter().any(|verdict| mentions(&chain.rules, verdict))
-    });
+    chains.retain(|chain| BLOCKING_VERDICTS.iter().any(|verdict| mentions(&chain.rules, verdict)));
     chains
 }
 
@@ -327,7 +329,7 @@ mod tests {
             "iptables" => {
                 Ok("-P INPUT ACCEPT\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n-A INPUT -j site\n\
                               -A site -p udp --dport 7400 -j ACCEPT\n-A site -s 10.9.9.9/32 -p udp --dport 7401 -j ACCEPT\n\
-                              -A site -j REJECT\n"
+                              -A site -p udp --dport 7401 -j DROP\n-A site -j REJECT\n"
                     .into())
             }
             _ => Err("not installed".into()),
