@@ -6,10 +6,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     path::Path,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::SystemTime,
 };
 
@@ -18,6 +15,7 @@ use config::{NodeConfig, ServiceTls};
 use handshake::{
     Acceptor, CertificateInfo, ClientTrust, Environment, Service, ServiceSettings, TrustKind,
 };
+use runner::TrustDigest;
 
 /// The remaining validity below which `holdfast status` warns.
 const EXPIRY_WARNING_S: u64 = 14 * 86_400;
@@ -104,22 +102,12 @@ impl TlsServices {
     }
 }
 
-/// The digest of all client CAs and revocation lists in use. The poll loop reads it for its heartbeats.
-#[derive(Debug, Default, Clone)]
-pub struct TrustDigest(Arc<AtomicU64>);
-
-impl TrustDigest {
-    /// Returns `None` if no service requires client certificates.
-    pub fn get(&self) -> Option<u64> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|digest| *digest != 0)
-    }
-
-    fn set(&self, services: &TlsServices) {
-        let digests: Vec<_> = services.client_trust().flat_map(|(_, it)| it.digest()).collect();
-        let hash = blake3::hash(&digests);
-        let digest = u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
-        self.0.store(if digests.is_empty() { 0 } else { digest.max(1) }, Ordering::Relaxed);
-    }
+/// Returns the digest of all client CAs and revocation lists, if a service requires client certificates.
+fn trust_digest(services: &TlsServices) -> Option<u64> {
+    let digests: Vec<_> = services.client_trust().flat_map(|(_, trust)| trust.digest()).collect();
+    let hash = blake3::hash(&digests);
+    let digest = u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]));
+    (!digests.is_empty()).then_some(digest)
 }
 
 /// The TLS services of a running node.
@@ -215,7 +203,7 @@ impl Certificates {
         let services =
             installed.0.iter().map(|(name, (_, service))| (name.clone(), service.clone()));
         self.acceptor.install(services.collect());
-        self.trust.set(&state.in_use());
+        self.trust.set(trust_digest(&state.in_use()));
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -1,16 +1,14 @@
 //! `holdfast-perf` generates load for a TCP server, verifies its responses and measures its performance.
 //!
 //! Start reading at `cli`. `load` generates and measures load over a `backend`, `result` stores the results, and
-//! `report` renders them. `probe` contains the clients that verify a service across a failover. The tools in `bin`
-//! support the benchmarks.
+//! `report` renders them. The crate `probe` has the clients that verify a service across a failover.
 
 mod backend;
 mod cli;
 mod load;
 pub mod nic;
-mod probe;
 mod report;
 mod result;
 mod system;
 
-pub use cli::{main, probe_main};
+pub use cli::main;

@@ -85,18 +85,10 @@ def goal($number; $part; $what; $unit; value; judgement; $names):
         ratio("pair_up"; "plain_up"); at_least(0.9); ["pair_up", "plain_up"]),
     goal(12; "csum"; "RPC rate over memif / csum packet rate (interim target)"; "ratio";
         ratio("memif_rpc"; "csum_packets"); at_least(0.28); ["memif_rpc", "csum_packets"]),
-    goal(12; "crr"; "connection rate over memif, Holdfast / smoltcp"; "ratio"; ratio("memif_crr"; "smoltcp_crr");
-        at_least(1.2); ["memif_crr", "smoltcp_crr"]),
     goal(12; "http"; "HTTP rate / RPC rate over memif"; "ratio"; ratio("memif_http"; "memif_rpc");
         at_least(0.7); ["memif_http", "memif_http_busy", "memif_rpc"]),
     goal(12; "active"; "CPU time per RPC, 100,000 / 100 active (interim target)"; "ratio";
         ratio("cost_100000"; "cost_100"); at_most(1.4); ["cost_100", "cost_100000"]),
-    goal(12; "rpc"; "RPC rate over memif, Holdfast / smoltcp, 64 connections"; "ratio"; ratio("memif_rpc"; "smoltcp_rpc");
-        unjudged; ["memif_rpc", "smoltcp_rpc"]),
-    goal(12; "rpc_1000"; "RPC rate over memif, Holdfast / smoltcp, 1,000 connections"; "ratio"; ratio("memif_rpc_1000"; "smoltcp_rpc_1000");
-        unjudged; ["memif_rpc_1000", "smoltcp_rpc_1000"]),
-    goal(12; "ping"; "median ping-pong latency over memif, Holdfast / smoltcp"; "ratio"; ratio("memif_ping"; "smoltcp_ping");
-        unjudged; ["memif_ping", "smoltcp_ping"]),
     goal(13; "rpc"; "RPC rate, relay / best of HAProxy and nginx"; "ratio"; to_best("relay"; "rpc");
         at_least(1.2); ["relay_rpc", "haproxy_rpc", "stream_rpc", "relay_pair_rpc"]),
     goal(13; "crr"; "connection rate, relay / best of HAProxy and nginx"; "ratio"; to_best("relay"; "crr");

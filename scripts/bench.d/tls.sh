@@ -122,7 +122,7 @@ CONF
 }
 
 tls_load() { # tls_load MODE TARGET PATH CONNECTIONS
-    [ -x "$BIN/tls-load" ] || die "cannot find $BIN/tls-load; run 'scripts/setup' first"
+    [ -x "$BIN/tls-load" ] || die "cannot find $BIN/tls-load; run 'scripts/setup --all' first"
     timeout --foreground "$PATIENCE_S" ip netns exec hf-client taskset -c "$CLIENT_CORE" "$BIN/tls-load" "$1" "$2" "$3" \
         --connections "$4" --seconds "$SECONDS_EACH"
 }

@@ -40,7 +40,7 @@ library_notices() {
 # crate_notices DIRECTORY: lists the crates that the programs depend on, and copies their license files.
 crate_notices() {
     local used name license directory authors
-    used=$(cargo tree --locked -p holdfast -p perf --edges normal,no-proc-macro --prefix none | awk '{ print $1, $2 }')
+    used=$(cargo tree --locked -p holdfast -p probe --edges normal,no-proc-macro --prefix none | awk '{ print $1, $2 }')
     cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)" |
         jq -r --arg used "$used" '.packages[] | select(.source and ("\(.name) v\(.version)" | IN($used | split("\n")[])))
             | ["\(.name)-\(.version)", .license // "see its files", (.manifest_path | rtrimstr("/Cargo.toml")), .authors[]] | @tsv' |

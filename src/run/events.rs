@@ -28,7 +28,7 @@ macro_rules! log_at {
 /// `claims` receives changes of VIP ownership. `pools` maps a settings number to its pools.
 pub fn start(
     groups: u8,
-    member: Receiver<super::member::Stamped>,
+    member: Receiver<runner::Stamped>,
     workers: Receiver<worker::events::Stamped>,
     history: Arc<EventLog>,
     claims: Option<Sender<bool>>,

@@ -15,7 +15,6 @@ pub mod host_mode;
 mod lines;
 mod logging;
 mod marks;
-mod member;
 mod metrics;
 mod names;
 mod nics;
@@ -42,18 +41,18 @@ use anyhow::Context;
 use config::NodeConfig;
 use config::content_loader;
 use controlplane::{AnyRegister, Member, MemberConfig};
-use dpdk::{Eal, ThreadRegistration};
+use dpdk::Eal;
 use engine::{content::Content, wire::ethernet::Mac};
 use replication::Incarnation;
+use runner::{HostPlane, LocalMember};
 use tracing::{info, warn};
-use worker::{Clock, DpdkNic, MonotonicClock, Shares, Worker, nic::tunnel::Tunnel};
+use worker::{Clock, DpdkNic, MonotonicClock, Shares, nic::tunnel::Tunnel};
 
 use crate::{
     certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
 };
 pub use logging::install as install_log;
 use marks::{MarkStore, MarkThreads};
-use member::LocalMember;
 use names::ResolverThread;
 use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation, random_bytes};
@@ -188,12 +187,12 @@ struct Core {
     configs: Arc<ConfigStore>,
     socket: AdminSocket,
     attachment: Option<host::Attachment>,
-    host: Option<(host_mode::HostPlane, Tunnel<dpdk::Mbuf>)>,
+    host: Option<(HostPlane, Tunnel<dpdk::Mbuf>)>,
 }
 
 struct Node {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Worker<DpdkNic, LocalMember>>>,
+    workers: Vec<JoinHandle<runner::Worker>>,
     nics: nics::NicMonitor,
     admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
@@ -254,7 +253,7 @@ fn start(
         config.worker(incarnation, content, configs.marks.marks_for(&config.cluster));
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
-    let built = worker::build_on(&config.node.cores, worker_config, shares, members)?;
+    let built = runner::build(&config.node.cores, worker_config, shares, members)?;
     let to_main_worker = |sender| worker::WakingSender::new(sender, built.workers[0].waker());
     let member_queries: Vec<_> = channels.queries.into_iter().map(to_main_worker).collect();
     attachment.iter().try_for_each(|it| host_mode::watch(it, member_queries[0].clone()))?;
@@ -301,9 +300,7 @@ fn start(
     let stop = Arc::new(AtomicBool::new(is_terminated));
     let mut threads = Vec::with_capacity(workers);
     for (worker, core) in built.workers.into_iter().zip(&config.node.cores) {
-        let (stop, eal) = (Arc::clone(&stop), Arc::clone(eal));
-        let setup = move || register_thread(&eal);
-        let thread = worker::spawn(worker, Some(usize::from(*core)), clock, stop, setup);
+        let thread = runner::spawn(worker, *core, clock, Arc::clone(&stop), Arc::clone(eal));
         threads.push(thread.context("cannot start a worker thread")?);
     }
     // Requests wait for this offer, because a status without it would imply that the node's file is in effect.
@@ -339,15 +336,6 @@ fn shares(open: &mut OpenPort, workers: usize) -> anyhow::Result<Vec<DpdkNic>> {
     let mut queues = open.port.take_queues().into_iter();
     let share = |_| DpdkNic::new(&open.port, mac, queues.next(), open.pool);
     Ok((0..workers).map(share).collect())
-}
-
-/// Registers a worker thread with EAL, which gives it a private cache in the mbuf pools.
-fn register_thread(eal: &Eal) -> Option<ThreadRegistration> {
-    let registration = ThreadRegistration::new(eal);
-    if let Err(error) = &registration {
-        warn!(%error, "cannot register the worker thread with EAL; frame allocation will be slower");
-    }
-    registration.ok()
 }
 
 impl Node {

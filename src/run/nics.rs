@@ -16,10 +16,11 @@ use std::{
 use admin::PortStatus;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
+use runner::MemberQuery;
 use tracing::{info, warn};
 use worker::WakingSender;
 
-use super::{member::MemberQuery, ports::Ports};
+use super::ports::Ports;
 use config::NodeConfig;
 use kernel::{Interface, InterfaceState};
 

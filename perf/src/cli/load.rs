@@ -301,7 +301,7 @@ impl FromStr for Network {
 }
 
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
-    super::seconds_up_to(864_000.0, text)
+    probe::cli::seconds_up_to(864_000.0, text)
 }
 
 pub(super) fn rate(text: &str) -> Result<f64, String> {

@@ -2,26 +2,20 @@
 
 pub mod load;
 mod manual;
-pub mod probe;
 pub mod ranges;
 pub mod sweep;
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use probe::cli::Probe;
+pub use probe::cli::{EXIT_FAILURE, EXIT_USAGE};
 
 use self::load::{BulkArgs, CrrArgs, FailoverArgs, IdleArgs, RpcArgs};
-use self::probe::Probe;
 use self::sweep::SweepArgs;
 use crate::backend::engine::Unreachable;
 use crate::load::run;
 use crate::report;
-
-/// Exit code for a failed connection, corrupted data or an unresponsive target.
-pub const EXIT_FAILURE: u8 = 1;
-/// Exit code for a usage error or insufficient host resources. clap uses the same code.
-pub const EXIT_USAGE: u8 = 2;
 
 /// Load generator and benchmark for TCP servers. Uses either Holdfast's TCP stack over DPDK or kernel sockets.
 ///
@@ -98,7 +92,7 @@ pub enum Command {
 /// Runs `holdfast-perf`.
 pub fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
-        Command::Probe(args) => crate::probe::run(&args.command),
+        Command::Probe(args) => probe::run(&args.command),
         Command::Report(args) => report::run(&args),
         Command::Draw(args) => report::draw(&args),
         Command::Completions(args) => manual::completions(&args),
@@ -107,24 +101,8 @@ pub fn main() -> ExitCode {
         Command::Sweep(args) => crate::load::sweep::run(&args),
         load => run::without_fault(load),
     };
-    exit_code("holdfast-perf", outcome)
-}
-
-/// Runs `holdfast-probe`, an alias for `holdfast-perf probe`.
-pub fn probe_main() -> ExitCode {
-    exit_code("holdfast-probe", crate::probe::run(&Probe::parse().command))
-}
-
-fn exit_code(program: &str, outcome: anyhow::Result<ExitCode>) -> ExitCode {
     outcome.unwrap_or_else(|error| {
-        eprintln!("{program}: {error:#}");
+        eprintln!("holdfast-perf: {error:#}");
         ExitCode::from(if error.is::<Unreachable>() { EXIT_FAILURE } else { EXIT_USAGE })
     })
-}
-
-fn seconds_up_to(max_s: f64, text: &str) -> Result<Duration, String> {
-    match text.parse() {
-        Ok(seconds) if (0.0..=max_s).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err(format!("expected a number of seconds from 0 to {max_s}")),
-    }
 }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
-#[path = "../probe/servers.rs"]
+#[path = "../../probe/tests/probe/servers.rs"]
 #[allow(dead_code, reason = "the remaining items are used by the holdfast-probe tests")]
 mod servers;
 mod sweep;
@@ -59,6 +59,13 @@ fn rpc_writes_every_output_format() {
     for file in [hlog, svg, html] {
         assert!(Path::new(&file).metadata().unwrap().len() > 500, "{file}");
     }
+}
+
+#[test]
+fn probe_is_also_a_subcommand() {
+    let target = servers::serve(servers::echo);
+    let (code, verdict) = result(&format!("probe connect --json --target {target}"));
+    assert_eq!((code, &verdict["ok"]), (Some(0), &true.into()), "{verdict}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 # results.sh, which is the last file that scripts/bench sources.
 # shellcheck shell=bash disable=SC2034,SC2153 # The variables are shared with scripts/bench.
 
-LAB=true HOLDFAST=/bin/true ECHO_SERVER=/bin/true SMOLTCP_SERVER=/bin/true PERF=$SCRATCH/bin/holdfast-perf
+LAB=true HOLDFAST=/bin/true ECHO_SERVER=/bin/true PERF=$SCRATCH/bin/holdfast-perf
 
 need_root() { :; }
 nproc() { echo 2; }

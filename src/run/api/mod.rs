@@ -17,10 +17,10 @@ use std::{
 use admin::{AdminSocket, serve};
 use anyhow::Context;
 use crossbeam::channel::Receiver;
+use runner::PeerCommand;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::member::PeerCommand;
 pub use event_log::EventLog;
 pub use sources::{RestartStage, Sources};
 

@@ -23,6 +23,7 @@ use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
 use engine::shard::Misfit;
+use runner::MemberQuery;
 use tracing::info;
 use worker::{
     Clock, MonotonicClock, Query, Revision, WakingSender,
@@ -32,7 +33,6 @@ use worker::{
 use super::{EventLog, capture::Captures, groups, health, latency, rows, tls};
 use crate::run::host_mode;
 use crate::run::{
-    member::MemberQuery,
     nics::NicStatus,
     register,
     reload::{ConfigStore, LoadedConfig, RunningNode},

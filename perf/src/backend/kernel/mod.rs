@@ -12,6 +12,7 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use probe::system::{queue_depth::QueueDepth, raise_file_limit, timespec};
 use rustix::event::epoll::{self, CreateFlags, EventFlags};
 use rustix::io::Errno;
 use rustix::thread::set_current_timer_slack;
@@ -20,7 +21,7 @@ use crate::backend::engine::LocalEndpoints;
 use crate::cli::load::BackendArgs;
 use crate::cli::ranges::AddressRange;
 use crate::load::transport::{Events, Failure, Index, Notice, Stream, Transport};
-use crate::system::{pin, queue_depth::QueueDepth, raise_file_limit, timespec};
+use crate::system::pin;
 use socket::Socket;
 
 /// Maximum number of events per `epoll_wait` call.

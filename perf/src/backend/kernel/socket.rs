@@ -10,7 +10,6 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown, sockopt};
 
 use crate::load::transport::Index;
-use crate::system;
 
 /// A socket and its connection state.
 #[derive(Debug)]
@@ -33,7 +32,7 @@ pub(super) struct Socket {
 impl Socket {
     /// Starts a connection. If `from` is given, binds to that local endpoint and records its number.
     pub fn connect(target: SocketAddr, from: Option<(u32, Endpoint)>) -> Result<Socket, Errno> {
-        let fd = system::connect(target, |fd| {
+        let fd = probe::system::connect(target, |fd| {
             let Some((_, endpoint)) = from else { return Ok(()) };
             // Allow binding to a port whose previous connection is in TIME-WAIT.
             sockopt::set_socket_reuseaddr(fd, true)?;

@@ -11,12 +11,12 @@ use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
 use crossbeam::channel::Receiver;
 use engine::settings::PoolSettings;
 use engine::shard::{ServerChange, ServerOrder, Staleness};
+use runner::{MemberQuery, PeerCommand};
 use tracing::{info, warn};
 use worker::{Query, query::Summary};
 
 use super::{QUERY_TIMEOUT, Sources, send_query};
 use crate::run::marks::Record;
-use crate::run::member::{MemberQuery, PeerCommand};
 use config::Cluster;
 
 const MAX_WEIGHT: u16 = 256;

@@ -7,10 +7,11 @@
 use admin::Unavailable;
 use config::NodeConfig;
 use controlplane::status::PeerStatus;
+use runner::MemberQuery;
 use worker::{Clock, Query, query::PeerAddresses};
 
 use super::{Sources, send_query};
-use crate::run::{host_mode, member::MemberQuery};
+use crate::run::host_mode;
 
 impl Sources {
     /// Returns why the peers' addresses cannot change from those in `old` to those in `new`, if they cannot.

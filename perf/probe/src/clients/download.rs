@@ -1,10 +1,10 @@
 //! Downloads the documented pattern and verifies every byte.
 
-use crate::cli::probe::DownloadArgs;
-use crate::probe::bytes::verify_pattern;
-use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
-use crate::probe::connection::Connection;
-use crate::probe::pace::RateLimiter;
+use crate::bytes::verify_pattern;
+use crate::cli::DownloadArgs;
+use crate::clients::{Client, IO_BUDGET, Interest, SharedState};
+use crate::connection::Connection;
+use crate::pace::RateLimiter;
 
 /// A client that downloads over one connection.
 #[derive(Debug)]

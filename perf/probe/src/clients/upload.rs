@@ -2,10 +2,10 @@
 
 use anyhow::Context;
 
-use crate::cli::probe::UploadArgs;
-use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
-use crate::probe::connection::{Connection, Failure};
-use crate::probe::pace::RateLimiter;
+use crate::cli::UploadArgs;
+use crate::clients::{Client, IO_BUDGET, Interest, SharedState};
+use crate::connection::{Connection, Failure};
+use crate::pace::RateLimiter;
 use crate::system::queue_depth::QueueDepth;
 
 /// Interval between queries of the acknowledged bytes.

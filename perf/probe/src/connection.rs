@@ -7,8 +7,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::net::sockopt;
 
-use crate::probe::bytes::Mismatch;
-use crate::probe::stall::Stall;
+use crate::bytes::Mismatch;
+use crate::stall::Stall;
 use crate::system;
 
 /// The reason that a connection failed.

@@ -296,12 +296,3 @@ fn usage_error_has_its_own_exit_code() {
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
     }
 }
-
-#[test]
-fn probe_is_also_a_subcommand_of_holdfast_perf() {
-    let child = Command::new(env!("CARGO_BIN_EXE_holdfast-perf"))
-        .args(["probe", "connect", "--json", "--target", &serve(echo).to_string()])
-        .stdout(Stdio::piped())
-        .spawn();
-    expect_success(finish(child.unwrap()));
-}

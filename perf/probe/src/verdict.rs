@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use crate::cli::EXIT_FAILURE;
-use crate::probe::clock::Clock;
-use crate::probe::connection::{Failure, Record};
-use crate::probe::latency::{Bucket, Summary};
-use crate::probe::stall::Gap;
+use crate::clock::Clock;
+use crate::connection::{Failure, Record};
+use crate::latency::{Bucket, Summary};
+use crate::stall::Gap;
 
 /// If a run has more connections than this, only the failed ones are listed.
 const MAX_LISTED: usize = 1000;

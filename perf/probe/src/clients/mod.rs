@@ -6,8 +6,8 @@ pub mod ping;
 pub mod round_trip;
 pub mod upload;
 
-use crate::probe::connection::Connection;
-use crate::probe::latency::Latency;
+use crate::connection::Connection;
+use crate::latency::Latency;
 use crate::system::queue_depth::QueueDepth;
 
 /// The logic of one connection. The event loop opens the connection, and a client never blocks.

@@ -1,18 +1,15 @@
-//! System call helpers shared by several commands.
+//! Socket helpers, which the load generator uses too.
 
 pub mod queue_depth;
 
-use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
 use rustix::event::Timespec;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, sockopt};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// Starts a non-blocking TCP connection. `prepare` configures the socket before the SYN is sent.
 pub fn connect(
@@ -36,16 +33,6 @@ pub fn timespec(duration: Duration) -> Timespec {
     Timespec::try_from(duration).unwrap_or(Timespec { tv_sec: i64::MAX, tv_nsec: 0 })
 }
 
-/// Pins the calling thread to a core.
-pub fn pin(core: u16) -> anyhow::Result<()> {
-    let mut cores = CpuSet::new();
-    ensure!(usize::from(core) < CpuSet::MAX_CPU, "invalid core {core}: no such CPU");
-    cores.set(core.into());
-    sched_setaffinity(None, &cores).with_context(|| {
-        format!("cannot pin the thread to core {core}; check the number of cores with `nproc`")
-    })
-}
-
 /// Raises the open file limit to at least `needed`. On failure, returns the hard limit and the error.
 pub fn raise_file_limit(needed: u64) -> Result<(), (u64, Errno)> {
     let limit = getrlimit(Resource::Nofile);
@@ -55,14 +42,4 @@ pub fn raise_file_limit(needed: u64) -> Result<(), (u64, Errno)> {
     let maximum = limit.maximum.map(|maximum| maximum.max(needed));
     let raised = Rlimit { current: Some(needed), maximum };
     setrlimit(Resource::Nofile, raised).map_err(|errno| (limit.maximum.unwrap_or(u64::MAX), errno))
-}
-
-/// Writes to standard output. A closed pipe (`… | head`) is not an error.
-pub fn print(text: &[u8]) -> anyhow::Result<()> {
-    match io::stdout().write_all(text) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("cannot write to standard output")
-        }
-        _ => Ok(()),
-    }
 }

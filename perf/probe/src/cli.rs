@@ -6,6 +6,11 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+/// Exit code for a failed connection, corrupted data or an unresponsive target.
+pub const EXIT_FAILURE: u8 = 1;
+/// Exit code for a usage error or insufficient host resources. clap uses the same code.
+pub const EXIT_USAGE: u8 = 2;
+
 /// Run TCP clients that verify every byte and measure every stall.
 ///
 /// The clients use ordinary kernel sockets and send ordinary TCP traffic. Each connection records the length and start
@@ -213,5 +218,13 @@ pub struct MeterArgs {
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    super::seconds_up_to(86_400.0, text)
+    seconds_up_to(86_400.0, text)
+}
+
+/// Parses a number of seconds from 0 to `max_s`.
+pub fn seconds_up_to(max_s: f64, text: &str) -> Result<Duration, String> {
+    match text.parse() {
+        Ok(seconds) if (0.0..=max_s).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err(format!("expected a number of seconds from 0 to {max_s}")),
+    }
 }

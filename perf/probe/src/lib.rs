@@ -1,9 +1,10 @@
-//! `holdfast-perf probe`: clients that verify every byte and measure every stall. The tests, the demo and the drills
+//! `holdfast-probe`: clients that verify every byte and measure every stall. The tests, the demo and the drills
 //! use them to observe a cluster as an ordinary client would, so they use only the kernel's TCP stack.
 //!
 //! Start reading at [`event_loop`]. [`clients`] has one file per client type.
 
 mod bytes;
+pub mod cli;
 mod clients;
 mod clock;
 mod connection;
@@ -12,6 +13,7 @@ mod latency;
 mod pace;
 mod stall;
 mod stdin;
+pub mod system;
 mod verdict;
 
 use std::process::ExitCode;
@@ -19,13 +21,12 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use crate::cli::probe::{Command, Common};
-use crate::probe::clients::{Client, download, echo, ping, round_trip::RoundTrip, upload};
-use crate::probe::clock::{Clock, micros};
-use crate::probe::connection::Connection;
-use crate::probe::event_loop::Plan;
-use crate::probe::verdict::Verdict;
-use crate::system;
+use crate::cli::{Command, Common};
+use crate::clients::{Client, download, echo, ping, round_trip::RoundTrip, upload};
+use crate::clock::{Clock, micros};
+use crate::connection::Connection;
+use crate::event_loop::Plan;
+use crate::verdict::Verdict;
 
 /// Number of file descriptors reserved in addition to those for connections.
 const SPARE_DESCRIPTORS: u64 = 64;

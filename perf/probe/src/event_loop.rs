@@ -10,10 +10,10 @@ use std::time::Duration;
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::cli::probe::Common;
-use crate::probe::clients::{Client, SharedState};
-use crate::probe::clock::Clock;
-use crate::probe::connection::{Connection, Failure};
+use crate::cli::Common;
+use crate::clients::{Client, SharedState};
+use crate::clock::Clock;
+use crate::connection::{Connection, Failure};
 use crate::system::timespec;
 
 /// Interval between checks for the file that ends a run.

@@ -1,10 +1,10 @@
 //! `upload-echo` and `halfclose`: send a fixed number of bytes and a FIN, and verify the echo.
 
-use crate::cli::probe::{HalfcloseArgs, UploadEchoArgs};
-use crate::probe::bytes::Noise;
-use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
-use crate::probe::connection::Connection;
-use crate::probe::pace::RateLimiter;
+use crate::bytes::Noise;
+use crate::cli::{HalfcloseArgs, UploadEchoArgs};
+use crate::clients::{Client, IO_BUDGET, Interest, SharedState};
+use crate::connection::Connection;
+use crate::pace::RateLimiter;
 
 /// Receive buffer size for `halfclose`. A small buffer leaves the echo queued at the server, which must then keep the
 /// half-closed connection open.

@@ -1,9 +1,9 @@
 //! Exchanges one message on a new connection and, optionally, a second one much later.
 
-use crate::cli::probe::{Common, ConnectArgs, IdleArgs};
-use crate::probe::bytes::Noise;
-use crate::probe::clients::{Client, Interest, SharedState};
-use crate::probe::connection::{Connection, Failure};
+use crate::bytes::Noise;
+use crate::cli::{Common, ConnectArgs, IdleArgs};
+use crate::clients::{Client, Interest, SharedState};
+use crate::connection::{Connection, Failure};
 
 const MESSAGE_BYTES: u64 = 64;
 

@@ -1,9 +1,9 @@
 //! An interactive client that sends a message at a fixed interval, even if the previous echo has not arrived.
 
-use crate::cli::probe::EchoArgs;
-use crate::probe::bytes::Noise;
-use crate::probe::clients::{Client, IO_BUDGET, Interest, SharedState};
-use crate::probe::connection::{Connection, Failure};
+use crate::bytes::Noise;
+use crate::cli::EchoArgs;
+use crate::clients::{Client, IO_BUDGET, Interest, SharedState};
+use crate::connection::{Connection, Failure};
 
 /// An interactive client. Message k starts at byte `k * size` and is due at `first_due_us + k * interval_us`.
 #[derive(Debug)]

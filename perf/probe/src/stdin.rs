@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
 
-use crate::cli::probe::MeterArgs;
-use crate::probe::clients::SharedState;
-use crate::probe::clock::{Clock, micros};
-use crate::probe::connection::{Failure, Record};
-use crate::probe::verdict::Verdict;
+use crate::cli::MeterArgs;
+use crate::clients::SharedState;
+use crate::clock::{Clock, micros};
+use crate::connection::{Failure, Record};
 use crate::system::timespec;
+use crate::verdict::Verdict;
 
 /// Reads standard input until end of file or until the time limit.
 ///

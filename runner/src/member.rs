@@ -1,5 +1,8 @@
 //! Runs the control plane member on the main worker's thread.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use controlplane::{
     Accepted, AnyRegister, CommandId, Event, Member, MemberStatus, Need, Offer, ReloadView,
     RoleCommand, RoleCommandError,
@@ -9,8 +12,7 @@ use engine::{addr::Addr, wire::ethernet::Mac};
 use replication::{Directive, KeyRing, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
-use super::host_mode::HostPlane;
-use crate::certificates::TrustDigest;
+use crate::HostPlane;
 
 /// Capacity of the event queue to the logging thread. When it is full, the member buffers events itself.
 const EVENTS: usize = 256;
@@ -18,6 +20,21 @@ const QUERIES: usize = 16;
 
 /// An event with its group and the node's time in microseconds.
 pub type Stamped = (u8, u64, Event);
+
+/// The digest of all client CAs and revocation lists in use. The poll loop reads it for its heartbeats.
+#[derive(Debug, Default, Clone)]
+pub struct TrustDigest(Arc<AtomicU64>);
+
+impl TrustDigest {
+    /// Returns `None` if no service requires client certificates.
+    pub fn get(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|digest| *digest != 0)
+    }
+
+    pub fn set(&self, digest: Option<u64>) {
+        self.0.store(digest.map_or(0, |digest| digest.max(1)), Ordering::Relaxed);
+    }
+}
 
 /// A [`Member`] and its channels to other threads. The poll loop calls it to determine the node's role, so none of its
 /// methods block.
