@@ -60,7 +60,7 @@ need_programs() {
 # exec_drill NAME ARGUMENT…: replaces the shell with a drill of the harness.
 exec_drill() {
     local drill=$TARGET/$HOLDFAST_PROFILE/drill
-    [ -x "$drill" ] || die "cannot find $drill; run 'scripts/setup' first"
+    [ -x "$drill" ] || die "cannot find $drill; run 'scripts/setup --all' first"
     exec "$drill" "$@"
 }
 

@@ -27,7 +27,7 @@ drill() {
     for name in "${cases[@]}"; do
         grep -q "^$name " <<<"$CASES" || die "unknown case '$name' (see 'machines drill --cases')"
     done
-    [ -x "$PROBE" ] || "$REPO/scripts/setup" holdfast holdfast-perf holdfast-probe
+    [ -x "$PROBE" ] || "$REPO/scripts/setup"
     PACKAGE=${PACKAGE:-$("$REPO/scripts/package" | tail -n 1)}
     WORK=$(mktemp -d)
     trap end_drill EXIT
