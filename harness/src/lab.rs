@@ -4,12 +4,12 @@ use std::fs::File;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, Once};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use signal_hook::consts::{SIGINT, SIGTERM};
 
+use crate::isolation::Isolation;
 use crate::{Client, Scenario};
 
 pub const VIP: &str = "10.77.0.100";
@@ -24,19 +24,14 @@ pub const RATE: [&str; 2] = ["--rate", "20"];
 
 /// The detection timeout set by [`Lab::with_slow_detection`], in milliseconds.
 pub const SLOW_DETECTION_MS: u64 = 500;
-/// All labs use the same namespace names, so only one may exist on a machine.
-const LOCK_FILE: &str = "/run/holdfast-lab.lock";
 const REPO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-/// The scratch directory of the lab that this process has, if any.
-static CURRENT: Mutex<Option<tempfile::TempDir>> = Mutex::new(None);
-
+/// A lab belongs to the thread that has created it, which can have only one at a time.
 pub struct Lab {
-    work: PathBuf,
+    isolation: Isolation,
     /// Environment variables for all commands.
     settings: Vec<(&'static str, String)>,
     probes: Mutex<Vec<Client>>,
-    _lock: File,
 }
 
 impl Lab {
@@ -47,13 +42,8 @@ impl Lab {
 
     /// Like [`Lab::up`], with extra arguments for `lab up`.
     pub fn up_with(arguments: &[&str]) -> Self {
-        let lock =
-            File::create(LOCK_FILE).expect("root is required for namespaces and raw sockets");
-        lock.lock().expect("cannot lock the lab");
-        tear_down_on_signals();
-        let work = CURRENT.lock().unwrap().insert(tempfile::tempdir().unwrap()).path().into();
-        let lab = Self { work, settings: Vec::new(), probes: Mutex::default(), _lock: lock };
-        lab.run(&["down"]);
+        let isolation = Isolation::enter();
+        let lab = Self { isolation, settings: Vec::new(), probes: Mutex::default() };
         lab.run(&[&["up"], arguments].concat());
         // Backends do not all run as root.
         lab.sh("chmod 755 .");
@@ -91,13 +81,16 @@ impl Lab {
 
     /// Starts both nodes with the given `scripts/lab` settings and waits until they are in sync.
     pub fn start_with(&self, settings: &[(&str, &str)]) {
-        stdout_of(script().arg("start").envs(settings.iter().copied()));
+        stdout_of(self.script().arg("start").envs(settings.iter().copied()));
     }
 
     /// Starts one node with the given `scripts/lab` settings, and waits only until it responds.
     pub fn start_node(&self, node: &str, settings: &[(&str, &str)]) {
         stdout_of(
-            script().args(["start", node]).envs(settings.iter().copied()).env("LAB_NO_WAIT", "1"),
+            self.script()
+                .args(["start", node])
+                .envs(settings.iter().copied())
+                .env("LAB_NO_WAIT", "1"),
         );
     }
 
@@ -109,8 +102,17 @@ impl Lab {
     /// Like [`Lab::run`], with additional settings.
     pub fn run_with(&self, settings: &[(&'static str, &str)], arguments: &[&str]) -> String {
         stdout_of(
-            script().args(arguments).envs(self.settings.clone()).envs(settings.iter().copied()),
+            self.script()
+                .args(arguments)
+                .envs(self.settings.clone())
+                .envs(settings.iter().copied()),
         )
+    }
+
+    fn script(&self) -> Command {
+        let mut command = script();
+        command.env("LAB_DIR", self.isolation.lab_directory());
+        command
     }
 
     /// Writes a file to the document root. The HTTP service serves it if it is written before the nodes start.
@@ -126,7 +128,7 @@ impl Lab {
 
     /// Returns a path in the directory that holds the nodes' configurations, sockets and logs.
     pub fn file(&self, name: &str) -> PathBuf {
-        Path::new(&std::env::var("LAB_DIR").unwrap_or("/var/tmp/holdfast-lab".into())).join(name)
+        self.isolation.lab_directory().join(name)
     }
 
     /// Writes a file to the scratch directory, and replaces `$WORK` in it with that directory.
@@ -135,8 +137,8 @@ impl Lab {
     }
 
     fn expand(&self, text: &str) -> String {
-        text.replace("$WORK", self.work.to_str().unwrap())
-            .replace("$LAB_DIR", self.file(".").to_str().unwrap())
+        text.replace("$WORK", self.isolation.work.to_str().unwrap())
+            .replace("$LAB_DIR", self.isolation.lab_directory().to_str().unwrap())
     }
 
     /// Reads a file in the scratch directory. A missing file is empty.
@@ -158,10 +160,10 @@ impl Lab {
         let mut command = in_namespace(&format!("hf-{host}"), "bash");
         let path =
             format!("{}:{}", binaries().display(), std::env::var("PATH").unwrap_or_default());
-        command.args(["-eo", "pipefail", "-c", line]).current_dir(&self.work);
+        command.args(["-eo", "pipefail", "-c", line]).current_dir(&self.isolation.work);
         command.envs([("PATH", &*path), ("REPO", REPO), ("VIP", VIP), ("no_proxy", "*")]);
         command.env("CLIENTS", format!("{REPO}/harness/clients")).envs(self.settings.clone());
-        command.env("WORK", &self.work).env("LAB_DIR", self.file("."));
+        command.env("WORK", &self.isolation.work).env("LAB_DIR", self.isolation.lab_directory());
         command
     }
 
@@ -229,7 +231,7 @@ impl Lab {
 
     /// Returns a path in this test's temporary directory.
     pub fn scratch(&self, name: &str) -> PathBuf {
-        self.work.join(name)
+        self.isolation.work.join(name)
     }
 
     /// Returns a command that runs `program` in the client's namespace.
@@ -284,29 +286,7 @@ impl Drop for Lab {
         if std::thread::panicking() {
             self.print_logs();
         }
-        tear_down(&mut CURRENT.lock().unwrap());
     }
-}
-
-/// Removes the lab, which also ends every process in its namespaces.
-fn tear_down(current: &mut Option<tempfile::TempDir>) {
-    if let Some(_work) = current.take() {
-        let _ = script().arg("down").status();
-    }
-}
-
-fn tear_down_on_signals() {
-    static HANDLER: Once = Once::new();
-    HANDLER.call_once(|| {
-        let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM]).unwrap();
-        std::thread::spawn(move || {
-            signals.forever().next();
-            // The lock is never released, so that other threads neither start a lab nor exit first.
-            let mut current = CURRENT.lock().unwrap();
-            tear_down(&mut current);
-            std::process::exit(130)
-        });
-    });
 }
 
 pub fn in_namespace(namespace: &str, program: &str) -> Command {
@@ -328,7 +308,7 @@ pub fn holdfast_path() -> String {
 
 pub fn tool_path(name: &str) -> String {
     let path = binaries().join(name);
-    assert!(path.exists(), "cannot find {}; run 'scripts/setup' first", path.display());
+    assert!(path.exists(), "cannot find {}; run 'scripts/setup --all' first", path.display());
     path.to_str().expect("the path is not valid UTF-8").into()
 }
 
@@ -339,7 +319,7 @@ pub fn require(call: &str) {
     assert!(status.is_ok_and(|status| status.success()), "a requirement is not met");
 }
 
-fn script() -> Command {
+pub(crate) fn script() -> Command {
     let mut command = Command::new(format!("{REPO}/scripts/lab"));
     command.env("HOLDFAST_BIN", binaries());
     command

@@ -10,6 +10,7 @@
 mod backend;
 mod client;
 mod fault;
+mod isolation;
 mod lab;
 mod nodes;
 mod scenario;
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 pub use backend::{BACKEND_HOST, Backend, CHECKS, Service, web_address};
 pub use client::Client;
 pub use fault::Fault;
+pub use isolation::{Alone, run_alone};
 pub use lab::*;
 pub use nodes::{Node, Status, peer_of};
 pub use rustix::process::Signal;

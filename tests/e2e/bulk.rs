@@ -7,6 +7,7 @@ use harness::{Lab, VIP, VIP6, wait_for};
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn gso_segments_pass_with_and_without_tso() {
+    let _alone = harness::run_alone();
     let (v4, v6) = ("10.77.0.10:9000", "[fd77::10]:9000");
     let forwarded = (relay(9004, "swmu", &[v4]) + &relay(9006, "swmu", &[v6]))
         .replace("[[cluster.pool]]\n", "[[cluster.pool]]\nforward = true\n");

@@ -146,6 +146,7 @@ fn assert_echoes(stream: &mut TcpStream) {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn limits_are_enforced_counted_and_isolated() {
+    let _alone = harness::run_alone();
     let lab = lab_with_limits();
     let background = lab.load("background", ECHO, "echo -n 20 --interval 10");
     check_service_connection_limit(&lab);
@@ -271,6 +272,7 @@ const CLIENT_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x1
 type Flood = fn(&Lab, u64, u16, Kind);
 
 fn check_syn_flood(echo: &str, source: IpAddr, flood: Flood) {
+    let _alone = harness::run_alone();
     let lab = lab_with_limits();
     let background = lab.load("background", echo, "echo -n 20 --interval 10");
     wait_for("the background clients to connect", 10, || lab.status()["a"]["connections"] == 20);
@@ -319,6 +321,7 @@ fn ipv6_syn_flood_uses_no_log_or_memory_and_cookies_work() {
 }
 
 fn check_blind_segments_are_not_logged(source: IpAddr, flood: Flood) {
+    let _alone = harness::run_alone();
     let lab = lab_with_limits();
     let mut stream = lab.as_client(|| open(source, OPEN)).expect("the connection was refused");
     assert_echoes(&mut stream);

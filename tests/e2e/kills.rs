@@ -69,6 +69,7 @@ fn bulk_load_survives_twenty_takeovers_with_and_without_the_tap() {
 }
 
 fn bulk_takeovers(ingress: &str, rounds: usize) {
+    let _alone = harness::run_alone();
     let lab = Lab::up_with(&["--backend", "--ingress", ingress]);
     let _backend = Backend::echo(&lab, "backend", 9000);
     let lab = lab.serving(Service::relay("relayed", 1001).to(&["backend"], 9000));

@@ -157,6 +157,7 @@ fn carrier(lab: &Lab, node: &str) -> (bool, bool) {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn carrier_loss_switches_over_within_the_detection_timeout() {
+    let _alone = harness::run_alone();
     let lab = survives_in(
         Lab::up()
             .with_slow_detection()

@@ -36,6 +36,7 @@ fn assert_bulk_survives_a_takeover(lab: &Lab) {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn log_is_bundled_whether_the_link_splits_merges_or_drops_bundles() {
+    let _alone = harness::run_alone();
     let lab = Lab::up().set("LAB_LINK_MTU", "1500");
     let lab = lab.set("LAB_EXTRA", relay(9000, "swmu", &["10.77.0.10:9000"]));
     lab.run(&["down"]);
@@ -76,6 +77,7 @@ fn log_is_bundled_whether_the_link_splits_merges_or_drops_bundles() {
 
 #[test]
 fn two_workers_receive_their_own_frames_and_survive_a_takeover() {
+    let _alone = harness::run_alone();
     let lab = Lab::up().with_slow_detection().set("LAB_CORES", "0,1");
     let lab = lab.set("LAB_EXTRA", relay(9000, "swmu", &["10.77.0.10:9000"]));
     let _backend = serve(&lab, "10.77.0.10:9000");

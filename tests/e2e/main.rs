@@ -1,8 +1,9 @@
 //! End-to-end tests with two to four nodes and unmodified kernel clients in the namespaces of `scripts/lab`.
 //!
-//! These tests require root and share one lab, so `scripts/test` runs them sequentially. Ignored tests run only with
-//! `--all`. The tests inject faults and collect the results from `holdfast-probe`, `curl` and `socat`, which verify
-//! that every byte is correct and that no connection is reset.
+//! These tests require root. Each has its own lab, so they run concurrently, except for those that call
+//! [`harness::run_alone`]. Ignored tests run only with `scripts/test --all`. The tests inject faults and collect the
+//! results from `holdfast-probe`, `curl` and `socat`, which verify that every byte is correct and that no connection is
+//! reset.
 
 #![allow(clippy::unwrap_used)]
 

@@ -85,6 +85,7 @@ fn post(url: &str, body: &Value) -> Value {
 #[test]
 #[ignore = "requires a browser"]
 fn page_shows_a_takeover_as_it_happens() {
+    let _alone = harness::run_alone();
     let lab = Lab::up().set("LAB_EXTRA", "[metrics]\nlisten = \"127.0.0.1:9464\"\n");
     lab.run(&["start"]);
     let clients = ["echo", "--target", ECHO, "-n", "5", "--interval", "10", "--duration", "20"];

@@ -24,12 +24,14 @@ fn idle_connections_survive(lab: &Lab, target: &str, legs: u64) {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn ten_thousand_idle_connections_survive_a_takeover() {
+    let _alone = harness::run_alone();
     idle_connections_survive(&Lab::with_pair(), ECHO, 1);
 }
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn ten_thousand_relayed_connections_survive_a_takeover() {
+    let _alone = harness::run_alone();
     let lab = Lab::up_with(&["--backend"])
         .set("LAB_CONNECTIONS", "25000")
         .set("LAB_EXTRA", relay(9000, "swmu", &["10.77.0.20:7"]));
