@@ -1,6 +1,5 @@
 mod checks;
 mod direct;
-mod examples;
 mod groups;
 mod manual;
 mod names;

@@ -2,18 +2,8 @@
 
 use std::path::Path;
 
+use crate::markdown::{manual, prose};
 use crate::page::read;
-use crate::source::files;
-
-/// Returns the lines of a page that are outside its code blocks.
-fn prose(page: &str) -> impl Iterator<Item = &str> {
-    let mut in_code = false;
-    page.lines().filter(move |line| {
-        let is_fence = line.trim_start().starts_with("```");
-        in_code ^= is_fence;
-        !in_code && !is_fence
-    })
-}
 
 /// Returns the anchors that GitHub derives from the headings of a page.
 fn anchors(page: &str) -> Vec<String> {
@@ -39,10 +29,8 @@ fn resolves(path: &str, link: &str) -> bool {
 
 #[test]
 fn relative_links_resolve() {
-    let mut pages = files("docs", ".md");
-    pages.extend(["README.md", "CONTRIBUTING.md"].map(String::from));
     let mut broken = Vec::new();
-    for path in pages {
+    for path in manual() {
         // Every second part is a code span.
         let text = prose(&read(&path)).collect::<Vec<_>>().join("\n");
         let text: String = text.split('`').step_by(2).collect();

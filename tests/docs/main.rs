@@ -1,14 +1,18 @@
-//! Generates the reference pages of the manual from the sources, and checks the manual's links.
+//! Generates the reference pages of the manual from the sources, and checks the manual's links and examples.
 //!
-//! A test fails if its page is out of date. `UPDATE_DOCS=1 cargo test --test docs` rewrites the pages. Three other
-//! tests
-//! need private items: `src/run/metrics/reference.rs` generates `docs/metrics.md`, and `manual.rs` and `examples.rs` in
-//! `config/src/tests` check the keys and the TOML examples.
+//! A test fails if its page is out of date. `UPDATE_DOCS=1 cargo test --workspace --test docs` rewrites the pages. Two
+//! other tests need private items: `src/run/metrics/reference.rs` generates `docs/metrics.md`, and
+//! `config/src/tests/manual.rs` checks the keys.
+
+#![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
 mod admin_api;
+mod commands;
 mod configuration;
 mod events;
+mod examples;
 mod links;
+mod markdown;
 mod page;
 mod source;
 mod tls;
