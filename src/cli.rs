@@ -17,18 +17,14 @@ Exit codes:
 const MAIN_HELP: &str = "\
 To see a demo on a single machine, run as root: holdfast try
 
-Getting started:
-  holdfast init --help             set up a pair on two ordinary machines
-  holdfast doctor -c node.toml     check this machine and suggest fixes
-  holdfast check -c node.toml      validate the configuration and print a summary
-  holdfast run -c node.toml        run the node in the foreground
-  holdfast status                  show the node's role and whether its peer is in sync
-  holdfast events                  list recent events
-  holdfast conns state established sport = :80
-  holdfast switchover --wait       make the other node primary
+Getting started, as root on two machines in one subnet:
+  holdfast init --vip 192.0.2.100 --peer 192.0.2.12 --port 5432 --backend 192.0.2.21 --start
+  ssh root@192.0.2.12 holdfast init --join - --start </etc/holdfast/node.toml
+  holdfast status                              show the roles, and whether the backup is in sync
+  holdfast doctor -c /etc/holdfast/node.toml   check this machine if the pair does not form
 
-Repeat these steps on the second machine with its own node.toml. The [cluster] section must be
-identical on both nodes.";
+Add --witness to the first command to prevent split brain; see holdfast init --help.
+For a DPDK appliance, see appliance.md in /usr/share/doc/holdfast.";
 
 /// A TCP proxy and load balancer whose connections survive the failure of a node.
 #[derive(Debug, Parser)]
@@ -62,7 +58,7 @@ pub enum Command {
     /// Run a failover demo on this machine
     ///
     /// Starts two nodes and their clients in network namespaces, kills the primary under load, and shows the effect on
-    /// the clients. Takes two minutes and cleans up afterward. Requires root.
+    /// the clients. Takes about 15 seconds and cleans up afterward. Requires root.
     Try {
         /// Run a web server alongside each node, and fail an entire machine during a download
         #[arg(long)]

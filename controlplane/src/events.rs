@@ -79,9 +79,10 @@ pub enum Event {
     HandedOver { epoch: Epoch, to: NodeName },
     /// This node became primary through a switchover.
     SwitchedOver { epoch: Epoch, from: NodeName },
-    /// This node was drained, and stays out of the cluster until `holdfast undrain` or a restart.
+    /// This node was drained, and stays out of the cluster until `holdfast undrain` or a restart. With several groups,
+    /// a configuration change that needs this node also ends the drain.
     Drained,
-    /// An operator allowed this node to rejoin.
+    /// The drain has ended, so this node may rejoin.
     Undrained,
     /// This backup lost its primary, and is exchanging log tails with the other backups. Action: None.
     Frozen { primary: NodeName, suspicion: Suspicion },

@@ -9,7 +9,7 @@ case_host() {
     for node in "${NODES[@]}"; do configure_network "$node"; done
     start_postgres
     both apt-get install -y --no-install-recommends /root/holdfast.deb
-    remote left "$(grep '^holdfast init --vip' "$REPO/docs/getting-started.md")"
+    remote left "$(sed -n 's/^\$ \(holdfast init --vip\)/\1/p' "$REPO/docs/getting-started.md")"
     remote left cat /etc/holdfast/node.toml >"$WORK/first.toml"
     sed 's/^kind = "raft"/&\nfolder = "register"/' "$WORK/first.toml" |
         ip netns exec "$CLIENT_SPACE" "$HOLDFAST" init --join - --directory "$WORK"

@@ -82,7 +82,8 @@ pub struct ServiceSection {
     #[serde(default)]
     pub proxy_from: OneOrMore<String>,
     /// PEM file with a certificate chain, or a list of them. Enables [TLS termination](tls.md). The paths and contents
-    /// of certificate and key files may differ between nodes. Default: none.
+    /// of certificate and key files may differ between nodes. The first TLS service
+    /// [needs a restart](tls.md#add-a-tls-service). Default: none.
     #[serde(default)]
     pub tls_cert_file: OneOrMore<String>,
     /// PEM file with the private key, or a list in the order of `tls_cert_file`. Default: `tls_cert_file`.
