@@ -35,6 +35,20 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
+      - name: Cache the compiled dependencies
+        uses: Swatinem/rust-cache@v2
+        with:
+          key: full-${{ env.FULL }}
+      # This step comes second so that it saves its files before the one above prunes the target directory.
+      - name: Cache the earlier releases and the tools
+        uses: actions/cache@v4
+        with:
+          path: |
+            target/releases
+            target/tools
+          key: >-
+            tools-full-${{ env.FULL }}-${{ hashFiles('scripts/release.sh', 'scripts/lint', 'scripts/*-check',
+            '.github/workflows/test.yml') }}
       - if: env.FULL == 'false'
         run: bash .ci/run
         timeout-minutes: 45
