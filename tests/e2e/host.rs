@@ -193,19 +193,18 @@ fn host_routes_nothing_else_and_recovers_from_a_killed_agent() {
 #[test]
 fn saved_firewall_loads_at_boot_and_does_not_replace_the_current_table() {
     let lab = up(&[]);
-    lab.sh_on("a", "ip link add docker0 type bridge");
+    lab.sh_on("a", r#"for name in docker0 büro 'a"b*'; do ip link add "$name" type bridge; done"#);
     lab.run(&["start"]);
     let table = || lab.sh_on("a", "nft list table inet holdfast || true");
     let current = table();
     // A new network namespace has no interfaces, like a machine that is booting.
     lab.sh_on("a", "nft list ruleset >saved; unshare --net nft -f saved");
-    for flush in ["flush ruleset", ""] {
-        lab.sh_on("a", &format!("(echo {flush}; sed s/$VIP/10.77.0.99/ saved) | nft -f -"));
+    lab.sh("sed -e s/$VIP/10.77.0.99/ -e 's/these rules: /&old/' saved >outdated");
+    // The pauses make some of the restores hit the node while it is repairing the table.
+    for (first, pause_ms) in ["flush ruleset", "-f outdated"].into_iter().cycle().zip(0..20) {
+        lab.sh_on("a", &format!("nft {first}; sleep {pause_ms}e-3; nft -f outdated"));
         wait_for("the node to restore its table", 5, || table() == current);
     }
-
-    lab.sh_on("a", r#"ip link add 'a"b*' type bridge"#);
-    wait_for("a rule for the oddly named interface", 5, || table().contains(r#"a"b*"#));
 }
 
 #[test]

@@ -172,7 +172,7 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
         if new.ipv6 {
             Setting::ipv6("all", "forwarding").set(0)?;
         }
-        let deleted = ruleset::load("");
+        let deleted = ruleset::delete();
         return deleted.and(fs::remove_dir_all(&files.directory).map_err(Into::into));
     }
     let uses =
@@ -191,8 +191,7 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     new.ruleset = ruleset::build(&plans, &topology, &new);
     // The restrictions and the record must exist before forwarding is enabled.
     if new != old || verifies && ruleset::list().is_none_or(|table| Some(table) != old.listing) {
-        ruleset::load(&new.ruleset)?;
-        new.listing = ruleset::list();
+        new.listing = ruleset::load(&new.ruleset)?;
         files.store(&new)?;
     }
     let names = new.ipv4.iter().filter_map(|index| topology.at(*index)).map(|it| &it.name);

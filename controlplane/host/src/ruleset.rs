@@ -1,6 +1,7 @@
 //! The nftables table `inet holdfast`. It only adds restrictions: a packet must also pass the host's other tables.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
@@ -10,6 +11,10 @@ use engine::wire::ethernet::Mac;
 
 use crate::forwarding::Changes;
 use crate::{Plan, Topology};
+
+/// Deletes the table whether or not it exists.
+const DELETE: &str = "add table inet holdfast\ndelete table inet holdfast\n";
+const MARKER: &str = "digest of these rules: ";
 
 /// Returns the chains of the table.
 pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
@@ -34,16 +39,18 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
             // The kernel deletes a masqueraded connection when its route changes, as it does in a failover.
             let source = topology.interface_for(*vip, *address).and_then(|it| it.source_for(*vip));
             if let Some(source) = source {
-                for bridges in &containers {
-                    remote += &format!("{ip} daddr {vip} i{bridges} snat {ip} to {source}\n");
+                for (key, bridges) in &containers {
+                    remote += &format!("{ip} daddr {vip} i{key} {bridges} snat {ip} to {source}\n");
                 }
             }
             // A host sees only part of a connection that fails over, so conntrack would find its packets invalid.
             // Connections of local programs and containers remain tracked, because they may depend on NAT.
-            for uplinks in &uplinks {
-                raw += &format!("{ip} daddr {vip} i{uplinks} notrack\n");
+            for (key, uplinks) in &uplinks {
+                raw += &format!("{ip} daddr {vip} i{key} {uplinks} notrack\n");
                 raw += &format!("{ip} daddr {vip} iifname {device} notrack\n");
-                raw += &format!("{ip} saddr {vip} iifname {device} fib daddr o{uplinks} notrack\n");
+                raw += &format!(
+                    "{ip} saddr {vip} iifname {device} fib daddr o{key} {uplinks} notrack\n"
+                );
             }
         }
         for source in internal {
@@ -53,8 +60,12 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
         }
     }
     let mut drops = String::new();
-    for interfaces in interface_sets(topology, changes.ipv4.iter().copied()) {
-        drops += &format!("meta nfproto ipv4 i{interfaces} drop\n");
+    if !changes.ipv4.is_empty() {
+        // The rule lists the exceptions, so that an interface does not escape it by being renamed.
+        let all = topology.interfaces.iter().map(|interface| interface.index);
+        let others = interface_sets(topology, all.filter(|index| !changes.ipv4.contains(index)));
+        let others: String = others.iter().map(|(key, set)| format!("i{key} != {set} ")).collect();
+        drops += &format!("meta nfproto ipv4 {others}drop\n");
     }
     drops += if changes.ipv6 { "meta nfproto ipv6 drop\n" } else { "" };
     let macs = set(topology.interfaces.iter().filter_map(|it| it.mac().map(Mac)));
@@ -70,19 +81,22 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
     )
 }
 
-/// Returns the expressions that together match these interfaces. Each lacks its first letter, `i` or `o`.
+/// Returns the keys and sets that together match these interfaces. A key lacks its first letter, `i` or `o`.
 ///
 /// Operators save this table along with their firewall, and load the file at boot, before all interfaces exist. nft
 /// then rejects the whole file if a rule has an index. So an index is used only for a name that nft cannot quote.
-fn interface_sets(topology: &Topology, indices: impl Iterator<Item = u32>) -> Vec<String> {
-    let is_literal = |byte: u8| byte.is_ascii_graphic() && !br#""*\"#.contains(&byte);
+fn interface_sets(
+    topology: &Topology,
+    indices: impl Iterator<Item = u32>,
+) -> Vec<(&'static str, String)> {
+    let is_literal = |name: &str| !name.contains('"') && !name.ends_with(['*', '\\']);
     let (named, numbered): (Vec<_>, Vec<_>) = indices
         .filter_map(|index| topology.at(index))
-        .partition(|interface| interface.name.bytes().all(is_literal));
+        .partition(|interface| is_literal(&interface.name));
     let names = set(named.iter().map(|interface| format!("\"{}\"", interface.name)));
     let numbers = set(numbered.iter().map(|interface| interface.index));
-    let names = names.map(|names| format!("ifname {names}"));
-    names.into_iter().chain(numbers.map(|numbers| format!("if {numbers}"))).collect()
+    let sets = [("ifname", names), ("if", numbers)];
+    sets.into_iter().filter_map(|(key, set)| Some((key, set?))).collect()
 }
 
 /// Returns whether this is a bridge of Docker or Podman, which masquerade their containers.
@@ -104,14 +118,18 @@ fn set(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
     (!items.is_empty()).then(|| format!("{{ {} }}", Vec::from_iter(items).join(", ")))
 }
 
-/// Replaces the table atomically, or deletes it if there are no chains.
-pub fn load(chains: &str) -> anyhow::Result<()> {
-    let table = if chains.is_empty() {
-        String::new()
-    } else {
-        format!("table inet holdfast {{\n{chains}}}\n")
-    };
-    nft(&format!("add table inet holdfast\ndelete table inet holdfast\n{table}")).map(drop)
+/// Replaces the table atomically. Returns its [listing](list), unless another program has changed it again already.
+pub fn load(chains: &str) -> anyhow::Result<Option<String>> {
+    // This rule distinguishes the table from a saved copy that has replaced it, or has been appended to it.
+    let marker =
+        format!("{MARKER}{:x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(chains));
+    let marked = format!("{chains}chain version {{\nreturn comment \"{marker}\"\n}}\n");
+    nft(&format!("{DELETE}table inet holdfast {{\n{marked}}}\n"))?;
+    Ok(list().filter(|table| table.contains(&marker) && table.matches(MARKER).count() == 1))
+}
+
+pub fn delete() -> anyhow::Result<()> {
+    nft(DELETE).map(drop)
 }
 
 /// Returns the table as nft prints it, if it exists.
