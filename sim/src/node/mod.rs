@@ -370,14 +370,12 @@ impl Process {
 
     /// Returns the shards as they would be if the node took over now, with the entire received log applied.
     pub fn takeover_shards(&self, group: usize) -> impl Iterator<Item = &Shard> {
-        let copies = || {
-            self.workers
-                .iter()
-                .filter_map(|worker| worker.groups()[group].preview_takeover())
-                .flatten()
-                .collect()
-        };
-        self.takeover_shards[group].get_or_init(copies).iter()
+        let parts = move || self.workers.iter().map(move |worker| &worker.groups()[group]);
+        // Copies are slow to make, and a backup that lags behind a slow link has nothing left to apply.
+        let applied = parts().filter(|part| part.pending_log_bytes() == 0).flat_map(Group::shards);
+        let pending = parts().filter(|part| part.pending_log_bytes() > 0);
+        let copies = || pending.filter_map(Group::preview_takeover).flatten().collect();
+        applied.chain(self.takeover_shards[group].get_or_init(copies))
     }
 
     /// Checks that the lists, timers and memory usage of each shard are consistent with its connections.
