@@ -3,6 +3,7 @@
 
 LAST_RELEASE=${LAST_RELEASE:-d4b92067fd9c1e23b9038ec2ce9de70bb0e28761}
 # The other releases that can be upgraded without losing connections. Tests refer to them by their first eight digits.
+# shellcheck disable=SC2034 # scripts/test uses it.
 OLDER_RELEASES=(88ad61fcd329844c1ca63b303411bc697a904262 bcb1895151132c6057be379d564d394d0be5c4f9)
 
 # The older releases compile only against DPDK 22.11.
