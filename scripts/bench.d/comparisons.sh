@@ -2,14 +2,14 @@
 # shellcheck shell=bash
 #
 # The speed of a shared machine changes within seconds, so a ratio is meaningful only if its sides are measured back to
-# back. The main comparisons relax this to save time: they share their runs, and each stage starts once per round.
-# comparisons.jq computes one ratio per round.
+# back. All but the extra comparisons relax this to save time: they share their runs, and each stage starts once per
+# round. comparisons.jq computes one ratio per round.
 
 # A side is a measurement from measures.sh. MEASUREMENT:VALUE selects one of the additional values that it reports.
 # A comparison has one baseline, or two of which the better one counts. With "-", the subject is a percentage and the
 # baseline is 100 %. The target is the minimum ratio, or the maximum if it starts with "<=".
 #
-# A stage runs the main comparisons in this order. Idle CPU comes before any load, and the connection rate comes last
+# A stage runs its measurements in row order. Idle CPU comes before any load, and the connection rate comes last
 # because it leaves many connections in TIME-WAIT.
 #
 # name | subject | baselines | target | description
@@ -39,8 +39,32 @@ slow-link-share     | flood_1g_down:flood_1g_down_link | -                      
 memif-requests      | pair_rpc:pair_busy   | memif_rpc:memif_busy       | 0.75   | requests per core-second of the primary over memif: pair / single node
 memif-upload        | pair_up:pair_up_busy | memif_up:memif_up_busy     | 0.5    | upload per core-second of the primary over memif: pair / single node
 '
+HOST_COMPARISONS='
+host-forward-latency     | host_forward_ping | stream_ping haproxy_ping | <=0.65 | median round trip: forwarding pair in host mode / the better proxy
+host-forward-requests    | host_forward_rpc  | stream_rpc haproxy_rpc   | 1.6    | 64 B requests: forwarding pair in host mode / the better proxy
+host-forward-download    | host_forward_down | stream_down haproxy_down | 1.5    | download: forwarding pair in host mode / the better proxy
+host-forward-upload      | host_forward_up   | stream_up haproxy_up     | 1.5    | upload: forwarding pair in host mode / the better proxy
+host-forward-connections | host_forward_crr  | stream_crr haproxy_crr   | 1.5    | connections per second: forwarding pair in host mode / the better proxy
+host-relay-latency       | host_ping         | stream_ping haproxy_ping | <=2.0  | median round trip: relaying pair in host mode / the better proxy
+host-relay-requests      | host_rpc          | stream_rpc haproxy_rpc   | 1.1    | 64 B requests: relaying pair in host mode / the better proxy
+host-relay-download      | host_down         | stream_down haproxy_down | 0.3    | download: relaying pair in host mode / the better proxy
+host-relay-upload        | host_up           | stream_up haproxy_up     | 0.3    | upload: relaying pair in host mode / the better proxy
+host-relay-connections   | host_crr          | stream_crr haproxy_crr   | 1.3    | connections per second: relaying pair in host mode / the better proxy
+nftables-latency         | dnat_ping         | stream_ping haproxy_ping | -      | median round trip: unreplicated nftables NAT / the better proxy
+nftables-requests        | dnat_rpc          | stream_rpc haproxy_rpc   | -      | 64 B requests: unreplicated nftables NAT / the better proxy
+nftables-download        | dnat_down         | stream_down haproxy_down | -      | download: unreplicated nftables NAT / the better proxy
+nftables-upload          | dnat_up           | stream_up haproxy_up     | -      | upload: unreplicated nftables NAT / the better proxy
+nftables-connections     | dnat_crr          | stream_crr haproxy_crr   | -      | connections per second: unreplicated nftables NAT / the better proxy
+'
+NO_FAST_PATH_COMPARISONS='
+no-fast-path-latency     | no_fast_path_ping | stream_ping haproxy_ping | -      | median round trip: forwarding pair in host mode, fast path off / the better proxy
+no-fast-path-requests    | no_fast_path_rpc  | stream_rpc haproxy_rpc   | -      | 64 B requests: forwarding pair in host mode, fast path off / the better proxy
+no-fast-path-download    | no_fast_path_down | stream_down haproxy_down | -      | download: forwarding pair in host mode, fast path off / the better proxy
+no-fast-path-upload      | no_fast_path_up   | stream_up haproxy_up     | -      | upload: forwarding pair in host mode, fast path off / the better proxy
+no-fast-path-connections | no_fast_path_crr  | stream_crr haproxy_crr   | -      | connections per second: forwarding pair in host mode, fast path off / the better proxy
+'
 # The proxies run in the middle of the stages that are compared with them.
-MAIN_STAGES=(flood host relay_pair proxies forward_pair relay relay_1g flood_1g memif memif_pair)
+SHARED_STAGES=(no_fast_path flood host relay_pair proxies forward_pair relay host_forward dnat relay_1g flood_1g memif memif_pair)
 
 EXTRA_COMPARISONS='
 relay-download-1500 | relay_1500_down      | stream_down haproxy_down | 0.55 | relayed download, link MTU 1500: pair / the better proxy
@@ -59,25 +83,30 @@ tls-download        | tls_pair_down        | tls_nginx_down                    |
 tls-relay-download  | tls_pair_relay       | tls_nginx_relay tls_haproxy_relay | -   | relayed download with TLS: pair / the better of nginx stream and HAProxy
 '
 
-# comparison_rows [main|extra]: prints the rows of one table, or of both, with tabs between the columns.
+# comparison_rows [SET…]: prints the rows of these sets, or of all sets, with tabs between the columns.
 comparison_rows() {
-    case ${1:-} in
-    main) echo "$MAIN_COMPARISONS" ;;
-    extra) echo "$EXTRA_COMPARISONS" ;;
-    *) echo "$MAIN_COMPARISONS$EXTRA_COMPARISONS" ;;
-    esac | sed -n 's/ *| */\t/gp'
+    local name
+    [ $# -gt 0 ] || set -- main host no-fast-path extra
+    for name in "$@"; do
+        case $name in
+        main) echo "$MAIN_COMPARISONS" ;;
+        host) echo "$HOST_COMPARISONS" ;;
+        no-fast-path) echo "$NO_FAST_PATH_COMPARISONS" ;;
+        extra) echo "$EXTRA_COMPARISONS" ;;
+        esac
+    done | sed -n 's/ *| */\t/gp'
 }
 # shellcheck disable=SC2120 # scripts/bench passes the argument.
 comparison_names() { comparison_rows "$@" | cut -f1; }
 # shellcheck disable=SC2154 # scripts/bench sets the option.
 default_comparisons() { if $quick; then comparison_names | grep -v '^tls-'; else comparison_names; fi; }
 is_comparison() { grep -qxF -- "$1" < <(comparison_names); }
-list_comparisons() { comparison_rows "$1" | awk -F'\t' '{ printf "%-20s target %-6s %s\n", $1, $4, $5 }'; }
+list_comparisons() { comparison_rows "$1" | awk -F'\t' '{ printf "%-25s target %-6s %s\n", $1, $4, $5 }'; }
 
-# main_schedule ROUND NAME…: prints a line "COMPARISON,… MEASUREMENT" for each run of the round, grouped by stage.
+# shared_schedule ROUND NAME…: prints a line "COMPARISON,… MEASUREMENT" for each run of the round, grouped by stage.
 # Even rounds reverse the stages.
-main_schedule() {
-    awk -F'\t' -v round="$1" -v selected=" ${*:2} " -v stage_list="${MAIN_STAGES[*]}" '
+shared_schedule() {
+    awk -F'\t' -v round="$1" -v selected=" ${*:2} " -v stage_list="${SHARED_STAGES[*]}" '
         NR == FNR { stage_of[$1] = $2; next }
         index(selected, " " $1 " ") {
             count = split($2 " " $3, sides, " ")
@@ -93,7 +122,7 @@ main_schedule() {
             for (s = 1; s <= count; s++)
                 for (i = 1; i <= total; i++)
                     if (stage_of[runs[i]] == stages[round % 2 ? s : count + 1 - s]) print substr(users[runs[i]], 2), runs[i]
-        }' <(measurement_rows) <(comparison_rows main)
+        }' <(measurement_rows) <(comparison_rows main host no-fast-path)
 }
 
 # extra_schedule ROUND NAME…: prints a line "COMPARISON MEASUREMENT" for each run of the round, in order.
@@ -124,6 +153,6 @@ run_comparisons() {
         IFS=, read -r comparison shared_with <<<"$users"
         read -r name stage description < <(chosen_measurements '' "$name")
         COMPARISON=$comparison SHARED_WITH=$shared_with run_once "$1" "$name" "$stage" "$description" </dev/null
-    done < <(main_schedule "$@" && extra_schedule "$@")
+    done < <(shared_schedule "$@" && extra_schedule "$@")
     clear_stage
 }

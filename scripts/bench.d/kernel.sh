@@ -13,6 +13,9 @@ in_ns() {
     ip netns exec "$namespace" "$@"
 }
 
+# receive_on_server_core NAMESPACE: without RPS, a veth processes each received packet on the sender's core.
+receive_on_server_core() { in_ns "$1" sh -c "echo $((1 << SERVER_CORE)) >/sys/class/net/lan0/queues/rx-0/rps_cpus"; }
+
 # serve_from_kernel: the lab with no node, and both servers on the server's core.
 serve_from_kernel() {
     "$LAB" up
@@ -20,7 +23,7 @@ serve_from_kernel() {
     in_ns a sysctl -qw net.ipv6.conf.lan0.disable_ipv6=0 net.ipv6.conf.lan0.accept_ra=0
     in_ns a ip address replace "$KERNEL_ADDRESS6/64" dev lan0 nodad
     # What the client sends is received on the server's core, as a node does it with its own.
-    in_ns a sh -c "echo $((1 << SERVER_CORE)) >/sys/class/net/lan0/queues/rx-0/rps_cpus"
+    receive_on_server_core a
     prepare_client
     use_cubic a
     spawn echo-server ip netns exec hf-a taskset -c "$SERVER_CORE" "$ECHO_SERVER" --listen "$KERNEL_ADDRESS" \

@@ -107,7 +107,7 @@ print_comparisons() {
             .baseline.measurement + (if .errors == [] then "" else " (failed runs: \(.errors | length))" end)])
         | @tsv' "$WORK/document.json" |
         awk -F'\t' 'BEGIN { print "" }
-            { printf "%-19s %10s %10s  %-15s %5s  %-12s %6s  %-7s  %-3s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8, $9, $10 }'
+            { printf "%-24s %10s %10s  %-15s %5s  %-12s %6s  %-7s  %-3s  %s\n", $1, $2, $3, $4, $5, $6, $7, $8, $9, $10 }'
 }
 
 print_tables() {
@@ -134,7 +134,7 @@ print_comparison_changes() {
         .comparisons[] | select(.ratio) | . as $now | $before[0].comparisons[]? | select(.name == $now.name and .ratio)
         | [.name, (.ratio | rounded), spread, ($now | (.ratio | rounded), spread),
            "\(($now.ratio / .ratio - 1) * 1000 | round / 10) %"] | @tsv' "$WORK/document.json" |
-        awk -F'\t' -v file="$1" -v format='%-19s %6s  %-12s %6s  %-12s %9s\n' '
+        awk -F'\t' -v file="$1" -v format='%-24s %6s  %-12s %6s  %-12s %9s\n' '
             NR == 1 { printf "\ncompared with %s\n" format, file, "comparison", "before", "range", "after", "range", "change" }
             { printf format, $1, $2, $3, $4, $5, $6 }'
 }
