@@ -221,6 +221,7 @@ impl NodeConfig {
             idle: self.profiles.lan.idle,
             pending_log_bytes: worker::WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
             acceptor: Arc::default(),
+            flow_cache: None,
             transfer_bytes_per_second: self.handover_bytes_per_second(),
             gate_frames: match self.node.host {
                 Some(_) => super::Host::GATE_FRAMES as usize,

@@ -171,6 +171,7 @@ impl World {
             idle,
             pending_log_bytes: 0,
             acceptor: Arc::default(),
+            flow_cache: None,
             transfer_bytes_per_second: 1 << 20,
             gate_frames: 64,
             vmac: VMAC,

@@ -265,6 +265,7 @@ fn node_config(index: u8, size: Size, protection: Protection) -> WorkerConfig {
         },
         pending_log_bytes: WorkerConfig::DEFAULT_PENDING_LOG_BYTES,
         acceptor: Arc::default(),
+        flow_cache: None,
         transfer_bytes_per_second: WorkerConfig::DEFAULT_TRANSFER_BYTES_PER_SECOND,
         gate_frames: WorkerConfig::DEFAULT_GATE_FRAMES,
         vmac: VMAC,

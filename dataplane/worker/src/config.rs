@@ -11,6 +11,7 @@ use hw_profiles::Idle;
 use replication::{Incarnation, MAX_LINKS, MAX_PEERS, Protection};
 
 use crate::checks::Findings;
+use crate::flow_cache::FlowCache;
 use crate::layout::{PORTS_PER_GROUP, Split};
 
 /// Default UDP port for heartbeats and other control plane messages, on both the LAN and the links.
@@ -129,6 +130,8 @@ pub struct WorkerConfig {
     pub vmac: Mac,
     /// The certificates and ticket keys of the services with TLS.
     pub acceptor: Arc<handshake::Acceptor>,
+    /// The table of the kernel's fast path, if there is one. It requires a single group.
+    pub flow_cache: Option<Arc<FlowCache>>,
 }
 
 /// The settings of a group, which is a subset of the connections with its own primary and log.

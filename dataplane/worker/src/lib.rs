@@ -19,6 +19,7 @@ pub mod config;
 pub mod control_plane;
 pub mod counters;
 pub mod events;
+pub mod flow_cache;
 mod group;
 mod idle;
 pub mod io;

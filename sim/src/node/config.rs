@@ -99,6 +99,7 @@ pub(super) fn config(
         vmac: crate::plan::VMAC,
         split: machine.split,
         acceptor: Arc::clone(acceptor),
+        flow_cache: None,
         groups: (0..machine.member.groups).map(group).collect(),
     }
 }

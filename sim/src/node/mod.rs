@@ -3,6 +3,7 @@
 
 mod config;
 mod handshakes;
+mod kernel;
 mod member;
 pub mod nic;
 pub mod offloads;
@@ -30,6 +31,7 @@ use crate::time::{DriftingClock, MS, US};
 pub use config::member_config;
 use config::{config, identity};
 use handshakes::HandshakeThread;
+use kernel::Kernel;
 use member::{LocalMember, MemberView};
 use nic::{NicHandle, SimNic};
 use trigger::{Point, Trigger};
@@ -61,6 +63,7 @@ pub struct Process {
     loaded: Vec<(u64, String)>,
     pub sizing: Option<u8>,
     acceptor: Arc<Acceptor>,
+    kernel: Option<Kernel>,
     /// For each group, whether the node was its primary when the latest iteration began.
     pub was_primary: arrayvec::ArrayVec<bool, MAX_GROUPS>,
     /// The simulator's handle to the NIC on the service LAN.
@@ -174,8 +177,12 @@ impl Process {
             })
             .unzip();
         let acceptor = Arc::new(Acceptor::new(crate::crypto::environment()));
-        let built = build(config(machine, incarnation, misconfig, &acceptor), shares, planes)
-            .expect("the plan's node configuration should be valid");
+        let mut config = config(machine, incarnation, misconfig, &acceptor);
+        let records = machine.offloaded_per_shard * usize::from(config.groups[0].shard.shards);
+        let kernel = (records > 0).then(|| Kernel::new(records, id));
+        config.flow_cache = kernel.as_ref().map(|kernel| Arc::clone(&kernel.cache));
+        let built =
+            build(config, shares, planes).expect("the plan's node configuration should be valid");
         Process {
             workers: built.workers,
             handshakes: built
@@ -190,6 +197,7 @@ impl Process {
             loaded: vec![(0, machine.source())],
             sizing: machine.sizing,
             acceptor,
+            kernel,
             was_primary: Default::default(),
             lan: lan_end,
             links: link_ends,
@@ -268,6 +276,25 @@ impl Process {
         self.serves(group) && self.lan.has_normal_limits() && self.frozen_until_ns <= now_ns
     }
 
+    /// Returns the frame that the kernel's fast path sends instead of delivering `frame` to the node, if any.
+    #[must_use]
+    pub fn forward_in_kernel(&self, now_ns: u64, frame: &[u8]) -> Option<Vec<u8>> {
+        self.kernel.as_ref()?.forward(self.clock.local_ns(now_ns), frame)
+    }
+
+    /// Returns the time since the poll loop last ran, on the node's clock.
+    #[must_use]
+    pub fn stalled_for_ns(&self, now_ns: u64) -> u64 {
+        self.clock.local_ns(now_ns).saturating_sub(self.last_local_ns)
+    }
+
+    /// Describes the entries that the fast path's table still has after all connections ended.
+    #[must_use]
+    pub fn leaked_entries(&self) -> Option<String> {
+        let entries = self.kernel.as_ref()?.cache.entries();
+        (entries > 0).then(|| format!("{entries} entries in the fast path's table"))
+    }
+
     /// Returns the time at which the next iteration starts.
     #[must_use]
     pub fn next_ns(&self) -> u64 {
@@ -318,6 +345,11 @@ impl Process {
         for (nic, station) in links.chain([(&self.lan, net::Station::Lan(index))]) {
             let sent = nic.take_sent().into_iter();
             outcome.sent.extend(sent.map(|(late_ns, bytes)| (end_ns + late_ns, station, bytes)));
+        }
+        if let Some(kernel) = &mut self.kernel {
+            let on_lan =
+                outcome.sent.iter().filter(|(_, station, _)| *station == net::Station::Lan(index));
+            on_lan.for_each(|(.., frame)| kernel.learn(frame));
         }
         if !self.trigger.is_dead() {
             outcome.events.extend(self.events.try_iter().map(|(_, _, event)| event));

@@ -39,6 +39,7 @@ pub const FEATURES: &[Feature] = &[
     ("the early commit rule", |plan| plan.early_ports().next().is_some()),
     ("a relay", |plan| !plan.backends.is_empty()),
     ("forwarding", Plan::forwards),
+    ("the kernel's fast path", |plan| plan.machines.iter().any(|it| it.offloaded_per_shard > 0)),
     ("direct forwarding", Plan::is_direct),
     ("replay", |plan| plan.replay_pool().is_some()),
     ("a standby", |plan| plan.machines[0].standby().is_some()),

@@ -13,7 +13,7 @@ use crate::net::{Direction, Frame, Station};
 use crate::node::trigger::Halt;
 use crate::node::{Outcome, Process};
 use crate::plan::{VMAC, is_vip};
-use crate::time::MS;
+use crate::time::{MS, US};
 use crate::wire::Header;
 
 /// How long the nodes' timers fire exactly on time after a client has sent a frame.
@@ -94,6 +94,7 @@ impl World {
                     ""
                 }
                 Station::Backend(_) => "",
+                Station::Lan(index) if self.forward_in_kernel(index, &frame)? => continue,
                 Station::Lan(index) | Station::Link(index) | Station::SecondLink(index) => {
                     self.deliver_to_node(location, index, &frame)
                 }
@@ -123,13 +124,38 @@ impl World {
             return "  (ring full)";
         }
         if matches!(location, Station::Lan(_)) {
-            let group = self.plan.group_of(&frame.bytes);
-            let speaker =
-                Sender { epoch: self.epoch_of(index, run, group), incarnation: run.incarnation.0 };
-            let obeys = run.handles_icmp(group, self.now_ns);
-            self.checker.node_received(self.now_ns, frame, speaker, obeys);
+            self.record_received(index, frame);
         }
         ""
+    }
+
+    fn record_received(&mut self, index: usize, frame: &Frame) {
+        let Some(run) = &self.nodes[index].process else { return };
+        let group = self.plan.group_of(&frame.bytes);
+        let speaker =
+            Sender { epoch: self.epoch_of(index, run, group), incarnation: run.incarnation.0 };
+        let obeys = run.handles_icmp(group, self.now_ns);
+        self.checker.node_received(self.now_ns, frame, speaker, obeys);
+    }
+
+    /// Offers a frame from the LAN to a node's fast path, whose output must pass the same checks as the node's own.
+    /// Returns whether the frame was forwarded.
+    fn forward_in_kernel(&mut self, index: usize, frame: &Frame) -> Result<bool, String> {
+        let (now_ns, location) = (self.now_ns, Station::Lan(index));
+        let Some(run) = &self.nodes[index].process else { return Ok(false) };
+        let Some(sent) = run.forward_in_kernel(now_ns, &frame.bytes) else { return Ok(false) };
+        let timeout_ns = self.plan.machines[index].resized_member().detection_timeout_us * US;
+        if !run.serves(0) || run.stalled_for_ns(now_ns) > timeout_ns {
+            return Err(format!("node {index}: the fast path forwarded a packet without a lease"));
+        }
+        self.coverage.count("service", "segment forwarded by the kernel");
+        self.trace.frame(now_ns, location, Direction::In, &frame.bytes, "  (fast path)");
+        self.trace.frame(now_ns, location, Direction::Out, &sent, "  (fast path)");
+        self.record_received(index, frame);
+        self.check_sent(index, now_ns, &sent)
+            .map_err(|error| format!("fast path of node {index}: {error}"))?;
+        self.network.send(now_ns, location, Frame::new(sent), &mut self.coverage);
+        Ok(true)
     }
 
     fn poll_host(&mut self, index: usize) -> CheckResult {

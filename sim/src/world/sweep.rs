@@ -114,7 +114,8 @@ impl World {
         // lost.
         let has_all_groups = self.checked_groups().eq(self.plan.groups());
         let frames = || run.leaked_frames(dead, replies).filter(|_| has_all_groups);
-        self.checked_groups().find_map(group_leftover).or_else(frames)
+        let entries = || run.leaked_entries().filter(|_| has_all_groups);
+        self.checked_groups().find_map(group_leftover).or_else(frames).or_else(entries)
     }
 
     /// Describes a resource that any node or client still holds, if any.

@@ -61,6 +61,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
                 Query::Capture(mut tap, reply_to) => {
                     if let Some(tap) = &mut tap {
                         tap.now_ns = io.recorder.began_ns();
+                        io.node.flow_cache.iter().for_each(|cache| cache.end_lease());
                     }
                     let _gone = reply_to.try_send(std::mem::replace(&mut io.ports.lan.tap, tap));
                 }
@@ -132,6 +133,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             .and_then(|conflict| conflict.conflicting_host(now_us));
         let Ports { lan, links, .. } = &io.ports;
         let mut counters = io.counters;
+        counters.include_offloaded();
         [lan].into_iter().chain(links).for_each(|port| port.nic.add_drops(&mut counters));
         let group = self.replica.ownership.group;
         let (counters, events_lost) =

@@ -116,6 +116,7 @@ impl<N: Nic> Replica<N> {
         let shard = &self.shards.slots[index].shard;
         let ids: Vec<u32> =
             (0..shard.forwarded_places().0 as u32).filter(|&id| ends(shard, id)).collect();
+        ids.iter().for_each(|&id| self.shards.slots[index].tracker.reclaim(now.local_us, id));
         self.log_final_reports(&ids, index, now, io);
         if !self.has_capacity(index, input.body_len(), true, io) {
             return false;

@@ -21,6 +21,7 @@ use engine::wire::readdress::limit_segments;
 use engine::wire::segment::Segment;
 use engine::wire::{Checksums, ethernet, ipv4, ipv6};
 
+use crate::flow_cache::Partition;
 use crate::io::Io;
 use crate::nic::{BURST, Frame, Nic, RxChecksum};
 
@@ -123,7 +124,9 @@ impl<N: Nic> Replica<N> {
         let shard_now = self.shards.time(now_us);
         for index in 0..self.shards.slots.len() {
             let slot = &mut self.shards.slots[index];
-            slot.tracker.begin(now_us, shard_now, &slot.shard);
+            let (cache, shards) = (io.node.flow_cache.as_ref(), self.config.shard.shards);
+            let records = cache.map(|cache| Partition::new(cache, slot.index, shards));
+            slot.tracker.begin(now_us, shard_now, &slot.shard, records);
             if !slot.shard.has_forwarded() {
                 continue;
             }

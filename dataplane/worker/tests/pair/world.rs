@@ -172,6 +172,7 @@ fn cluster_config(
         },
         pending_log_bytes: 0,
         acceptor: Arc::default(),
+        flow_cache: None,
         transfer_bytes_per_second: 20 << 20,
         gate_frames: 1024,
         vmac: VMAC,

@@ -41,6 +41,7 @@ impl<N: Nic> Replica<N> {
                 continue;
             }
             slot.tracker.poll(now.local_us, &slot.shard, io.periods);
+            slot.tracker.count_offloaded(&mut io.counters);
             let reported = self.log_reports(index, now, io);
             blocked |= !reported;
             if reported && !self.shards.slots[index].tracker.changes.is_empty() {
@@ -98,6 +99,8 @@ impl<F: Frame> Slot<F> {
         io: &mut Io<N>,
     ) {
         let Some(connection) = self.shard.forwarded(id) else { return };
+        // The tracker must see the endpoints' replies.
+        self.tracker.reclaim(now_us, id);
         match notice {
             Notice::QuickProbe | Notice::Keepalive => {
                 let mut sender = Sender { now_us, from, connection, io };

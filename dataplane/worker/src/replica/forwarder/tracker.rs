@@ -2,8 +2,9 @@
 //! the shard and the next primary need, as [`ForwardChange`]s and reports.
 //!
 //! `state` contains the transition table, `track` the sequence number tracking, `probes` the timers, `opening` the
-//! search for a backend, and `traffic` the reports.
+//! search for a backend, `traffic` the reports, and `offload` the exchange with the kernel's fast path.
 
+mod offload;
 mod opening;
 mod probes;
 mod state;
@@ -23,6 +24,8 @@ use engine::wire::segment::Segment;
 
 use super::super::input::MAX_CHANGES;
 use super::header::{self, Header};
+use crate::flow_cache::Partition;
+use offload::Offload;
 use opening::SynCopies;
 pub(super) use opening::SynPacket;
 pub(super) use probes::{Notice, Probe};
@@ -71,6 +74,7 @@ pub(crate) struct Tracker {
     /// IDs of closed connections, oldest first.
     lingering: VecDeque<u32>,
     copies: SynCopies,
+    offload: Option<Offload>,
     /// Changes that have not been logged yet.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
@@ -86,9 +90,19 @@ pub(crate) struct Tracker {
 
 impl Tracker {
     /// Starts tracking when this node becomes active. Probes all connections, because the logged state may be stale.
-    pub fn begin(&mut self, now_us: u64, shard_now: Instant, shard: &Shard) {
+    pub fn begin(
+        &mut self,
+        now_us: u64,
+        shard_now: Instant,
+        shard: &Shard,
+        records: Option<Partition>,
+    ) {
         let (count, _) = shard.forwarded_places();
-        *self = Tracker { inherited: 0..count, ..Tracker::default() };
+        *self = Tracker {
+            inherited: 0..count,
+            offload: records.map(Offload::new),
+            ..Tracker::default()
+        };
         self.reserve(shard);
         for id in 0..count as u32 {
             let track = shard.forwarded(id).map_or_else(Track::default, |connection| {
@@ -132,12 +146,37 @@ impl Tracker {
         segment: &Plain<'_>,
     ) -> bool {
         let Some(track) = self.tracks.get_mut(origin.id as usize) else { return false };
+        if let Some(offload) = &mut self.offload {
+            return offload.advance(now_us, origin, track, connection, segment);
+        }
         track.advance(now_us, origin.from_server, connection.is_direct(), segment)
     }
 
     /// Tracks a segment whose checksums are valid, and decides how to handle it.
     #[inline(never)]
     pub(super) fn observe(
+        &mut self,
+        now_us: u64,
+        origin: Origin,
+        segment: &Segment<'_>,
+        shard: &Shard,
+    ) -> Verdict {
+        let id = origin.id;
+        if let (Some(offload), Some(track)) = (&mut self.offload, self.tracks.get_mut(id as usize))
+        {
+            offload.pull(now_us, id, track);
+        }
+        let verdict = self.decide(now_us, origin, segment, shard);
+        if let (Some(offload), Some(track)) = (&mut self.offload, self.tracks.get_mut(id as usize))
+            && let Some(connection) = shard.forwarded(id)
+        {
+            offload.push(now_us, id, track, connection);
+        }
+        verdict
+    }
+
+    #[inline(always)]
+    fn decide(
         &mut self,
         now_us: u64,
         origin: Origin,
@@ -425,11 +464,14 @@ impl Tracker {
                     self.next_reports_us = now_us + REPORT_INTERVAL_US;
                 }
             }
-            let (id, track) = (self.scan_index as u32, &self.tracks[self.scan_index]);
+            let (id, track) = (self.scan_index as u32, &mut self.tracks[self.scan_index]);
             if track.state == State::Vacant {
                 continue;
             }
-            if self.is_reporting && track.has_unreported() && !self.reports_due.contains(&id) {
+            if let Some(offload) = &mut self.offload {
+                offload.pull(now_us, id, track);
+            }
+            if track.is_report_due(self.is_reporting) && !self.reports_due.contains(&id) {
                 self.reports_due.push(id);
             }
             let (due, may_lag) = (track.due(now_us, id, shard), self.is_reporting && !track.fast);

@@ -11,6 +11,9 @@ use super::state::State;
 use super::track::{BACKEND, CLIENT, Track};
 use super::{MAX_CHANGES, Tracker};
 
+/// The next primary can count only 2 GiB beyond the last report, which a fast connection carries in under a second.
+const MAX_UNREPORTED: i64 = 256 << 20;
+
 /// The tracked status of a connection, as shown in listings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TrackStatus {
@@ -21,7 +24,12 @@ pub(crate) struct TrackStatus {
 }
 
 impl Track {
-    pub(super) fn has_unreported(&self) -> bool {
+    pub(super) fn is_report_due(&self, is_periodic: bool) -> bool {
+        is_periodic && self.has_unreported()
+            || self.bytes[CLIENT].max(self.bytes[BACKEND]) > MAX_UNREPORTED
+    }
+
+    fn has_unreported(&self) -> bool {
         self.unreported() != [0; 2] || self.reason != Why::Unknown
     }
 
@@ -73,7 +81,10 @@ impl Tracker {
 
     /// Returns a connection's status, or `None` if this node does not track it.
     pub fn status(&self, now_us: u64, id: u32) -> Option<TrackStatus> {
-        let track = self.tracks.get(id as usize)?;
+        let mut track = *self.tracks.get(id as usize)?;
+        if let Some(record) = self.offload.as_ref().and_then(|offload| offload.live(id)) {
+            track.merge(now_us, record.progress());
+        }
         let state = match track.state {
             State::Vacant => return None,
             State::SynSent | State::Refused => tcp::State::SynSent,
