@@ -20,6 +20,7 @@ pub struct Host {
     pub address: IpAddr,
     /// The peers' addresses, in file order.
     pub peers: Vec<IpAddr>,
+    pub fast_path: bool,
 }
 
 impl Host {
@@ -64,6 +65,9 @@ fn check_keys(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) {
             ),
             _ => {}
         };
+    if node.fast_path.is_some() {
+        expect("node.fast_path", true, true);
+    }
     expect("node.profile", !node.profile.is_empty(), false);
     expect("node.lan", node.lan.is_some(), false);
     expect("node.link", !node.link.0.is_empty(), false);
@@ -88,7 +92,7 @@ fn addresses(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) -> Opt
         check.require(is_valid, &key, format!("cannot use {address}"), hint);
         all.push(address);
     }
-    Some(Host { address: all.remove(0), peers: all })
+    Some(Host { address: all.remove(0), peers: all, fast_path: node.fast_path.unwrap_or(true) })
 }
 
 /// Uses reserved addresses (RFC 1112 4), which never leave the host. The control port distinguishes the nodes on a host.

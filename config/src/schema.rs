@@ -195,6 +195,9 @@ pub struct NodeSection {
     /// Whether a cold start waits while another host responds for a VIP. Default: true, except with `claim` or a VIP
     /// outside the LAN's subnets.
     pub vip_probe: Option<bool>,
+    /// Whether established connections use the [kernel's fast path](host-mode.md#the-kernel-fast-path), which bypasses the
+    /// host's firewall. Only for host mode. Default: true.
+    pub fast_path: Option<bool>,
     /// [CPU cores](sizing.md#cores) to use, with one worker per core. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,

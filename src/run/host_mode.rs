@@ -1,15 +1,24 @@
-//! Sets up a node in host mode: the heartbeat socket, the link's tunnel and the [agent](host::agent).
+//! Sets up a node in host mode: the heartbeat socket, the link's tunnel, the [agent](host::agent) and the fast path.
 
-use std::{net::IpAddr, process::ExitCode, time::Duration};
+use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
 
+use admin::FastPathStatus;
 use config::{Host, NodeConfig};
 use dpdk::Mbuf;
 use engine::addr::Addr;
+use fastpath::{FastPath, OffReason, Program};
 use host::{Attachment, Peers, Plan};
 use runner::{HostPlane, MemberQuery};
-use worker::{WakingSender, nic::tunnel::Tunnel};
+use worker::{
+    Clock, MonotonicClock, WakingSender, WorkerConfig,
+    flow_cache::{FlowCache, HashKeys},
+    nic::tunnel::Tunnel,
+};
 
-use super::Signals;
+use super::{Signals, random_bytes};
+
+/// The most connections in the fast path's table. Each takes 224 bytes of the kernel's memory.
+const MAX_OFFLOADED: u32 = 1 << 20;
 
 /// Runs `holdfast host-agent`.
 pub fn agent(plan: Option<&str>) -> anyhow::Result<ExitCode> {
@@ -24,14 +33,22 @@ pub fn attach(
     config: &NodeConfig,
     host: &Host,
 ) -> anyhow::Result<(Attachment, (HostPlane, Tunnel<Mbuf>))> {
-    let (cluster, node, port) = (&config.cluster, &config.node, config.cluster.control_port);
+    let (node, port) = (&config.node, config.cluster.control_port);
     let heartbeats = host::bind((host.address, port).into(), true)?;
     let socket = host::bind((host.address, port + 1).into(), false)?;
     let inner =
         |address: IpAddr| Addr::from(address).as_ipv4().expect("the internal link uses IPv4");
     let ends = config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
     let tunnel = Tunnel::new(socket, inner(node.links[0].address.address), ends);
-    let plan = Plan {
+    let attachment = Attachment::new(&plan(config, host), "host-agent")?;
+    let lease_us = config.member().detection_timeout_us;
+    let plane = HostPlane::new(heartbeats, port, attachment.requests()?, peers(host), lease_us);
+    Ok((attachment, (plane, tunnel)))
+}
+
+pub fn plan(config: &NodeConfig, host: &Host) -> Plan {
+    let (cluster, node) = (&config.cluster, &config.node);
+    Plan {
         device: node.lan.device.clone(),
         mac: cluster.vmac.0,
         mtu: cluster.mtu,
@@ -40,11 +57,52 @@ pub fn attach(
         address: host.address,
         timeout: Duration::from_millis(cluster.detection_timeout_ms.into()),
         detects_conflicts: config.probes_vips(),
+    }
+}
+
+/// What the status reports about the kernel's fast path.
+#[derive(Debug)]
+pub struct FastPathState {
+    off_reason: OffReason,
+    cache: Option<Arc<FlowCache>>,
+}
+
+impl FastPathState {
+    pub fn status(&self) -> FastPathStatus {
+        let entries = self.cache.as_ref().map_or(0, |cache| cache.entries());
+        FastPathStatus {
+            off_reason: self.off_reason.get(),
+            connections: entries.div_ceil(2) as u64,
+        }
+    }
+}
+
+/// Starts the kernel's fast path, and gives its table to the workers. If that fails, the node runs without it.
+pub fn start_fast_path(
+    config: &NodeConfig,
+    host: &Host,
+    attachment: &Attachment,
+    mut clock: MonotonicClock,
+    workers: &mut WorkerConfig,
+) -> (Option<FastPath>, FastPathState) {
+    if !host.fast_path {
+        return (
+            None,
+            FastPathState { off_reason: OffReason::chosen("node.fast_path is false"), cache: None },
+        );
+    }
+    let (plan, shard, off_reason) =
+        (plan(config, host), &workers.groups[0].shard, OffReason::default());
+    let records = shard.max_connections.saturating_mul(shard.shards.into()).min(MAX_OFFLOADED);
+    let start = || {
+        let random = random_bytes::<{ size_of::<HashKeys>() }>()?;
+        let keys = std::array::from_fn(|index| u64::from_le_bytes(random.as_chunks().0[index]));
+        let program = Program::load(&plan, attachment.device(), records, keys, || clock.now_ns())?;
+        workers.flow_cache = Some(Arc::clone(program.cache()));
+        Ok(FastPath::start(program, plan, off_reason.clone())?)
     };
-    let attachment = Attachment::new(&plan, "host-agent")?;
-    let lease_us = config.member().detection_timeout_us;
-    let plane = HostPlane::new(heartbeats, port, attachment.requests()?, peers(host), lease_us);
-    Ok((attachment, (plane, tunnel)))
+    let fast_path = start().map_err(|error| off_reason.set(Err(error))).ok();
+    (fast_path, FastPathState { off_reason, cache: workers.flow_cache.clone() })
 }
 
 pub fn peers(host: &Host) -> Peers {

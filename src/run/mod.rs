@@ -203,6 +203,7 @@ struct Node {
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Notifier>,
     register: Option<RegisterThread>,
+    fast_path: Option<fastpath::FastPath>,
     attachment: Option<host::Attachment>,
 }
 
@@ -253,6 +254,12 @@ fn start(
         config.worker(incarnation, content, configs.marks.marks_for(&config.cluster));
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
+    let in_host_mode = config.node.host.as_ref().zip(attachment.as_ref());
+    let (fast_path, fast_path_state) = in_host_mode
+        .map(|(host, attachment)| {
+            host_mode::start_fast_path(config, host, attachment, clock, &mut worker_config)
+        })
+        .unzip();
     let built = runner::build(&config.node.cores, worker_config, shares, members)?;
     let to_main_worker = |sender| worker::WakingSender::new(sender, built.workers[0].waker());
     let member_queries: Vec<_> = channels.queries.into_iter().map(to_main_worker).collect();
@@ -279,7 +286,7 @@ fn start(
     let nics = nics::start(config, ports, member_queries.clone(), nic_status.clone())
         .context("cannot start the NIC monitoring thread")?;
     let queries = (member_queries, built.queries);
-    let sources = api::Sources::new(
+    let mut sources = api::Sources::new(
         config,
         Arc::clone(&configs),
         clock,
@@ -288,6 +295,7 @@ fn start(
         register,
         nic_status,
     );
+    sources.fast_path = fast_path_state;
     let sources = Arc::new(sources);
     let marks = MarkThreads::start(&configs, Arc::clone(&sources))
         .context("cannot start the threads that store stale marks")?;
@@ -326,6 +334,7 @@ fn start(
         claims,
         supervisor,
         register,
+        fast_path: fast_path.flatten(),
         attachment,
     })
 }
@@ -353,6 +362,7 @@ impl Node {
             // queues, and closes its channels to the logging thread.
             drop(worker.join());
         }
+        drop(self.fast_path);
         drop(self.attachment);
         self.marks.stop();
         // The logging threads exit on their own once the last worker has been dropped.

@@ -6,10 +6,11 @@ use harness::{
 
 const CHECK: &str = "check = 'connect'\ncheck_every_ms = 500";
 /// Prints everything that a node changes on its host.
-const HOST_STATE: &str = "ip -br link; ip route; ip -6 route; ip rule; nft list tables; \
+pub const HOST_STATE: &str = "ip -br link; ip route; ip -6 route; ip rule; nft list tables; \
+     tc qdisc; tc filter show dev lan0 ingress; \
      grep . /proc/sys/net/ipv?/conf/*/{forwarding,accept_r*}";
 
-fn up(options: &[&str]) -> Lab {
+pub fn up(options: &[&str]) -> Lab {
     Lab::up_with(&[&["--host", "--backend"], options].concat()).with_slow_detection()
 }
 

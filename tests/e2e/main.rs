@@ -14,6 +14,7 @@ mod changes;
 mod checks;
 mod direct;
 mod etcd;
+mod fast_path;
 mod flood;
 mod forwarding;
 mod groups;

@@ -24,8 +24,8 @@ pub use socket::{AdminSocket, BindError};
 pub use types::{
     BackendCommand, BackendHealth, BackendLeg, BackendStatus, CertificateStatus, ClientTrustStatus,
     ConnPage, ConnRow, ConnStandby, ConnStats, ConnTls, ConnectionCounts, Counters, Coverage,
-    EtcdStatus, EventRecord, GroupStatus, KeyChange, KeyNames, LinkStatus, MemoryStatus,
-    PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview, ReloadReport,
-    ServiceStatus, StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus, UnreachedGroup,
-    VipStatus, VoterStatus, VotingStatus, WorkerStatus,
+    EtcdStatus, EventRecord, FastPathStatus, GroupStatus, KeyChange, KeyNames, LinkStatus,
+    MemoryStatus, PoolStatus, PortStatus, RegisterStatus, ReloadMismatch, ReloadPreview,
+    ReloadReport, ServiceStatus, StandbyStatus, StateTransferStatus, Status, TcpState, TlsStatus,
+    UnreachedGroup, VipStatus, VoterStatus, VotingStatus, WorkerStatus,
 };

@@ -49,7 +49,19 @@ pub struct Status {
     /// The service LAN port, followed by the link ports. Older nodes omit this field.
     #[serde(default)]
     pub ports: Vec<PortStatus>,
+    /// Present only in host mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fast_path: Option<FastPathStatus>,
     pub workers: Vec<WorkerStatus>,
+}
+
+/// The state of the kernel's fast path. The workers' counters `offloaded` and `forwarded` give its share of the packets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FastPathStatus {
+    /// Why the fast path is off, or `None` while it is on.
+    pub off_reason: Option<String>,
+    /// The number of connections in its table.
+    pub connections: u64,
 }
 
 impl Status {

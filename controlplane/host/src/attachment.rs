@@ -30,6 +30,7 @@ const MAX_SILENT_S: u32 = 10;
 #[derive(Debug)]
 pub struct Attachment {
     namespace: File,
+    device: u32,
     stream: UnixStream,
     agent: Child,
     /// Absent once the agent is expected to exit.
@@ -60,12 +61,19 @@ impl Attachment {
             command.stdin(OwnedFd::from(theirs)).stdout(registration).process_group(0);
             Ok(Attachment {
                 namespace,
+                device: nix::net::if_::if_nametoindex(&*plan.device)?,
                 stream,
                 agent: command.spawn().context("cannot start the host agent")?,
                 in_use: Some(Arc::default()),
             })
         };
         attach().inspect_err(|_| drop(forwarding::unregister(plan)))
+    }
+
+    /// Returns the interface index of the host's end of the device.
+    #[must_use]
+    pub fn device(&self) -> u32 {
+        self.device
     }
 
     /// Runs `work` in the network namespace of the node's end of the device.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::PathBuf;
 use std::thread;
@@ -18,6 +19,7 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::filters::Filters;
 use crate::{Plan, Topology, netlink, ruleset};
 
 const DIRECTORY: &str = "/run/holdfast-host";
@@ -25,7 +27,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for the agent of its previous incarnation to exit.
 const PREDECESSOR_WAIT: Duration = Duration::from_secs(10);
 
-/// The forwarding that the host did not do before.
+/// What the nodes have changed on the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Changes {
@@ -36,6 +38,7 @@ pub struct Changes {
     ruleset: String,
     /// The table as nft printed it after it was loaded.
     listing: Option<String>,
+    filters: Filters,
 }
 
 /// A sysctl of an interface, or of `all` or `default`.
@@ -108,6 +111,20 @@ impl Files {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
+    /// Returns the result of `change`, and the updated record.
+    fn change_filters<T>(
+        &self,
+        change: impl FnOnce(&mut Filters) -> T,
+    ) -> io::Result<(T, Changes)> {
+        let mut changes = self.load();
+        let before = changes.filters.clone();
+        let result = change(&mut changes.filters);
+        if changes.filters != before {
+            self.store(&changes)?;
+        }
+        Ok((result, changes))
+    }
+
     fn store(&self, changes: &Changes) -> io::Result<()> {
         fs::write(self.directory.join("new"), serde_json::to_vec(changes)?)?;
         fs::rename(self.directory.join("new"), self.directory.join("changes"))
@@ -142,6 +159,13 @@ pub fn unregister(plan: &Plan) -> anyhow::Result<()> {
     update(false).and(deleted.map_err(Into::into))
 }
 
+/// Changes the filters and their record under the lock.
+pub fn change_filters(
+    change: impl FnOnce(&mut Filters) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    Files::lock()?.change_filters(change)?.0
+}
+
 /// Restores the settings that killed agents have left behind.
 ///
 /// # Errors
@@ -157,7 +181,8 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     if !files.directory.exists() {
         return Ok(());
     }
-    let (plans, topology, old) = (files.plans()?, Topology::read()?, files.load());
+    let (plans, topology) = (files.plans()?, Topology::read()?);
+    let ((), old) = files.change_filters(|filters| filters.remove_orphans(&plans, &topology))?;
     let ipv4 = |name: &str| Setting::ipv4(name, "forwarding");
     let mut new = old.clone();
     // Another program, such as Docker, may have made the host a router in the meantime.
@@ -200,26 +225,41 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
         .try_for_each(|name| ipv4(name).replace(0, 1))?;
     // udev applies the host's sysctls to a new device some time after its creation.
     plans.iter().try_for_each(|plan| Setting::ipv4(&plan.device, "rp_filter").replace(1, 2))?;
-    if enables_ipv6 { enable_ipv6(&topology) } else { Ok(()) }
+    if enables_ipv6 {
+        keeping_default_routes(&topology, || enable_ipv6(&topology))?;
+    }
+    // The fast path's route lookups require this of the interface from which a packet comes.
+    let with_ipv6 = plans.iter().filter(|plan| plan.vips.iter().any(IpAddr::is_ipv6));
+    let devices = with_ipv6.map(|plan| Setting::ipv6(&plan.device, "forwarding"));
+    devices
+        .filter(|forwarding| forwarding.is(0))
+        .try_for_each(|forwarding| keeping_default_routes(&topology, || forwarding.set(1)))
+}
+
+/// Returns an IPv6 setting for each interface on which it has `value`.
+fn having(topology: &Topology, key: &str, value: u8) -> Vec<Setting> {
+    let all = topology.interfaces.iter().map(|interface| Setting::ipv6(&interface.name, key));
+    all.filter(|setting| setting.is(value)).collect()
 }
 
 /// Enables IPv6 forwarding, but leaves each interface in the role of a host, so that it keeps its default route.
 fn enable_ipv6(topology: &Topology) -> anyhow::Result<()> {
-    let having = |key, value| -> Vec<Setting> {
-        topology
-            .interfaces
-            .iter()
-            .map(|it| Setting::ipv6(&it.name, key))
-            .filter(|it| it.is(value))
-            .collect()
-    };
-    let (hosts, learners) = (having("forwarding", 0), having("accept_ra", 1));
-    // With any other value, the kernel would purge the routes from router advertisements.
-    learners.iter().try_for_each(|it| it.replace(1, 2))?;
+    let hosts = having(topology, "forwarding", 0);
     Setting::ipv6("all", "forwarding").set(1)?;
     Setting::ipv6("default", "forwarding").set(0)?;
-    hosts.iter().try_for_each(|it| it.replace(1, 0))?;
-    learners.iter().try_for_each(|it| it.replace(2, 1))
+    hosts.iter().try_for_each(|it| it.replace(1, 0))
+}
+
+/// Runs `enable`. Enabling IPv6 forwarding anywhere purges the routes from router advertisements, except on interfaces
+/// whose `accept_ra` is 2.
+fn keeping_default_routes(
+    topology: &Topology,
+    enable: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let learners = having(topology, "accept_ra", 1);
+    learners.iter().try_for_each(|it| it.replace(1, 2))?;
+    let result = enable();
+    learners.iter().try_for_each(|it| it.replace(2, 1)).and(result)
 }
 
 /// Returns a task that calls [`update`] periodically, and as soon as a firewall reload has changed the table.

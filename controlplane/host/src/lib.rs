@@ -13,6 +13,7 @@
 pub mod agent;
 mod attachment;
 mod connectivity;
+pub mod filters;
 mod forwarding;
 mod neighbors;
 mod netlink;
@@ -27,7 +28,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 pub use attachment::Attachment;
 pub use forwarding::clean_up;
-pub use netlink::Blackhole;
+pub use netlink::{Blackhole, GSO_MAX_SIZE, ensure_plain_routing};
 pub use protocol::{Lease, Peers, Plan, Request, Status};
 pub use topology::{Interface, Topology};
 

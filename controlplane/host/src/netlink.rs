@@ -1,11 +1,15 @@
 //! Changes and queries devices, routes and routing rules (rtnetlink(7)).
 
+pub mod tc;
+
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
+use anyhow::Context;
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
+    NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
 use netlink_packet_route::link::{
@@ -16,10 +20,11 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
-use rustix::net::{self, RecvFlags, SendFlags, SocketFlags, SocketType};
+use rustix::net::{self, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
 use crate::Plan;
 
+const HEADER_LEN: usize = size_of::<libc::nlmsghdr>();
 const CREATE: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
 /// The node's routes take precedence over those that a routing daemon has learned from the peer.
 const METRIC: u32 = 1;
@@ -27,24 +32,61 @@ const METRIC: u32 = 1;
 const RULE_PRIORITY: u32 = 32_765;
 /// The kernel's default exceeds the node's buffers. It segments longer frames in software, so this must admit 45 full
 /// Ethernet segments.
-const GSO_MAX_SIZE: u32 = 65_400;
+pub const GSO_MAX_SIZE: u32 = 65_400;
 
-/// Sends a request in the calling thread's network namespace, and returns its single response.
-fn request(message: Message, flags: u16) -> io::Result<Option<Message>> {
-    let socket: OwnedFd =
-        net::socket_with(net::AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+/// Sends a request in the calling thread's network namespace, and returns the socket for the response.
+fn send(protocol: Option<Protocol>, request: &[u8]) -> io::Result<OwnedFd> {
+    let socket = net::socket_with(
+        net::AddressFamily::NETLINK,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        protocol,
+    )?;
+    net::send(&socket, request, SendFlags::empty())?;
+    Ok(socket)
+}
+
+fn encode(message: Message, flags: u16) -> Vec<u8> {
     let mut message = NetlinkMessage::from(message);
     message.header.flags = NLM_F_REQUEST | flags;
     message.finalize();
-    let mut buffer = [0; 4096];
-    message.serialize(&mut buffer[..message.buffer_len()]);
-    net::send(&socket, &buffer[..message.buffer_len()], SendFlags::empty())?;
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+    bytes
+}
+
+/// Returns the single response to a request.
+fn request(message: Message, flags: u16) -> io::Result<Option<Message>> {
+    let (socket, mut buffer) = (send(None, &encode(message, flags))?, [0; 4096]);
     // The kernel queues its response before `send` returns.
     let (len, _) = net::recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
     match NetlinkMessage::deserialize(&buffer[..len]).map_err(io::Error::other)?.payload {
         NetlinkPayload::Error(error) if error.code.is_some() => Err(error.to_io()),
         NetlinkPayload::InnerMessage(response) => Ok(Some(response)),
         _ => Ok(None),
+    }
+}
+
+fn dump(message: Message) -> io::Result<Vec<Vec<u8>>> {
+    receive_dump(&send(None, &encode(message, NLM_F_DUMP))?)
+}
+
+/// Returns the messages of a dump. They are not parsed, because other programs' objects can have unknown attributes.
+fn receive_dump(socket: &OwnedFd) -> io::Result<Vec<Vec<u8>>> {
+    let (mut messages, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
+    loop {
+        let (len, _) = net::recv(socket, &mut buffer[..], RecvFlags::DONTWAIT)?;
+        let mut rest = &buffer[..len];
+        while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
+            let len = u32::from_ne_bytes([a, b, c, d]) as usize;
+            let len = len.max(HEADER_LEN).next_multiple_of(4).min(rest.len());
+            match u16::from_ne_bytes([e, f]) {
+                NLMSG_DONE => return Ok(messages),
+                NLMSG_ERROR => return Err(io::Error::other("the kernel rejected the query")),
+                _ => messages.push(rest[..len].to_vec()),
+            }
+            rest = &rest[len..];
+        }
     }
 }
 
@@ -158,6 +200,45 @@ pub fn look_up(address: IpAddr) -> Option<Route> {
         }
     }
     Some(route)
+}
+
+/// Checks that a route lookup alone determines how the host sends a packet, as the fast path assumes.
+///
+/// # Errors
+/// Fails if the host uses IPsec or routes by firewall marks.
+pub fn ensure_plain_routing() -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !has_ipsec_policies().context("cannot list the IPsec policies")?,
+        "the host has IPsec policies, which it would bypass; `ip xfrm policy` lists them"
+    );
+    let rules =
+        dump(Message::GetRule(RuleMessage::default())).context("cannot list the routing rules")?;
+    anyhow::ensure!(
+        !rules.iter().any(|rule| may_match_marks(rule)),
+        "the host routes by firewall marks, which it would bypass; `ip rule` and `ip -6 rule` list the rules"
+    );
+    Ok(())
+}
+
+fn may_match_marks(rule: &[u8]) -> bool {
+    let is_mark = |attribute: &RuleAttribute| matches!(attribute, RuleAttribute::FwMark(_));
+    match NetlinkMessage::deserialize(rule).map(|message| message.payload) {
+        Ok(NetlinkPayload::InnerMessage(Message::NewRule(rule))) => {
+            rule.attributes.iter().any(is_mark)
+        }
+        _ => true,
+    }
+}
+
+fn has_ipsec_policies() -> io::Result<bool> {
+    const XFRM_MSG_GETPOLICY: u16 = 0x15;
+    let (len, flags) = (HEADER_LEN as u32, NLM_F_REQUEST | NLM_F_DUMP);
+    let header =
+        [&len.to_ne_bytes()[..], &XFRM_MSG_GETPOLICY.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8]];
+    match send(Some(net::netlink::XFRM), &header.concat()) {
+        Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => Ok(false),
+        socket => Ok(!receive_dump(&socket?)?.is_empty()),
+    }
 }
 
 /// A routing rule that stops the kernel from forwarding the packets that a node receives through a packet socket. It is

@@ -21,11 +21,8 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
     let [mut raw, mut forward, mut remote, mut local] = [const { String::new() }; 4];
     let bridges = topology.interfaces.iter().filter(|bridge| is_container_bridge(&bridge.name));
     let containers = interface_sets(topology, bridges.map(|bridge| bridge.index));
-    for Plan { device, vips, internal, address, .. } in plans {
-        let facing =
-            vips.iter().filter_map(|vip| topology.interface_for(*vip, *address)).map(|it| it.index);
-        let routed = topology.default_routes.iter().map(|route| route.interface);
-        let uplinks = interface_sets(topology, facing.chain(routed));
+    for plan @ Plan { device, vips, internal, address, .. } in plans {
+        let uplinks = interface_sets(topology, topology.uplinks(plan).map(|uplink| uplink.index));
         for side in ["iifname", "oifname"] {
             // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a smaller MTU.
             forward += &format!(

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, SockaddrStorage};
 
+use crate::Plan;
 use crate::netlink::{self, Route};
 
 /// Addresses for documentation (RFC 5737, RFC 9637), whose lookup finds the default routes without a dump of the table.
@@ -117,6 +118,12 @@ impl Topology {
     #[must_use]
     pub fn interface_for(&self, vip: IpAddr, own: IpAddr) -> Option<&Interface> {
         self.facing(vip).or_else(|| self.owner_of(own))
+    }
+
+    /// Returns the interfaces that face a node's VIPs or have a default route. An interface can occur more than once.
+    pub fn uplinks(&self, plan: &Plan) -> impl Iterator<Item = &Interface> {
+        let facing = plan.vips.iter().filter_map(|vip| self.interface_for(*vip, plan.address));
+        facing.chain(self.default_routes.iter().filter_map(|route| self.at(route.interface)))
     }
 
     /// Returns the gateways on the VIPs' interfaces, with the interface indices. One on a management network would prove

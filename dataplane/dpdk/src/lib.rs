@@ -41,6 +41,7 @@ mod log;
 mod mbuf;
 mod mempool;
 mod port;
+mod shared;
 mod system;
 mod thread;
 mod wiping;
@@ -54,6 +55,7 @@ pub use port::{
     Link, LongFrames, MacFilter, Offloads, Port, PortConfig, QueueCounters, QueuePair, RxQueue,
     Stats, Steering, TxQueue,
 };
+pub use shared::map_shared;
 pub use system::KERNEL_DRIVERS;
 pub use thread::{ThreadRegistration, use_batch_scheduling};
 pub use wiping::WipingAllocator;

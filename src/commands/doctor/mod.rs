@@ -6,6 +6,7 @@
 mod cpu;
 mod devices;
 mod dpdk;
+mod fast_path;
 mod finding;
 mod firewall;
 mod fix;
@@ -81,6 +82,7 @@ fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report)
         memory::available(config, system, report);
         if let Some(host) = &config.node.host {
             host_mode::network(config, host, system, report);
+            fast_path::check(config, host, report);
         } else {
             devices::ports(config, system, report);
             offloads::lan(config, system, report);

@@ -1,6 +1,9 @@
 //! Formats a node's status as human-readable text.
 
-use admin::{EtcdStatus, RegisterStatus, StateTransferStatus, Status, VoterStatus, VotingStatus};
+use admin::{
+    EtcdStatus, FastPathStatus, RegisterStatus, StateTransferStatus, Status, VoterStatus,
+    VotingStatus,
+};
 use controlplane::{
     NodeState,
     status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
@@ -71,6 +74,9 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     line("gate", gate(status));
     line("keys", keys(status));
     line("traffic", traffic(status, previous));
+    if let Some(state) = &status.fast_path {
+        line("fast path", fast_path(state, status, previous));
+    }
     line("log", log(status, previous));
     state_transfers(status).into_iter().for_each(|text| line("transfers", text));
     line("dropped", dropped(status));
@@ -276,6 +282,23 @@ fn traffic(status: &Status, previous: Option<&Status>) -> String {
     let bytes_in = volume(status, previous, |status| total(status, "lan_rx_bytes"));
     let bytes_out = volume(status, previous, |status| total(status, "lan_tx_bytes"));
     format!("{bytes_in} in, {bytes_out} out")
+}
+
+fn fast_path(state: &FastPathStatus, status: &Status, previous: Option<&Status>) -> String {
+    if let Some(reason) = &state.off_reason {
+        return format!("off: {reason}");
+    }
+    let [offloaded, forwarded] = ["offloaded", "forwarded"].map(|name| {
+        total(status, name).saturating_sub(previous.map_or(0, |previous| total(previous, name)))
+    });
+    let share = match forwarded {
+        0 => String::new(),
+        _ => format!(
+            ", {:.1} % of the forwarded packets",
+            100.0 * offloaded as f64 / forwarded as f64
+        ),
+    };
+    format!("on: {} connections in the kernel{share}", text::count(state.connections))
 }
 
 fn log(status: &Status, previous: Option<&Status>) -> String {

@@ -59,6 +59,7 @@ pub struct Sources {
     register: Option<register::Handle>,
     captures: Captures,
     nics: NicStatus,
+    pub fast_path: Option<host_mode::FastPathState>,
     /// Serializes commands, because a member handles only one at a time.
     command_lock: Mutex<()>,
     restart_stage: Mutex<RestartStage>,
@@ -86,6 +87,7 @@ impl Sources {
             register,
             captures: Captures::default(),
             nics,
+            fast_path: None,
             command_lock: Mutex::new(()),
             restart_stage: Mutex::default(),
         }
@@ -184,6 +186,7 @@ impl AdminSource for Sources {
             handover: handover(&summaries),
             register: self.register.as_ref().map(register::Handle::status),
             ports: self.nics.ports(),
+            fast_path: self.fast_path.as_ref().map(host_mode::FastPathState::status),
             workers: summaries[..cores].iter().map(worker).collect(),
         })
     }

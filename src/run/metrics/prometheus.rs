@@ -207,6 +207,12 @@ fn node(status: &Status, metrics: &mut Metrics) {
     metrics.gauge("buffer_bytes", help, &[], bytes(memory.pool_blocks_used));
     let help = "Total buffer memory, in bytes.";
     metrics.gauge("buffer_limit_bytes", help, &[], bytes(memory.pool_blocks));
+    if let Some(fast_path) = &status.fast_path {
+        let help = "Whether the kernel's fast path is on. Reported only in host mode.";
+        metrics.gauge("fast_path_on", help, &[], number(fast_path.off_reason.is_none()));
+        let help = "Forwarded connections that are offloaded to the kernel's fast path.";
+        metrics.gauge("fast_path_connections", help, &[], fast_path.connections as f64);
+    }
     let stalls = member.counters.own_stalls as f64;
     let help = "Number of times the poll loop stalled for longer than the detection timeout.";
     metrics.add("counter", "own_stalls_total", help, &[], stalls);
