@@ -103,11 +103,14 @@ pub struct InitArgs {
     /// Address or host name of each backend; its port defaults to --port
     #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "join", num_args = 1.., value_delimiter = ',')]
     pub backend: Vec<String>,
+    /// Relay connections instead of forwarding them in the kernel; TLS and backend failover need this
+    #[arg(long)]
+    pub relay: bool,
     /// Address of a third machine, whose vote prevents split brain
     #[arg(long, value_name = "ADDRESS")]
     pub witness: Option<IpAddr>,
     /// A node's file, or - for standard input, from which the file of its peer or its witness is derived
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "witness"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "relay", "witness"])]
     pub join: Option<PathBuf>,
     /// Directory for the new file, instead of /etc/holdfast; without --join, voters also keep their state there
     #[arg(long, conflicts_with = "start")]

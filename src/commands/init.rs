@@ -172,7 +172,7 @@ fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
         )
     });
     writeln!(io::stdout(), "This machine's address is {own}.")?;
-    let timeout = Host::DETECTION_TIMEOUT_MS;
+    let (timeout, forward) = (Host::DETECTION_TIMEOUT_MS, !args.relay);
     Ok(format!(
         r#"# Both nodes have the same file, except that [node] and [peer] are swapped.
 # All keys: /usr/share/doc/holdfast/configuration.md
@@ -196,6 +196,8 @@ pool = "backends"
 [[cluster.pool]]
 name = "backends"
 check = "connect"
+# The kernel forwards established connections. TLS and backend failover need `false`.
+forward = {forward}
 backend = [
 {backends}]
 
