@@ -1,8 +1,14 @@
 //! Sets up a node in host mode: the heartbeat socket, the link's tunnel, the [agent](host::agent) and the fast path.
 
-use std::{net::IpAddr, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr, UdpSocket},
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
 
 use admin::FastPathStatus;
+use anyhow::Context;
 use config::{Host, NodeConfig};
 use dpdk::Mbuf;
 use engine::addr::Addr;
@@ -12,7 +18,7 @@ use runner::{HostPlane, MemberQuery};
 use worker::{
     Clock, MonotonicClock, WakingSender, WorkerConfig,
     flow_cache::{FlowCache, HashKeys},
-    nic::tunnel::Tunnel,
+    nic::tunnel::{self, Tunnel},
 };
 
 use super::{Signals, random_bytes};
@@ -28,22 +34,39 @@ pub fn agent(plan: Option<&str>) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The poll loops' ends of the connections to the peers and the agent.
+pub struct Sockets {
+    pub plane: HostPlane,
+    /// One tunnel per worker.
+    pub tunnels: Vec<Tunnel<Mbuf>>,
+}
+
 /// Opens the sockets, and then prepares the host.
-pub fn attach(
-    config: &NodeConfig,
-    host: &Host,
-) -> anyhow::Result<(Attachment, (HostPlane, Tunnel<Mbuf>))> {
+pub fn attach(config: &NodeConfig, host: &Host) -> anyhow::Result<(Attachment, Sockets)> {
     let (node, port) = (&config.node, config.cluster.control_port);
-    let heartbeats = host::bind((host.address, port).into(), true)?;
-    let socket = host::bind((host.address, port + 1).into(), false)?;
+    let cannot_listen = |port| {
+        format!(
+            "cannot listen on UDP {}: node.address must belong to this host, and \
+             cluster.control_port and the next port must be free",
+            SocketAddr::new(host.address, port)
+        )
+    };
+    let heartbeats = UdpSocket::bind((host.address, port)).with_context(|| cannot_listen(port))?;
+    let sockets = tunnel::bind((host.address, port + 1).into(), node.cores.len() as u16)
+        .with_context(|| cannot_listen(port + 1))?;
+    host::tune(&heartbeats, true)?;
+    sockets.iter().try_for_each(|socket| host::tune(socket, false))?;
     let inner =
         |address: IpAddr| Addr::from(address).as_ipv4().expect("the internal link uses IPv4");
-    let ends = config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
-    let tunnel = Tunnel::new(socket, inner(node.links[0].address.address), ends);
+    let ends = || config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
+    let tunnel = |(worker, socket)| {
+        Tunnel::new(worker, socket, inner(node.links[0].address.address), ends())
+    };
+    let tunnels = (0..).zip(sockets).map(tunnel).collect();
     let attachment = Attachment::new(&plan(config, host), "host-agent")?;
     let lease_us = config.member().detection_timeout_us;
     let plane = HostPlane::new(heartbeats, port, attachment.requests()?, peers(host), lease_us);
-    Ok((attachment, (plane, tunnel)))
+    Ok((attachment, Sockets { plane, tunnels }))
 }
 
 pub fn plan(config: &NodeConfig, host: &Host) -> Plan {

@@ -44,9 +44,9 @@ use controlplane::{AnyRegister, Member, MemberConfig};
 use dpdk::Eal;
 use engine::{content::Content, wire::ethernet::Mac};
 use replication::Incarnation;
-use runner::{HostPlane, LocalMember};
+use runner::LocalMember;
 use tracing::{info, warn};
-use worker::{Clock, DpdkNic, MonotonicClock, Shares, nic::tunnel::Tunnel};
+use worker::{Clock, DpdkNic, MonotonicClock, Shares};
 
 use crate::{
     certificates::TlsServices, cli::RunArgs, commands::reload::describe, machine, output::warnings,
@@ -187,7 +187,7 @@ struct Core {
     configs: Arc<ConfigStore>,
     socket: AdminSocket,
     attachment: Option<host::Attachment>,
-    host: Option<(HostPlane, Tunnel<dpdk::Mbuf>)>,
+    host: Option<host_mode::Sockets>,
 }
 
 struct Node {
@@ -243,9 +243,9 @@ fn start(
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
     let mut links: Vec<_> =
         links.map(|link| Ok(link?.into_iter())).collect::<anyhow::Result<_>>()?;
-    if let Some((plane, tunnel)) = host {
+    if let Some(host_mode::Sockets { plane, tunnels }) = host {
         members[0].host = Some(plane);
-        links.push(ports::tunnel_shares(eal, config, tunnel)?.into_iter());
+        links.push(ports::tunnel_shares(eal, config, tunnels)?.into_iter());
     }
     let with_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };

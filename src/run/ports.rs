@@ -130,7 +130,7 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
 pub fn tunnel_shares(
     eal: &Eal,
     config: &NodeConfig,
-    tunnel: Tunnel<Mbuf>,
+    tunnels: Vec<Tunnel<Mbuf>>,
 ) -> anyhow::Result<Vec<DpdkNic>> {
     let spec = port_specs(config).nth(1).context("the node has no link")?;
     let sized = |per_worker: u32, data_room| MempoolConfig {
@@ -141,9 +141,9 @@ pub fn tunnel_shares(
     let pool =
         Mempool::new(eal, "link", &sized(TUNNEL_FRAMES, spec.pool(&spec.port()?)?.data_room))?;
     let bundles = Mempool::new(eal, "bundles", &sized(TUNNEL_BUNDLES, u16::MAX))?;
-    let mut tunnel = Some(tunnel);
-    Ok((0..spec.workers)
-        .map(|_| DpdkNic::for_tunnel(tunnel.take(), spec.mtu, pool, Some(bundles)))
+    Ok(tunnels
+        .into_iter()
+        .map(|tunnel| DpdkNic::for_tunnel(tunnel, spec.mtu, pool, Some(bundles)))
         .collect())
 }
 

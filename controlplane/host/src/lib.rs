@@ -21,9 +21,8 @@ mod protocol;
 mod ruleset;
 mod topology;
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 
-use anyhow::Context;
 use nix::sys::socket::{setsockopt, sockopt};
 
 pub use attachment::Attachment;
@@ -34,26 +33,20 @@ pub use topology::{Interface, Topology};
 
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// Opens a nonblocking socket for traffic between nodes. The host sends the datagrams of an `urgent` socket first.
+/// Prepares a socket for traffic between nodes. The host sends the datagrams of an `urgent` socket first.
 ///
 /// # Errors
-/// Fails if the host does not have the address, or if the port is in use.
-pub fn bind(address: SocketAddr, urgent: bool) -> anyhow::Result<UdpSocket> {
-    let socket = UdpSocket::bind(address).with_context(|| {
-        format!(
-            "cannot listen on UDP {address}: node.address must belong to this host, and \
-             cluster.control_port and the next port must be free"
-        )
-    })?;
+/// Fails if the kernel rejects an option.
+pub fn tune(socket: &UdpSocket, urgent: bool) -> std::io::Result<()> {
     socket.set_nonblocking(true)?;
     // In a container, the forced variants may not be permitted.
-    setsockopt(&socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES)
-        .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &SOCKET_BUFFER_BYTES))?;
-    setsockopt(&socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES)
-        .or_else(|_| setsockopt(&socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES))?;
+    setsockopt(socket, sockopt::RcvBufForce, &SOCKET_BUFFER_BYTES)
+        .or_else(|_| setsockopt(socket, sockopt::RcvBuf, &SOCKET_BUFFER_BYTES))?;
+    setsockopt(socket, sockopt::SndBufForce, &SOCKET_BUFFER_BYTES)
+        .or_else(|_| setsockopt(socket, sockopt::SndBuf, &SOCKET_BUFFER_BYTES))?;
     if urgent {
         // This is `TC_PRIO_INTERACTIVE` (tc-prio(8)).
-        setsockopt(&socket, sockopt::Priority, &6)?;
+        setsockopt(socket, sockopt::Priority, &6)?;
     }
-    Ok(socket)
+    Ok(())
 }

@@ -38,10 +38,10 @@ impl DpdkNic {
         DpdkNic { queues, tunnel: None, pool, gso_pool, mac, mtu: port.mtu(), offloads }
     }
 
-    /// Creates a share of a link without a port. Only the main worker has the `tunnel`.
+    /// Creates a share of a link without a port.
     #[must_use]
     pub fn for_tunnel(
-        tunnel: Option<Tunnel<Mbuf>>,
+        tunnel: Tunnel<Mbuf>,
         mtu: u16,
         pool: Mempool,
         gso_pool: Option<Mempool>,
@@ -49,7 +49,7 @@ impl DpdkNic {
         let offloads = Offloads { tso: gso_pool.is_some(), ..tunnel::OFFLOADS };
         DpdkNic {
             queues: None,
-            tunnel: tunnel.map(Box::new),
+            tunnel: Some(Box::new(tunnel)),
             pool,
             gso_pool,
             mac: tunnel::MAC,

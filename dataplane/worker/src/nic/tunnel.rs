@@ -10,6 +10,10 @@
 //!
 //! With UDP GSO and GRO, the kernels pass all fragments of a packet at once. The receiver builds a new IP header, so
 //! the link's addresses are private to each node. The payload is authenticated later, as on any link.
+//!
+//! Each worker has its own socket, and all of them share one port. The upper six bits of the packet number are the
+//! sender's *lane*, by which the receiving kernel chooses a socket. A fragment in any lane is valid, so a
+//! release that has only one socket and counts through all numbers interoperates.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -22,6 +26,7 @@ use engine::wire::{ipv4, ipv6, udp};
 use nix::sys::socket::{setsockopt, sockopt};
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg_addr};
+use socket2::{Domain, Socket, Type};
 
 use super::{BURST, Frame, Offloads};
 use crate::counters::Counters;
@@ -44,6 +49,51 @@ const MAX_UDP_PAYLOAD: usize = 65_507;
 /// Limits on the work of one burst.
 const BURST_FRAGMENTS: usize = 4 * MAX_FRAGMENTS;
 const BURST_BYTES: usize = 120 << 10;
+const DEFAULT_HOP_LIMIT: u32 = 64;
+const LANES: u16 = 64;
+const NUMBERS_PER_LANE: u16 = 1024;
+/// The number of a peer's lanes whose fragments can be interleaved on one socket without a loss.
+const PARTIALS_PER_PEER: usize = 4;
+
+/// Opens one socket per worker on `address`.
+///
+/// # Errors
+/// Fails if the host does not have the address, or if another program uses the port.
+pub fn bind(address: SocketAddr, workers: u16) -> io::Result<Vec<UdpSocket>> {
+    let open = |worker| {
+        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+        socket.set_reuse_port(workers > 1)?;
+        socket.bind(&address.into())?;
+        socket.set_nonblocking(true)?;
+        // GRO would merge the fragments of different lanes, unless their hop limits differ.
+        let lane = u32::from(worker % LANES);
+        match address {
+            _ if lane == 0 => {}
+            SocketAddr::V4(_) => socket.set_ttl_v4(DEFAULT_HOP_LIMIT + lane)?,
+            SocketAddr::V6(_) => socket.set_unicast_hops_v6(DEFAULT_HOP_LIMIT + lane)?,
+        }
+        Ok(socket.into())
+    };
+    let sockets: Vec<UdpSocket> = (0..workers).map(open).collect::<io::Result<_>>()?;
+    if workers > 1 {
+        steer_by_lane(&sockets[0], workers)?;
+    }
+    Ok(sockets)
+}
+
+/// Makes the kernel pass a datagram to the socket whose position in its group is the lane modulo `sockets`.
+fn steer_by_lane(socket: &UdpSocket, sockets: u16) -> io::Result<()> {
+    use libc::{BPF_A, BPF_ABS, BPF_ALU, BPF_DIV, BPF_H, BPF_K, BPF_LD, BPF_MOD, BPF_RET};
+    let mut program = [
+        (BPF_LD | BPF_H | BPF_ABS, 2),
+        (BPF_ALU | BPF_DIV | BPF_K, NUMBERS_PER_LANE),
+        (BPF_ALU | BPF_MOD | BPF_K, sockets),
+        (BPF_RET | BPF_A, 0),
+    ]
+    .map(|(code, k)| libc::sock_filter { code: code as u16, jt: 0, jf: 0, k: k.into() });
+    let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+    Ok(setsockopt(socket, sockopt::AttachReusePortCbpf, &program)?)
+}
 
 #[derive(Debug)]
 pub struct Tunnel<F> {
@@ -52,6 +102,7 @@ pub struct Tunnel<F> {
     peers: Vec<Peer<F>>,
     /// This is 1 if the path does not support UDP GSO.
     fragments_per_call: usize,
+    /// The number of the last packet sent.
     sent: u16,
     buffer: Box<[u8]>,
     /// The fragments in `buffer` that have not been processed, and the index of their sender.
@@ -64,7 +115,8 @@ pub struct Tunnel<F> {
 struct Peer<F> {
     inner: Ipv4Addr,
     outer: SocketAddr,
-    partial: Option<Partial<F>>,
+    /// The incomplete packets, oldest first, and at most one per lane.
+    partials: ArrayVec<Partial<F>, PARTIALS_PER_PEER>,
 }
 
 #[derive(Debug)]
@@ -78,8 +130,9 @@ struct Partial<F> {
 }
 
 impl<F: Frame> Tunnel<F> {
-    /// Creates a tunnel on a nonblocking socket. Each peer has an address on the link, and that of its socket.
+    /// Creates a worker's tunnel on its [socket](bind). Each peer has an address on the link, and that of its socket.
     pub fn new(
+        worker: u16,
         socket: UdpSocket,
         own: Ipv4Addr,
         peers: impl IntoIterator<Item = (Ipv4Addr, SocketAddr)>,
@@ -91,10 +144,10 @@ impl<F: Frame> Tunnel<F> {
             own,
             peers: peers
                 .into_iter()
-                .map(|(inner, outer)| Peer { inner, outer, partial: None })
+                .map(|(inner, outer)| Peer { inner, outer, partials: ArrayVec::new() })
                 .collect(),
             fragments_per_call: if has_gso { MAX_UDP_PAYLOAD / DATAGRAM_LEN } else { 1 },
-            sent: 0,
+            sent: worker % LANES * NUMBERS_PER_LANE,
             buffer: vec![0; 1 << 16].into(),
             unread: (0..0, 0),
             invalid: 0,
@@ -140,7 +193,8 @@ impl<F: Frame> Tunnel<F> {
         let (protocol, destination) = (ip[9], &ip[16..]);
         let peer = self.peers.iter().find(|peer| peer.inner.octets() == destination);
         let to = peer.ok_or(Errno::HOSTUNREACH)?.outer;
-        self.sent = self.sent.wrapping_add(1);
+        self.sent = self.sent / NUMBERS_PER_LANE * NUMBERS_PER_LANE
+            + self.sent.wrapping_add(1) % NUMBERS_PER_LANE;
         let mut fragments = ArrayVec::<_, MAX_FRAGMENTS>::new();
         for (index, bytes) in payload.chunks(FRAGMENT_LEN).enumerate() {
             let (kind, offset) = (u16::from_be_bytes([VERSION, protocol]), index * FRAGMENT_LEN);
@@ -204,7 +258,10 @@ impl<F: Frame> Tunnel<F> {
         let (bytes, offset, peer) =
             (rest.get(..len.into())?, usize::from(offset), &mut self.peers[*sender]);
         unread.start += HEADER_LEN + bytes.len();
-        let mut partial = match peer.partial.take_if(|partial| partial.id == (number, total)) {
+        let is_in_lane =
+            |partial: &Partial<F>| partial.id.0 / NUMBERS_PER_LANE == number / NUMBERS_PER_LANE;
+        let previous = peer.partials.iter().position(is_in_lane).map(|at| peer.partials.remove(at));
+        let mut partial = match previous.filter(|partial| partial.id == (number, total)) {
             Some(partial) => partial,
             None => {
                 let mut frame = allocate(frame_len.into())?;
@@ -232,9 +289,13 @@ impl<F: Frame> Tunnel<F> {
             partial.received |= bit;
             partial.missing_bytes = partial.missing_bytes.checked_sub(bytes.len())?;
         }
-        match partial.missing_bytes {
-            0 => into.push(partial.frame),
-            _ => peer.partial = Some(partial),
+        if partial.missing_bytes == 0 {
+            into.push(partial.frame);
+        } else {
+            if peer.partials.is_full() {
+                peer.partials.remove(0);
+            }
+            peer.partials.push(partial);
         }
         Some(bytes.len())
     }
@@ -252,10 +313,14 @@ mod tests {
 
     /// Returns a tunnel that is its own peer.
     fn looped() -> Tunnel<MemoryFrame> {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        socket.set_nonblocking(true).unwrap();
+        let socket = bind("127.0.0.1:0".parse().unwrap(), 1).unwrap().remove(0);
         let address = socket.local_addr().unwrap();
-        Tunnel::new(socket, OWN, [(PEER, address)])
+        Tunnel::new(0, socket, OWN, [(PEER, address)])
+    }
+
+    fn send(tunnel: &mut Tunnel<MemoryFrame>, payload: &[u8]) {
+        let ip = ipv4::Header { source: OWN, destination: PEER, protocol: 17, ttl: 1 };
+        tunnel.send(&[&[0; 14], &ip.to_bytes(payload.len() as u16)[..], payload].concat()).unwrap();
     }
 
     fn next_payload(tunnel: &mut Tunnel<MemoryFrame>) -> Vec<u8> {
@@ -274,9 +339,34 @@ mod tests {
         let mut tunnel = looped();
         for len in [1, 1221, 1222, 1223, 2444, 65_400] {
             let payload: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
-            let ip = ipv4::Header { source: OWN, destination: PEER, protocol: 17, ttl: 1 };
-            tunnel.send(&[&[0; 14], &ip.to_bytes(len)[..], &payload].concat()).unwrap();
+            send(&mut tunnel, &payload);
             assert_eq!(next_payload(&mut tunnel), payload);
+        }
+    }
+
+    #[test]
+    fn each_worker_receives_its_own_lane() {
+        let address = looped().socket.local_addr().unwrap();
+        let tunnel = |(worker, socket)| Tunnel::new(worker, socket, OWN, [(PEER, address)]);
+        let mut tunnels = Vec::from_iter((0..).zip(bind(address, 3).unwrap()).map(tunnel));
+        for _ in 0..2 * NUMBERS_PER_LANE {
+            for (worker, tunnel) in (0..).zip(&mut tunnels) {
+                send(tunnel, &[worker; 3000]);
+                assert_eq!(next_payload(tunnel), [worker; 3000]);
+            }
+        }
+    }
+
+    #[test]
+    fn interleaved_lanes_are_reassembled() {
+        let mut tunnel = looped();
+        for (lane, offset) in [(1, 0), (2, 0), (1, 1024), (2, 1024)] {
+            let header = [0x111, lane * NUMBERS_PER_LANE, 2048, offset, 1024].map(u16::to_be_bytes);
+            let datagram = [header.as_flattened(), &[lane as u8; 1024]].concat();
+            tunnel.socket.send_to(&datagram, tunnel.peers[0].outer).unwrap();
+            if offset > 0 {
+                assert_eq!(next_payload(&mut tunnel), [lane as u8; 2048]);
+            }
         }
     }
 
