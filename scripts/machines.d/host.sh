@@ -35,6 +35,7 @@ case_host() {
         [ "$REPLY" = "$pid" ] || die "the session did not survive the power cut of $node"
         boot "$node"
         until_true 120 "$node to be in sync after it lost power" in_sync
+        until_true 60 "the session to use the kernel's fast path" is_offloaded
         say "power loss and reboot of $node: the session still has PID $pid"
     done
 
@@ -42,12 +43,17 @@ case_host() {
     remote "$(server)" systemctl kill -s KILL holdfast
     query_pid
     both systemctl stop holdfast
-    both '! { ip link; nft list tables; } | grep holdfast && ! grep 1 /proc/sys/net/ipv4/conf/*/forwarding'
+    both '! { ip link; nft list tables; tc qdisc; } | grep -e holdfast -e clsact && ! grep 1 /proc/sys/net/ipv4/conf/*/forwarding'
 }
 
 runs_own_files() {
     local node
     for node in "${NODES[@]}"; do remote "$node" 'holdfast reload --dry-run | grep -x "no changes"' || return 1; done
+}
+
+is_offloaded() {
+    query_pid
+    remote "$(server)" holdfast status --json | jq -e '[.details.workers[].counters.offloaded] | add > 0'
 }
 
 query_pid() {

@@ -91,10 +91,11 @@ pub struct FastPathState {
 }
 
 impl FastPathState {
-    pub fn status(&self) -> FastPathStatus {
+    pub fn status(&self, is_capturing: bool) -> FastPathStatus {
+        let paused = is_capturing.then(|| "a capture is running, and needs every packet".into());
         let entries = self.cache.as_ref().map_or(0, |cache| cache.entries());
         FastPathStatus {
-            off_reason: self.off_reason.get(),
+            off_reason: self.off_reason.get().or(paused),
             connections: entries.div_ceil(2) as u64,
         }
     }

@@ -227,6 +227,17 @@ fn start(
         host,
     } = core;
     let mut clock = MonotonicClock::since(Instant::now());
+    let mut worker_config =
+        config.worker(incarnation, Arc::clone(&content), configs.marks.marks_for(&config.cluster));
+    worker_config.vmac = Mac(ports.service_mac);
+    worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
+    // This precedes the members, which would take the time for loading the program for a stall.
+    let in_host_mode = config.node.host.as_ref().zip(attachment.as_ref());
+    let (fast_path, fast_path_state) = in_host_mode
+        .map(|(host, attachment)| {
+            host_mode::start_fast_path(config, host, attachment, clock, &mut worker_config)
+        })
+        .unzip();
     let (mut members, source) = (Vec::new(), config.shared_source());
     for (group, register) in (0..).zip(registers) {
         let identity = config.identity(incarnation, &content)?;
@@ -250,16 +261,6 @@ fn start(
     let with_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
     let shares = lan.into_iter().map(with_links).collect();
-    let mut worker_config =
-        config.worker(incarnation, content, configs.marks.marks_for(&config.cluster));
-    worker_config.vmac = Mac(ports.service_mac);
-    worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
-    let in_host_mode = config.node.host.as_ref().zip(attachment.as_ref());
-    let (fast_path, fast_path_state) = in_host_mode
-        .map(|(host, attachment)| {
-            host_mode::start_fast_path(config, host, attachment, clock, &mut worker_config)
-        })
-        .unzip();
     let built = runner::build(&config.node.cores, worker_config, shares, members)?;
     let to_main_worker = |sender| worker::WakingSender::new(sender, built.workers[0].waker());
     let member_queries: Vec<_> = channels.queries.into_iter().map(to_main_worker).collect();

@@ -150,9 +150,15 @@ fn timeouts_resets_and_path_mtu_discovery_apply_to_offloaded_connections() {
         elapse(300);
         busy.exchange(1, 0);
     }
-    lab.sh_on("a", "ip route add 10.77.0.20 dev lan0 mtu lock 1000");
-    busy.exchange(1_000_000, 0);
-    assert!(lab.sh("ip route get $VIP").contains("mtu 1000"));
+    // The backend is then reached by the default route.
+    lab.sh_on("a", "ip route add 10.77.0.0/28 dev lan0; ip route del 10.77.0.0/24");
+    for (route, mtu) in [("default dev lan0 mtu", 1200), ("10.77.0.20 dev lan0 mtu lock", 1000)] {
+        lab.sh_on("a", &format!("ip route replace {route} {mtu}"));
+        wait_for("the client to learn the MTU", 10, || {
+            busy.exchange(100_000, 0);
+            lab.sh("ip route get $VIP").contains(&format!("mtu {mtu}"))
+        });
+    }
     [&busy.client, &busy.backend].into_iter().for_each(assert_reset);
 
     // Closing a socket with unread data sends a RST.

@@ -111,20 +111,6 @@ impl Files {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    /// Returns the result of `change`, and the updated record.
-    fn change_filters<T>(
-        &self,
-        change: impl FnOnce(&mut Filters) -> T,
-    ) -> io::Result<(T, Changes)> {
-        let mut changes = self.load();
-        let before = changes.filters.clone();
-        let result = change(&mut changes.filters);
-        if changes.filters != before {
-            self.store(&changes)?;
-        }
-        Ok((result, changes))
-    }
-
     fn store(&self, changes: &Changes) -> io::Result<()> {
         fs::write(self.directory.join("new"), serde_json::to_vec(changes)?)?;
         fs::rename(self.directory.join("new"), self.directory.join("changes"))
@@ -163,7 +149,14 @@ pub fn unregister(plan: &Plan) -> anyhow::Result<()> {
 pub fn change_filters(
     change: impl FnOnce(&mut Filters) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    Files::lock()?.change_filters(change)?.0
+    let files = Files::lock()?;
+    let old = files.load();
+    let mut new = old.clone();
+    let result = change(&mut new.filters);
+    if new != old {
+        files.store(&new)?;
+    }
+    result
 }
 
 /// Restores the settings that killed agents have left behind.
@@ -181,10 +174,10 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     if !files.directory.exists() {
         return Ok(());
     }
-    let (plans, topology) = (files.plans()?, Topology::read()?);
-    let ((), old) = files.change_filters(|filters| filters.remove_orphans(&plans, &topology))?;
+    let (plans, topology, old) = (files.plans()?, Topology::read()?, files.load());
     let ipv4 = |name: &str| Setting::ipv4(name, "forwarding");
     let mut new = old.clone();
+    new.filters.remove_orphans(&plans, &topology);
     // Another program, such as Docker, may have made the host a router in the meantime.
     let routes_ipv4 = ipv4("all").is(1);
     new.ipv4.retain(|index| !routes_ipv4 && topology.at(*index).is_some());

@@ -27,7 +27,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 pub use attachment::Attachment;
 pub use forwarding::clean_up;
-pub use netlink::{Blackhole, GSO_MAX_SIZE, ensure_plain_routing};
+pub use netlink::policies::{PolicyEvents, ensure_plain_routing};
+pub use netlink::{Blackhole, GSO_MAX_SIZE};
 pub use protocol::{Lease, Peers, Plan, Request, Status};
 pub use topology::{Interface, Topology};
 

@@ -1,12 +1,12 @@
 //! Changes and queries devices, routes and routing rules (rtnetlink(7)).
 
+pub mod policies;
 pub mod tc;
 
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
-use anyhow::Context;
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
     NetlinkMessage, NetlinkPayload,
@@ -16,7 +16,8 @@ use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
+    RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
@@ -34,14 +35,19 @@ const RULE_PRIORITY: u32 = 32_765;
 /// Ethernet segments.
 pub const GSO_MAX_SIZE: u32 = 65_400;
 
-/// Sends a request in the calling thread's network namespace, and returns the socket for the response.
-fn send(protocol: Option<Protocol>, request: &[u8]) -> io::Result<OwnedFd> {
-    let socket = net::socket_with(
+/// Opens a socket in the calling thread's network namespace.
+fn open(protocol: Option<Protocol>) -> io::Result<OwnedFd> {
+    Ok(net::socket_with(
         net::AddressFamily::NETLINK,
         SocketType::RAW,
         SocketFlags::CLOEXEC,
         protocol,
-    )?;
+    )?)
+}
+
+/// Sends a request, and returns the socket for the response.
+fn send(protocol: Option<Protocol>, request: &[u8]) -> io::Result<OwnedFd> {
+    let socket = open(protocol)?;
     net::send(&socket, request, SendFlags::empty())?;
     Ok(socket)
 }
@@ -180,6 +186,7 @@ pub fn delete_route(device: u32, address: IpAddr) -> io::Result<()> {
 pub struct Route {
     pub interface: u32,
     pub gateway: Option<IpAddr>,
+    pub mtu: Option<u32>,
 }
 
 pub fn look_up(address: IpAddr) -> Option<Route> {
@@ -190,6 +197,12 @@ pub fn look_up(address: IpAddr) -> Option<Route> {
     for attribute in found.attributes {
         match attribute {
             RouteAttribute::Oif(index) => route.interface = index,
+            RouteAttribute::Metrics(metrics) => {
+                route.mtu = metrics.iter().find_map(|metric| match metric {
+                    RouteMetric::Mtu(mtu) => Some(*mtu),
+                    _ => None,
+                })
+            }
             RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => {
                 route.gateway = Some(gateway.into())
             }
@@ -200,45 +213,6 @@ pub fn look_up(address: IpAddr) -> Option<Route> {
         }
     }
     Some(route)
-}
-
-/// Checks that a route lookup alone determines how the host sends a packet, as the fast path assumes.
-///
-/// # Errors
-/// Fails if the host uses IPsec or routes by firewall marks.
-pub fn ensure_plain_routing() -> anyhow::Result<()> {
-    anyhow::ensure!(
-        !has_ipsec_policies().context("cannot list the IPsec policies")?,
-        "the host has IPsec policies, which it would bypass; `ip xfrm policy` lists them"
-    );
-    let rules =
-        dump(Message::GetRule(RuleMessage::default())).context("cannot list the routing rules")?;
-    anyhow::ensure!(
-        !rules.iter().any(|rule| may_match_marks(rule)),
-        "the host routes by firewall marks, which it would bypass; `ip rule` and `ip -6 rule` list the rules"
-    );
-    Ok(())
-}
-
-fn may_match_marks(rule: &[u8]) -> bool {
-    let is_mark = |attribute: &RuleAttribute| matches!(attribute, RuleAttribute::FwMark(_));
-    match NetlinkMessage::deserialize(rule).map(|message| message.payload) {
-        Ok(NetlinkPayload::InnerMessage(Message::NewRule(rule))) => {
-            rule.attributes.iter().any(is_mark)
-        }
-        _ => true,
-    }
-}
-
-fn has_ipsec_policies() -> io::Result<bool> {
-    const XFRM_MSG_GETPOLICY: u16 = 0x15;
-    let (len, flags) = (HEADER_LEN as u32, NLM_F_REQUEST | NLM_F_DUMP);
-    let header =
-        [&len.to_ne_bytes()[..], &XFRM_MSG_GETPOLICY.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8]];
-    match send(Some(net::netlink::XFRM), &header.concat()) {
-        Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => Ok(false),
-        socket => Ok(!receive_dump(&socket?)?.is_empty()),
-    }
 }
 
 /// A routing rule that stops the kernel from forwarding the packets that a node receives through a packet socket. It is

@@ -126,6 +126,19 @@ impl Topology {
         facing.chain(self.default_routes.iter().filter_map(|route| self.at(route.interface)))
     }
 
+    /// Returns the smallest MTU of the default routes through an interface, if any has its own.
+    #[must_use]
+    pub fn default_mtu(&self, interface: &Interface) -> Option<u32> {
+        let routes = self.default_routes.iter().filter(|route| route.interface == interface.index);
+        routes.filter_map(|route| route.mtu).min()
+    }
+
+    /// Returns the interface through which the host sends to `address`.
+    #[must_use]
+    pub fn route_to(&self, address: IpAddr) -> Option<&Interface> {
+        self.at(netlink::look_up(address)?.interface)
+    }
+
     /// Returns the gateways on the VIPs' interfaces, with the interface indices. One on a management network would prove
     /// nothing about the service.
     #[must_use]

@@ -93,8 +93,9 @@ struct map table SEC("maps") = {BPF_MAP_TYPE_ARRAY, 4, BUCKET_ENTRIES * 8, 1, BP
 // The hashes of the flows to which the node has sent packets. A collision only causes a detour through the firewall.
 struct map admitted SEC("maps") = {BPF_MAP_TYPE_ARRAY, 4, 8, 1, 0};
 struct map vips SEC("maps") = {BPF_MAP_TYPE_HASH, 16, 1, 1, 0};
-// The interfaces on which the VIPs' traffic is exempt from connection tracking, and thus from the host's NAT.
-struct map uplinks SEC("maps") = {BPF_MAP_TYPE_HASH, 4, 1, 64, 0};
+// The interfaces on which the VIPs' traffic is exempt from connection tracking, and thus from the host's NAT. Each has
+// the MTU of its default route, because bpf_fib_lookup ignores the MTU of an IPv4 route unless it is locked.
+struct map uplinks SEC("maps") = {BPF_MAP_TYPE_HASH, 4, 4, 64, 0};
 
 // The host's end of the node's device.
 const volatile __u32 device_index = 0;
@@ -237,8 +238,12 @@ static __always_inline bool route(struct __sk_buff *skb, const struct packet *pa
         __builtin_memcpy(next->ipv6_src, flow->source, sizeof(flow->source));
         __builtin_memcpy(next->ipv6_dst, flow->destination, sizeof(flow->source));
     }
-    return packet->wire_len <= device_mtu && bpf_fib_lookup(skb, next, sizeof(*next), 0) == BPF_FIB_LKUP_RET_SUCCESS &&
-           bpf_map_lookup_elem(&uplinks, &next->ifindex);
+    if (packet->wire_len > device_mtu || bpf_fib_lookup(skb, next, sizeof(*next), 0) != BPF_FIB_LKUP_RET_SUCCESS)
+        return false;
+
+    const __u32 *mtu = bpf_map_lookup_elem(&uplinks, &next->ifindex);
+
+    return mtu && packet->wire_len <= *mtu;
 }
 
 // Sends through the neighbor subsystem rather than to the MAC address that was found, so that stale entries are probed.

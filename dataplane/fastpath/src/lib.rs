@@ -12,19 +12,25 @@
 
 mod program;
 
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::net::Shutdown;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context;
-use host::{Plan, Topology, filters};
+use host::{Interface, Plan, PolicyEvents, Topology, filters};
 use tracing::{info, warn};
 
 pub use program::{Hook, Program};
 
 /// The interval for following changes of the host, and for restoring filters that another program has deleted.
 const PERIOD: Duration = Duration::from_secs(1);
+/// Limits the work while another program is adding many policies.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why the fast path is off, or `None` while it is on.
 #[derive(Clone, Debug, Default)]
@@ -61,19 +67,25 @@ impl OffReason {
 /// filters.
 #[derive(Debug)]
 pub struct FastPath {
-    stop: Sender<()>,
+    stop: UnixStream,
     thread: Option<JoinHandle<()>>,
 }
 
 impl FastPath {
     /// # Errors
     /// Fails if the thread cannot be started.
-    pub fn start(mut program: Program, plan: Plan, reason: OffReason) -> std::io::Result<FastPath> {
-        let (stop, stopped) = channel();
+    pub fn start(mut program: Program, plan: Plan, reason: OffReason) -> io::Result<FastPath> {
+        let ((stop, mut stopped), events) = (UnixStream::pair()?, PolicyEvents::subscribe());
+        stopped.set_nonblocking(true)?;
         reason.set(attach(&mut program, &plan));
         let work = move || {
-            while stopped.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+            loop {
+                events.wait(stopped.as_fd(), PERIOD);
+                if stopped.read(&mut [0]).is_ok() {
+                    return;
+                }
                 reason.set(attach(&mut program, &plan));
+                thread::sleep(MIN_INTERVAL);
             }
         };
         Ok(FastPath {
@@ -85,8 +97,13 @@ impl FastPath {
 
 impl Drop for FastPath {
     fn drop(&mut self) {
-        let _ended = (self.stop.send(()), self.thread.take().map(JoinHandle::join));
+        let _ended = (self.stop.shutdown(Shutdown::Both), self.thread.take().map(JoinHandle::join));
     }
+}
+
+/// Returns the interfaces on which the fast path works.
+pub fn uplinks<'a>(topology: &'a Topology, plan: &Plan) -> impl Iterator<Item = &'a Interface> {
+    topology.uplinks(plan).filter(|uplink| uplink.mac().is_some())
 }
 
 /// Attaches the program to the node's device and the uplinks, or detaches it if that fails or would be unsafe.
@@ -95,8 +112,9 @@ fn attach(program: &mut Program, plan: &Plan) -> anyhow::Result<()> {
     let mut try_attach = || {
         host::ensure_plain_routing()?;
         let topology = Topology::read().context("cannot list the host's interfaces")?;
-        let uplinks = topology.uplinks(plan).filter(|uplink| uplink.mac().is_some());
-        let uplinks = Vec::from_iter(uplinks.map(|uplink| uplink.index));
+        let with_mtu =
+            |uplink: &Interface| (uplink.index, topology.default_mtu(uplink).unwrap_or(u32::MAX));
+        let uplinks = BTreeMap::from_iter(uplinks(&topology, plan).map(with_mtu));
         anyhow::ensure!(
             !uplinks.is_empty(),
             "no Ethernet interface faces a VIP or has a default route"
@@ -104,10 +122,15 @@ fn attach(program: &mut Program, plan: &Plan) -> anyhow::Result<()> {
         program.set_uplinks(&uplinks)?;
         let (from_lan, from_node) =
             (program.descriptor(Hook::FromLan)?, program.descriptor(Hook::FromNode)?);
-        let hooks = uplinks.iter().map(|uplink| (*uplink, from_lan)).chain([(device, from_node)]);
+        // The device comes first, so that nothing is added after the agent has removed it and cleaned up.
+        let hooks = [(device, from_node)]
+            .into_iter()
+            .chain(uplinks.keys().map(|uplink| (*uplink, from_lan)));
         filters::set(plan, device, &Vec::from_iter(hooks))
     };
-    try_attach().inspect_err(|_| drop((program.set_uplinks(&[]), filters::set(plan, device, &[]))))
+    try_attach().inspect_err(|_| {
+        drop((program.set_uplinks(&BTreeMap::new()), filters::set(plan, device, &[])))
+    })
 }
 
 /// Tests whether a node on this host could use the fast path, without changing the host.

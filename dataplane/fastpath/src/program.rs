@@ -1,5 +1,6 @@
 //! Loads `forward.bpf.c` into the kernel.
 
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -57,7 +58,9 @@ impl Program {
         now_ns: impl FnOnce() -> u64,
     ) -> anyhow::Result<Program> {
         let blocks = FlowCache::blocks_for(records as usize);
-        let object = load_object(plan, device, blocks as u32, records * ADMITTED_PER_RECORD).context(
+        let object = load_object(plan, device, blocks as u32, records * ADMITTED_PER_RECORD)
+// The loader's messages repeat their causes.
+.map_err(|error| anyhow!("{}", error.root_cause())).context(
             "cannot load the BPF program, which needs Linux 5.14, CAP_SYS_ADMIN and the `bpf` system call",
         )?;
         let Some(Map::Array(table)) = object.map("table") else {
@@ -89,19 +92,20 @@ impl Program {
         Ok(classifier(&self.object, hook)?.fd()?.as_fd())
     }
 
-    /// Sets the indices of the interfaces through which the program may send.
+    /// Sets the interfaces through which the program may send: the largest IP packet for each index.
     ///
     /// # Errors
     /// Fails if there are too many.
-    pub fn set_uplinks(&mut self, indices: &[u32]) -> anyhow::Result<()> {
-        let mut uplinks: HashMap<_, u32, u8> =
+    pub fn set_uplinks(&mut self, mtus: &BTreeMap<u32, u32>) -> anyhow::Result<()> {
+        let mut uplinks: HashMap<_, u32, u32> =
             self.object.map_mut("uplinks").context("no uplinks")?.try_into()?;
         let old: Vec<u32> = uplinks.keys().collect::<Result<_, _>>()?;
         old.iter()
-            .filter(|index| !indices.contains(index))
+            .filter(|index| !mtus.contains_key(index))
             .try_for_each(|index| uplinks.remove(index))?;
-        let mut new = indices.iter().filter(|index| !old.contains(index));
-        new.try_for_each(|index| uplinks.insert(index, 1, 0)).context("cannot register an uplink")
+        mtus.iter()
+            .try_for_each(|(index, mtu)| uplinks.insert(index, mtu, 0))
+            .context("cannot register an uplink")
     }
 
     /// Runs the program on a frame without sending it (`BPF_PROG_TEST_RUN`), and returns the `TC_ACT_*` code.

@@ -57,7 +57,7 @@ fn load(now_ns: impl FnOnce() -> u64) -> Program {
     };
     let mut program =
         Program::load(&plan, if_nametoindex("device").unwrap(), RECORDS, keys(), now_ns).unwrap();
-    program.set_uplinks(&[if_nametoindex("uplink").unwrap()]).unwrap();
+    program.set_uplinks(&[(if_nametoindex("uplink").unwrap(), u32::MAX)].into()).unwrap();
     program.cache().renew_lease(FOREVER_NS);
     program
 }

@@ -298,7 +298,8 @@ fn fast_path(state: &FastPathStatus, status: &Status, previous: Option<&Status>)
             100.0 * offloaded as f64 / forwarded as f64
         ),
     };
-    format!("on: {} connections in the kernel{share}", text::count(state.connections))
+    let plural = if state.connections == 1 { "" } else { "s" };
+    format!("on: {} connection{plural} in the kernel{share}", text::count(state.connections))
 }
 
 fn log(status: &Status, previous: Option<&Status>) -> String {

@@ -55,6 +55,10 @@ impl Drop for Running {
 }
 
 impl Captures {
+    pub fn is_running(&self) -> bool {
+        self.running.load(Ordering::Relaxed)
+    }
+
     /// Starts a capture on the port named `device`.
     ///
     /// # Errors

@@ -186,7 +186,10 @@ impl AdminSource for Sources {
             handover: handover(&summaries),
             register: self.register.as_ref().map(register::Handle::status),
             ports: self.nics.ports(),
-            fast_path: self.fast_path.as_ref().map(host_mode::FastPathState::status),
+            fast_path: self
+                .fast_path
+                .as_ref()
+                .map(|state| state.status(self.captures.is_running())),
             workers: summaries[..cores].iter().map(worker).collect(),
         })
     }
