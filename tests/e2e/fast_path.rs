@@ -292,14 +292,18 @@ fn byte_counts_exceed_4_gib_across_a_takeover() {
 }
 
 #[test]
-#[ignore = "takes three minutes"]
+#[ignore = "takes two minutes"]
 fn twenty_takeovers_and_switchovers_under_bulk_load_lose_nothing() {
     let _alone = harness::run_alone();
     let lab = up(&[]);
     let _backend = Backend::echo(&lab, "backend", 9000);
-    let lab = lab.serving(service(1000, "10.77.0.20"));
-    let clients =
-        [lab.load("bulk", SERVICE, "upload-echo -n 4"), lab.load("echo", SERVICE, "echo -n 20")];
+    let stream =
+        Service::relay("stream", 1002).pool_keys("forward = true").backend("x", "10.77.0.20:9002");
+    let lab = lab.serving(format!("{}{stream}", service(1000, "10.77.0.20")));
+    let clients = [
+        lab.load("download", "10.77.0.100:1002", "download -n 2 --endless"),
+        lab.load("echo", SERVICE, "echo -n 22 --size 65536 --interval 20"),
+    ];
     let scenario = Scenario::new(&lab, &clients);
     let await_offload = || {
         lab.settle();
