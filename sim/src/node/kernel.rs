@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engine::seq::SeqNumber;
+use engine::shard::Shard;
 use worker::flow_cache::FlowCache;
 
 use crate::plan::VMAC;
@@ -12,16 +14,18 @@ use crate::wire::Header;
 #[derive(Debug)]
 pub struct Kernel {
     pub cache: Arc<FlowCache>,
+    /// The stall after which another node may have taken over.
+    pub max_lease_ns: u64,
     /// The destination and source MAC addresses with which the node has last sent to each host.
     neighbors: BTreeMap<IpAddr, [u8; 12]>,
 }
 
 impl Kernel {
     #[must_use]
-    pub fn new(records: usize, seed: u64) -> Kernel {
+    pub fn new(records: usize, max_lease_ns: u64, seed: u64) -> Kernel {
         let mut random = random::Random(seed);
         let cache = FlowCache::private(records, std::array::from_fn(|_| random.bits()));
-        Kernel { cache: Arc::new(cache), neighbors: BTreeMap::new() }
+        Kernel { cache: Arc::new(cache), max_lease_ns, neighbors: BTreeMap::new() }
     }
 
     pub fn learn(&mut self, sent: &[u8]) {
@@ -38,5 +42,41 @@ impl Kernel {
         let destination = self.cache.translate(local_ns, &mut frame, 1)?;
         frame[..12].copy_from_slice(self.neighbors.get(&destination.to_ip())?);
         Some(frame)
+    }
+
+    /// Checks the table of a node whose lease must end by `lease_end_ns`, and which is the primary of `shards`.
+    ///
+    /// # Errors
+    /// Fails if the program could forward what the node would not, or if the tracker has not counted its bytes.
+    pub fn check<'a>(
+        &self,
+        lease_end_ns: u64,
+        shards: impl Iterator<Item = &'a Shard>,
+    ) -> Result<(), String> {
+        if self.cache.has_lease(lease_end_ns) {
+            return Err("the fast path's lease outlasts the node's role".into());
+        }
+        let mut connections = 0;
+        for shard in shards {
+            for id in 0..shard.forwarded_places().0 as u32 {
+                let Some(connection) = shard.forwarded(id) else { continue };
+                connections += 1;
+                let total = shard.forwarded_total(id);
+                // The last number may acknowledge a FIN, and zero means that it is unknown.
+                let uploaded = total.acked[1] - connection.first_byte() - 1;
+                if total.acked[1] != SeqNumber(0) && total.bytes_in < uploaded.max(0) as u64 {
+                    return Err(format!(
+                        "{} of {uploaded} uploaded bytes were counted",
+                        total.bytes_in
+                    ));
+                }
+            }
+        }
+        match self.cache.entries() {
+            entries if entries > 2 * connections => {
+                Err(format!("the fast path has {entries} entries for {connections} connections"))
+            }
+            _ => Ok(()),
+        }
     }
 }

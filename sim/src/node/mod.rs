@@ -179,7 +179,8 @@ impl Process {
         let acceptor = Arc::new(Acceptor::new(crate::crypto::environment()));
         let mut config = config(machine, incarnation, misconfig, &acceptor);
         let records = machine.offloaded_per_shard * usize::from(config.groups[0].shard.shards);
-        let kernel = (records > 0).then(|| Kernel::new(records, id));
+        let kernel =
+            (records > 0).then(|| Kernel::new(records, config.detection_timeout_us * US, id));
         config.flow_cache = kernel.as_ref().map(|kernel| Arc::clone(&kernel.cache));
         let built =
             build(config, shares, planes).expect("the plan's node configuration should be valid");
@@ -282,17 +283,16 @@ impl Process {
         self.kernel.as_ref()?.forward(self.clock.local_ns(now_ns), frame)
     }
 
-    /// Returns the time since the poll loop last ran, on the node's clock.
-    #[must_use]
-    pub fn stalled_for_ns(&self, now_ns: u64) -> u64 {
-        self.clock.local_ns(now_ns).saturating_sub(self.last_local_ns)
-    }
-
-    /// Describes the entries that the fast path's table still has after all connections ended.
-    #[must_use]
-    pub fn leaked_entries(&self) -> Option<String> {
-        let entries = self.kernel.as_ref()?.cache.entries();
-        (entries > 0).then(|| format!("{entries} entries in the fast path's table"))
+    /// Checks the fast path's table after an iteration.
+    ///
+    /// # Errors
+    /// Returns a description of the first violation.
+    pub fn check_fast_path(&self) -> Result<(), String> {
+        let Some(kernel) = &self.kernel else { return Ok(()) };
+        let lease_end_ns =
+            self.last_local_ns + if self.serves(0) { kernel.max_lease_ns } else { 0 };
+        let is_primary = matches!(self.role(0), Role::Primary(_));
+        kernel.check(lease_end_ns, self.shards().filter(|_| is_primary))
     }
 
     /// Returns the time at which the next iteration starts.

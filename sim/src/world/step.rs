@@ -13,7 +13,7 @@ use crate::net::{Direction, Frame, Station};
 use crate::node::trigger::Halt;
 use crate::node::{Outcome, Process};
 use crate::plan::{VMAC, is_vip};
-use crate::time::{MS, US};
+use crate::time::MS;
 use crate::wire::Header;
 
 /// How long the nodes' timers fire exactly on time after a client has sent a frame.
@@ -144,10 +144,6 @@ impl World {
         let (now_ns, location) = (self.now_ns, Station::Lan(index));
         let Some(run) = &self.nodes[index].process else { return Ok(false) };
         let Some(sent) = run.forward_in_kernel(now_ns, &frame.bytes) else { return Ok(false) };
-        let timeout_ns = self.plan.machines[index].resized_member().detection_timeout_us * US;
-        if !run.serves(0) || run.stalled_for_ns(now_ns) > timeout_ns {
-            return Err(format!("node {index}: the fast path forwarded a packet without a lease"));
-        }
         self.coverage.count("service", "segment forwarded by the kernel");
         self.trace.frame(now_ns, location, Direction::In, &frame.bytes, "  (fast path)");
         self.trace.frame(now_ns, location, Direction::Out, &sent, "  (fast path)");
@@ -221,6 +217,7 @@ impl World {
         run.was_primary =
             self.plan.groups().map(|it| matches!(run.role(it), Role::Primary(_))).collect();
         let outcome = run.run_once(self.now_ns, index);
+        run.check_fast_path().map_err(|error| format!("node {index}: {error}"))?;
         self.plan.groups().for_each(|group| self.sample_states(group, index));
         self.note_dispatcher(index);
         self.meet_needs(index);

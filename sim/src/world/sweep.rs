@@ -114,8 +114,7 @@ impl World {
         // lost.
         let has_all_groups = self.checked_groups().eq(self.plan.groups());
         let frames = || run.leaked_frames(dead, replies).filter(|_| has_all_groups);
-        let entries = || run.leaked_entries().filter(|_| has_all_groups);
-        self.checked_groups().find_map(group_leftover).or_else(frames).or_else(entries)
+        self.checked_groups().find_map(group_leftover).or_else(frames)
     }
 
     /// Describes a resource that any node or client still holds, if any.
