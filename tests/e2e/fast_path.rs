@@ -8,6 +8,8 @@ use harness::{Backend, Fault, Lab, Scenario, Service, Signal, VIP, count, elapse
 use serde_json::Value;
 
 use crate::host::{HOST_STATE, up};
+use crate::unit::restart_like_systemd;
+use crate::upgrade::{SLOW_DETECTION, build, restart_without_warnings};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// How long a test waits to conclude that data does not arrive.
@@ -275,6 +277,42 @@ fn fast_path_shares_its_host_with_other_programs() {
     assert_eq!(lab.sh_on("a", HOST_STATE), before);
 }
 
+/// The last release has no fast path, and one socket for the logs of both workers.
+#[test]
+fn pair_with_two_workers_upgrades_and_rolls_back_under_load() {
+    let old = build("last-release");
+    let relayed = Service::relay("relayed", 1001).backend("x", "10.77.0.20:9000");
+    let services = format!("{}{relayed}", service(1000, "10.77.0.20"));
+    let settings = [SLOW_DETECTION, ("LAB_CORES", "0,1"), ("LAB_EXTRA", &services)];
+    let old_settings = [&settings[..], &[("LAB_HOLDFAST", &old)]].concat();
+    let lab = up(&[]);
+    let before = lab.sh_on("a", HOST_STATE);
+    let _backend = Backend::echo(&lab, "backend", 9000);
+    lab.start_with(&old_settings);
+    let clients = [1000, 1001].map(|port| {
+        lab.load(
+            &format!("echo-{port}"),
+            &format!("{VIP}:{port}"),
+            "echo -n 8 --size 30000 --interval 50",
+        )
+    });
+    let scenario = Scenario::new(&lab, &clients);
+    scenario.await_progress();
+    restart_without_warnings(&lab, &["b", "a"], &settings);
+    wait_for("the connections to be offloaded", 20, || {
+        state(&lab, lab.primary())["connections"] == 8
+    });
+    for node in ["a", "b"] {
+        scenario.disturb(
+            |lab| drop(restart_like_systemd(lab, node, &old_settings)),
+            |lab| lab.node(node).in_sync,
+        );
+    }
+    scenario.verify();
+    lab.run(&["stop"]);
+    assert_eq!(lab.sh_on("a", HOST_STATE), before);
+}
+
 #[test]
 #[ignore = "transfers 12 GB"]
 fn byte_counts_exceed_4_gib_across_a_takeover() {
@@ -298,7 +336,7 @@ fn twenty_takeovers_and_switchovers_under_bulk_load_lose_nothing() {
     let lab = up(&[]);
     let _backend = Backend::echo(&lab, "backend", 9000);
     let stream =
-        Service::relay("stream", 1002).pool_keys("forward = true").backend("x", "10.77.0.20:9002");
+        Service::relay("bulk", 1002).pool_keys("forward = true").backend("x", "10.77.0.20:9002");
     let lab = lab.serving(format!("{}{stream}", service(1000, "10.77.0.20")));
     let clients = [
         lab.load("download", "10.77.0.100:1002", "download -n 2 --endless"),

@@ -169,8 +169,11 @@ fn program_agrees_with_the_model() {
     let (random, mut forwarded) = (&mut Random(2), 0);
     for round in 0..100_000 {
         let id = random.below(RECORDS.into()) as u32;
-        let (client, backend) =
-            if id % 2 == 0 { ("192.0.2.7", "10.0.0.3") } else { ("2001:db8::7", "fd00::3") };
+        let (client, backend) = if id.is_multiple_of(2) {
+            ("192.0.2.7", "10.0.0.3")
+        } else {
+            ("2001:db8::7", "fd00::3")
+        };
         let flows =
             [flow(client, 40_000 + id as u16, 443), flow(backend, 8443, 50_000 + id as u16)];
         let records = tables.each_ref().map(|table| table.record(id).unwrap());
