@@ -54,7 +54,7 @@ pub enum Event {
     /// This node became an in-sync backup.
     BecameBackup { epoch: Epoch, primary: NodeName },
     /// No pair formed within `node.lone_start_ms`, so this node is serving without a backup. Action: Start the peer. If
-    /// it is running, fix the logged errors, then restart the peer first and this node second.
+    /// it is running, it joins by itself once the cause that its status shows is fixed.
     LoneStart { epoch: Epoch, unpaired_peer: Option<NodeName> },
     /// This node holds no state and serves no traffic. A mismatch is reported by `refused`, and the cause of a removal
     /// by the primary. Action: For an error, fix the logged cause.
@@ -202,8 +202,8 @@ table! {
     LoneStart { epoch, unpaired_peer: None } => "lone_start", Warning,
         "no peer found: started serving alone in epoch {epoch}; a node that starts later will join";
     LoneStart { epoch, unpaired_peer: Some(peer) } => "lone_start", Error,
-        "started serving alone in epoch {epoch}: {peer} is running, but the nodes cannot form a pair; fix the errors \
-         logged above, then restart {peer} first and this node second";
+        "started serving alone in epoch {epoch}: {peer} is running, but the nodes could not form a pair; unless \
+         {peer} joins by itself, fix the errors logged above and those that `holdfast status` shows on {peer}";
     BecameSpare { epoch, reason: SpareReason::PeerServing } => "became_spare", Info,
         "became spare in epoch {epoch}: the peer is already serving, so this node will join it";
     BecameSpare { epoch, reason: reason @ (Drained | HandedOver | Refused | Removed) } => "became_spare", Info,

@@ -73,7 +73,7 @@ fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
         [socket] => Ok(socket.clone()),
         [] => Err(Failure::unreachable(format!(
             "no running node found: {shown} contains no socket; start a node with `holdfast run`, or specify its \
-             socket with -s"
+             socket with -s; on a witness, use `systemctl status holdfast-witness` instead"
         ))),
         several => {
             let names: Vec<String> =
