@@ -416,7 +416,7 @@ int from_node(struct __sk_buff *skb)
     return write_ip(skb, &packet, &packet.flow, 1) ? TC_ACT_SHOT : send(&next);
 }
 
-// Stores the kernel's time in the place of the lease. In a time namespace, a process has a different clock.
+// Stores the kernel's time in the lease field. In a time namespace, a process has a different clock.
 SEC("classifier")
 int read_clock(struct __sk_buff *skb __attribute__((unused)))
 {

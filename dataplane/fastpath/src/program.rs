@@ -15,7 +15,7 @@ use worker::flow_cache::{FlowCache, HashKeys, Memory};
 
 static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/forward.o"));
 
-/// A relay has two flows, and most flows should have their place in the set of admitted flows to themselves.
+/// A connection has two flows, so this keeps the set of admitted flows at most a quarter full, and collisions rare.
 const ADMITTED_PER_RECORD: u32 = 8;
 
 /// The entry points of the program.

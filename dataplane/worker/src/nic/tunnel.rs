@@ -11,9 +11,9 @@
 //! With UDP GSO and GRO, the kernels pass all fragments of a packet at once. The receiver builds a new IP header, so
 //! the link's addresses are private to each node. The payload is authenticated later, as on any link.
 //!
-//! Each worker has its own socket, and all of them share one port. The upper six bits of the packet number are the
-//! sender's *lane*, by which the receiving kernel chooses a socket. A fragment in any lane is valid, so a
-//! release that has only one socket and counts through all numbers interoperates.
+//! Each worker has its own socket, and all of them share one port. The upper six bits of the packet number identify a
+//! *stream*, which is the sending worker, and the receiving kernel chooses a socket by them. Every stream is valid on
+//! every socket, so a release that has only one socket and counts through all packet numbers interoperates.
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -50,9 +50,9 @@ const MAX_UDP_PAYLOAD: usize = 65_507;
 const BURST_FRAGMENTS: usize = 4 * MAX_FRAGMENTS;
 const BURST_BYTES: usize = 120 << 10;
 const DEFAULT_HOP_LIMIT: u32 = 64;
-const LANES: u16 = 64;
-const NUMBERS_PER_LANE: u16 = 1024;
-/// The number of a peer's lanes whose fragments can be interleaved on one socket without a loss.
+const STREAMS: u16 = 64;
+const NUMBERS_PER_STREAM: u16 = 1024;
+/// The number of a peer's streams whose fragments can be interleaved on one socket without a loss.
 const PARTIALS_PER_PEER: usize = 4;
 
 /// Opens one socket per worker on `address`.
@@ -65,28 +65,28 @@ pub fn bind(address: SocketAddr, workers: u16) -> io::Result<Vec<UdpSocket>> {
         socket.set_reuse_port(workers > 1)?;
         socket.bind(&address.into())?;
         socket.set_nonblocking(true)?;
-        // GRO would merge the fragments of different lanes, unless their hop limits differ.
-        let lane = u32::from(worker % LANES);
+        // GRO would merge the fragments of different streams, unless their hop limits differ.
+        let stream = u32::from(worker % STREAMS);
         match address {
-            _ if lane == 0 => {}
-            SocketAddr::V4(_) => socket.set_ttl_v4(DEFAULT_HOP_LIMIT + lane)?,
-            SocketAddr::V6(_) => socket.set_unicast_hops_v6(DEFAULT_HOP_LIMIT + lane)?,
+            _ if stream == 0 => {}
+            SocketAddr::V4(_) => socket.set_ttl_v4(DEFAULT_HOP_LIMIT + stream)?,
+            SocketAddr::V6(_) => socket.set_unicast_hops_v6(DEFAULT_HOP_LIMIT + stream)?,
         }
         Ok(socket.into())
     };
     let sockets: Vec<UdpSocket> = (0..workers).map(open).collect::<io::Result<_>>()?;
     if workers > 1 {
-        steer_by_lane(&sockets[0], workers)?;
+        steer_by_stream(&sockets[0], workers)?;
     }
     Ok(sockets)
 }
 
-/// Makes the kernel pass a datagram to the socket whose position in its group is the lane modulo `sockets`.
-fn steer_by_lane(socket: &UdpSocket, sockets: u16) -> io::Result<()> {
+/// Makes the kernel pass a datagram to the socket whose position in its group is the stream modulo `sockets`.
+fn steer_by_stream(socket: &UdpSocket, sockets: u16) -> io::Result<()> {
     use libc::{BPF_A, BPF_ABS, BPF_ALU, BPF_DIV, BPF_H, BPF_K, BPF_LD, BPF_MOD, BPF_RET};
     let mut program = [
         (BPF_LD | BPF_H | BPF_ABS, 2),
-        (BPF_ALU | BPF_DIV | BPF_K, NUMBERS_PER_LANE),
+        (BPF_ALU | BPF_DIV | BPF_K, NUMBERS_PER_STREAM),
         (BPF_ALU | BPF_MOD | BPF_K, sockets),
         (BPF_RET | BPF_A, 0),
     ]
@@ -115,7 +115,7 @@ pub struct Tunnel<F> {
 struct Peer<F> {
     inner: Ipv4Addr,
     outer: SocketAddr,
-    /// The incomplete packets, oldest first, and at most one per lane.
+    /// The incomplete packets, oldest first, and at most one per stream.
     partials: ArrayVec<Partial<F>, PARTIALS_PER_PEER>,
 }
 
@@ -147,7 +147,7 @@ impl<F: Frame> Tunnel<F> {
                 .map(|(inner, outer)| Peer { inner, outer, partials: ArrayVec::new() })
                 .collect(),
             fragments_per_call: if has_gso { MAX_UDP_PAYLOAD / DATAGRAM_LEN } else { 1 },
-            sent: worker % LANES * NUMBERS_PER_LANE,
+            sent: worker % STREAMS * NUMBERS_PER_STREAM,
             buffer: vec![0; 1 << 16].into(),
             unread: (0..0, 0),
             invalid: 0,
@@ -193,8 +193,8 @@ impl<F: Frame> Tunnel<F> {
         let (protocol, destination) = (ip[9], &ip[16..]);
         let peer = self.peers.iter().find(|peer| peer.inner.octets() == destination);
         let to = peer.ok_or(Errno::HOSTUNREACH)?.outer;
-        self.sent = self.sent / NUMBERS_PER_LANE * NUMBERS_PER_LANE
-            + self.sent.wrapping_add(1) % NUMBERS_PER_LANE;
+        self.sent = self.sent / NUMBERS_PER_STREAM * NUMBERS_PER_STREAM
+            + self.sent.wrapping_add(1) % NUMBERS_PER_STREAM;
         let mut fragments = ArrayVec::<_, MAX_FRAGMENTS>::new();
         for (index, bytes) in payload.chunks(FRAGMENT_LEN).enumerate() {
             let (kind, offset) = (u16::from_be_bytes([VERSION, protocol]), index * FRAGMENT_LEN);
@@ -258,9 +258,10 @@ impl<F: Frame> Tunnel<F> {
         let (bytes, offset, peer) =
             (rest.get(..len.into())?, usize::from(offset), &mut self.peers[*sender]);
         unread.start += HEADER_LEN + bytes.len();
-        let is_in_lane =
-            |partial: &Partial<F>| partial.id.0 / NUMBERS_PER_LANE == number / NUMBERS_PER_LANE;
-        let previous = peer.partials.iter().position(is_in_lane).map(|at| peer.partials.remove(at));
+        let is_in_stream =
+            |partial: &Partial<F>| partial.id.0 / NUMBERS_PER_STREAM == number / NUMBERS_PER_STREAM;
+        let previous =
+            peer.partials.iter().position(is_in_stream).map(|at| peer.partials.remove(at));
         let mut partial = match previous.filter(|partial| partial.id == (number, total)) {
             Some(partial) => partial,
             None => {
@@ -345,11 +346,11 @@ mod tests {
     }
 
     #[test]
-    fn each_worker_receives_its_own_lane() {
+    fn each_worker_receives_its_own_stream() {
         let address = looped().socket.local_addr().unwrap();
         let tunnel = |(worker, socket)| Tunnel::new(worker, socket, OWN, [(PEER, address)]);
         let mut tunnels = Vec::from_iter((0..).zip(bind(address, 3).unwrap()).map(tunnel));
-        for _ in 0..2 * NUMBERS_PER_LANE {
+        for _ in 0..2 * NUMBERS_PER_STREAM {
             for (worker, tunnel) in (0..).zip(&mut tunnels) {
                 send(tunnel, &[worker; 3000]);
                 assert_eq!(next_payload(tunnel), [worker; 3000]);
@@ -358,14 +359,15 @@ mod tests {
     }
 
     #[test]
-    fn interleaved_lanes_are_reassembled() {
+    fn interleaved_streams_are_reassembled() {
         let mut tunnel = looped();
-        for (lane, offset) in [(1, 0), (2, 0), (1, 1024), (2, 1024)] {
-            let header = [0x111, lane * NUMBERS_PER_LANE, 2048, offset, 1024].map(u16::to_be_bytes);
-            let datagram = [header.as_flattened(), &[lane as u8; 1024]].concat();
+        for (stream, offset) in [(1, 0), (2, 0), (1, 1024), (2, 1024)] {
+            let header =
+                [0x111, stream * NUMBERS_PER_STREAM, 2048, offset, 1024].map(u16::to_be_bytes);
+            let datagram = [header.as_flattened(), &[stream as u8; 1024]].concat();
             tunnel.socket.send_to(&datagram, tunnel.peers[0].outer).unwrap();
             if offset > 0 {
-                assert_eq!(next_payload(&mut tunnel), [lane as u8; 2048]);
+                assert_eq!(next_payload(&mut tunnel), [stream as u8; 2048]);
             }
         }
     }
