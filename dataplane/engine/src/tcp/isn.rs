@@ -64,9 +64,7 @@ pub(crate) fn rendezvous_hash(key: &[u8; 16], client: Addr, backend: Endpoint) -
     bytes[1..17].copy_from_slice(&client.octets());
     bytes[17..33].copy_from_slice(&backend.addr.octets());
     bytes[33..].copy_from_slice(&backend.port.to_be_bytes());
-    let mut hasher = SipHasher24::new_with_key(key);
-    hasher.write(&bytes);
-    hasher.finish()
+    SipHasher24::new_with_key(key).hash(&bytes)
 }
 
 /// Returns an unpredictable value for the given second of shard time.
@@ -78,19 +76,24 @@ pub(crate) fn random_for_second(key: &[u8; 16], second: u64) -> u64 {
 }
 
 fn keyed(key: &[u8; 16], domain: u8, flow: &Flow) -> u64 {
-    hasher(key, domain, flow).finish()
+    SipHasher24::new_with_key(key).hash(&flow_bytes(domain, flow))
 }
 
 fn hasher(key: &[u8; 16], domain: u8, flow: &Flow) -> SipHasher24 {
-    // Write a single buffer, so that the hasher can process it a word at a time.
+    let mut hasher = SipHasher24::new_with_key(key);
+    hasher.write(&flow_bytes(domain, flow));
+    hasher
+}
+
+/// Returns the input as a single buffer, so that the hasher can process it a word at a time.
+#[inline(always)]
+fn flow_bytes(domain: u8, flow: &Flow) -> [u8; 37] {
     let mut bytes = [domain; 37];
     for (endpoint, at) in [(flow.local, 1), (flow.remote, 19)] {
         bytes[at..at + 16].copy_from_slice(&endpoint.addr.octets());
         bytes[at + 16..at + 18].copy_from_slice(&endpoint.port.to_be_bytes());
     }
-    let mut hasher = SipHasher24::new_with_key(key);
-    hasher.write(&bytes);
-    hasher
+    bytes
 }
 
 #[cfg(test)]

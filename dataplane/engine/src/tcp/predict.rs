@@ -224,7 +224,7 @@ pub(crate) fn try_send<E: Egress>(
     }
     tcb.clear(TcbFlags::SWS_OVERRIDE);
     if tcb.has(TcbFlags::ACK_NOW) {
-        send_ack(tcb, cx, egress);
+        send_empty(tcb, cx, egress, tcb.snd_nxt, Flags::ACK);
         *quota -= 1;
     }
     true
@@ -277,18 +277,37 @@ fn send_data<E: Egress>(
     true
 }
 
+/// Sends a segment without data, such as a FIN. Returns `false` if it needs more than a fast-path header.
 #[inline(always)]
-fn send_ack<E: Egress>(tcb: &mut Tcb, cx: &mut Context<'_>, egress: &mut E) {
-    let withheld = receive::withheld(tcb);
-    let (seq, ack) = (tcb.snd_nxt, tcb.rcv_nxt - withheld);
-    emit(tcb, cx, egress, Reply { seq, ack, flags: Flags::ACK, len: 0, ect: false }, None);
-    tcb.clear(TcbFlags::ACK_NOW);
-    tcb.last_ack = tcb.rcv_nxt;
-    tcb.deadlines.ack = NEVER;
-    if withheld > 0 {
-        let delay_us = cx.config.tcp.delayed_ack_us.min(receive::MAX_WITHHOLD_US);
-        tcb.deadlines.ack = cx.now.plus_us(delay_us);
+pub(super) fn try_send_empty<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    seq: SeqNumber,
+    flags: Flags,
+) -> bool {
+    let applies = !flags.syn()
+        && !tcb.has(TcbFlags::ECN | TcbFlags::DSACK)
+        && tcb.assembler.is_empty()
+        && !cx.shared.fast_path_disabled;
+    if applies {
+        send_empty(tcb, cx, egress, seq, flags);
     }
+    applies
+}
+
+#[inline(always)]
+fn send_empty<E: Egress>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    seq: SeqNumber,
+    flags: Flags,
+) {
+    let withheld = if flags == Flags::ACK { receive::withheld(tcb) } else { 0 };
+    let reply = Reply { seq, ack: tcb.rcv_nxt - withheld, flags, len: 0, ect: false };
+    emit(tcb, cx, egress, reply, None);
+    transmit::on_ack_sent(tcb, cx.now, cx.config, withheld);
 }
 
 /// The header fields that cannot be derived from the connection state.

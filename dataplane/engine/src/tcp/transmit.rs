@@ -5,11 +5,12 @@ use arrayvec::ArrayVec;
 use crate::buffer::{MAX_PARTS, Part, resolve_up_to};
 use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
 use crate::seq::SeqNumber;
-use crate::settings::CommitRule;
+use crate::settings::{CommitRule, Settings};
 use crate::tcp::rack::timestamp;
 use crate::tcp::tcb::{Tcb, TcbFlags, advertised_mss};
 use crate::tcp::timers::NEVER;
-use crate::tcp::{Context, State, ecn, inherited, receive, tls};
+use crate::tcp::{Context, State, ecn, inherited, predict, receive, tls};
+use crate::time::Instant;
 use crate::wire::segment::{
     MAX_HEADER_LEN, SegmentHeader, allow_marks, ip_header_len, set_ttl_and_dscp,
 };
@@ -30,6 +31,9 @@ pub(crate) fn segment<E: Egress>(
     offset: u64,
     len: u16,
 ) -> u16 {
+    if len == 0 && predict::try_send_empty(tcb, cx, egress, seq, flags) {
+        return 0;
+    }
     emit::<E, MAX_PARTS>(tcb, cx, egress, seq, flags, offset, len)
 }
 
@@ -135,11 +139,7 @@ fn emit<E: Egress, const PARTS: usize>(
         egress.emit(&outgoing);
     }
     if flags.ack() {
-        on_ack_sent(tcb);
-        if withheld > 0 {
-            let delay_us = cx.config.tcp.delayed_ack_us.min(receive::MAX_WITHHOLD_US);
-            tcb.deadlines.ack = cx.now.plus_us(delay_us);
-        }
+        on_ack_sent(tcb, cx.now, cx.config, withheld);
     }
     len
 }
@@ -152,11 +152,15 @@ pub(crate) fn early_commit_id(tcb: &Tcb, cx: &Context<'_>) -> Option<Place> {
     (cx.service(tcb).commit == CommitRule::Early).then_some(id)
 }
 
-#[inline]
-fn on_ack_sent(tcb: &mut Tcb) {
+/// Records an ACK that covered all received data except the last `withheld` bytes.
+#[inline(always)]
+pub(super) fn on_ack_sent(tcb: &mut Tcb, now: Instant, config: &Settings, withheld: u32) {
     tcb.clear(TcbFlags::ACK_NOW | TcbFlags::DSACK);
     tcb.pending_dup_acks = tcb.pending_dup_acks.saturating_sub(1);
-    tcb.deadlines.ack = NEVER;
+    tcb.deadlines.ack = match withheld {
+        0 => NEVER,
+        _ => now.plus_us(config.tcp.delayed_ack_us.min(receive::MAX_WITHHOLD_US)),
+    };
     tcb.last_ack = tcb.rcv_nxt;
 }
 

@@ -22,12 +22,17 @@ impl<N: Nic> Port<N> {
     }
 
     /// Records the source MAC address of a frame from `address`. Hosts behind the gateway are ignored.
+    #[inline(always)]
     pub fn observe(&mut self, now_us: u64, address: Addr, mac: Mac, counters: &mut Counters) {
-        let seen = Some((now_us, address, mac));
-        if self.last_seen == seen {
-            return;
+        // Consecutive frames usually come from the same sender.
+        let is_repeated = |seen: &(_, _, _)| seen.0 == now_us && seen.1 == address && seen.2 == mac;
+        if !self.last_seen.as_ref().is_some_and(is_repeated) {
+            self.observe_sender(now_us, address, mac, counters);
         }
-        self.last_seen = seen;
+    }
+
+    fn observe_sender(&mut self, now_us: u64, address: Addr, mac: Mac, counters: &mut Counters) {
+        self.last_seen = Some((now_us, address, mac));
         if !self.is_neighbor(address) {
             return;
         }
