@@ -32,6 +32,7 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     info!(
         witness = config.raft.name,
         cluster = config.cluster,
+        version = env!("CARGO_PKG_VERSION"),
         address = %config.raft.address,
         "witness started"
     );
