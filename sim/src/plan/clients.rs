@@ -67,7 +67,7 @@ pub struct JobPlan {
     pub behavior: Behavior,
     pub tls: Option<TlsPlan>,
     pub preamble: Preamble,
-    /// Whether the service has an idle timeout, so that an early FIN counts as a loss rather than as corruption.
+    /// Whether the service's idle timeout may end the connection. An early FIN then counts as a loss, not as corruption.
     pub may_idle_out: bool,
 }
 

@@ -51,7 +51,7 @@ impl World {
     pub(super) fn excuse_limit(&self, job: &Job) -> Option<&'static str> {
         let (service, machine) = (self.relay_service()?, &self.plan.machines[0]);
         let expired = |timeout_us: u64| self.may_time_out(job, None, timeout_us * 1000);
-        if service.idle_timeout_us.is_some_and(expired) {
+        if job.plan().may_idle_out && service.idle_timeout_us.is_some_and(expired) {
             return Some("idle timeout");
         }
         // A refused client's next segment can redeem its SYN cookie again, and so reach a backend.
