@@ -7,7 +7,7 @@ mod many;
 mod placement;
 mod successor;
 
-use contract::{Epoch, Incarnation, Role, Transfer};
+use contract::{Epoch, Incarnation, KeyRing, Role, Transfer};
 
 use super::tests::world::{ALL, NAMES, NONE, World};
 use super::tests::{CONFIRMED, OPEN, SWITCHOVER};
@@ -268,6 +268,16 @@ fn restarted_node_waits_for_possible_state_holder() {
     world.start(B, 8);
     world.run_ms(100);
     assert_eq!(world.roles(), (CONFIRMED, Role::Backup));
+}
+
+#[test]
+fn key_mismatch_is_reported_instead_of_advising_to_drop_the_connections() {
+    let mut world = World::formed(2);
+    world.members[A] = None;
+    world.member_mut(B).change_keys(KeyRing::single("lab", b"other"));
+    world.start(A, 7);
+    world.run_ms(10 * LONE_START_MS);
+    assert!(world.reason(A).contains("key it does not have"), "{}", world.reason(A));
 }
 
 #[test]

@@ -12,6 +12,9 @@ use crate::status::{Gate, MemberCounters, MemberStatus, PathStatus, PeerStatus, 
 
 use super::{Activity, Member, Phase, Serving};
 
+const UNKNOWN_KEY: &str =
+    "this node is receiving messages on the link that use a key it does not have";
+
 impl<R: Register> Member<R> {
     #[must_use]
     pub fn status(&self, now_us: u64) -> MemberStatus {
@@ -95,7 +98,11 @@ impl<R: Register> Member<R> {
             && self.awaits_holder()
             && self.peers.all_are_silent(now_us)
         {
-            return self.possible_holder().map(awaits_holder);
+            // The holder may be running with another key, in which case it must not be given up.
+            return match self.peers.saw_unknown_key(now_us) {
+                true => Some(UNKNOWN_KEY.into()),
+                false => self.possible_holder().map(awaits_holder),
+            };
         }
         if let (Phase::Spare(_), Some(obstacle)) = (self.phase, self.following_obstacle()) {
             return Some(format!(
@@ -116,9 +123,7 @@ impl<R: Register> Member<R> {
             }
             Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
                 match self.peers.saw_unknown_key(now_us) {
-                    true => {
-                        "this node is receiving messages on the link that use a key it does not have"
-                    }
+                    true => UNKNOWN_KEY,
                     false if self.awaits_other_register() => {
                         "waiting for its peer, because the register is new"
                     }
