@@ -36,28 +36,49 @@ impl TlsServices {
     /// # Errors
     /// Fails with one line for each service whose files cannot be used.
     pub fn load(config: &NodeConfig, warnings: &mut Vec<String>) -> Result<TlsServices, String> {
+        TlsServices::load_except(config, &[], warnings)
+    }
+
+    /// Like [`Self::load`], but leaves out the `optional` services if their files cannot be used.
+    pub fn load_except(
+        config: &NodeConfig,
+        optional: &[String],
+        warnings: &mut Vec<String>,
+    ) -> Result<TlsServices, String> {
         let (mut services, mut errors) = (BTreeMap::new(), Vec::new());
-        for (name, tls) in &config.cluster.tls {
-            let files = config.tls_files[name].clone();
-            let settings = ServiceSettings {
-                cert_files: files.certificates,
-                key_files: files.keys,
-                min_version: tls.min_version,
-                alpn: tls.alpn.clone(),
-                client_ca_file: files.client_ca,
-                crl_file: files.crl,
-                disables_tickets: !tls.session_tickets,
-            };
-            let located = |text: String| config::printable(&format!("service {name}: {text}"));
-            match Service::load(&settings, &Environment::default()) {
-                Ok(service) => {
-                    warnings.extend(service.warnings(now_unix()).into_iter().map(located));
-                    services.insert(name.clone(), (tls.clone(), service));
+        for name in config.cluster.tls.keys() {
+            match TlsServices::load_one(config, name, warnings) {
+                Ok(TlsServices(service)) => services.extend(service),
+                Err(error) if optional.contains(name) => {
+                    warnings.push(format!("{error}; this node's file retires the service, so it accepts no new clients here"));
                 }
-                Err(error) => errors.push(located(error.to_string())),
+                Err(error) => errors.push(error),
             }
         }
         if errors.is_empty() { Ok(TlsServices(services)) } else { Err(errors.join("\n")) }
+    }
+
+    /// Reads the files of one of the configuration's TLS services.
+    pub fn load_one(
+        config: &NodeConfig,
+        name: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<TlsServices, String> {
+        let (tls, files) = (&config.cluster.tls[name], config.tls_files[name].clone());
+        let settings = ServiceSettings {
+            cert_files: files.certificates,
+            key_files: files.keys,
+            min_version: tls.min_version,
+            alpn: tls.alpn.clone(),
+            client_ca_file: files.client_ca,
+            crl_file: files.crl,
+            disables_tickets: !tls.session_tickets,
+        };
+        let located = |text: String| config::printable(&format!("service {name}: {text}"));
+        let service = Service::load(&settings, &Environment::default())
+            .map_err(|error| located(error.to_string()))?;
+        warnings.extend(service.warnings(now_unix()).into_iter().map(located));
+        Ok(TlsServices([(name.to_owned(), (tls.clone(), service))].into()))
     }
 
     /// Returns each certificate with the name of its service.
@@ -153,6 +174,30 @@ impl Certificates {
     /// # Errors
     /// Fails and changes nothing if a certificate has expired, unless the node already uses it.
     pub fn offer(&self, services: TlsServices) -> Result<Vec<String>, String> {
+        self.add(services, |offers, services| {
+            if offers.len() == MAX_OFFERS {
+                offers.pop_front();
+            }
+            offers.push_back(services);
+        })
+    }
+
+    /// Like [`Self::offer`], for new files of services that are in effect. Pending changes to their settings are kept.
+    pub fn renew(&self, services: TlsServices) -> Result<Vec<String>, String> {
+        self.add(services, |offers, TlsServices(services)| {
+            for TlsServices(offer) in offers {
+                offer.retain(|name, (tls, _)| {
+                    services.get(name).is_none_or(|(renewed, _)| renewed != tls)
+                });
+            }
+        })
+    }
+
+    fn add(
+        &self,
+        services: TlsServices,
+        keep: impl FnOnce(&mut VecDeque<TlsServices>, TlsServices),
+    ) -> Result<Vec<String>, String> {
         let mut state = self.lock();
         let is_new = |(_, new): &(_, &CertificateInfo)| {
             state.installed.certificates().all(|(_, old)| old.fingerprint != new.fingerprint)
@@ -168,10 +213,12 @@ impl Certificates {
             pair.is_some_and(|(old, new)| old.0 == new.0 && !old.1.is_equivalent(&new.1))
         };
         let renewed = state.active.keys().filter(is_renewed).cloned().collect();
-        if state.offers.len() == MAX_OFFERS {
-            state.offers.pop_front();
+        for (name, service) in &services.0 {
+            if state.active.get(name) == Some(&service.0) {
+                state.installed.0.insert(name.clone(), service.clone());
+            }
         }
-        state.offers.push_back(services);
+        keep(&mut state.offers, services);
         self.install(&mut state);
         Ok(renewed)
     }

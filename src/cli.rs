@@ -237,7 +237,7 @@ fn parse_incarnation(text: &str) -> Result<Incarnation, String> {
 Examples:
   holdfast witness -c witness.toml
 
-SIGHUP (`systemctl reload holdfast-witness`) reloads the log level and the addresses of the nodes.
+`holdfast reload -c witness.toml` or SIGHUP reloads the log level and the addresses of the nodes.
 Exits with 0 on SIGTERM or SIGINT, and with 1 if its state cannot be saved.")]
 pub struct WitnessArgs {
     /// Witness configuration file
@@ -536,8 +536,8 @@ pub struct SwitchoverArgs {
 /// Take a node out of service for maintenance
 ///
 /// A primary performs a switchover first. The node then leaves the in-sync set until `holdfast undrain` or a restart,
-/// and the other node runs without a backup. With --wait, the command also waits for a peer that is restarting or
-/// receiving a state transfer, but not for an unresponsive peer.
+/// and the other node runs without a backup. With --wait, the command also waits for a peer that is receiving a
+/// state transfer, or that has stopped so recently that it is probably restarting.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -600,7 +600,7 @@ pub struct UpgradeCheckArgs {
 /// The node rereads its configuration and the files of its `http` services. The change takes effect once all nodes in
 /// service have loaded the same version, so update the files and run this command on every node. For some keys, such as
 /// VIPs and limits, the nodes then restart by themselves and switch over. The node also applies the log level and
-/// rereads its key file. If any key needs a restart, nothing else is changed.
+/// rereads its key file and certificates, even if the configuration is refused. With -c, a witness can be reloaded too.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -609,15 +609,21 @@ Examples:
   holdfast reload --wait           wait until the change is in effect
   holdfast reload --json | jq .holds
 
-Exits with 1 if the files are invalid or differ from another node's, or if the keys cannot be used.")]
+Exits with 1 if any part fails, or if the files differ from those that another node has loaded.")]
 pub struct ReloadArgs {
     #[command(flatten)]
     pub node: NodeArgs,
     #[command(flatten)]
     pub wait: WaitArgs,
     /// List the changed keys and their effect on connections, without changing anything
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with_all = ["wait", "follow", "force"])]
     pub dry_run: bool,
+    /// Wait like --wait, but only if all other nodes have already loaded the change
+    #[arg(long, conflicts_with = "wait")]
+    pub follow: bool,
+    /// Treat the file as a new edit, even if it is older than the configuration in effect
+    #[arg(long)]
+    pub force: bool,
     /// Print JSON
     #[arg(long)]
     pub json: bool,

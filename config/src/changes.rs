@@ -102,7 +102,7 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("cluster.per_source", Reload, by!(cluster.sources)),
     ("cluster.service", Reload, |_, _| true),
     ("cluster.pool", Reload, |_, _| true),
-    ("node", Restart, |old, new| node_settings(old) != node_settings(new)),
+    ("node", Restart, |old, new| node_settings(old, new) != node_settings(new, old)),
     ("node.name", Stop, by!(node.name)),
     ("node.profile_file", Restart, |old, new| {
         old.profiles.lan.name == new.profiles.lan.name
@@ -257,9 +257,20 @@ fn floods_differ(old: &NodeConfig, new: &NodeConfig, index: usize) -> bool {
     flood(old).zip(flood(new)).is_some_and(|(old, new)| old[index] != new[index])
 }
 
-fn node_settings(config: &NodeConfig) -> String {
+fn node_settings(config: &NodeConfig, other: &NodeConfig) -> String {
     let links = Vec::from_iter(&config.profiles.links);
     let mut node = config.node.clone();
+    // These timers depend on keys that change by a switchover, and take effect with the same restart.
+    let basis = |config: &NodeConfig| {
+        (
+            config.cluster.detection_timeout_ms,
+            config.cluster.heartbeat_ms,
+            config.register.common().kind,
+        )
+    };
+    if basis(config) != basis(other) {
+        (node.lone_start_ms, node.backup_timeout_ms) = (0, None);
+    }
     node.host.iter_mut().for_each(|host| host.peers.clear());
     format!("{:?}", (node, &config.profiles.lan.name, links, &config.key_source.file))
 }

@@ -111,7 +111,7 @@ impl NodeConfig {
         }
     }
 
-    /// Returns the member configuration for the first group. The other groups differ only in `group`.
+    /// Returns the control plane's configuration.
     pub fn member(&self) -> MemberConfig {
         let us = |ms: u32| u64::from(ms) * 1000;
         let detection_timeout_us = us(self.cluster.detection_timeout_ms);
@@ -171,6 +171,7 @@ impl NodeConfig {
             keys: self.keys.clone(),
             config: self.manifest(),
             content: content_manifest(content),
+            source: Some(self.shared_source()),
             log_version: versions.log,
             link_version: versions.link,
             snapshot_version: versions.snapshot,

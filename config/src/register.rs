@@ -58,6 +58,17 @@ pub struct Common {
 }
 
 impl Register {
+    /// Returns how long a starting node may take to fence a peer that it has never seen.
+    #[must_use]
+    pub fn fencing_time(&self) -> Duration {
+        match self {
+            Register::Pair(Some(fence)) => {
+                fence.boot + fence.delay.unwrap_or_default() + fence.timeout
+            }
+            _ => Duration::ZERO,
+        }
+    }
+
     pub fn prevents_split_brain(&self) -> bool {
         !matches!(self, Self::Pair(None))
     }

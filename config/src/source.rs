@@ -102,6 +102,32 @@ impl NodeConfig {
         Manifest::new(cluster.to_string())
     }
 
+    /// Returns a digest of what the file says about the shared settings. Unlike that of the manifest, it does not depend on
+    /// the release's defaults.
+    pub fn shared_digest(&self) -> u64 {
+        let cluster = self.source.table().remove("cluster").map(|table| table.to_string());
+        let text = Manifest::new(format!(
+            "{}\n{:?}",
+            cluster.unwrap_or_default(),
+            self.register.raft().is_some()
+        ));
+        u64::from_le_bytes(std::array::from_fn(|index| text.digest()[index]))
+    }
+
+    /// Adapts the timers in `[node]`, which depend on those in `cluster`.
+    fn fit_timers(&self, cluster: &Table, is_pair: bool, node: &mut Table) {
+        let ms = |key| cluster.get(key).and_then(Value::as_integer).unwrap_or(0);
+        let (heartbeat, detection) = (ms("heartbeat_ms"), ms("detection_timeout_ms"));
+        if i64::from(self.node.lone_start_ms) < detection.saturating_mul(10) {
+            node.insert("lone_start_ms".into(), detection.saturating_mul(10).into());
+        }
+        let fits =
+            |ms: u32| !is_pair && (heartbeat.saturating_mul(2)..detection).contains(&ms.into());
+        if !self.node.backup_timeout_ms.is_none_or(fits) {
+            node.remove("backup_timeout_ms");
+        }
+    }
+
     /// Returns this node's configuration with a peer's `[cluster]` table. With `own_paths`, the files of services and
     /// pools that both have are those that this node names. A witness that the peer lacks is left out.
     ///
@@ -110,6 +136,9 @@ impl NodeConfig {
     pub fn with_cluster(&self, shared: &str, own_paths: bool) -> Result<NodeConfig, String> {
         let mut cluster = strict_toml::to_table(shared).map_err(|error| error.to_string())?;
         let mut file = self.source.table();
+        if let Some(Value::Table(node)) = file.get_mut("node") {
+            self.fit_timers(&cluster, cluster.contains_key(HAS_FENCE), node);
+        }
         if let (Some(has_fence), Register::Raft(_), Some(Value::Table(register))) =
             (cluster.remove(HAS_FENCE), &self.register, file.get_mut("register"))
         {
@@ -123,10 +152,13 @@ impl NodeConfig {
         cluster.extend(own.get("secret").map(|secret| ("secret".to_owned(), secret.clone())));
         for (list, groups) in PATH_KEYS.into_iter().filter(|_| own_paths) {
             for table in tables_mut(&mut cluster, list) {
-                let is_same = |own: &&Value| own.get("name") == table.get("name");
-                let Some(own) = own.get(list).and_then(|it| tables(it).iter().find(is_same)) else {
-                    continue;
+                // A renamed service keeps its port.
+                let same = |key| {
+                    let is_same =
+                        |own: &&Value| table.contains_key(key) && own.get(key) == table.get(key);
+                    tables(own.get(list)?).iter().find(is_same)
                 };
+                let Some(own) = same("name").or_else(|| same("port")) else { continue };
                 groups.iter().for_each(|keys| copy_paths(own, table, keys));
             }
         }

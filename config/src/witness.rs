@@ -45,6 +45,13 @@ pub fn load(path: &Path, warnings: &mut Vec<String>) -> Result<WitnessConfig, Co
     parse(&read_file(path)?, path, warnings)
 }
 
+/// Returns whether the file at `path` is meant for a witness, even if it has invalid settings.
+#[must_use]
+pub fn is_witness_file(path: &Path) -> bool {
+    let table = read_file(path).ok().and_then(|text| strict_toml::to_table(&text).ok());
+    table.is_some_and(|table| table.contains_key("witness") && !table.contains_key("node"))
+}
+
 /// Like [`load`], but parses `text`.
 pub fn parse(
     text: &str,

@@ -4,6 +4,10 @@ use std::fmt;
 
 use crate::ids::{BatchNumber, Epoch, Incarnation, Link, MAX_PEERS, PeerIndex};
 
+/// Counts the additions to the current log version. A primary writes a newer record only if all of its partners can apply
+/// it, so nodes of different revisions remain in sync.
+pub const LOG_REVISION: u8 = 1;
+
 /// Whether a primary holds its packets in the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum GateMode {
@@ -44,6 +48,8 @@ pub struct PeerLog {
     pub votes: Votes,
     /// Whether the log's keys must include the [`LinkSecret`](crate::LinkSecret) agreed with the peer.
     pub forward_secret: bool,
+    /// The peer's [`LOG_REVISION`].
+    pub revision: u8,
 }
 
 /// The sets in which a node votes. Under the majority commit rule, a packet waits for a majority of each set. The
@@ -121,11 +127,6 @@ pub struct Directive {
     pub converts_to: u64,
     /// The peer that serves this group. Set only if there are several groups.
     pub primary: Option<PeerIndex>,
-    /// Whether this node holds no state and is incompatible with a reachable peer. Set only if there are several
-    /// groups.
-    pub differs: bool,
-    /// In the first group, the peer to which this node must pass all its groups, so that it can restart.
-    pub yields_to: Option<PeerIndex>,
 }
 
 impl Directive {
@@ -143,8 +144,6 @@ impl Directive {
         settings: 0,
         converts_to: 0,
         primary: None,
-        differs: false,
-        yields_to: None,
     };
 }
 
@@ -233,10 +232,4 @@ pub struct Report {
     pub served_elsewhere_us: Option<u64>,
     /// When another host last claimed a VIP with any other MAC address.
     pub conflict_us: Option<u64>,
-    /// The first group's [`Directive::differs`]. The incompatible peer may serve all traffic and have no other groups.
-    pub first_group_differs: bool,
-    /// The first group's [`Directive::settings`].
-    pub first_group_settings: u64,
-    /// The first group's [`Directive::yields_to`].
-    pub yields_to: Option<PeerIndex>,
 }

@@ -8,7 +8,8 @@ pub mod keys;
 pub mod secret;
 
 pub use directive::{
-    Directive, GateMode, LanResponses, Majority, Mismatch, PeerLog, Report, Role, Transfer, Votes,
+    Directive, GateMode, LOG_REVISION, LanResponses, Majority, Mismatch, PeerLog, Report, Role,
+    Transfer, Votes,
 };
 pub use ids::{
     Address, BatchNumber, Epoch, Incarnation, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Path,

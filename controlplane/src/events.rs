@@ -79,8 +79,7 @@ pub enum Event {
     HandedOver { epoch: Epoch, to: NodeName },
     /// This node became primary through a switchover.
     SwitchedOver { epoch: Epoch, from: NodeName },
-    /// This node was drained, and stays out of the cluster until `holdfast undrain` or a restart. With several groups,
-    /// a configuration change that needs this node also ends the drain.
+    /// This node was drained, and stays out of the cluster until `holdfast undrain` or a restart.
     Drained,
     /// The drain has ended, so this node may rejoin.
     Undrained,
@@ -119,9 +118,19 @@ pub enum Event {
     /// A configuration change was abandoned, and the previous configuration remains in effect. Action: Fix the logged
     /// cause, then reload this node.
     ReloadFailed { reason: String },
-    /// This node cannot run the primary's configuration, so it is not in sync. Action: Provide what is missing, then
-    /// reload this node.
+    /// A reload could not apply one or more of its parts. Action: Fix the logged cause, then reload this node.
+    ReloadRefused { reason: String },
+    /// This node cannot run the primary's configuration, so it is not in sync. Action: Provide what is missing. The node
+    /// keeps trying, and a reload makes it try at once.
     CannotFollow { primary: NodeName, reason: String },
+    /// This node's file is older than the configuration in effect, and is ignored. Action: Copy the `[cluster]` table
+    /// from another node, then reload this node.
+    FileOutdated,
+    /// A peer has returned with a newer configuration, which this node adopts. Action: See `file_outdated`.
+    CatchingUp { peer: NodeName },
+    /// A peer has returned with a newer configuration, which this node cannot run. Action: Provide what is missing, copy
+    /// the peer's `[cluster]` table, then reload all nodes.
+    CannotCatchUp { peer: NodeName, reason: String },
     /// This backup's state differed from the primary's, so the backup is rejoining. Action: Report this bug with both
     /// nodes' logs.
     Diverged { mismatch: Mismatch },
@@ -286,6 +295,14 @@ table! {
         "applied the reloaded services, pools and limits";
     ReloadFailed { reason } => "reload_failed", Error,
         "cannot apply the new configuration: {reason}; the previous one remains in effect";
+    ReloadRefused { reason } => "reload_refused", Warning, "the reload failed: {reason}";
+    FileOutdated => "file_outdated", Warning,
+        "this node's file is older than the configuration in effect, and is ignored; update it, then run `holdfast \
+         reload`";
+    CatchingUp { peer } => "catching_up", Warning,
+        "{peer} has a newer configuration, which took effect while this node was away; changing to it";
+    CannotCatchUp { peer, reason } => "cannot_catch_up", Error,
+        "cannot change to the newer configuration of {peer}: {reason}; the older one remains in effect";
     CannotFollow { primary, reason } => "cannot_follow", Error,
         "cannot join {primary} with its configuration: {reason}";
     Diverged { mismatch } => "diverged", Error, "{mismatch}";

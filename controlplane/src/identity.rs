@@ -88,6 +88,15 @@ impl fmt::Display for NodeId {
     }
 }
 
+/// The digests of a configuration and of the files that it serves.
+pub type Digests = [[u8; 32]; 2];
+
+/// Returns the number that identifies a configuration in the log. It is the same on all nodes and never 0.
+pub(crate) fn number_of(digests: Digests) -> u64 {
+    let digest = blake3::hash(digests.as_flattened());
+    u64::from_le_bytes(std::array::from_fn(|index| digest.as_bytes()[index])).max(1)
+}
+
 /// The local node's identity, as determined at startup.
 #[derive(Debug, Clone)]
 pub struct Identity {
@@ -101,6 +110,9 @@ pub struct Identity {
     /// The replicated configuration, without secrets, because a peer may fetch it to report a mismatch.
     pub config: Manifest,
     pub content: Manifest,
+    /// The text from which a peer can rebuild the configuration. It contains no secret. Without it, nodes that differ
+    /// cannot be aligned.
+    pub source: Option<Manifest>,
     /// Version of the input log that this binary writes and applies.
     pub log_version: u16,
     /// Version of the link datagrams that this binary sends and accepts.
@@ -133,7 +145,7 @@ impl Identity {
 
     /// Returns the digests of the configuration and the content.
     #[must_use]
-    pub fn digests(&self) -> [[u8; 32]; 2] {
+    pub fn digests(&self) -> Digests {
         [*self.config.digest(), *self.content.digest()]
     }
 
@@ -165,6 +177,7 @@ impl Identity {
             keys: KeyRing::single("lab", b"secret"),
             config: Manifest::new("shards = 4\n"),
             content: Manifest::new(""),
+            source: None,
             log_version: 1,
             link_version: 1,
             snapshot_version: 1,

@@ -17,17 +17,22 @@
 //! sent on several paths uses the same datagram on each, and no other message reuses its sequence number. Each path
 //! detects duplicates by sequence number.
 //!
+//! If bit 62 of its sequence number is set, a heartbeat is followed by its [tagged fields](crate::fields): their length
+//! in two bytes, the encrypted fields and a second tag, whose nonce is the sequence number with bit 63 set. Older releases
+//! count from 1, and ignore whatever follows the total length.
+//!
 //! Incarnations are random. A peer's incarnation is considered alive only once it addresses this node's incarnation as
 //! the receiver; its earlier messages are not acted on. Log sessions are opened only between two incarnations that have
 //! verified each other in this way.
 
 use arrayvec::ArrayVec;
-use contract::aead::TAG_BYTES;
+use contract::aead::{Key, TAG_BYTES};
 use contract::keys::MAX_KEYS;
 use contract::{Epoch, Incarnation, KeyId, KeyRing, MAX_LINKS};
 use thiserror::Error;
 
-use crate::identity::{MAX_NAME_BYTES, NodeId, NodeName};
+use crate::fields::Fields;
+use crate::identity::{Digests, MAX_NAME_BYTES, NodeId, NodeName};
 use crate::node_state::NodeState;
 use crate::register::{MAX_IN_SYNC, RegisterKind, View};
 use crate::status::LanState;
@@ -36,6 +41,9 @@ const MAGIC: [u8; 4] = *b"HFCP";
 pub const VERSION: u8 = 8;
 const LENGTH_OFFSET: usize = 6;
 const HEADER_BYTES: usize = 28;
+/// Set in all sequence numbers of a node that sends tagged fields.
+pub const HAS_FIELDS: u64 = 1 << 62;
+const FIELDS_NONCE: u64 = 1 << 63;
 
 /// Maximum datagram size in bytes. With IP and UDP headers, it fits a 1500-byte Ethernet MTU.
 pub const MAX_DATAGRAM: usize = 1400;
@@ -162,9 +170,11 @@ pub struct Heartbeat {
     pub view: View,
     pub key_exchange: KeyExchange,
     /// Digests of the configuration and files that the sender offers for a reload. Not sent to the previous release.
-    pub offered: Option<[[u8; 32]; 2]>,
+    pub offered: Option<Digests>,
     /// The digest of the sender's TLS client CAs and revocation lists. Not sent to nodes with a log version below 7.
     pub client_trust: Option<u64>,
+    /// `None` if the sender's release has no tagged fields. New fields belong here.
+    pub fields: Option<Fields>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -250,6 +260,11 @@ impl Message<'_> {
         let key = keys.control(id, sender).expect("a key ring always contains its sealing key");
         let tag = key.seal(self.seq, clear, text);
         datagram.extend(tag);
+        if let (Body::Heartbeat(heartbeat), true) = (&self.body, self.seq & HAS_FIELDS != 0) {
+            let mut fields = Writer(Datagram::new());
+            heartbeat.fields.unwrap_or_default().write(|bytes| fields.put(bytes));
+            append_fields(&mut datagram, &key, self.seq, &mut fields.0);
+        }
         datagram
     }
 
@@ -284,7 +299,11 @@ impl Message<'_> {
         let text = key.open(seq, clear, sealed).ok_or(MessageError::Unauthentic)?;
         let mut reader = Reader(text);
         let message = Message::read(kind, incarnation, seq, &mut reader);
-        message.filter(|_| reader.0.is_empty()).ok_or(MessageError::Malformed)
+        let mut message = message.filter(|_| reader.0.is_empty()).ok_or(MessageError::Malformed)?;
+        if let (Body::Heartbeat(heartbeat), true) = (&mut message.body, seq & HAS_FIELDS != 0) {
+            heartbeat.fields = Some(open_fields(&datagram[length..], &key, seq)?);
+        }
+        Ok(message)
     }
 
     fn read<'a>(
@@ -319,6 +338,21 @@ impl Message<'_> {
     }
 }
 
+fn append_fields(datagram: &mut Datagram, key: &Key, seq: u64, fields: &mut [u8]) {
+    let tag = key.seal(seq | FIELDS_NONCE, &[], fields);
+    datagram.extend((fields.len() as u16).to_le_bytes());
+    datagram.extend(fields.iter().copied().chain(tag));
+}
+
+fn open_fields(bytes: &[u8], key: &Key, seq: u64) -> Result<Fields, MessageError> {
+    let mut reader = Reader(bytes);
+    let sealed = reader.u16().and_then(|length| reader.take(usize::from(length) + TAG_BYTES));
+    let sealed = sealed.and_then(|sealed| Datagram::try_from(sealed).ok());
+    let mut sealed = sealed.ok_or(MessageError::Malformed)?;
+    let text = key.open(seq | FIELDS_NONCE, &[], &mut sealed).ok_or(MessageError::Unauthentic)?;
+    Fields::read(text).ok_or(MessageError::Malformed)
+}
+
 impl Body<'_> {
     fn kind(&self) -> u8 {
         match self {
@@ -334,7 +368,7 @@ impl Body<'_> {
 impl Heartbeat {
     /// Returns the digests of the sender's configuration and content.
     #[must_use]
-    pub fn digests(&self) -> [[u8; 32]; 2] {
+    pub fn digests(&self) -> Digests {
         [self.config_digest, self.content_digest]
     }
 
@@ -450,6 +484,7 @@ impl Heartbeat {
             key_exchange,
             offered,
             client_trust,
+            fields: None,
         })
     }
 }
@@ -544,6 +579,8 @@ impl<'a> Reader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fields::RestartStage::{self, Queued, Rejoining, Restarting, Yielding};
+    use crate::fields::{FileState, Version};
     use proptest::prelude::*;
 
     fn keys() -> KeyRing {
@@ -615,7 +652,18 @@ mod tests {
                 key_exchange,
                 offered,
                 client_trust,
+                fields: None,
             }
+        }
+    }
+
+    prop_compose! {
+        fn any_fields()(
+            (generation, is_edit, reload_failed, log_revision) in any::<(u64, bool, bool, u8)>(),
+            file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
+            restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
+        ) -> Fields {
+            Fields { version: Version { generation, is_edit }, file, reload_failed, restart, log_revision }
         }
     }
 
@@ -638,8 +686,12 @@ mod tests {
             to in prop::option::of(1..=u64::MAX),
             seq in any::<u64>(),
             sent_us in any::<u64>(),
-            body in any_body(),
+            mut body in any_body(),
+            fields in any_fields(),
         ) -> Message<'static> {
+            if let Body::Heartbeat(heartbeat) = &mut body {
+                heartbeat.fields = (seq & HAS_FIELDS != 0).then_some(fields);
+            }
             Message { from, to: to.map(Incarnation), seq, sent_us, body }
         }
     }
@@ -649,6 +701,22 @@ mod tests {
         fn message_round_trips(message in any_message(), padding in 0usize..64) {
             let mut datagram = message.encode(&keys()).to_vec();
             datagram.resize(datagram.len() + padding, 0);
+            let mut opened = Datagram::new();
+            prop_assert_eq!(Message::decode(&datagram, &keys(), &mut opened), Ok(message));
+        }
+
+        /// The test plays a later release, which has a new field and a longer value for an existing one.
+        #[test]
+        fn field_can_be_added_without_a_new_version(beat in any_heartbeat(), fields in any_fields()) {
+            let body = Body::Heartbeat(Heartbeat { fields: Some(fields), ..beat });
+            let message = Message { seq: HAS_FIELDS + 1, body, ..query() };
+            let mut datagram = message.encode(&keys());
+            datagram.truncate(u16::from_le_bytes([datagram[6], datagram[7]]).into());
+            let mut later = vec![200, 3, 0, 1, 2, 3];
+            fields.write(|bytes| later.extend(bytes));
+            later.extend([4, 2, 0, fields.log_revision, 9]);
+            let key = keys().control(keys().sealing_id(), message.from.incarnation).unwrap();
+            append_fields(&mut datagram, &key, message.seq, &mut later);
             let mut opened = Datagram::new();
             prop_assert_eq!(Message::decode(&datagram, &keys(), &mut opened), Ok(message));
         }

@@ -60,3 +60,44 @@ pub enum RoleCommandError {
     )]
     PeerIncompatible { peer: NodeName, differences: Vec<String> },
 }
+
+/// The kind of a [`RoleCommandError`], as the admin API reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorCode {
+    UnknownNode,
+    NotPrimary,
+    Busy,
+    PeerUnreachable,
+    PeerNotInSync,
+    PeerDrained,
+    PeerIncompatible,
+    /// A code from a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl ErrorCode {
+    /// Returns whether the cause is a state transfer or another role change that is still in progress.
+    #[must_use]
+    pub fn is_transient(self) -> bool {
+        matches!(self, ErrorCode::Busy | ErrorCode::PeerNotInSync)
+    }
+}
+
+impl RoleCommandError {
+    /// Returns the error's code, and the node that it refers to.
+    #[must_use]
+    pub fn code(&self) -> (ErrorCode, Option<NodeName>) {
+        use RoleCommandError::*;
+        match *self {
+            UnknownNode { node } => (ErrorCode::UnknownNode, Some(node)),
+            NotPrimary { primary } => (ErrorCode::NotPrimary, primary),
+            Busy => (ErrorCode::Busy, None),
+            PeerUnreachable { peer } => (ErrorCode::PeerUnreachable, Some(peer)),
+            PeerNotInSync { peer } => (ErrorCode::PeerNotInSync, Some(peer)),
+            PeerDrained { peer } => (ErrorCode::PeerDrained, Some(peer)),
+            PeerIncompatible { peer, .. } => (ErrorCode::PeerIncompatible, Some(peer)),
+        }
+    }
+}

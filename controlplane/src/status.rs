@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::fields::FileState;
 use crate::identity::NodeName;
 use crate::node_state::NodeState;
 use crate::timeline::Timeline;
@@ -41,6 +42,9 @@ pub struct MemberStatus {
     /// Whether the node is a spare because its peers have refused it, so that an operator must intervene.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub refused: bool,
+    /// Whether the node is a spare only because the primary runs another release. It can take over by a switchover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_upgrade: bool,
     pub gate: Option<Gate>,
     /// Whether the node has suspended traffic because it is in post-stall quarantine.
     pub silent: bool,
@@ -66,6 +70,17 @@ pub struct MemberStatus {
     /// The last switchover started on this node.
     pub switchover: Option<SwitchoverStatus>,
     pub drained: bool,
+    /// Whether the node is preparing to restart itself with another configuration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restarting: bool,
+    /// Identifies the configuration in effect and its served files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<String>,
+    #[serde(default)]
+    pub file: FileState,
+    /// Why the last reload failed on this node, or why its change was abandoned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reload_error: Option<String>,
     /// A configuration that this node has read but not yet adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reload: Option<ReloadStatus>,
@@ -116,6 +131,26 @@ pub struct PeerStatus {
     /// The LAN state that the peer reports.
     #[serde(default)]
     pub lan_state: LanState,
+    /// The state of the peer's file when the peer was last seen.
+    #[serde(default)]
+    pub file: FileState,
+    /// Whether the peer's last reload failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reload_failed: bool,
+    /// Whether the peer is restarting itself, or has just started and is not in sync yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restarting: bool,
+}
+
+impl PeerStatus {
+    pub fn paths(&self) -> impl Iterator<Item = PathStatus> {
+        [self.link, self.lan].into_iter().chain(self.second_link)
+    }
+
+    #[must_use]
+    pub fn is_reachable(&self) -> bool {
+        self.paths().any(|path| path.heard)
+    }
 }
 
 fn first_link() -> u8 {
@@ -208,6 +243,9 @@ impl SwitchoverStatus {
 /// The nodes that block a pending reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadStatus {
+    /// The value that [`MemberStatus::configuration`] has once the change is in effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<String>,
     /// The nodes that have yet to load the same files.
     pub waits_for: Vec<String>,
     /// Nodes that have reloaded a different configuration.

@@ -301,3 +301,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: left, peer: right}
             exp_annotations: {summary: "Nodes left and right have different client CAs or revocation lists."}
+  - name: a file differs and a reload has failed
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_file_differs{job="shop",instance="left",node="b"}', values: '0x5 1x25'}
+      - {series: 'holdfast_file_differs{job="shop",instance="right",node="b"}', values: '0x5 1x25'}
+      - {series: 'holdfast_reload_failed{job="shop",instance="left",node="a"}', values: '0x5 1x25'}
+    alert_rule_test:
+      - {alertname: HoldfastFilesDiffer, eval_time: 19m, exp_alerts: []}
+      - alertname: HoldfastFilesDiffer
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, node: b}
+            exp_annotations: {summary: "The file of node b differs from the configuration that cluster shop runs."}
+      - {alertname: HoldfastReloadFailed, eval_time: 5m, exp_alerts: []}
+      - alertname: HoldfastReloadFailed
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, node: a}
+            exp_annotations: {summary: "The last reload failed on node a of cluster shop."}

@@ -122,6 +122,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backend failover failed: the backends of pool {{ $labels.pool }} returned different responses."
+      - alert: HoldfastFilesDiffer
+        expr: max by (job, node) (holdfast_file_differs) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The file of node {{ $labels.node }} differs from the configuration that cluster {{ $labels.job }} runs.
+      - alert: HoldfastReloadFailed
+        expr: max by (job, node) (holdfast_reload_failed) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The last reload failed on node {{ $labels.node }} of cluster {{ $labels.job }}.
       - alert: HoldfastCertificateExpires
         expr: holdfast_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

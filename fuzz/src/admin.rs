@@ -104,7 +104,7 @@ impl AdminSource for Source {
         Ok(admin::ReloadPreview::default())
     }
 
-    fn reload(&self) -> Result<ReloadReport, RequestError> {
+    fn reload(&self, _force: bool) -> Result<ReloadReport, RequestError> {
         Err(RequestError::Conflict("node.toml:1: duplicate key".to_owned()))
     }
 

@@ -2,12 +2,13 @@
 
 use arbitrary::Arbitrary;
 use controlplane::NodeState;
+use controlplane::fields::{Fields, RestartStage, Version};
 use controlplane::message::{
-    Body, Datagram, Heartbeat, KeyExchange, MAX_DATAGRAM, ManifestKind, Message,
+    Body, Datagram, HAS_FIELDS, Heartbeat, KeyExchange, MAX_DATAGRAM, ManifestKind, Message,
 };
 use controlplane::register::View;
 use controlplane::status::LanState;
-use controlplane::{Identity, Manifest, Member, MemberConfig, NodeId, NodeName, RoleCommand};
+use controlplane::{Identity, Manifest, MemberConfig, Node, NodeId, NodeName, RoleCommand};
 use replication::{Epoch, Incarnation, KeyRing, LanResponses, Link, Path, Report};
 
 use crate::input::decode_fixed;
@@ -81,7 +82,7 @@ fn id(name: &str, incarnation: u64) -> NodeId {
     NodeId { name, incarnation: Incarnation(incarnation) }
 }
 
-fn member() -> Member {
+fn member() -> Node {
     let name = |name| NodeName::new(name).expect("the node name is valid");
     let identity = Identity {
         name: name("a"),
@@ -90,16 +91,17 @@ fn member() -> Member {
         keys: keys(),
         config: Manifest::new("x = 1\n".repeat(300)),
         content: Manifest::new(""),
-        log_version: 2,
+        source: Some(Manifest::new("x = 1")),
+        log_version: 7,
         link_version: 3,
         snapshot_version: 6,
         workers: 2,
         older: Vec::new(),
     };
     let config = MemberConfig { lone_start_us: 600_000, ..MemberConfig::default() };
-    let mut member = Member::new(config, identity, 1_000_000)
+    let mut member = Node::of_pair(config, identity, 1_000_000)
         .expect("the default member configuration is valid");
-    member.seed_key_exchange(&[1; 32]);
+    member.seed_key_exchange(0, &[1; 32]);
     member
 }
 
@@ -164,31 +166,25 @@ fn run_member(bytes: &[u8]) {
                 let orders =
                     [RoleCommand::Switchover { to }, RoleCommand::Drain, RoleCommand::Undrain];
                 let order = orders[usize::from(action.peer % 3)];
-                let _ = member.command(now_us, &order);
+                let _ = member.command(now_us, order);
             }
         }
-        member.poll(now_us, &report, &mut |_, _, datagram| {
+        member.poll(now_us, 0, &report, &mut |_, _, datagram| {
             let mut opened = Datagram::new();
             let decoded = Message::decode(datagram, &keys(), &mut opened);
             assert!(decoded.is_ok(), "the member sent a message that cannot be decoded");
         });
-        while member.next_event().is_some() {}
+        while member.next_event(0).is_some() {}
     }
 }
 
-fn deliver(
-    member: &mut Member,
-    action: &Action,
-    now_us: u64,
-    seq: u64,
-    path: Path,
-    body: Body<'_>,
-) {
+fn deliver(member: &mut Node, action: &Action, now_us: u64, seq: u64, path: Path, body: Body<'_>) {
     let names = ["b", "b", "c", "d"];
     let from = id(names[usize::from(action.peer & 3)], 10 + u64::from(action.peer >> 5));
     let to = (action.peer & 4 == 0).then_some(Incarnation(1));
+    let seq = if action.peer & 8 == 0 { seq | HAS_FIELDS } else { seq };
     let message = Message { from, to, seq, sent_us: now_us, body };
-    let _ = member.receive(now_us, path, &message.encode(&keys()));
+    let _ = member.receive(now_us, 0, path, &message.encode(&keys()));
 }
 
 fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
@@ -225,13 +221,19 @@ fn heartbeat(action: &Action, now_us: u64) -> Heartbeat {
         register: controlplane::register::RegisterKind::from_number(action.state >> 6),
         lacks_voters: bit(7),
         keys: keys().ids().collect(),
-        log_version: 2 + u16::from(bit(5)),
+        log_version: 7 + u16::from(bit(5)),
         link_version: 3 + u16::from(action.wait & 0x7000 == 0x7000),
         snapshot_version: 6 + u16::from(action.wait & 0xe000 == 0xe000),
         workers: u16::from(action.state & 3),
         echo_sent_us: now_us.saturating_sub(u64::from(action.epoch)),
         config_digest: digest(&"x = 1\n".repeat(300), !bit(6)),
         content_digest: digest("", true),
+        fields: Some(Fields {
+            version: Version { generation: epoch, is_edit: bit(1) },
+            restart: [RestartStage::None, RestartStage::Queued, RestartStage::Restarting]
+                [usize::from(action.view % 3)],
+            ..Fields::own()
+        }),
         view: View {
             epoch: Epoch(epoch),
             primary: (action.view & 0x80 == 0).then_some(nodes[usize::from(action.view >> 4 & 3)]),

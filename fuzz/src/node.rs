@@ -88,11 +88,12 @@ pub fn run(input: &[u8]) {
 struct Scripted(Arc<Mutex<Directive>>);
 
 impl ControlPlane for Scripted {
-    fn receive(&mut self, _now_us: u64, _path: Path, _datagram: &[u8]) {}
+    fn receive(&mut self, _now_us: u64, _group: usize, _path: Path, _datagram: &[u8]) {}
 
     fn poll(
         &mut self,
         _now_us: u64,
+        _group: usize,
         _report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
@@ -187,7 +188,7 @@ impl World {
         let directive = Scripted(Arc::new(Mutex::new(Directive::SPARE)));
         let shares = vec![Shares { lan: lan_nic, links: [link_nic].into_iter().collect() }];
         let built =
-            build(node, shares, [directive.clone()]).expect("the worker configuration is valid");
+            build(node, shares, directive.clone()).expect("the worker configuration is valid");
         let (now_us, epoch, sequences, time_us) = (1_000, 1, [0; 2], 1);
         World {
             built,
@@ -516,6 +517,7 @@ impl World {
             carries_state,
             votes: Votes::NONE,
             forward_secret: false,
+            revision: 1,
         };
         let first = log(PEERS[0], bit(4), !bit(4) || bit(5));
         let second = log(PEERS[1], !bit(4), bit(5));

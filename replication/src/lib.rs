@@ -27,8 +27,9 @@ pub mod tap;
 
 pub use contract::{
     Address, BatchNumber, Directive, Epoch, GateMode, Incarnation, KeyId, KeyRing, KeyRingError,
-    LanResponses, Link, LinkSecret, LinkSecrets, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Majority,
-    Mismatch, Path, PeerIndex, PeerLog, Report, Role, Transfer, Votes, aead, keys, majority_of,
+    LOG_REVISION, LanResponses, Link, LinkSecret, LinkSecrets, MAX_GROUPS, MAX_LINKS, MAX_PEERS,
+    Majority, Mismatch, Path, PeerIndex, PeerLog, Report, Role, Transfer, Votes, aead, keys,
+    majority_of,
 };
 pub use gate::{Gate, GateCounters, GateQueue};
 pub use loans::{Loan, Loans, NO_LOANS};

@@ -1,11 +1,11 @@
-//! The daemon's poll loop: a [`Worker`] with DPDK NICs, whose control plane is a [`LocalMember`].
+//! The daemon's poll loop: a [`Worker`] with DPDK NICs, whose control plane is a [`Control`].
 //!
 //! The worker is generic, so its code is compiled in the crate that names its types. The functions here are not
 //! generic, which keeps all of the packet path in this crate. The rest of the daemon then needs little optimization,
 //! and a change to it does not recompile the packet path.
 
+mod control;
 mod host_plane;
-mod member;
 
 use std::io;
 use std::sync::{Arc, atomic::AtomicBool};
@@ -14,10 +14,10 @@ use std::thread::JoinHandle;
 use dpdk::{Eal, ThreadRegistration};
 use worker::{BuildError, DpdkNic, MonotonicClock, Shares, WorkerConfig};
 
+pub use control::{Channels, Control, PeerCommand, Request, Stamped, TrustDigest};
 pub use host_plane::HostPlane;
-pub use member::{LocalMember, MemberChannels, MemberQuery, PeerCommand, Stamped, TrustDigest};
 
-pub type Worker = worker::Worker<DpdkNic, LocalMember>;
+pub type Worker = worker::Worker<DpdkNic, Control>;
 
 /// Builds one worker per core. See [`worker::build_on`].
 #[inline(never)]
@@ -25,9 +25,9 @@ pub fn build(
     cores: &[u16],
     config: WorkerConfig,
     shares: Vec<Shares<DpdkNic>>,
-    members: Vec<LocalMember>,
-) -> Result<worker::Workers<DpdkNic, LocalMember>, BuildError> {
-    worker::build_on(cores, config, shares, members)
+    control: Control,
+) -> Result<worker::Workers<DpdkNic, Control>, BuildError> {
+    worker::build_on(cores, config, shares, control)
 }
 
 /// Runs a worker on a new thread that is pinned to `core`, until `stop` is set.

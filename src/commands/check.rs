@@ -28,6 +28,19 @@ use crate::{
 /// Loads the configuration with its content directories and certificates, and prints a summary.
 pub fn check(args: &CheckArgs) -> anyhow::Result<ExitCode> {
     let mut ignored = Vec::new();
+    if config::witness::is_witness_file(&args.config) && !(args.json || args.manifest) {
+        let witness = config::witness::load(&args.config, &mut ignored);
+        warnings::print(&ignored);
+        let witness = witness.context("invalid configuration")?;
+        writeln!(
+            io::stdout(),
+            "witness {} of cluster {} at {}",
+            witness.raft.name,
+            witness.cluster,
+            witness.raft.address
+        )?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let config = config::load_strict(&args.config, &mut ignored);
     warnings::print(&ignored);
     let config = config.context("invalid configuration")?;

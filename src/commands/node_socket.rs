@@ -1,10 +1,13 @@
 //! Selects the admin socket that a command connects to.
 
 use std::{
+    collections::BTreeSet,
     fs,
     os::unix::{fs::FileTypeExt, net::UnixStream},
     path::{Path, PathBuf},
 };
+
+use admin::AdminClient;
 
 use crate::{
     cli::{NodeArgs, SocketArgs},
@@ -30,7 +33,11 @@ pub fn choose(args: &SocketArgs) -> Result<PathBuf, Failure> {
 /// Fails like [`choose`], or if the socket path cannot be determined from the configuration file.
 pub fn for_node(args: &NodeArgs) -> Result<PathBuf, Failure> {
     match &args.config {
-        Some(file) => configured(file),
+        // The file may have been edited since the node started, and may even be invalid.
+        Some(file) => match configured(file) {
+            Ok(socket) if is_alive(&socket) => Ok(socket),
+            configured => started_with(file, Path::new(DIRECTORY)).map_or(configured, Ok),
+        },
         None => choose(&args.socket),
     }
 }
@@ -54,20 +61,39 @@ fn configured(file: &Path) -> Result<PathBuf, Failure> {
     Ok(Path::new(DIRECTORY).join(format!("{name}.sock")))
 }
 
-fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
-    let shown = directory.display();
+fn is_alive(socket: &Path) -> bool {
+    admin::restart::is_running(socket) || UnixStream::connect(socket).is_ok()
+}
+
+/// Returns the sockets in `directory`, including those of nodes that are restarting.
+fn sockets_in(directory: &Path) -> Vec<PathBuf> {
+    let socket =
+        |path: PathBuf| match path.metadata().is_ok_and(|data| data.file_type().is_socket()) {
+            true => Some(path),
+            false => admin::restart::socket_of(&path),
+        };
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let is_socket = |path: &PathBuf| path.metadata().is_ok_and(|data| data.file_type().is_socket());
-    let mut sockets: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_socket).collect();
-    sockets.sort();
-    if sockets.len() > 1 {
-        // A killed node leaves a stale socket behind, so prefer sockets that accept connections.
-        let is_listening = |socket: &PathBuf| UnixStream::connect(socket).is_ok();
-        let alive: Vec<PathBuf> =
-            sockets.iter().filter(|path| is_listening(path)).cloned().collect();
-        if !alive.is_empty() {
-            sockets = alive;
-        }
+    Vec::from_iter(BTreeSet::from_iter(entries.filter_map(|entry| socket(entry.path()))))
+}
+
+/// Returns the socket of the node whose command line has `file` as an absolute path.
+fn started_with(file: &Path, directory: &Path) -> Option<PathBuf> {
+    let file = std::path::absolute(file).ok()?;
+    sockets_in(directory).into_iter().find(|socket| {
+        let line = AdminClient::new(socket)
+            .process_id()
+            .and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());
+        line.is_some_and(|line| {
+            line.split(|byte| *byte == 0).any(|word| word == file.as_os_str().as_encoded_bytes())
+        })
+    })
+}
+
+fn find_single_socket(directory: &Path) -> Result<PathBuf, Failure> {
+    let (shown, mut sockets) = (directory.display(), sockets_in(directory));
+    // A killed node leaves a stale socket behind.
+    if sockets.len() > 1 && sockets.iter().any(|socket| is_alive(socket)) {
+        sockets.retain(|socket| is_alive(socket));
     }
     match sockets.as_slice() {
         [socket] => Ok(socket.clone()),

@@ -1,7 +1,7 @@
 //! `holdfast switchover`, `drain` and `undrain`: operator commands that change the roles in a pair.
 
 use std::{
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     process::ExitCode,
     thread,
     time::{Duration, Instant},
@@ -10,8 +10,7 @@ use std::{
 use admin::{AdminClient, AdminError, ApiError, ErrorCode, GroupStatus, RequestError, Status};
 use anyhow::{Context, bail};
 use controlplane::{
-    Accepted, MemberStatus, NodeName, NodeState, RoleCommand,
-    status::{PeerStatus, SwitchoverStatus},
+    Accepted, MemberStatus, NodeName, NodeState, Patience, RoleCommand, status::SwitchoverStatus,
 };
 
 use crate::{
@@ -22,14 +21,11 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const SWITCHOVER_FAILED: &str = "the node could not switch over to a peer; see its log";
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Delay after a failed switchover, which may have paused client traffic.
+/// Delay after a failed switchover, which may have paused client traffic. An older node ends the drain in that case.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
-/// Time allowed for a node that was drained for a restart to resume sending heartbeats.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of times that a drain is repeated while the node itself may be restarting.
-const RESTART_RETRIES: u32 = 50;
+/// A drain that takes longer than this explains why.
+const QUIET_TIME: Duration = Duration::from_secs(10);
 /// Time allowed for the peers to learn that a node has left.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -71,7 +67,7 @@ fn switch(
     to: Option<NodeName>,
     timeout: Option<Duration>,
 ) -> anyhow::Result<String> {
-    match send_with_retry(client, group, RoleCommand::Switchover { to }, timeout)? {
+    match request_switchover(client, group, to, timeout)? {
         Accepted::Began { attempt } => {
             let Some(timeout) = timeout else {
                 let outcome = "switchover started; use `holdfast status` to follow its progress";
@@ -105,47 +101,69 @@ fn report(switchover: &SwitchoverStatus) -> anyhow::Result<String> {
 /// Fails if the node does not respond or rejects the command, or does not leave in time with `--wait`.
 pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(&node_socket::for_node(&args.node)?);
-    leave(&client, args).map_err(|error| {
-        let partly =
-            |status: Status| !status.member.drained && status.members().any(|entry| entry.drained);
-        match client.status().is_ok_and(partly) {
-            true => error.context("only some groups were drained; run drain again, or undrain"),
-            false => error,
-        }
-    })
+    let Some(timeout) = args.wait.timeout()? else {
+        return print_result(match send_command(&client, None, RoleCommand::Drain)? {
+            Accepted::NothingToDo => "the node is already drained",
+            _ => "the node is leaving the pair; use `holdfast status` to follow its progress",
+        });
+    };
+    let (deadline, mut has_begun) = (Instant::now() + timeout, false);
+    let Err(error) = leave(&client, timeout, &mut has_begun) else {
+        await_notice(&client, deadline);
+        return print_result(if has_begun {
+            "drained: the node can be stopped"
+        } else {
+            "the node is already drained"
+        });
+    };
+    // The node would otherwise keep trying to switch over, although the command has failed.
+    let serves = |status: Status| status.members().any(|member| member.state == NodeState::Primary);
+    if has_begun && client.status().is_ok_and(serves) {
+        send_command(&client, None, RoleCommand::Undrain)?;
+    }
+    Err(error)
 }
 
-fn leave(client: &AdminClient, args: &DrainArgs) -> anyhow::Result<ExitCode> {
-    let Some(timeout) = args.wait.timeout()? else {
-        return match send_command(client, None, RoleCommand::Drain)? {
-            Accepted::NothingToDo => print_result("the node is already drained"),
-            _ => print_result(
-                "the node is leaving the pair; use `holdfast status` to follow its progress",
-            ),
-        };
-    };
-    let deadline = Instant::now() + timeout;
-    let mut gave_up = false;
+/// Repeats the drain until the node holds no state, for as long as that can still happen.
+fn leave(client: &AdminClient, timeout: Duration, has_begun: &mut bool) -> anyhow::Result<()> {
+    let (started, mut patience, mut is_quiet) = (Instant::now(), Patience::default(), true);
     loop {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        let accepted = match send_with_retry(client, None, RoleCommand::Drain, Some(remaining)) {
-            _ if gave_up && remaining.is_zero() => bail!(SWITCHOVER_FAILED),
-            Err(_) if gave_up => bail!(SWITCHOVER_FAILED),
-            accepted => accepted?,
-        };
-        let done = |status: &Status| {
-            let gave_up = !status.member.drained;
-            (gave_up || status.member.state == NodeState::Spare).then_some(gave_up)
-        };
-        gave_up = wait_until(client, remaining, "the node to leave the pair", done)?;
-        if !gave_up {
-            await_notice(client, deadline);
-            return print_result(match accepted {
-                Accepted::NothingToDo => "the node is already drained",
-                _ => "drained: the node can be stopped",
-            });
+        let outcome = send_command(client, None, RoleCommand::Drain);
+        *has_begun |= outcome.as_ref().is_ok_and(|accepted| *accepted != Accepted::NothingToDo);
+        let status = client.status().map_err(|error| status::failure(&error))?;
+        let (member, waited) = (&status.member, started.elapsed());
+        let failure = member.switchover.as_ref().and_then(|last| last.failed.as_ref());
+        match (outcome, failure.filter(|_| member.state == NodeState::Primary)) {
+            (Ok(_), _) if member.drained && member.state == NodeState::Spare => return Ok(()),
+            (Ok(_), Some(reason)) if waited >= timeout => {
+                bail!("the node could not switch over to a peer: {reason}")
+            }
+            (Ok(_), _) if waited >= timeout => {
+                bail!(
+                    "timed out after {:.0} s waiting for the node to leave the pair",
+                    timeout.as_secs_f64()
+                )
+            }
+            (Ok(_), _) => thread::sleep(POLL_INTERVAL),
+            (Err(refusal), _) => {
+                let is_temporary =
+                    |code| patience.should_retry(waited.as_micros() as u64, code, status.members());
+                if waited >= timeout || !code_of(&refusal).is_some_and(is_temporary) {
+                    return Err(refusal);
+                }
+                if waited > QUIET_TIME
+                    && std::mem::take(&mut is_quiet)
+                    && io::stderr().is_terminal()
+                {
+                    let _closed =
+                        writeln!(io::stderr(), "waiting for a peer that can take over: {refusal}");
+                }
+                thread::sleep(RETRY_INTERVAL);
+            }
         }
-        thread::sleep(FAILURE_BACKOFF);
+        if *has_begun && client.status().is_ok_and(|status| !status.member.drained) {
+            thread::sleep(FAILURE_BACKOFF);
+        }
     }
 }
 
@@ -189,65 +207,29 @@ pub fn undrain(args: &UndrainArgs) -> anyhow::Result<ExitCode> {
     print_result("the pair is in sync")
 }
 
-/// Sends a command, and retries until the timeout for as long as it is rejected for a transient reason.
-fn send_with_retry(
+/// Retries until the timeout for as long as a primary rejects the switchover for a transient reason.
+fn request_switchover(
     client: &AdminClient,
     group: Option<u8>,
-    command: RoleCommand,
+    to: Option<NodeName>,
     timeout: Option<Duration>,
 ) -> anyhow::Result<Accepted> {
-    let (started, is_drain) = (Instant::now(), command == RoleCommand::Drain);
-    let (mut has_responded, mut restart_retries) = (false, 0..RESTART_RETRIES);
+    let started = Instant::now();
     loop {
-        let refusal = match send_command(client, group, command) {
-            Err(refusal) if timeout.is_some_and(|timeout| started.elapsed() < timeout) => refusal,
-            outcome => return outcome,
-        };
-        let reason = refusal.downcast_ref::<ApiError>();
-        has_responded |= reason.is_some();
-        let status = reason.and_then(|_| client.status().ok());
-        let members = status.iter().flat_map(Status::members);
-        let primaries: Vec<_> = members.filter(|it| it.state == NodeState::Primary).collect();
-        let should_retry = match reason {
-            Some(reason) if !primaries.is_empty() => {
-                let restarts = |member| awaits_restart(reason, member, started.elapsed());
-                is_transient(reason) || is_drain && primaries.into_iter().any(restarts)
+        match send_command(client, group, RoleCommand::Switchover { to }) {
+            Err(refusal)
+                if timeout.is_some_and(|timeout| started.elapsed() < timeout)
+                    && code_of(&refusal).is_some_and(ErrorCode::is_transient) =>
+            {
+                thread::sleep(RETRY_INTERVAL);
             }
-            // A node that restarts itself is busy, then has no socket, and is then busy until it finds its peers.
-            _ => is_drain && has_responded && restart_retries.next().is_some(),
-        };
-        if !should_retry {
-            return Err(refusal);
+            outcome => return outcome,
         }
-        thread::sleep(RETRY_INTERVAL);
     }
 }
 
-/// Returns whether the rejection is due to a state transfer or another role change that is still in progress.
-fn is_transient(reason: &ApiError) -> bool {
-    matches!(reason.code, Some(ErrorCode::Busy | ErrorCode::PeerNotInSync))
-}
-
-/// Returns whether a peer that could take over is restarting, for example because all nodes are restarted at once. Such
-/// a peer reports that it is drained, exits, and then reappears on one path after another. A peer that merely stopped
-/// responding may never return.
-fn awaits_restart(reason: &ApiError, member: &MemberStatus, waited: Duration) -> bool {
-    let restarts = |peer: &PeerStatus| {
-        let paths = [Some(&peer.link), peer.second_link.as_ref(), Some(&peer.lan)];
-        let paths = || paths.into_iter().flatten();
-        let ago =
-            paths().filter_map(|path| path.last_heard_us_ago).min().map(Duration::from_micros);
-        let concerned =
-            matches!(reason.code, Some(ErrorCode::PeerUnreachable | ErrorCode::PeerDrained))
-                && reason.peer.as_ref() == Some(&peer.name);
-        let may_return = match (peer.drained, paths().any(|path| path.heard)) {
-            (true, true) => waited < RESTART_TIMEOUT,
-            (true, false) => ago.is_some_and(|ago| ago < RESTART_TIMEOUT),
-            (false, is_reachable) => is_reachable && waited < 2 * RESTART_TIMEOUT,
-        };
-        concerned && may_return
-    };
-    member.peers.iter().any(restarts)
+fn code_of(refusal: &anyhow::Error) -> Option<ErrorCode> {
+    refusal.downcast_ref::<ApiError>()?.code
 }
 
 fn send_command(
@@ -304,7 +286,7 @@ impl WaitArgs {
 #[cfg(test)]
 mod tests {
 
-    use controlplane::RoleCommandError;
+    use controlplane::status::PeerStatus;
 
     use super::*;
     use crate::commands::status::testing;
@@ -330,20 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn only_transient_rejections_are_retried() {
-        let peer = NodeName::new("b").unwrap();
-        let is_retried = |reason: RoleCommandError| is_transient(&reason.into());
-        assert!(
-            is_retried(RoleCommandError::PeerNotInSync { peer })
-                && is_retried(RoleCommandError::Busy)
-        );
-        assert!(!is_retried(RoleCommandError::PeerUnreachable { peer }));
-        assert!(!is_retried(RoleCommandError::PeerIncompatible { peer, differences: Vec::new() }));
-    }
-
-    #[test]
     fn rejections_from_the_previous_release_are_recognized() {
-        let member = with_peer(true, true, 0);
         let busy =
             "a change of roles is under way; look at `holdfast status` and order again after it";
         let not_in_sync = "b does not hold the state, so it cannot be given the service; order again when \
@@ -351,30 +320,45 @@ mod tests {
         let unreachable = "b is not heard well on both link and service LAN, so it cannot be given the service; \
                            check both paths";
         let drained = "b is drained; run `holdfast undrain` there first";
-        let classify = |reason| {
-            let reason = &ApiError::new(String::from(reason)).with_code();
-            (is_transient(reason), awaits_restart(reason, &member, Duration::ZERO))
-        };
-        assert_eq!([busy, not_in_sync].map(classify), [(true, false); 2]);
-        assert_eq!([unreachable, drained].map(classify), [(false, true); 2]);
-        assert_eq!(classify("c is drained; run `holdfast undrain` there first"), (false, false));
+        let code = |reason: &str| ApiError::new(reason.into()).with_code().code.unwrap();
+        use ErrorCode::{Busy, PeerDrained, PeerNotInSync, PeerUnreachable};
+        assert_eq!(
+            [busy, not_in_sync, unreachable, drained].map(code),
+            [Busy, PeerNotInSync, PeerUnreachable, PeerDrained]
+        );
     }
 
     #[test]
-    fn waits_for_restarting_peer_but_not_for_dead_peer() {
-        let peer = NodeName::new("b").unwrap();
-        let unreachable = RoleCommandError::PeerUnreachable { peer }.into();
-        let drained = RoleCommandError::PeerDrained { peer }.into();
-        for (case, reason, member, waited_s, expected) in [
-            ("unresponsive but not drained", &unreachable, with_peer(false, false, 0), 0, false),
-            ("drained and exited", &unreachable, with_peer(true, false, 1), 1, true),
-            ("down for too long", &unreachable, with_peer(true, false, 60), 0, false),
-            ("back on one path", &unreachable, with_peer(false, true, 0), 7, true),
-            ("about to exit", &drained, with_peer(true, true, 0), 0, true),
-            ("drained for maintenance", &drained, with_peer(true, true, 0), 6, false),
+    fn drain_waits_only_for_a_peer_that_is_on_its_way() {
+        use ErrorCode::{PeerDrained, PeerIncompatible, PeerNotInSync, PeerUnreachable};
+        // Each step is the time waited, the refusal, the peer's state, and whether the command goes on.
+        let stopped = |ago_s| with_peer(true, false, ago_s);
+        for steps in [
+            vec![
+                (0, PeerUnreachable, with_peer(false, false, 2), true),
+                (19, PeerUnreachable, with_peer(false, false, 21), false),
+            ],
+            vec![(0, PeerUnreachable, stopped(600), false)],
+            vec![
+                (0, PeerDrained, with_peer(true, true, 0), true),
+                (11, PeerDrained, with_peer(true, true, 0), false),
+            ],
+            vec![
+                (0, PeerUnreachable, stopped(1), true),
+                (50, PeerUnreachable, stopped(51), true),
+                (51, PeerUnreachable, with_peer(false, true, 0), true),
+                (52, PeerNotInSync, with_peer(false, true, 0), true),
+                (53, PeerIncompatible, with_peer(false, true, 0), false),
+            ],
         ] {
-            let waited = Duration::from_secs(waited_s);
-            assert_eq!(awaits_restart(reason, &member, waited), expected, "{case}");
+            let mut patience = Patience::default();
+            for (waited_s, code, member, expected) in steps {
+                assert_eq!(
+                    patience.should_retry(waited_s * 1_000_000, code, [&member]),
+                    expected,
+                    "{waited_s} s: {code:?}"
+                );
+            }
         }
     }
 }

@@ -1,20 +1,32 @@
 //! `holdfast witness`: runs a tie-breaking third voter, which holds no connections and does not need DPDK.
 
-use std::{process::ExitCode, time::Duration};
+use std::{
+    env,
+    fs::File,
+    io::{self, Read, Write},
+    os::{fd::AsRawFd, unix::net::UnixStream},
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 
-use anyhow::Context;
-use config::witness;
+use admin::AdminSocket;
+use anyhow::{Context, bail};
+use config::witness::{self, WitnessConfig};
 use quorum::thread::Prepared;
+use rustix::process::{Pid, Signal, kill_process};
 use tracing::{info, warn};
 
 use crate::{
     cli::WitnessArgs,
+    exit::Failure,
     output::warnings,
-    run::{Signals, incarnation, install_log, register, supervisor},
+    run::{ReloadParts, Signals, incarnation, install_log, register, supervisor},
 };
 
-/// Interval between checks for whether the voter thread has exited.
+/// Interval between checks for a reload request, and for whether the voter thread has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a witness until SIGTERM or SIGINT.
 pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
@@ -29,6 +41,9 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
     let setup = register::setup(&config.raft, cluster, incarnation()?.0, args.init)?;
     let voter = Prepared::new(setup)?;
     let (addresses, voter) = (voter.addresses(), voter.start(Vec::new())?);
+    let (_directory, path) = socket_path(&config)?;
+    let socket = AdminSocket::bind(&path)?;
+    let requests = socket.listener()?;
     info!(
         witness = config.raft.name,
         cluster = config.cluster,
@@ -37,22 +52,85 @@ pub fn witness(args: &WitnessArgs) -> anyhow::Result<ExitCode> {
         "witness started"
     );
     supervisor::ready();
-    let reload = || {
-        let mut ignored = Vec::new();
-        match witness::load(&args.config, &mut ignored) {
-            Ok(new) => {
-                log.change_level(&new.log);
-                addresses.send_replace(register::other_voters(&new.raft));
-                for key in config.keys_that_need_a_restart(&new) {
-                    warn!("cannot change {key} by a reload; restart the witness");
+    let reload =
+        || {
+            let mut parts = ReloadParts::default();
+            match witness::load(&args.config, &mut parts.warnings) {
+                Ok(new) => {
+                    log.change_level(&new.log, &mut parts);
+                    let others = register::other_voters(&new.raft);
+                    if addresses.send_replace(others.clone()) != others {
+                        parts
+                            .applied
+                            .push("the new addresses of the other voters are now in effect".into());
+                    }
+                    let fixed = config.keys_that_need_a_restart(&new);
+                    parts.failed.extend(fixed.map(|key| {
+                        format!("cannot change {key} by a reload; restart the witness")
+                    }));
+                }
+                Err(error) => {
+                    parts.failed.push(format!("cannot reload: invalid configuration: {error}"))
                 }
             }
-            Err(error) => warn!("cannot reload: invalid configuration: {error}"),
+            warnings::log(&parts.failed);
+            warnings::log(&parts.warnings);
+            parts
+        };
+    while !voter.has_ended() && !signals.poll_exit(POLL_INTERVAL, || drop(reload())) {
+        // Connecting is the whole request.
+        if let Ok((client, _)) = requests.accept() {
+            let _gone = client
+                .set_write_timeout(Some(POLL_INTERVAL))
+                .map(|()| serde_json::to_writer(&client, &reload()));
         }
-        warnings::log(&ignored);
-    };
-    while !voter.has_ended() && !signals.poll_exit(POLL_INTERVAL, reload) {}
+    }
     voter.end()?;
     info!("witness stopped");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the path of the socket in the witness's directory, which is valid while the returned file is open. The
+/// directory's own path may be too long for a socket.
+fn socket_path(config: &WitnessConfig) -> io::Result<(File, PathBuf)> {
+    let directory = File::open(&config.raft.directory)?;
+    let path = format!("/proc/self/fd/{}/reload.sock", directory.as_raw_fd());
+    Ok((directory, path.into()))
+}
+
+/// Makes the witness that runs with `file` reload it, and prints the result.
+///
+/// # Errors
+/// Fails if the file is invalid, if the witness does not respond, or if it cannot apply a change.
+pub fn reload(file: &Path) -> anyhow::Result<ExitCode> {
+    let config = witness::load(file, &mut Vec::new()).context("invalid configuration")?;
+    let request = || -> anyhow::Result<ReloadParts> {
+        let (_directory, path) = socket_path(&config)?;
+        let (mut stream, mut response) = (UnixStream::connect(path)?, Vec::new());
+        stream.set_read_timeout(Some(RELOAD_TIMEOUT))?;
+        stream.read_to_end(&mut response)?;
+        Ok(serde_json::from_slice(&response)?)
+    };
+    let parts = request().map_err(|error| {
+        // An older release has no socket. systemd sets this variable for `ExecReload`.
+        if let Some(pid) = env::var("MAINPID")
+            .ok()
+            .and_then(|pid| Pid::from_raw(pid.parse().ok().filter(|pid| *pid > 0)?))
+            && let Err(error) = kill_process(pid, Signal::HUP)
+        {
+            warn!(%error, "cannot send SIGHUP to the witness");
+        }
+        Failure::unreachable(format!(
+            "cannot confirm the reload: no witness responds in {}: {error}; restart the witness",
+            config.raft.directory.display()
+        ))
+    })?;
+    if let Some(error) = parts.error() {
+        bail!(error);
+    }
+    warnings::print(&parts.warnings);
+    let text =
+        if parts.applied.is_empty() { "no changes".into() } else { parts.applied.join("\n") };
+    writeln!(io::stdout(), "{text}")?;
     Ok(ExitCode::SUCCESS)
 }

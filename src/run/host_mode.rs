@@ -14,7 +14,7 @@ use dpdk::Mbuf;
 use engine::addr::Addr;
 use fastpath::{FastPath, OffReason, Program};
 use host::{Attachment, Peers, Plan};
-use runner::{HostPlane, MemberQuery};
+use runner::{HostPlane, Request};
 use worker::{
     Clock, MonotonicClock, WakingSender, WorkerConfig,
     flow_cache::{FlowCache, HashKeys},
@@ -64,8 +64,8 @@ pub fn attach(config: &NodeConfig, host: &Host) -> anyhow::Result<(Attachment, S
     };
     let tunnels = (0..).zip(sockets).map(tunnel).collect();
     let attachment = Attachment::new(&plan(config, host), "host-agent")?;
-    let lease_us = config.member().detection_timeout_us;
-    let plane = HostPlane::new(heartbeats, port, attachment.requests()?, peers(host), lease_us);
+    let lease = host::LeaseClient::new(peers(host), config.member().detection_timeout_us);
+    let plane = HostPlane::new(heartbeats, port, attachment.requests()?, lease);
     Ok((attachment, Sockets { plane, tunnels }))
 }
 
@@ -139,11 +139,13 @@ pub fn mac_of(config: &NodeConfig, vip: IpAddr) -> Option<config::MacAddress> {
     host::Topology::read().ok()?.interface_for(vip, own)?.mac().map(config::MacAddress)
 }
 
-/// Passes the agent's reports to the member. A node without its agent is unreachable, so it then exits.
-pub fn watch(attachment: &Attachment, member: WakingSender<MemberQuery>) -> std::io::Result<()> {
+/// Passes the agent's reports to the control plane. A node without its agent is unreachable, so it then exits.
+pub fn watch(attachment: &Attachment, control: WakingSender<Request>) -> std::io::Result<()> {
     attachment.watch(move |status| match status {
         Some(status) => {
-            drop(member.send_timeout(MemberQuery::Host(status), Duration::from_secs(1)))
+            let request: Request =
+                Box::new(move |control, now_us| control.note_host_status(now_us, status));
+            drop(control.send_timeout(request, Duration::from_secs(1)));
         }
         None => {
             eprintln!(

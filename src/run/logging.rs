@@ -1,12 +1,12 @@
 //! Sets up logging to standard error, as text or JSON.
 
 use anyhow::anyhow;
-use tracing::{info, warn};
+use tracing::info;
 use tracing_subscriber::{
     Registry, filter::Targets, fmt, layer::SubscriberExt, registry, reload, util::SubscriberInitExt,
 };
 
-use super::lines;
+use super::{ReloadParts, lines};
 use config::{Log, LogFormat};
 
 /// The process's logger. Dropping it flushes the remaining lines.
@@ -19,15 +19,20 @@ pub struct Logging {
 }
 
 impl Logging {
-    /// Applies the log level of a reloaded configuration.
-    pub fn change_level(&self, log: &Log) {
-        if self.fixed {
-            return;
-        }
-        let changed = parse(&log.level).and_then(|filter| Ok(self.filter.reload(filter)?));
-        match changed {
-            Ok(()) => info!(level = log.level, "log level set"),
-            Err(error) => warn!("log level left unchanged: {error}"),
+    /// Applies the file's level, unless the command line has set one.
+    pub fn change_level(&self, log: &Log, parts: &mut ReloadParts) {
+        let is_current =
+            |new: &Targets| self.filter.with_current(|current| current == new).unwrap_or(false);
+        match parse(&log.level) {
+            _ if self.fixed => {}
+            Ok(filter) if is_current(&filter) => {}
+            parsed => match parsed.and_then(|filter| Ok(self.filter.reload(filter)?)) {
+                Ok(()) => {
+                    info!(level = log.level, "log level set");
+                    parts.applied.push(format!("the log level is now {:?}", log.level));
+                }
+                Err(error) => parts.failed.push(format!("log level left unchanged: {error}")),
+            },
         }
     }
 }

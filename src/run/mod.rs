@@ -1,6 +1,6 @@
 //! `holdfast run`: assembles and runs a node.
 //!
-//! A node runs one worker thread on each core in `node.cores`; the first also runs the control plane member. Other
+//! A node runs one worker thread on each core in `node.cores`; the first also runs the control plane. Other
 //! threads handle TLS handshakes, NIC monitoring, logging, the admin API and, if it is shared with other voters or
 //! stored in etcd, the register. The main thread waits for signals.
 
@@ -11,6 +11,7 @@ mod connection_log;
 mod events;
 mod fence;
 mod handshakes;
+mod history;
 pub mod host_mode;
 mod lines;
 mod logging;
@@ -20,13 +21,15 @@ mod names;
 mod nics;
 pub mod ports;
 mod process;
-mod reconfigure;
 pub mod register;
 mod reload;
 mod restart;
+mod rollout;
+mod state_directory;
 pub mod supervisor;
 
 use std::{
+    fs::File,
     process::ExitCode,
     sync::{
         Arc,
@@ -40,11 +43,11 @@ use admin::{AdminClient, AdminSocket};
 use anyhow::Context;
 use config::NodeConfig;
 use config::content_loader;
-use controlplane::{AnyRegister, Member, MemberConfig};
+use controlplane::{AnyRegister, History};
 use dpdk::Eal;
 use engine::{content::Content, wire::ethernet::Mac};
 use replication::Incarnation;
-use runner::LocalMember;
+use runner::Control;
 use tracing::{info, warn};
 use worker::{Clock, DpdkNic, MonotonicClock, Shares};
 
@@ -58,7 +61,8 @@ use ports::{OpenPort, Ports};
 pub use process::{Signals, incarnation, random_bytes};
 use register::RegisterThread;
 use reload::ConfigStore;
-use restart::Restart;
+pub use reload::ReloadParts;
+use restart::{Choice, Start};
 
 /// Runs a node until SIGTERM or SIGINT.
 ///
@@ -68,33 +72,47 @@ pub fn run(args: &RunArgs) -> anyhow::Result<ExitCode> {
     // Install the handlers before spawning any thread, so that only the main thread handles these signals.
     let mut signals = Signals::catch()?;
     let affinity = rustix::thread::sched_getaffinity(None)?;
-    let resumed = args.resume.then(Restart::receive).transpose()?;
-    let restart = match serve(args, resumed.as_ref(), &mut signals) {
-        Ok(restart) => restart,
-        Err(error) => Some(resumed.and_then(|it| it.after_failure(&error)).ok_or(error)?),
+    let resumed = args.resume.then(Start::receive).transpose()?;
+    let (start, lock) = match serve(args, resumed.as_ref(), &mut signals) {
+        Ok(End::Terminated) => return Ok(ExitCode::SUCCESS),
+        Ok(End::CannotJoin(reason)) => anyhow::bail!("cannot join the cluster: {reason}"),
+        Ok(End::Restart(start, lock)) => (*start, lock),
+        Err(error) => {
+            let path =
+                |start: &Start| Some(start.parse(&args.config, &mut Vec::new()).ok()?.admin_socket);
+            let start = resumed.and_then(|start| start.after_failure(&error)).ok_or(error)?;
+            let lock = path(&start).and_then(|socket| admin::restart::begin(&socket).ok());
+            (start, lock)
+        }
     };
     // A termination signal may have arrived while the node was stopping.
-    if let Some(restart) = restart.filter(|_| !signals.poll_exit(Duration::ZERO, || {})) {
+    if !signals.poll_exit(Duration::ZERO, || {}) {
         supervisor::expect_restart();
-        restart.execute(&affinity).context("cannot restart the node")?;
+        start.execute(&affinity, lock.as_ref()).context("cannot restart the node")?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs one incarnation of the node. Returns the restart that it needs, unless a signal has ended it.
-fn serve(
-    args: &RunArgs,
-    resumed: Option<&Restart>,
-    signals: &mut Signals,
-) -> anyhow::Result<Option<Restart>> {
+/// Why an incarnation has ended.
+enum End {
+    Terminated,
+    /// The supervisor must see the start fail. It then starts the node again.
+    CannotJoin(String),
+    /// The file is the lock that makes commands wait.
+    Restart(Box<Start>, Option<File>),
+}
+
+/// Runs one incarnation of the node.
+fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyhow::Result<End> {
     let mut ignored = Vec::new();
-    let config = match resumed {
-        Some(restart) => config::parse(&restart.config.toml, &args.config, &mut ignored)
-            .map(|config| NodeConfig { expects_tls: restart.expects_tls, ..config }),
-        None => config::load(&args.config, &mut ignored),
+    let loaded = match resumed {
+        Some(start) => {
+            start.parse(&args.config, &mut ignored).map(|config| (start.clone(), config))
+        }
+        None => Start::from_file(&args.config, &mut ignored),
     };
-    let config =
-        config.inspect_err(|_| warnings::print(&ignored)).context("invalid configuration")?;
+    let (began, config) =
+        loaded.inspect_err(|_| warnings::print(&ignored)).context("invalid configuration")?;
     let log = Arc::new(logging::install(&config.log, args.log_level.as_deref())?);
     process::abort_on_panic();
     warnings::log(&ignored);
@@ -105,7 +123,7 @@ fn serve(
         Arc::new(content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"))?);
     info!(files = content.len(), bytes = content.size(), "content loaded");
     config.nonfatal.iter().for_each(|issue| warn!("{}:{issue}", args.config.display()));
-    let tls = load_tls(&config)?;
+    let tls = load_tls(&config, &began.config.retired)?;
     let marks = MarkStore::open(&config)?;
 
     let incarnation = incarnation()?;
@@ -128,9 +146,9 @@ fn serve(
         marks,
         &log,
     );
-    configs.lock().failure = resumed.and_then(|restart| restart.failure.clone());
+    configs.lock().failure = began.failure.clone();
     let core = Core {
-        own_file: resumed.map(|restart| restart.file.clone()),
+        began: began.clone(),
         incarnation,
         registers,
         register_task,
@@ -149,34 +167,49 @@ fn serve(
         "node started"
     );
     let is_terminated = signals.wait(|| reload(&config));
-    let next = node.stop(!is_terminated);
-    Ok(next.map(|next| Restart::new(&next, &configs.current().config, &configs.lock().file)))
+    let obstacle = node.supervisor.as_ref().and_then(supervisor::Notifier::failure);
+    if is_terminated || obstacle.is_some() {
+        node.stop();
+        return Ok(obstacle.filter(|_| !is_terminated).map_or(End::Terminated, End::CannotJoin));
+    }
+    // Commands merely fail during the restart if the lock cannot be created.
+    let lock = admin::restart::begin(&config.admin_socket).ok();
+    let (history, rollout) = node.stop();
+    let Some((next, next_history)) = rollout.join().ok().flatten() else {
+        return Ok(End::Terminated);
+    };
+    let running = &configs.current().config;
+    rollout::log_restart(running, &next.config);
+    let start =
+        began.next(Choice::new(next, next_history), (running, history), &configs.lock().file);
+    Ok(End::Restart(Box::new(start), lock))
 }
 
 /// Protects the process's memory if it may ever hold TLS keys, and then loads the certificates.
-fn load_tls(config: &NodeConfig) -> anyhow::Result<TlsServices> {
+fn load_tls(config: &NodeConfig, retired: &[String]) -> anyhow::Result<TlsServices> {
     if config.has_forward_secrecy() {
         process::protect_memory()?;
     }
     let mut problems = Vec::new();
-    let services = TlsServices::load(config, &mut problems);
+    let services = TlsServices::load_except(config, retired, &mut problems);
     warnings::log(&problems);
     services.map_err(anyhow::Error::msg)
 }
 
 /// Performs the equivalent of `holdfast reload` and logs the result.
 fn reload(running: &NodeConfig) {
-    match AdminClient::new(&running.admin_socket).reload() {
+    match AdminClient::new(&running.admin_socket).reload(false) {
         Ok(report) if report.differs.is_empty() => info!("{}", describe(&report).trim_end()),
         Ok(report) => warn!("{}", describe(&report).trim_end()),
+        // The node has logged the cause.
+        Err(admin::AdminError::Refused { status: 409, .. }) => {}
         Err(error) => warn!("reload did not complete: {error}"),
     }
 }
 
 /// The components of a node other than its devices.
 struct Core {
-    /// The operator's file, if the node has restarted itself and so may run another configuration.
-    own_file: Option<String>,
+    began: Start,
     incarnation: Incarnation,
     /// One register per group.
     registers: Vec<AnyRegister>,
@@ -190,6 +223,8 @@ struct Core {
     host: Option<host_mode::Sockets>,
 }
 
+type RolloutThread = JoinHandle<Option<(rollout::Next, History)>>;
+
 struct Node {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<runner::Worker>>,
@@ -197,7 +232,7 @@ struct Node {
     admin: api::AdminThread,
     logs: [JoinHandle<()>; 2],
     names: ResolverThread,
-    reconfiguration: JoinHandle<Option<NodeConfig>>,
+    rollout: RolloutThread,
     marks: MarkThreads,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
@@ -215,7 +250,7 @@ fn start(
     signals: &Signals,
 ) -> anyhow::Result<Node> {
     let Core {
-        own_file,
+        began,
         incarnation,
         registers,
         register_task,
@@ -238,33 +273,31 @@ fn start(
             host_mode::start_fast_path(config, host, attachment, clock, &mut worker_config)
         })
         .unzip();
-    let (mut members, source) = (Vec::new(), config.shared_source());
-    for (group, register) in (0..).zip(registers) {
-        let identity = config.identity(incarnation, &content)?;
-        let member_config = MemberConfig { group, ..config.member() };
-        let mut member = Member::with_register(member_config, identity, register, clock.now_us())?;
-        member.seed_key_exchange(&*process::random_bytes()?);
-        member.share_source(source.clone());
-        assumed_ended.iter().for_each(|ended| member.assume_ended(*ended));
-        members.push(member);
+    let (identity, history) = (config.identity(incarnation, &content)?, began.config.history);
+    let is_first_start = history.is_empty();
+    let mut node =
+        controlplane::Node::new(config.member(), identity, registers, history, clock.now_us())?;
+    for group in 0..node.groups() {
+        node.seed_key_exchange(group, &*process::random_bytes()?);
     }
-    let (mut members, channels) = LocalMember::for_groups(members, &configs.certificates.trust);
+    assumed_ended.iter().for_each(|ended| node.assume_ended(*ended));
+    let (plane, tunnels) =
+        host.map(|host_mode::Sockets { plane, tunnels }| (plane, tunnels)).unzip();
+    let (control, channels) = Control::new(node, plane, configs.certificates.trust.clone());
     let workers = config.node.cores.len();
     let lan = shares(&mut ports.lan, workers)?;
     let links = ports.links.iter_mut().map(|link| shares(link, workers));
     let mut links: Vec<_> =
         links.map(|link| Ok(link?.into_iter())).collect::<anyhow::Result<_>>()?;
-    if let Some(host_mode::Sockets { plane, tunnels }) = host {
-        members[0].host = Some(plane);
+    if let Some(tunnels) = tunnels {
         links.push(ports::tunnel_shares(eal, config, tunnels)?.into_iter());
     }
     let with_links =
         |lan| Shares { lan, links: links.iter_mut().filter_map(Iterator::next).collect() };
     let shares = lan.into_iter().map(with_links).collect();
-    let built = runner::build(&config.node.cores, worker_config, shares, members)?;
-    let to_main_worker = |sender| worker::WakingSender::new(sender, built.workers[0].waker());
-    let member_queries: Vec<_> = channels.queries.into_iter().map(to_main_worker).collect();
-    attachment.iter().try_for_each(|it| host_mode::watch(it, member_queries[0].clone()))?;
+    let built = runner::build(&config.node.cores, worker_config, shares, control)?;
+    let control = worker::WakingSender::new(channels.requests, built.workers[0].waker());
+    attachment.iter().try_for_each(|attachment| host_mode::watch(attachment, control.clone()))?;
     let wakers = built.workers.iter().map(|worker| worker.waker().clone());
     handshakes::start(built.handshakes.into_iter().zip(wakers), &config.node.cores)
         .context("cannot start the TLS handshake threads")?;
@@ -284,9 +317,9 @@ fn start(
         .context("cannot start the DNS resolver thread")?;
     let register = register_task.as_ref().map(RegisterThread::handle);
     let nic_status = nics::NicStatus::default();
-    let nics = nics::start(config, ports, member_queries.clone(), nic_status.clone())
+    let nics = nics::start(config, ports, control.clone(), nic_status.clone())
         .context("cannot start the NIC monitoring thread")?;
-    let queries = (member_queries, built.queries);
+    let queries = (control, built.queries);
     let mut sources = api::Sources::new(
         config,
         Arc::clone(&configs),
@@ -301,8 +334,11 @@ fn start(
     let marks = MarkThreads::start(&configs, Arc::clone(&sources))
         .context("cannot start the threads that store stale marks")?;
     let metrics = metrics::start(config.metrics, Arc::clone(&sources))?;
-    let lone_start = Duration::from_micros(config.member().lone_start_us);
-    let supervisor = supervisor::watch(&sources, lone_start, own_file.is_some())?;
+    let lone_start =
+        Duration::from_micros(config.member().lone_start_us) + config.register.fencing_time();
+    let startup =
+        supervisor::Startup::new(Instant::now(), lone_start, began.was_ready, is_first_start);
+    let supervisor = supervisor::watch(&sources, startup, signals.interrupter())?;
     api::execute_peer_commands(Arc::clone(&sources), channels.commands)?;
     // A node that was terminated during startup must not run at all, because a peer may be waiting to switch over to it.
     let is_terminated = signals.is_terminated();
@@ -313,13 +349,14 @@ fn start(
         threads.push(thread.context("cannot start a worker thread")?);
     }
     // Requests wait for this offer, because a status without it would imply that the node's file is in effect.
-    if let Some(text) = own_file.filter(|_| !is_terminated) {
-        configs.offer_own_file(&*sources, &text);
+    if let Some(text) = began.file.filter(|_| !is_terminated) {
+        configs.offer_own_file(&sources, &text);
     }
-    let reconfiguration =
-        reconfigure::start(Arc::clone(&sources), configs, channels.has_need, signals.interrupter())
-            .context("cannot start the reconfiguration thread")?;
+    let rollout =
+        rollout::start(Arc::clone(&sources), configs, channels.actions, signals.interrupter())
+            .context("cannot start the rollout thread")?;
     let admin = api::start(socket, sources)?;
+    admin::restart::finish(&config.admin_socket);
     let logs = [log, connections];
     let (workers, register) = (threads, register_task);
     Ok(Node {
@@ -329,7 +366,7 @@ fn start(
         admin,
         logs,
         names,
-        reconfiguration,
+        rollout,
         marks,
         metrics,
         claims,
@@ -350,18 +387,22 @@ fn shares(open: &mut OpenPort, workers: usize) -> anyhow::Result<Vec<DpdkNic>> {
 
 impl Node {
     /// Stops the workers and then the threads that consume their output. The admin socket is closed first, so that no
-    /// request reaches a stopped worker. If the node `restarts`, returns its next configuration.
-    fn stop(self, restarts: bool) -> Option<NodeConfig> {
+    /// request reaches a stopped worker. Returns the node's last history, and the thread that knows its next
+    /// configuration.
+    fn stop(self) -> (History, RolloutThread) {
         self.admin.stop();
         self.names.stop();
         self.metrics.into_iter().for_each(metrics::Metrics::stop);
         drop(self.supervisor);
         self.nics.stop();
         self.stop.store(true, Ordering::Relaxed);
+        let mut history = History::default();
         for worker in self.workers {
             // A worker panic would already have aborted the process. Dropping the worker releases its frames and
             // queues, and closes its channels to the logging thread.
-            drop(worker.join());
+            if let Some(control) = worker.join().ok().and_then(runner::Worker::into_control_plane) {
+                history = control.node.history().clone();
+            }
         }
         drop(self.fast_path);
         drop(self.attachment);
@@ -375,6 +416,6 @@ impl Node {
             warn!(%problem, "the register thread had already failed before shutdown");
         }
         info!("node stopped");
-        restarts.then(|| self.reconfiguration.join().ok().flatten())?
+        (history, self.rollout)
     }
 }

@@ -16,7 +16,7 @@ use std::{
 use admin::PortStatus;
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use dpdk::{Port, PortError, Stats};
-use runner::MemberQuery;
+use runner::Request;
 use tracing::{info, warn};
 use worker::WakingSender;
 
@@ -51,7 +51,7 @@ impl NicStatus {
 pub fn start(
     config: &NodeConfig,
     ports: Ports,
-    members: Vec<WakingSender<MemberQuery>>,
+    control: WakingSender<Request>,
     latest: NicStatus,
 ) -> io::Result<NicMonitor> {
     let devices = [&config.node.lan.device].into_iter();
@@ -64,13 +64,13 @@ pub fn start(
     let interval = Duration::from_micros(config.member().detection_timeout_us / 5);
     let interval = interval.clamp(Duration::from_millis(10), Duration::from_millis(100));
     // In host mode, the agent watches the carrier.
-    let (interval, members) = if config.node.host.is_some() {
-        (FULL_POLL_INTERVAL, Vec::new())
+    let (interval, control) = if config.node.host.is_some() {
+        (FULL_POLL_INTERVAL, None)
     } else {
-        (interval, members)
+        (interval, Some(control))
     };
     let (stop, stopped) = bounded(0);
-    let watch = move || watch(&mut nics, interval, &stopped, &members, &latest);
+    let watch = move || watch(&mut nics, interval, &stopped, control.as_ref(), &latest);
     let thread = thread::Builder::new().name("nics".into()).spawn(watch)?;
     Ok(NicMonitor { stop, thread })
 }
@@ -87,7 +87,7 @@ fn watch(
     nics: &mut [Nic],
     interval: Duration,
     stopped: &Receiver<()>,
-    members: &[WakingSender<MemberQuery>],
+    control: Option<&WakingSender<Request>>,
     latest: &NicStatus,
 ) {
     let mut reported = ReportedCarrier::default();
@@ -102,10 +102,15 @@ fn watch(
         }
         let carrier = nics.first().is_some_and(|lan| lan.status.carrier);
         let changed = reported.has_changed(carrier);
-        // If a member's queue is full, the change is sent again on the next poll.
-        let notify =
-            |member: &WakingSender<_>| member.try_send(MemberQuery::Carrier(carrier)).is_ok();
-        if changed && members.iter().all(notify) {
+        // If the queue is full, the change is sent again on the next poll.
+        let notify = |control: &WakingSender<Request>| {
+            control
+                .try_send(Box::new(move |control, now_us| {
+                    control.node.note_carrier(now_us, carrier)
+                }))
+                .is_ok()
+        };
+        if changed && control.is_none_or(notify) {
             reported.carrier = carrier;
         }
         if is_full_poll || changed {

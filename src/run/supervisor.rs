@@ -1,14 +1,14 @@
 //! Notifies a supervisor such as systemd of this node's readiness, its status and the liveness of its poll loops.
 //!
 //! A rolling restart moves on to the next node as soon as this one is ready. A node is therefore ready only when it
-//! holds the state or serves alone, so that the next node can stop safely. A node that cannot reach either state also
-//! reports ready, with the reason in its status line, because killing it would not help. Until then, the node keeps
-//! extending the startup timeout.
+//! holds the state or serves alone, so that the next node can stop safely. Until then, it keeps extending the startup
+//! timeout. If it cannot reach either state, it exits, which fails the supervisor's command and makes it try again.
 
 use std::{
     env,
     sync::{
-        Arc,
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
         mpsc::{self, Receiver, RecvTimeoutError, Sender, TryRecvError},
     },
     thread,
@@ -17,30 +17,47 @@ use std::{
 
 use admin::{AdminSource, Status};
 use anyhow::Context;
-use controlplane::{MemberStatus, NodeState};
+use controlplane::{MemberStatus, NodeState, RoleCommand};
 use sd_notify::NotifyState;
 use tracing::warn;
+
+use super::process::Interrupter;
 
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Status polling interval once the node is ready, unless the watchdog requires a shorter one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The additional startup time requested by each timeout extension.
 const EXTENSION: Duration = Duration::from_secs(60);
-/// How long a node may wait for a state transfer, in addition to the lone start delay, before it reports ready. The
+/// How long a node may wait for a state transfer, in addition to the lone start delay, before it gives up. The
 /// primary's first transfer attempts are at most this far apart.
 const STARTUP_GRACE: Duration = Duration::from_secs(20);
 /// The time that a node which restarts itself has to load its files and rejoin.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
-/// A node that is drained for less than this may be about to restart itself with the primary's configuration.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// How long a node that its peers have refused waits for them to be restarted too.
+const REFUSAL_GRACE: Duration = Duration::from_secs(10);
+const LEAVE_POLLS: u32 = 20;
 /// Number of keepalive notifications sent per supervisor timeout.
 const KEEPALIVES_PER_TIMEOUT: u32 = 4;
+
+static HAS_REPORTED_READY: AtomicBool = AtomicBool::new(false);
 
 /// A handle that stops the notification thread when dropped. The thread is not joined, because it may be blocked on a
 /// busy supervisor.
 #[derive(Debug)]
 pub struct Notifier {
     _stop: Sender<()>,
+    failure: Arc<OnceLock<String>>,
+}
+
+impl Notifier {
+    /// Returns why the node must exit, if it cannot join.
+    pub fn failure(&self) -> Option<String> {
+        self.failure.get().cloned()
+    }
+}
+
+pub fn has_reported_ready() -> bool {
+    HAS_REPORTED_READY.load(Ordering::Relaxed)
 }
 
 pub fn ready() {
@@ -57,122 +74,194 @@ pub fn expect_restart() {
     }
 }
 
-/// Starts reporting the node's status to the supervisor, if there is one. `lone_start` is the delay after which the
-/// node serves without a peer.
+/// Starts reporting the node's status to the supervisor, if there is one. Interrupts `main` if the node cannot join.
 pub fn watch<S: AdminSource>(
     source: &Arc<S>,
-    lone_start: Duration,
-    has_restarted: bool,
+    mut startup: Startup,
+    main: Interrupter,
 ) -> anyhow::Result<Option<Notifier>> {
     if env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(None);
     }
+    HAS_REPORTED_READY.store(startup.was_ready, Ordering::Relaxed);
     let watchdog = sd_notify::watchdog_enabled();
     let notify = move |states: &[NotifyState<'_>]| {
         notify(states);
-        if let (Some(timeout), [NotifyState::Ready], true) = (watchdog, states, has_restarted) {
-            notify(&[NotifyState::WatchdogUsec(
-                timeout.as_micros().try_into().unwrap_or(u32::MAX),
-            )]);
+        if let [NotifyState::Ready] = states {
+            HAS_REPORTED_READY.store(true, Ordering::Relaxed);
+            // A restart has extended the timeout.
+            if let Some(timeout) =
+                watchdog.filter(|_| env::args_os().any(|argument| argument == super::restart::FLAG))
+            {
+                notify(&[NotifyState::WatchdogUsec(
+                    timeout.as_micros().try_into().unwrap_or(u32::MAX),
+                )]);
+            }
         }
     };
     let keepalive = watchdog.map(|timeout| timeout / KEEPALIVES_PER_TIMEOUT);
-    let source = Arc::clone(source);
+    let (source, failure) = (Arc::clone(source), Arc::new(OnceLock::new()));
     let (stop, stopped) = mpsc::channel();
+    let notifier = Notifier { _stop: stop, failure: Arc::clone(&failure) };
     let report = move || {
-        let mut start = Startup::new(Instant::now(), lone_start + STARTUP_GRACE);
-        let poll = || source.status().ok().map(least_settled);
-        report(&mut start, keepalive, &stopped, poll, notify);
+        let poll = || source.status().ok();
+        if let Some(reason) =
+            report(&mut startup, keepalive, &stopped, poll, notify, || leave(&*source))
+        {
+            failure.get_or_init(|| reason);
+            main.interrupt();
+        }
     };
     let thread = thread::Builder::new().name("supervisor".into()).spawn(report);
     thread.context("cannot start the supervisor notification thread")?;
-    Ok(Some(Notifier { _stop: stop }))
+    Ok(Some(notifier))
 }
 
-/// Sends notifications until the thread is stopped.
+/// Returns whether the node holds no state and will not accept any, so that it can stop.
+fn leave(source: &impl AdminSource) -> bool {
+    let _refused = source.role_command(RoleCommand::Drain);
+    let has_left = (0..LEAVE_POLLS).any(|_| {
+        thread::sleep(STARTUP_POLL_INTERVAL);
+        source
+            .status()
+            .is_ok_and(|status| status.members().all(|member| member.state.holds_nothing()))
+    });
+    if !has_left {
+        let _refused = source.role_command(RoleCommand::Undrain);
+    }
+    has_left
+}
+
+/// Sends notifications until the thread is stopped. If the node cannot join, returns the reason once `leave` succeeds.
 fn report(
-    start: &mut Startup,
+    startup: &mut Startup,
     keepalive: Option<Duration>,
     stopped: &Receiver<()>,
-    poll: impl Fn() -> Option<MemberStatus>,
+    poll: impl Fn() -> Option<Status>,
     notify: impl Fn(&[NotifyState<'_>]),
-) {
-    let (mut reported, mut extended) = (String::new(), None);
+    leave: impl Fn() -> bool,
+) -> Option<String> {
+    let (mut reported, mut extended, mut is_ready) = (String::new(), None, false);
     loop {
-        let (now, member) = (Instant::now(), poll());
+        let (now, status) = (Instant::now(), poll());
         if stopped.try_recv() == Err(TryRecvError::Disconnected) {
-            return;
+            return None;
         }
-        let line =
-            member.as_ref().map_or_else(|| "poll loops are not responding".into(), status_line);
+        let member = status.as_ref().map(least_settled);
+        let line = member.map_or_else(|| "poll loops are not responding".into(), status_line);
         if line != reported {
             notify(&[NotifyState::Status(&line)]);
             reported = line;
         }
-        if start.is_complete {
+        if is_ready {
             // Withhold the keepalive if the poll loops have stalled, so that the supervisor kills the node.
-            if keepalive.is_some() && member.is_some() {
+            if keepalive.is_some() && status.is_some() {
                 notify(&[NotifyState::Watchdog]);
             }
-        } else if start.update(now, member.as_ref()) {
-            notify(&[NotifyState::Ready]);
-        } else if extended.is_none_or(|at| now - at > EXTENSION / KEEPALIVES_PER_TIMEOUT) {
-            notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
-            extended = Some(now);
-        }
-        let pause = if start.is_complete {
-            keepalive.map_or(POLL_INTERVAL, |keepalive| keepalive.min(POLL_INTERVAL))
         } else {
-            STARTUP_POLL_INTERVAL
+            match startup.update(now, status.as_ref()) {
+                Some(Outcome::Ready) => {
+                    is_ready = true;
+                    notify(&[NotifyState::Ready]);
+                }
+                Some(Outcome::Failed) if leave() => return Some(reported),
+                _ if extended.is_none_or(|at| now - at > EXTENSION / KEEPALIVES_PER_TIMEOUT) => {
+                    notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION.as_micros() as u32)]);
+                    extended = Some(now);
+                }
+                _ => {}
+            }
+        }
+        let pause = match is_ready {
+            true => keepalive.map_or(POLL_INTERVAL, |keepalive| keepalive.min(POLL_INTERVAL)),
+            false => STARTUP_POLL_INTERVAL,
         };
         if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
-            return;
+            return None;
         }
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Ready,
+    Failed,
 }
 
 /// Tracks a node's startup as reported to the supervisor.
 #[derive(Debug)]
-struct Startup {
-    is_complete: bool,
-    /// When startup began, or when the node was last seen receiving a state transfer.
+pub struct Startup {
+    /// When startup began, or when it last made progress.
     since: Instant,
+    /// When the node was last seen without a peer that it is refused by.
+    accepted: Instant,
     timeout: Duration,
-    drained_since: Option<Instant>,
+    /// The node has restarted itself after it was ready, so no command is waiting for it.
+    was_ready: bool,
+    is_first_start: bool,
 }
 
 impl Startup {
-    fn new(now: Instant, timeout: Duration) -> Self {
-        Self { is_complete: false, since: now, timeout, drained_since: None }
+    /// `lone_start` is the delay after which the node serves without a peer.
+    pub fn new(now: Instant, lone_start: Duration, was_ready: bool, is_first_start: bool) -> Self {
+        Self {
+            since: now,
+            accepted: now,
+            timeout: lone_start + STARTUP_GRACE,
+            was_ready,
+            is_first_start,
+        }
     }
 
-    /// Returns whether startup is complete. `member` is `None` if the poll loops are not responding.
-    fn update(&mut self, now: Instant, member: Option<&MemberStatus>) -> bool {
-        if member.is_some_and(|member| member.state == NodeState::Joining) {
+    /// Returns the outcome once it is known. `status` is `None` if the poll loops are not responding.
+    fn update(&mut self, now: Instant, status: Option<&Status>) -> Option<Outcome> {
+        let Some(status) = status else {
+            // Only the watchdog can end a node that is stuck.
+            return (now - self.since > self.timeout).then_some(Outcome::Ready);
+        };
+        let member = least_settled(status);
+        let has_peer = |state| {
+            member
+                .peers
+                .iter()
+                .any(|peer| peer.is_reachable() && peer.state.as_deref() == Some(state))
+        };
+        if member.state == NodeState::Joining
+            || member.restarting && !member.refused
+            || has_peer("joining")
+        {
             self.since = now;
         }
-        let is_drained = member.is_some_and(|member| member.drained);
-        self.drained_since = is_drained.then(|| self.drained_since.unwrap_or(now));
-        let may_restart = self.drained_since.is_some_and(|since| now - since < RESTART_DELAY);
-        self.is_complete =
-            member.is_some_and(is_settled) && !may_restart || now - self.since > self.timeout;
-        self.is_complete
+        if !(member.refused && has_peer("primary")) {
+            self.accepted = now;
+        }
+        if is_settled(member) {
+            return Some(Outcome::Ready);
+        }
+        if now - self.since <= self.timeout && now - self.accepted <= REFUSAL_GRACE {
+            return None;
+        }
+        // The first node of a new cluster waits until the other voters have been set up.
+        let is_founder = self.is_first_start
+            && status.register.is_some()
+            && member.epoch == 0
+            && !has_peer("primary");
+        let serves = status.members().any(|member| member.state == NodeState::Primary);
+        Some(if self.was_ready || is_founder || serves { Outcome::Ready } else { Outcome::Failed })
     }
 }
 
 /// Returns the status of the group that is furthest from ready, since a node is ready only when all groups are.
-fn least_settled(status: Status) -> MemberStatus {
+fn least_settled(status: &Status) -> &MemberStatus {
     let unsettled = status.members().filter(|member| !is_settled(member));
-    let least = unsettled.min_by_key(|member| member.state != NodeState::Joining).cloned();
-    least.unwrap_or(status.member)
+    unsettled.min_by_key(|member| member.state != NodeState::Joining).unwrap_or(&status.member)
 }
 
-/// Returns whether the node has settled: it holds the state, or is excluded until an operator intervenes.
+/// Returns whether the node holds the state, can receive it from another release, or is not meant to hold it.
 fn is_settled(member: &MemberStatus) -> bool {
-    matches!(member.state, NodeState::Primary | NodeState::Backup)
-        || member.drained
-        || member.standby
-        || member.refused
+    let is_enough =
+        member.state.holds_service() || member.drained || member.standby || member.awaits_upgrade;
+    is_enough && !member.restarting
 }
 
 fn status_line(member: &MemberStatus) -> String {
@@ -198,10 +287,11 @@ pub mod tests {
         collections::VecDeque,
     };
 
-    use controlplane::status::MemberCounters;
+    use controlplane::status::{MemberCounters, PeerStatus};
     use serde_json::json;
 
     use super::*;
+    use crate::commands::status::testing;
 
     /// Returns the status of a node in the given state.
     pub fn member(state: &str, reason: Option<&str>) -> MemberStatus {
@@ -214,15 +304,21 @@ pub mod tests {
         serde_json::from_value(status).unwrap()
     }
 
-    /// Returns the startup time in seconds for a node that reports one of these statuses per second, and then repeats
-    /// the last one.
-    fn seconds_to_start(statuses: &[MemberStatus]) -> usize {
+    fn status(member: MemberStatus) -> Status {
+        Status { member, ..testing::primary() }
+    }
+
+    /// Returns the outcome and its time in seconds for a node that reports one of these statuses per second, and then
+    /// repeats the last one.
+    fn start(members: &[MemberStatus], was_ready: bool) -> (Outcome, usize) {
         let began = Instant::now();
-        let mut start = Startup::new(began, Duration::from_secs(30));
-        let at = |second: usize| began + Duration::from_secs(second as u64);
-        let is_complete =
-            |second: &usize| start.update(at(*second), statuses.get(*second).or(statuses.last()));
-        (0..1_000).find(is_complete).expect("startup should always complete")
+        let mut startup = Startup::new(began, Duration::from_secs(10), was_ready, false);
+        let outcome = |second: usize| {
+            let member = members.get(second).or(members.last()).cloned();
+            let now = began + Duration::from_secs(second as u64);
+            Some((startup.update(now, member.map(status).as_ref())?, second))
+        };
+        (0..1_000).find_map(outcome).expect("startup should always end")
     }
 
     #[test]
@@ -230,32 +326,36 @@ pub mod tests {
         let [starting, joining, spare] =
             ["starting", "joining", "spare"].map(|state| member(state, None));
         for settled in ["primary", "backup"] {
-            let settled = member(settled, None);
-            assert_eq!(seconds_to_start(std::slice::from_ref(&settled)), 0);
-            assert_eq!(
-                seconds_to_start(&[starting.clone(), spare.clone(), joining.clone(), settled]),
-                3
-            );
+            let members = [starting.clone(), spare.clone(), joining.clone(), member(settled, None)];
+            assert_eq!(start(&members, false), (Outcome::Ready, 3));
         }
         // A state transfer may take arbitrarily long.
         let mut long = vec![joining; 200];
         long.push(member("backup", None));
-        assert_eq!(seconds_to_start(&long), 200);
+        assert_eq!(start(&long, false), (Outcome::Ready, 200));
+        let drained = MemberStatus { drained: true, ..spare.clone() };
+        let restarting = MemberStatus { restarting: true, ..drained.clone() };
+        assert_eq!(start(&[restarting, drained], false), (Outcome::Ready, 1));
+        let upgraded = MemberStatus { refused: true, awaits_upgrade: true, ..spare };
+        assert_eq!(start(&[upgraded], false), (Outcome::Ready, 0));
     }
 
     #[test]
-    fn node_that_needs_an_operator_also_reports_ready() {
-        let refused = MemberStatus { refused: true, ..member("spare", None) };
-        assert_eq!(seconds_to_start(&[refused]), 0);
-        assert_eq!(seconds_to_start(&[MemberStatus { drained: true, ..member("spare", None) }]), 1);
-        assert_eq!(seconds_to_start(&[member("starting", Some("waits for a run"))]), 31);
-        assert_eq!(seconds_to_start(&[member("joining", None), member("spare", None)]), 31);
-        let mut start = Startup::new(Instant::now(), Duration::ZERO);
-        let later = Instant::now() + Duration::from_secs(1);
-        assert!(
-            start.update(later, None),
-            "startup must complete so that the watchdog can kill an unresponsive node"
+    fn start_fails_if_the_node_cannot_join() {
+        let peers = vec![PeerStatus { state: Some("primary".into()), ..testing::peer(true, None) }];
+        let refused = [MemberStatus { refused: true, peers, ..member("spare", None) }];
+        assert_eq!(start(&refused, false), (Outcome::Failed, 11));
+        assert_eq!(
+            start(&[member("starting", Some("waiting for b"))], false),
+            (Outcome::Failed, 31)
         );
+        assert_eq!(
+            start(&[member("joining", None), member("spare", None)], false),
+            (Outcome::Failed, 31)
+        );
+        // No command waits for a node that has restarted itself, and the watchdog must be able to end a stuck one.
+        assert_eq!(start(&refused, true), (Outcome::Ready, 11));
+        assert_eq!(start(&[], false), (Outcome::Ready, 31));
     }
 
     /// Returns the notifications sent for this sequence of statuses.
@@ -270,13 +370,13 @@ pub mod tests {
             if statuses.is_empty() {
                 drop(stop.take());
             }
-            member
+            member.map(status)
         };
         let notify = |states: &[NotifyState<'_>]| {
             reported.borrow_mut().extend(states.iter().map(ToString::to_string));
         };
-        let mut start = Startup::new(Instant::now(), Duration::from_secs(60));
-        report(&mut start, Some(Duration::ZERO), &stopped, poll, notify);
+        let mut start = Startup::new(Instant::now(), Duration::from_secs(60), false, false);
+        report(&mut start, Some(Duration::ZERO), &stopped, poll, notify, || false);
         reported.into_inner()
     }
 

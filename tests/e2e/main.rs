@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod addresses;
+mod automation;
 mod backend_selection;
 mod bulk;
 mod changes;

@@ -19,17 +19,6 @@ fn node_is_ready_when_serving_and_then_pings_the_watchdog() {
     assert_eq!(messages, ["WATCHDOG=1", "WATCHDOG=1"]);
 }
 
-/// A rejected node must neither be restarted in an endless loop nor delay the boot of its machine.
-#[test]
-fn node_rejected_by_its_peer_is_ready_and_reports_the_reason() {
-    let lab = Lab::with_pair();
-    lab.run(&["kill", "b"]);
-    let messages = Unit::new(&lab, "b").start(&[("LAB_EDIT", "s/^shards = 4/shards = 8/")]);
-    let reason =
-        "STATUS=spare: cannot run the primary's configuration: the file differs in cluster.shards";
-    assert!(messages.iter().any(|line| line.starts_with(reason)), "{messages:?}");
-}
-
 #[test]
 fn node_with_another_file_is_ready_only_when_in_sync() {
     let lab = Lab::with_pair();

@@ -53,10 +53,27 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Starts the node with `settings`. Returns its notifications up to and including `READY=1`.
-    pub fn start(&self, settings: &[(&str, &str)]) -> Vec<String> {
+    pub fn launch(&self, settings: &[(&str, &str)]) {
         let notify = [("NOTIFY_SOCKET", self.path.as_str()), ("WATCHDOG_USEC", "400000")];
         self.lab.start_node(self.node, &[settings, &notify].concat());
+    }
+
+    /// Returns the notifications that have arrived so far.
+    pub fn received(self) -> Vec<String> {
+        self.socket.set_nonblocking(true).unwrap();
+        let mut text = [0; 1024];
+        let next = || {
+            self.socket
+                .recv(&mut text)
+                .ok()
+                .map(|len| String::from_utf8_lossy(&text[..len]).trim_end().to_owned())
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    /// Starts the node with `settings`. Returns its notifications up to and including `READY=1`.
+    pub fn start(&self, settings: &[(&str, &str)]) -> Vec<String> {
+        self.launch(settings);
         let mut messages = Vec::new();
         while messages.last().is_none_or(|last| last != "READY=1") {
             messages.push(self.next());

@@ -21,6 +21,7 @@ use controlplane::role_command::{Accepted, RoleCommand};
 use super::capture::CaptureRequest;
 use super::error::{ApiError, ErrorCode};
 use super::latency::LatencyReport;
+use super::restart;
 use super::types::{
     BackendCommand, ConnPage, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
 };
@@ -35,7 +36,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 30;
 #[derive(Debug, Error)]
 pub enum AdminError {
     #[error(
-        "no admin socket at {0}: is the node running? Unless it is restarting, start it with `holdfast run`, or specify the socket path"
+        "no admin socket at {0}: is the node running? Start it with `holdfast run`, or specify the socket path"
     )]
     NoSocket(PathBuf),
     #[error(
@@ -62,7 +63,7 @@ pub enum AdminError {
 }
 
 /// A client for one node. Each call blocks until the response is complete, for at most 10 s. A reload has a longer
-/// timeout because the node must read its files.
+/// timeout because the node must read its files. A call first waits for a node that is restarting itself.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     socket: PathBuf,
@@ -153,12 +154,16 @@ impl AdminClient {
         self.request(Method::POST, &format!("/v1/keys/reload?force={force}"))
     }
 
-    /// Makes the node reload its configuration and files.
+    /// Makes the node reload its configuration and files. With `force`, an outdated file counts as a new edit.
     ///
     /// # Errors
     /// See [`AdminError`]. Fails with status 409 if the configuration or the files are invalid.
-    pub fn reload(&self) -> Result<ReloadReport, AdminError> {
-        self.request_with_timeout(RELOAD_TIMEOUT, Method::POST, "/v1/reload")
+    pub fn reload(&self, force: bool) -> Result<ReloadReport, AdminError> {
+        self.request_with_timeout(
+            RELOAD_TIMEOUT,
+            Method::POST,
+            &format!("/v1/reload?force={force}"),
+        )
     }
 
     /// Returns what a reload would do, without changing anything.
@@ -186,7 +191,7 @@ impl AdminClient {
             "/v1/capture?filter={filter}&seconds={seconds}&max_bytes={max_bytes}&snaplen={snaplen}{}",
             packets.unwrap_or_default()
         );
-        self.runtime()?.block_on(async {
+        restart::around(&self.socket, || self.runtime())?.block_on(async {
             let response = timeout(TIMEOUT, self.send(Method::GET, &path)).await;
             let timed_out = |_| AdminError::Timeout(self.socket.clone());
             let mut body = response.map_err(timed_out)??.into_body();
@@ -221,9 +226,11 @@ impl AdminClient {
         method: Method,
         path: &str,
     ) -> Result<T, AdminError> {
-        let fetch = async { self.read_body(self.send(method, path).await?).await };
-        let response = self.runtime()?.block_on(async { timeout(limit, fetch).await });
-        let body = response.map_err(|_| AdminError::Timeout(self.socket.clone()))??;
+        let body = restart::around(&self.socket, || {
+            let fetch = async { self.read_body(self.send(method.clone(), path).await?).await };
+            let response = self.runtime()?.block_on(async { timeout(limit, fetch).await });
+            response.map_err(|_| AdminError::Timeout(self.socket.clone()))?
+        })?;
         serde_json::from_slice(&body).map_err(|error| {
             self.protocol_error(format!("{error}; use the same release as the node"))
         })

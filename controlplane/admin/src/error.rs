@@ -1,5 +1,6 @@
 //! The body of an error response.
 
+pub use controlplane::ErrorCode;
 use controlplane::RoleCommandError;
 use serde::{Deserialize, Serialize};
 
@@ -16,21 +17,6 @@ pub struct ApiError {
     /// The node that `code` refers to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ErrorCode {
-    UnknownNode,
-    NotPrimary,
-    Busy,
-    PeerUnreachable,
-    PeerNotInSync,
-    PeerDrained,
-    PeerIncompatible,
-    /// A code from a later release.
-    #[serde(other)]
-    Other,
 }
 
 /// The messages of the releases that send no code, as the text before and after the peer's name. The list is frozen.
@@ -65,16 +51,7 @@ impl ApiError {
 
 impl From<RoleCommandError> for ApiError {
     fn from(error: RoleCommandError) -> ApiError {
-        use RoleCommandError::*;
-        let (code, peer) = match error {
-            UnknownNode { node } => (ErrorCode::UnknownNode, Some(node)),
-            NotPrimary { primary } => (ErrorCode::NotPrimary, primary),
-            Busy => (ErrorCode::Busy, None),
-            PeerUnreachable { peer } => (ErrorCode::PeerUnreachable, Some(peer)),
-            PeerNotInSync { peer } => (ErrorCode::PeerNotInSync, Some(peer)),
-            PeerDrained { peer } => (ErrorCode::PeerDrained, Some(peer)),
-            PeerIncompatible { peer, .. } => (ErrorCode::PeerIncompatible, Some(peer)),
-        };
+        let (code, peer) = error.code();
         let peer = peer.map(|name| name.to_string());
         ApiError { code: Some(code), peer, ..ApiError::new(error.to_string()) }
     }

@@ -10,6 +10,7 @@ pub mod client;
 mod error;
 pub mod filter;
 pub mod latency;
+pub mod restart;
 pub mod server;
 pub mod socket;
 pub mod types;

@@ -101,10 +101,11 @@ pub trait AdminSource: Send + Sync + 'static {
     fn reload_keys(&self, force: bool) -> Result<KeyNames, RequestError>;
 
     /// Reloads the configuration and files. They take effect once all nodes in service have loaded the same content.
+    /// With `force`, an outdated file counts as a new edit.
     ///
     /// # Errors
     /// Fails if the files are invalid, a setting cannot be changed at run time, or a poll loop is unresponsive.
-    fn reload(&self) -> Result<ReloadReport, RequestError>;
+    fn reload(&self, force: bool) -> Result<ReloadReport, RequestError>;
 
     /// Reads the configuration and files, and reports what [`Self::reload`] would do.
     ///
@@ -298,9 +299,13 @@ async fn reload_keys<S: AdminSource>(
 }
 
 /// Rereads the configuration. Returns `holds` (whether it is in effect), `changes` (a diff), `waits_for` (nodes that
-/// have not reloaded), `differs` (nodes that loaded something else), and any `keys` and `warnings`.
-async fn reload<S: AdminSource>(State(source): State<Arc<S>>) -> Response {
-    respond(move || source.reload()).await
+/// have not reloaded), `differs` (nodes that loaded something else), `configuration` (its identifier in the
+/// status), and any `keys`, `applied`, `outdated` and `warnings`. Parameters: `force` (as for `holdfast reload`).
+async fn reload<S: AdminSource>(
+    State(source): State<Arc<S>>,
+    ApiQuery(query): ApiQuery<ReloadQuery>,
+) -> Response {
+    respond(move || source.reload(query.force)).await
 }
 
 /// Reports what a reload would do. Returns `keys` (each with its `key`, `effect` and `description`), `has_new_files`,

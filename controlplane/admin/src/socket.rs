@@ -61,7 +61,8 @@ impl AdminSocket {
         &self.path
     }
 
-    pub(super) fn listener(&self) -> io::Result<UnixListener> {
+    /// Returns a nonblocking handle to the socket.
+    pub fn listener(&self) -> io::Result<UnixListener> {
         let listener = self.listener.try_clone()?;
         listener.set_nonblocking(true)?;
         Ok(listener)

@@ -605,6 +605,15 @@ pub struct ReloadReport {
     /// The changed keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<KeyChange>,
+    /// Descriptions of the other parts that have taken effect on this node, such as the log level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub applied: Vec<String>,
+    /// The value that the status's `configuration` has once the change is in effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<String>,
+    /// Whether the file is older than the configuration in effect, so that it waits for all nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outdated: bool,
 }
 
 /// What a reload would do.

@@ -61,7 +61,7 @@ impl AdminSource for Source {
         Ok(admin::ReloadPreview::default())
     }
 
-    fn reload(&self) -> Result<ReloadReport, RequestError> {
+    fn reload(&self, _force: bool) -> Result<ReloadReport, RequestError> {
         Ok(ReloadReport { waits_for: vec!["b".into()], ..ReloadReport::default() })
     }
 
@@ -262,7 +262,7 @@ fn key_reload_needs_force_if_it_would_split_the_cluster() {
             other => panic!("{other:?}"),
         }
         assert_eq!(client.reload_keys(true).unwrap().keys, ["0badcafe"]);
-        assert_eq!(client.reload().unwrap().waits_for, ["b"]);
+        assert_eq!(client.reload(false).unwrap().waits_for, ["b"]);
     });
 }
 

@@ -14,15 +14,13 @@ use socket2::Socket;
 
 use crate::connectivity::{ConnectivityTest, Neighbor};
 use crate::neighbors::{self, Message, Neighbors};
-use crate::{Interface, Lease, Plan, Request, Status, Topology, forwarding, netlink};
+use crate::{Interface, Lease, LeaseServer, Plan, Request, Status, Topology, forwarding, netlink};
 
 /// The interval for rereading the topology and restoring deleted routes, and the longest one between announcements.
 const PERIOD: Duration = Duration::from_secs(1);
 const FIRST_REPEAT: Duration = Duration::from_millis(15);
 const COLD_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const ACTIVE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a switchover waits for the successor's announcement, which never arrives from another subnet.
-const SUCCESSOR_WAIT: Duration = Duration::from_millis(50);
 const RECENT_NEIGHBORS: usize = 4;
 
 /// Runs the agent until the node, which is connected to its standard input, has ended. `plan` is a [`Plan`] as JSON.
@@ -50,8 +48,10 @@ struct Agent {
     groups: Vec<Socket>,
     recent: VecDeque<Neighbor>,
     request: Request,
+    started: Instant,
+    lease: LeaseServer,
+    /// Present while the routes are installed.
     holding: Option<Holding>,
-    successor_due: Option<Instant>,
     test: Option<ConnectivityTest>,
     conflict: Option<(IpAddr, [u8; 6])>,
     saw_announcement: bool,
@@ -62,7 +62,6 @@ struct Agent {
 #[derive(Clone, Copy)]
 struct Holding {
     since: Instant,
-    expires: Instant,
     next_announcement: Instant,
 }
 
@@ -73,6 +72,8 @@ impl Agent {
         node.set_nonblocking(true)?;
         Ok(Agent {
             device: nix::net::if_::if_nametoindex(&*plan.device)?,
+            started: now,
+            lease: LeaseServer::new(plan.timeout.as_micros() as u64),
             plan,
             node,
             neighbors: Neighbors::open().context("cannot open a packet socket")?,
@@ -84,7 +85,6 @@ impl Agent {
             recent: VecDeque::new(),
             request: Request::default(),
             holding: None,
-            successor_due: None,
             test: None,
             conflict: None,
             next_period: now,
@@ -105,14 +105,18 @@ impl Agent {
                 self.add_routes()?;
             }
             let mut requests = [0; 1024 * Request::LEN];
-            match self.node.read(&mut requests).map(|len| requests[..len].last_chunk()) {
-                Ok(Some(latest)) => self.apply(now, Request::from_bytes(*latest))?,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                _ => return Ok(()),
-            }
-            if self.holding.is_some_and(|it| now >= it.expires) {
-                self.release(now)?;
-            }
+            let request =
+                match self.node.read(&mut requests).map(|len| requests[..len].last_chunk()) {
+                    Ok(Some(latest)) => Some(Request::from_bytes(*latest)),
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+                    _ => return Ok(()),
+                };
+            request.into_iter().for_each(|request| self.apply(now, request));
+            self.lease.poll(
+                (now - self.started).as_micros() as u64,
+                request.map(|request| request.lease),
+            );
+            self.follow_lease(now)?;
             self.neighbors.receive().iter().for_each(|message| self.handle(now, message));
             self.send_due(now);
             let status = self.take_status();
@@ -131,10 +135,10 @@ impl Agent {
 
     fn wait(&self) {
         let deadlines = [
-            self.holding.map(|it| it.expires.min(it.next_announcement)),
+            self.holding.map(|it| it.next_announcement),
             self.test.as_ref().map(|test| test.next_round),
             self.probe_interval().map(|_| self.next_probe),
-            self.successor_due,
+            self.lease.next_deadline_us().map(|at_us| self.started + Duration::from_micros(at_us)),
         ];
         let timeout =
             deadlines.into_iter().flatten().fold(self.next_period, Instant::min) - Instant::now();
@@ -174,7 +178,7 @@ impl Agent {
         self.plan.vips.iter().filter_map(|vip| Some((*vip, self.interface_of(*vip)?)))
     }
 
-    fn apply(&mut self, now: Instant, request: Request) -> anyhow::Result<()> {
+    fn apply(&mut self, now: Instant, request: Request) {
         if !request.tests_connectivity {
             self.test = None;
         } else if self.test.is_none() {
@@ -184,18 +188,18 @@ impl Agent {
             self.next_probe = now;
         }
         self.request = request;
-        let expires = now + self.plan.timeout;
-        match (request.lease, &mut self.holding) {
-            (Lease::Renew, Some(holding)) => holding.expires = expires,
-            (Lease::Renew, None) => {
-                self.holding = Some(Holding { since: now, expires, next_announcement: now });
+    }
+
+    fn follow_lease(&mut self, now: Instant) -> anyhow::Result<()> {
+        match (self.lease.is_held(), self.holding) {
+            (true, None) => {
+                self.holding = Some(Holding { since: now, next_announcement: now });
                 self.next_probe = now + ACTIVE_PROBE_INTERVAL;
-                self.add_routes()?;
+                self.add_routes()
             }
-            (Lease::Release, Some(_)) => self.release(now)?,
-            _ => {}
+            (false, Some(_)) => self.release(),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     fn add_routes(&self) -> anyhow::Result<()> {
@@ -210,8 +214,8 @@ impl Agent {
         Ok(())
     }
 
-    fn release(&mut self, now: Instant) -> anyhow::Result<()> {
-        (self.holding, self.successor_due) = (None, Some(now + SUCCESSOR_WAIT));
+    fn release(&mut self) -> anyhow::Result<()> {
+        self.holding = None;
         self.plan.vips.iter().try_for_each(|vip| {
             netlink::delete_route(self.device, *vip)
                 .with_context(|| format!("cannot withdraw the route to {vip}"))
@@ -223,7 +227,7 @@ impl Agent {
         let is_vip = |address: &IpAddr| self.interfaces.get(address) == Some(&on.index);
         let neighbor = (on.index, message.sender);
         if is_vip(&message.sender) {
-            self.successor_due = None;
+            self.lease.note_successor();
             // Without probes, only this reveals a primary whose heartbeats do not arrive.
             self.saw_announcement |= !self.plan.detects_conflicts
                 && !message.is_unicast
@@ -259,7 +263,6 @@ impl Agent {
     }
 
     fn send_due(&mut self, now: Instant) {
-        self.successor_due.take_if(|due| now >= *due);
         if let Some(holding) = self.holding.as_mut().filter(|it| now >= it.next_announcement) {
             holding.next_announcement =
                 now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
@@ -314,7 +317,7 @@ impl Agent {
         Status {
             serial: self.request.serial,
             holds_vips: self.holding.is_some(),
-            can_redirect: self.holding.is_none() && self.successor_due.is_none(),
+            can_redirect: self.lease.can_redirect(),
             has_carrier,
             is_connected: self
                 .test

@@ -15,6 +15,7 @@ mod attachment;
 mod connectivity;
 pub mod filters;
 mod forwarding;
+mod lease;
 mod neighbors;
 mod netlink;
 mod protocol;
@@ -27,6 +28,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 pub use attachment::Attachment;
 pub use forwarding::clean_up;
+pub use lease::{LeaseClient, LeaseServer};
 pub use netlink::policies::{PolicyEvents, ensure_plain_routing};
 pub use netlink::{Blackhole, GSO_MAX_SIZE};
 pub use protocol::{Lease, Peers, Plan, Request, Status};

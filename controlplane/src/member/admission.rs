@@ -17,6 +17,7 @@
 
 use contract::{Epoch, MAX_PEERS, PeerIndex, Report, Transfer};
 
+use crate::backoff::Backoff;
 use crate::events::{AbortReason, Event, SpareReason};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -25,9 +26,6 @@ use crate::register::Register;
 use super::change::Intent;
 use super::{Activity, Member, Partner, Partners, Phase, Serving};
 
-/// Backoff after the first failed attempt. It doubles with each further failure, up to `MAX_BACKOFF_US`.
-const INITIAL_BACKOFF_US: u64 = 1_000_000;
-const MAX_BACKOFF_US: u64 = 60_000_000;
 /// Removing a backup that was in sync for less than this time counts as another failed attempt.
 const MIN_STABLE_US: u64 = 10_000_000;
 /// Maximum time for a peer to react to its admission.
@@ -36,7 +34,7 @@ const ADMISSION_TIMEOUT_US: u64 = 2_000_000;
 /// Bookkeeping for this node's join attempts and those of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Joins {
-    retries: [Retry; MAX_PEERS],
+    retries: [Backoff; MAX_PEERS],
     /// The epoch of this node's most recent join attempt.
     last_attempt: Epoch,
     restored: bool,
@@ -54,30 +52,18 @@ impl Joins {
         if now_us.saturating_sub(backup.since_us) < MIN_STABLE_US {
             retry.record_failure(now_us);
         } else {
-            *retry = Retry::default();
+            *retry = Backoff::default();
         }
-    }
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-struct Retry {
-    not_before_us: u64,
-    failures: u32,
-}
-
-impl Retry {
-    fn record_failure(&mut self, now_us: u64) {
-        let backoff_us = INITIAL_BACKOFF_US << self.failures.min(16);
-        self.not_before_us = now_us + backoff_us.min(MAX_BACKOFF_US);
-        self.failures += 1;
     }
 }
 
 impl<R: Register> Member<R> {
     /// Admits a peer that can follow the log, if there is one. Called on an idle primary.
     pub(super) fn consider_admission(&mut self, now_us: u64, serving: Serving) {
-        let candidate =
-            self.preferred().find_map(|index| self.candidate(now_us, index, serving.backups));
+        let candidate = self
+            .placement
+            .preferred()
+            .find_map(|index| self.candidate(now_us, index, serving.backups));
         if let Some(partner) = candidate {
             self.propose(now_us, &serving.backups.ids(), Intent::Admit(partner));
         }
@@ -90,10 +76,10 @@ impl<R: Register> Member<R> {
         let idle = matches!(beat.state, NodeState::Spare | NodeState::Withdrawn);
         let eligible = idle
             && !beat.drained
-            && !self.has_selected(index)
+            && self.mandate.successor_at(index).is_none_or(|successor| !successor.restarts)
             && backups.get(index).is_none()
             && self.has_capacity_for(index, backups)
-            && now_us >= self.joins.retries[index.as_usize()].not_before_us
+            && self.joins.retries[index.as_usize()].is_due(now_us)
             && self.peers.differences(beat).is_empty();
         let partner = self.partner_at(index, self.register.view().epoch.next(), now_us)?;
         eligible.then_some(Partner { state_transferred: true, ..partner })
@@ -188,13 +174,14 @@ impl<R: Register> Member<R> {
 
     /// Starts joining if the primary has admitted this incarnation. Called on a spare.
     pub(super) fn consider_joining(&mut self, now_us: u64) {
-        if self.drained {
+        if self.mandate.drained {
             return;
         }
         let primary = self.peers.indices().find_map(|index| {
             let beat = self.peers[index].heartbeat().filter(|beat| admits_me(beat))?;
             let by_log = self.peers.differences(beat).is_empty();
-            let by_snapshot = self.peers.can_restore_snapshots(beat, self.is_selected_by(beat));
+            let by_snapshot =
+                self.peers.can_restore_snapshots(beat, self.peers.is_selected_by(beat));
             let compatible = by_log || beat.switching_over && by_snapshot;
             // Each attempt uses a new log. Skip an epoch that this node has already tried, even though the last
             // heartbeat of a dead primary still offers it.
@@ -240,7 +227,8 @@ impl<R: Register> Member<R> {
         if report.transfer == Transfer::Failed {
             self.become_spare(now_us, SpareReason::LogRejected);
         } else if ended {
-            let reason = if self.drained { SpareReason::Drained } else { SpareReason::NotAdmitted };
+            let reason =
+                if self.mandate.drained { SpareReason::Drained } else { SpareReason::NotAdmitted };
             self.become_spare(now_us, reason);
         }
     }

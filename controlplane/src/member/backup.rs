@@ -101,8 +101,6 @@ impl<R: Register> Member<R> {
         timeline.epoch_won_us = now_us;
         let silent_us = now_us.saturating_sub(timeline.last_heartbeat_us);
         self.takeover.reported = false;
-        // Cancel any drain, because no other node can serve now.
-        self.drained = false;
         self.quarantine = None;
         self.enter(now_us, Phase::Primary(Serving::default()));
         self.events.push(now_us, Event::TookOver { epoch, suspicion, silent_us });

@@ -17,24 +17,23 @@
 //! | Backup   | Primary  | takeover (the primary timed out on all paths or restarted), or switchover |
 //! |          | Spare    | the primary removed this node, or its state diverged |
 //!
-//! A drained node stays Spare until an operator undrains it.
+//! A drained node stays Spare, unless it is the last one that holds the state.
 //!
-//! [`Member::poll`] makes all decisions; [`Member::receive`] only records incoming messages. The rules for each phase
+//! [`Member::decide`] makes all decisions; [`Member::receive`] only records incoming messages. The rules for each phase
 //! are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`. `change.rs` handles register
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
 //! `isolation.rs` loss of the only network, `partners.rs` the nodes that share a log, and `holders.rs` the
-//! incarnations that may still hold connections. `reload.rs`, `reconfigure.rs`, `yielding.rs` and
-//! `new_register.rs` change the configuration.
+//! incarnations that may still hold connections. `new_register.rs` moves a pair to Raft, and `mandate.rs` follows the
+//! node's rollout.
 
 mod admission;
 mod backup;
 mod change;
-mod client_trust;
-mod commands;
 mod holders;
 mod isolation;
 mod lan;
 mod majority;
+mod mandate;
 mod new_register;
 mod partners;
 mod placement;
@@ -43,20 +42,16 @@ mod protection;
 mod quarantine;
 #[cfg(test)]
 mod quorum_tests;
-mod reconfigure;
-mod reload;
 mod startup;
 mod status;
 mod switchover;
 #[cfg(test)]
-mod tests;
-mod yielding;
+pub mod tests;
 
 use std::mem::discriminant;
 
 use contract::{
-    Directive, Epoch, GateMode, KeyRing, LinkSecrets, MAX_PEERS, Majority, Path, PeerIndex,
-    PeerLog, Report, Role, Votes,
+    Directive, Epoch, GateMode, MAX_PEERS, Majority, Path, PeerIndex, PeerLog, Report, Role, Votes,
 };
 
 use crate::config::{ConfigError, MemberConfig};
@@ -65,7 +60,7 @@ use crate::identity::{Identity, NodeId};
 use crate::message::{Body, Heartbeat, MessageError};
 use crate::node_state::NodeState;
 use crate::peers::Peers;
-use crate::register::{PairRegister, Register, RegisterKind};
+use crate::register::{Register, RegisterKind};
 use crate::status::SwitchoverBy;
 
 use admission::Joins;
@@ -75,14 +70,11 @@ use holders::Holders;
 use isolation::Isolation;
 use lan::Lan;
 use majority::MajorityState;
+pub(crate) use mandate::{Mandate, Standing, Successor};
 use partners::{Partner, Partners};
+use placement::Placement;
 use quarantine::Quarantine;
-use reconfigure::Reconfiguration;
-pub use reconfigure::{Need, PrimaryConfig};
-use reload::Reloads;
-pub use reload::{Offer, OfferMismatch, ReloadView};
 use switchover::{ActiveSwitchover, Switchovers};
-use yielding::Yield;
 
 /// Interval at which the register is polled while a change is pending, in µs.
 const REGISTER_POLL_US: u64 = 500;
@@ -91,7 +83,7 @@ const REGISTER_POLL_US: u64 = 500;
 ///
 /// Each component has private fields and is defined in the file that implements its rules.
 #[derive(Debug)]
-pub struct Member<R = PairRegister> {
+pub(crate) struct Member<R> {
     config: MemberConfig,
     me: NodeId,
     register: R,
@@ -100,8 +92,10 @@ pub struct Member<R = PairRegister> {
     phase_since_us: u64,
     /// When the role last changed. A primary also enters a new phase whenever its backups change.
     role_since_us: u64,
-    /// Whether an operator has drained this node.
-    drained: bool,
+    mandate: Mandate,
+    placement: Placement,
+    /// See [`Directive::settings`].
+    settings: u64,
     /// A change that the register has not decided yet. No other decision is made while it is pending.
     pending_change: Option<PendingChange>,
     quarantine: Option<Quarantine>,
@@ -112,10 +106,6 @@ pub struct Member<R = PairRegister> {
     /// When this node became ready for a cold start, and began to probe the VIPs.
     vip_probe_since_us: Option<u64>,
     majority: MajorityState,
-    reloads: Reloads,
-    reconfiguration: Reconfiguration,
-    yielding: Option<Yield>,
-    client_trust: Option<u64>,
     switchovers: Switchovers,
     takeover: Takeover,
     events: EventQueue,
@@ -191,26 +181,12 @@ impl Serving {
     }
 }
 
-impl Member<PairRegister> {
-    /// Creates the member for a newly started node of a pair.
-    ///
-    /// # Errors
-    /// Fails if the configuration is invalid.
-    pub fn new(
-        config: MemberConfig,
-        identity: Identity,
-        now_us: u64,
-    ) -> Result<Member, ConfigError> {
-        Member::with_register(config, identity, PairRegister::default(), now_us)
-    }
-}
-
 impl<R: Register> Member<R> {
     /// Creates the member for a newly started node whose views are stored in `register`.
     ///
     /// # Errors
     /// Fails if the configuration is invalid.
-    pub fn with_register(
+    pub fn new(
         config: MemberConfig,
         identity: Identity,
         register: R,
@@ -219,13 +195,15 @@ impl<R: Register> Member<R> {
         config.validate()?;
         Ok(Member {
             me: identity.id(),
+            placement: Placement::new(&identity, &config),
             peers: Peers::new(identity, &config, now_us),
             config,
             register,
             phase: Phase::Starting { unpaired_since_us: None },
             phase_since_us: now_us,
             role_since_us: now_us,
-            drained: false,
+            mandate: Mandate::default(),
+            settings: 0,
             pending_change: None,
             quarantine: None,
             holders: Holders::new(now_us),
@@ -234,10 +212,6 @@ impl<R: Register> Member<R> {
             isolation: Isolation::default(),
             vip_probe_since_us: None,
             majority: MajorityState::default(),
-            reloads: Reloads::default(),
-            reconfiguration: Reconfiguration::default(),
-            yielding: None,
-            client_trust: None,
             switchovers: Switchovers::default(),
             takeover: Takeover::default(),
             events: EventQueue::default(),
@@ -251,7 +225,7 @@ impl<R: Register> Member<R> {
         })
     }
 
-    /// Records a datagram received on `path`. The next [`Self::poll`] acts on it.
+    /// Records a datagram received on `path`. The next [`Self::decide`] acts on it.
     ///
     /// # Errors
     /// Fails if the datagram is rejected. It is then counted and has no other effect.
@@ -267,21 +241,13 @@ impl<R: Register> Member<R> {
         Ok(())
     }
 
-    /// Runs the state machine, sends due messages through `emit`, and returns the directive. Call this in every
-    /// iteration of the poll loop, after [`Self::receive`] and before transmitting anything.
-    ///
-    /// The call is cheap if nothing has changed.
-    pub fn poll(
-        &mut self,
-        now_us: u64,
-        report: &Report,
-        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
-    ) -> Directive {
+    /// Runs the state machine. Returns false if nothing has changed, and otherwise [`Self::publish`] must follow.
+    pub fn decide(&mut self, now_us: u64, report: &Report) -> bool {
         let gap_us = report.stalled_for_us.max(now_us.saturating_sub(self.last_poll.at_us));
         self.last_poll.at_us = now_us;
         self.dirty |= self.register.refresh();
         if self.can_skip_poll(now_us, gap_us, report) {
-            return self.last_poll.directive;
+            return false;
         }
         self.dirty = false;
         self.note_stall(now_us, gap_us);
@@ -313,15 +279,22 @@ impl<R: Register> Member<R> {
                 self.consider_joining(now_us);
             }
         }
-        self.consider_reload(now_us);
-        self.reconfigure(now_us);
+        true
+    }
+
+    /// Sends the due messages through `emit`, and updates the directive.
+    pub fn publish(
+        &mut self,
+        now_us: u64,
+        report: &Report,
+        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
+    ) {
         self.peers.note_paths(now_us, &mut self.events);
         self.peers.choose_links(now_us, report);
         self.send(now_us, emit);
         self.last_poll.directive = self.build_directive(now_us);
         let others_us = self.register_deadline_us().min(self.carrier_deadline_us());
         self.last_poll.wake_us = self.peers.deadline_us(now_us).min(others_us);
-        self.last_poll.directive
     }
 
     fn can_skip_poll(&mut self, now_us: u64, gap_us: u64, report: &Report) -> bool {
@@ -363,7 +336,8 @@ impl<R: Register> Member<R> {
             Phase::Backup(primary)
                 if !view.has(self.me) || view.primary != Some(primary.id) && !is_named_primary =>
             {
-                let reason = if self.drained { SpareReason::Drained } else { SpareReason::Removed };
+                let reason =
+                    if self.mandate.drained { SpareReason::Drained } else { SpareReason::Removed };
                 self.become_spare(now_us, reason);
             }
             Phase::Starting { .. } if self.pending_change.is_none() => {
@@ -436,18 +410,26 @@ impl<R: Register> Member<R> {
             probe_lan: self.should_probe_lan(now_us),
             vip_probe_interval_us: self.vip_probe_interval_us(now_us),
             majority,
-            settings: self.reloads.current,
+            settings: self.settings,
             converts_to,
             primary: self.serving_peer(now_us),
-            differs: self.differs_from_a_peer(now_us),
-            yields_to: self.reconfiguration.yields_to,
         }
     }
 
     fn log_with(&self, partner: Partner, required: bool, votes: Votes) -> PeerLog {
         let peer = &self.peers[partner.index];
         let beat = peer.heartbeat().filter(|_| peer.id() == Some(partner.id));
-        partner.log(peer.link(), required, votes, self.peers.exchanges.applies(partner.index, beat))
+        PeerLog {
+            epoch: partner.log,
+            incarnation: partner.id.incarnation,
+            workers: partner.workers,
+            link: peer.link(),
+            required,
+            carries_state: partner.state_transferred,
+            votes,
+            forward_secret: self.peers.exchanges.applies(partner.index, beat),
+            revision: beat.and_then(|beat| beat.fields).map_or(0, |fields| fields.log_revision),
+        }
     }
 
     /// Returns the first epoch of the log that this node writes for `peer`, whether that log carries a state transfer,
@@ -505,7 +487,7 @@ impl<R: Register> Member<R> {
                 self.peers.transmit(now_us, to, self.config.paths(), heartbeat, emit);
             }
         }
-        self.peers.send_manifests(now_us, |which| self.reloads.manifest(which), emit);
+        self.peers.send_manifests(now_us, emit);
         self.peers.send_commands(now_us, emit);
     }
 
@@ -524,12 +506,12 @@ impl<R: Register> Member<R> {
             lagging_links: peer.lagging_links(now_us),
             lan: self.local_lan_state(),
             restored: self.joins.is_restored(),
-            drained: self.drained,
+            drained: self.mandate.drained,
             frozen: self.is_frozen(),
             log,
             admitting,
             switching_over,
-            selects: self.selects(to),
+            selects: self.mandate.successor_at(to).is_some_and(|successor| successor.is_approved),
             register: peer.reads_extensions().then(|| self.register.kind()),
             lacks_voters: peer.reads_extensions() && !self.register.is_redundant(),
             keys: identity.keys.ids().collect(),
@@ -542,13 +524,16 @@ impl<R: Register> Member<R> {
             content_digest: *content.digest(),
             view: self.register.view().clone(),
             key_exchange: self.peers.exchanges.step_for(to, peer.introduced()),
-            offered: self.offered_to(to),
-            client_trust: self.client_trust_for(to),
+            offered: self
+                .conversion_target(to)
+                .or(self.mandate.offered.filter(|_| self.peers.reads_offers(to))),
+            client_trust: self.peers.client_trust.filter(|_| peer.reads_extensions()),
+            fields: Some(self.mandate.fields),
         }
     }
 
     /// Returns the time of the next timer-driven action, in microseconds. A datagram or a new report may require an
-    /// earlier call to [`Self::poll`].
+    /// earlier call to [`Self::decide`].
     #[must_use]
     pub fn next_deadline_us(&self) -> u64 {
         if self.dirty { self.last_poll.at_us } else { self.last_poll.wake_us }
@@ -559,21 +544,22 @@ impl<R: Register> Member<R> {
         self.pending_change.as_ref().map_or(u64::MAX, |_| self.last_poll.at_us + REGISTER_POLL_US)
     }
 
-    /// Replaces the keys. The first key is used for encryption, and all keys are accepted for decryption.
-    pub fn change_keys(&mut self, keys: KeyRing) {
-        self.peers.change_keys(keys);
+    pub fn peers(&self) -> &Peers {
+        &self.peers
     }
 
-    /// Supplies the randomness for key exchanges. Call this before the first poll, even without `forward_secrecy`,
-    /// because a peer may request an exchange. `seed` must be secret, and must not be used for any other member.
-    pub fn seed_key_exchange(&mut self, seed: &[u8; 32]) {
-        self.peers.exchanges.seed(seed);
+    pub fn peers_mut(&mut self) -> &mut Peers {
+        &mut self.peers
     }
 
-    /// Returns the secrets for the logs that the directive marks as [`PeerLog::forward_secret`].
-    #[must_use]
-    pub fn link_secrets(&self) -> &LinkSecrets {
-        self.peers.exchanges.secrets()
+    /// Like [`Self::peers_mut`], for a change that the next poll must act on.
+    pub fn wake(&mut self) -> &mut Peers {
+        self.dirty = true;
+        &mut self.peers
+    }
+
+    pub fn log(&mut self, now_us: u64, event: Event) {
+        self.events.push(now_us, event);
     }
 
     /// Removes and returns the oldest queued event and its timestamp.

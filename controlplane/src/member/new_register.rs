@@ -1,6 +1,6 @@
 //! Moves a running pair to a Raft register, so that the two registers never elect different primaries.
 //!
-//! An incarnation uses one register for its whole life. The move is a [change by switchover](super::reconfigure):
+//! An incarnation uses one register for its whole life. The move is a [change by switchover](crate::rollout):
 //!
 //! 1. One node restarts with the *new* register, which has no view yet. It copies the views of its peer.
 //! 2. The primary switches over to it. That is the pair's last view, and it lists only the successor, which therefore
@@ -13,7 +13,6 @@
 
 use contract::PeerIndex;
 
-use crate::message::Heartbeat;
 use crate::register::{Register, RegisterKind};
 
 use super::Member;
@@ -65,13 +64,5 @@ impl<R: Register> Member<R> {
     pub(super) fn has_left_the_pair(&self, index: PeerIndex) -> bool {
         let kind = self.peers[index].heartbeat().and_then(|beat| beat.register);
         (self.register.kind(), kind) == (RegisterKind::Pair, Some(RegisterKind::New))
-    }
-
-    /// Returns whether the sender of `beat` would accept this node's views.
-    pub(super) fn can_pass_view_to(&self, beat: &Heartbeat) -> bool {
-        match self.register.kind() {
-            RegisterKind::Pair => beat.register != Some(RegisterKind::Binding),
-            _ => beat.register != Some(RegisterKind::Pair),
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! The nodes that share a log with this one.
 
 use arrayvec::ArrayVec;
-use contract::{Epoch, Link, MAX_PEERS, PeerIndex, PeerLog, Votes};
+use contract::{Epoch, MAX_PEERS, PeerIndex};
 
 use crate::events::Removal;
 use crate::identity::{NodeId, NodeName};
@@ -18,22 +18,6 @@ pub(super) struct Partner {
     pub state_transferred: bool,
     /// When the node became a partner in its current role.
     pub since_us: u64,
-}
-
-impl Partner {
-    /// Returns this partner's entry for the directive.
-    pub fn log(&self, link: Link, required: bool, votes: Votes, forward_secret: bool) -> PeerLog {
-        PeerLog {
-            epoch: self.log,
-            incarnation: self.id.incarnation,
-            workers: self.workers,
-            link,
-            required,
-            carries_state: self.state_transferred,
-            votes,
-            forward_secret,
-        }
-    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -9,8 +9,9 @@
 use arrayvec::ArrayVec;
 use contract::{MAX_PEERS, PeerIndex};
 
+use crate::config::MemberConfig;
 use crate::events::Event;
-use crate::identity::NodeName;
+use crate::identity::{Identity, NodeName};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::Register;
@@ -30,76 +31,75 @@ pub(super) struct Failback {
     attempted_us: u64,
 }
 
+/// The order of the nodes in one group.
+#[derive(Debug)]
+pub(super) struct Placement {
+    /// The peers in the order in which they are chosen as backups.
+    order: ArrayVec<PeerIndex, MAX_PEERS>,
+    /// The number of peers that precede this node.
+    position: usize,
+    /// `None` if the cluster has only one group.
+    pub home: Option<NodeName>,
+    pub max_backups: usize,
+}
+
+impl Placement {
+    pub fn new(identity: &Identity, config: &MemberConfig) -> Placement {
+        let mut names = Vec::from_iter(identity.peers.iter().copied().chain([identity.name]));
+        names.sort_unstable();
+        names.rotate_left(usize::from(config.group) % (identity.peers.len() + 1));
+        let position = |name: NodeName| names.iter().take_while(|other| **other != name).count();
+        let mut order: ArrayVec<_, MAX_PEERS> =
+            PeerIndex::all().take(identity.peers.len()).collect();
+        let home = (config.groups > 1).then_some(names[0]);
+        if home.is_some() {
+            order.sort_unstable_by_key(|index| position(identity.peers[index.as_usize()]));
+        }
+        let max_backups =
+            config.copies.map_or(MAX_PEERS, |copies| usize::from(copies).saturating_sub(1));
+        Placement { order, position: position(identity.name), home, max_backups }
+    }
+
+    pub fn preferred(&self) -> impl Iterator<Item = PeerIndex> {
+        self.order.iter().copied()
+    }
+
+    /// Returns whether this node comes before the peer, or `None` if the cluster has only one group.
+    pub fn precedes(&self, index: PeerIndex) -> Option<bool> {
+        self.home.map(|_| self.order[self.position..].contains(&index))
+    }
+}
+
 impl<R: Register> Member<R> {
-    fn has_groups(&self) -> bool {
-        self.config.groups > 1
-    }
-
-    fn names(&self) -> impl Iterator<Item = NodeName> {
-        self.peers.iter().map(|peer| peer.name).chain([self.me.name])
-    }
-
-    /// Returns a node's position in this group's order. The home node is at position 0.
-    fn position(&self, name: NodeName) -> usize {
-        let (nodes, before) =
-            (self.names().count(), self.names().filter(|other| *other < name).count());
-        (before + nodes - usize::from(self.config.group) % nodes) % nodes
-    }
-
-    /// Returns the group's home node, or `None` if the cluster has only one group.
-    pub(super) fn home(&self) -> Option<NodeName> {
-        self.names().find(|name| self.has_groups() && self.position(*name) == 0)
-    }
-
-    /// Returns whether this node becomes primary if it starts at the same time as the peer.
-    pub(super) fn wins_startup(&self, index: PeerIndex, beat: &Heartbeat) -> bool {
-        match self.has_groups() {
-            true => self.position(self.me.name) < self.position(self.peers[index].name),
-            false => self.peers.outranks(index, beat),
-        }
-    }
-
-    /// Returns the peers in the order in which they are chosen as backups.
-    pub(super) fn preferred(&self) -> impl Iterator<Item = PeerIndex> {
-        let mut indices: ArrayVec<_, MAX_PEERS> = self.peers.indices().collect();
-        if self.has_groups() {
-            indices.sort_unstable_by_key(|index| self.position(self.peers[*index].name));
-        }
-        indices.into_iter()
-    }
-
-    pub(super) fn max_backups(&self) -> usize {
-        self.config.copies.map_or(MAX_PEERS, |copies| usize::from(copies).saturating_sub(1))
-    }
-
     /// Returns whether the `copies` limit allows the peer to join. With failback enabled, the home node can always
     /// join, because the switchover to it removes the other backups.
     pub(super) fn has_capacity_for(&self, index: PeerIndex, backups: Partners) -> bool {
-        let is_home =
-            self.config.home_after_us.is_some() && self.home() == Some(self.peers[index].name);
-        backups.iter().count() < self.max_backups()
+        let is_home = self.config.home_after_us.is_some()
+            && self.placement.home == Some(self.peers[index].name);
+        backups.iter().count() < self.placement.max_backups
             || is_home
-            || self.last_poll.report.yields_to == Some(index)
+            || self.mandate.successor_at(index).is_some()
     }
 
     /// Returns whether this node is spare only because the group already has enough copies.
-    pub(super) fn is_standby(&self, now_us: u64) -> bool {
+    pub fn is_standby(&self, now_us: u64) -> bool {
         let is_compatible_primary = |(_, beat): (_, &Heartbeat)| {
             beat.state == NodeState::Primary && self.peers.differences(beat).is_empty()
         };
         let view = self.register.view();
-        let is_full = self.config.copies.is_some() && view.in_sync.len() > self.max_backups();
+        let is_full =
+            self.config.copies.is_some() && view.in_sync.len() > self.placement.max_backups;
         let is_listed = view.in_sync.iter().any(|node| node.name == self.me.name);
         matches!(self.phase, Phase::Spare(_))
             && is_full
             && !is_listed
-            && !self.drained
+            && !self.mandate.drained
             && self.peers.reachable(now_us).any(is_compatible_primary)
     }
 
     /// Starts a switchover to the home node once it has been healthy for long enough. Returns whether it started one.
     pub(super) fn try_failback(&mut self, now_us: u64, serving: Serving) -> bool {
-        let (Some(after_us), Some(name)) = (self.config.home_after_us, self.home()) else {
+        let (Some(after_us), Some(name)) = (self.config.home_after_us, self.placement.home) else {
             return false;
         };
         let Some(home) = serving.backups.iter().find(|backup| backup.id.name == name) else {
@@ -133,7 +133,7 @@ impl<R: Register> Member<R> {
 
     /// Returns the value for [`Directive::primary`](contract::Directive::primary), preferring the newest view.
     pub(super) fn serving_peer(&self, now_us: u64) -> Option<PeerIndex> {
-        if !self.has_groups() || matches!(self.phase, Phase::Primary(_)) {
+        if self.placement.home.is_none() || matches!(self.phase, Phase::Primary(_)) {
             return None;
         }
         let primaries =
@@ -142,15 +142,5 @@ impl<R: Register> Member<R> {
         // During a switchover there is briefly no primary. Keep forwarding to the previous one, which buffers the
         // traffic.
         newest.or(self.last_poll.directive.primary)
-    }
-
-    /// Returns the value for [`Directive::differs`](contract::Directive::differs).
-    pub(super) fn differs_from_a_peer(&self, now_us: u64) -> bool {
-        self.has_groups()
-            && !self.state().holds_service()
-            && self
-                .peers
-                .reachable(now_us)
-                .any(|(_, beat)| !self.peers.differences(beat).is_empty())
     }
 }

@@ -30,8 +30,7 @@ impl<R: Register> Member<R> {
         match serving.activity {
             Activity::Idle
                 if self.try_lan_switchover(now_us, serving)
-                    || self.try_conversion(now_us, serving)
-                    || self.try_yield(now_us, serving)
+                    || self.try_mandated_switchover(now_us, serving)
                     || self.try_failback(now_us, serving) => {}
             Activity::Idle => self.consider_admission(now_us, serving),
             Activity::Admitting { partner, gated } => {

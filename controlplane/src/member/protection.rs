@@ -9,18 +9,17 @@ use super::Member;
 impl<R: Register> Member<R> {
     /// Returns what could prevent a takeover. Every in-sync node is examined, so that the result is valid on any node.
     pub(super) fn takeover_obstacle(&self, now_us: u64) -> Option<String> {
-        if self.expects_restart() {
-            return Some("a node is about to restart with the new configuration".into());
-        }
         let describe = |node: &NodeId| Some(format!("{node} {}", self.defect_of(now_us, *node)?));
         self.register.view().in_sync.iter().find_map(describe)
     }
 
     fn defect_of(&self, now_us: u64, node: NodeId) -> Option<&'static str> {
         let (is_redundant, lan, is_changing) = match self.peers.index_of(node.name) {
-            None => {
-                (self.register.is_redundant(), self.lan.state, self.drained || self.is_frozen())
-            }
+            None => (
+                self.register.is_redundant(),
+                self.lan.state,
+                self.mandate.drained || self.is_frozen(),
+            ),
             Some(index) if !self.peers.is_fully_reachable(index, now_us) => {
                 return Some("is unreachable on the link or the LAN");
             }

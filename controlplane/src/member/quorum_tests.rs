@@ -178,7 +178,7 @@ fn old_primary_accepts_view_of_reloaded_successor() {
     world.run_ms(200);
     let (config, content) = (Manifest::new("reloaded\n"), Manifest::new(""));
     let offer = Offer::new(config, content);
-    world.members[B].as_mut().unwrap().offer(world.now_us, offer);
+    world.reload(B, offer);
     world.run_ms(10);
     assert!(world.happened(B, |e| *e == Event::Reloaded));
     world.cut.fill(NONE);
@@ -274,7 +274,7 @@ fn restarted_node_waits_for_possible_state_holder() {
 fn key_mismatch_is_reported_instead_of_advising_to_drop_the_connections() {
     let mut world = World::formed(2);
     world.members[A] = None;
-    world.member_mut(B).change_keys(KeyRing::single("lab", b"other"));
+    world.member_mut(B).change_keys(&KeyRing::single("lab", b"other"));
     world.start(A, 7);
     world.run_ms(10 * LONE_START_MS);
     assert!(world.reason(A).contains("key it does not have"), "{}", world.reason(A));

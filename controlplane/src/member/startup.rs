@@ -1,5 +1,7 @@
 //! Choosing a role at startup: form a pair with a newly started peer, serve alone, or become a spare.
 
+use std::cmp::Ordering;
+
 use contract::PeerIndex;
 
 use crate::events::{Event, Removal, SpareReason};
@@ -24,10 +26,13 @@ impl<R: Register> Member<R> {
         unpaired_since_us: Option<u64>,
         probe_since_us: u64,
     ) {
+        if self.mandate.drained {
+            return self.become_spare(now_us, SpareReason::Drained);
+        }
         let mut holders =
             self.peers.reachable(now_us).filter(|(_, beat)| beat.state.holds_service());
         let differs = |beat: &Heartbeat| {
-            !self.peers.differences(beat).is_empty() && !self.can_align_with(beat)
+            !self.peers.differences(beat).is_empty() && !self.peers.can_align_with(beat)
         };
         let holder_differs = holders.next().map(|(_, beat)| differs(beat));
         drop(holders);
@@ -36,7 +41,7 @@ impl<R: Register> Member<R> {
             self.become_spare(now_us, if differs { refused } else { SpareReason::PeerServing });
             return;
         }
-        if self.last_poll.report.first_group_differs || self.awaits_other_register() {
+        if self.mandate.defers_start || self.awaits_other_register() {
             return;
         }
         if self.awaits_holder() {
@@ -96,13 +101,17 @@ impl<R: Register> Member<R> {
                 partner.filter(|_| compatible && self.peers.is_fully_reachable(index, now_us))
             {
                 ready = ready.with(partner);
-                first &= self.wins_startup(index, beat);
+                first &= self
+                    .placement
+                    .precedes(index)
+                    .unwrap_or_else(|| self.peers.outranks(index, beat));
             }
         }
         (
-            self.preferred()
+            self.placement
+                .preferred()
                 .filter_map(|index| ready.get(index))
-                .take(self.max_backups())
+                .take(self.placement.max_backups)
                 .collect(),
             first,
         )
@@ -119,9 +128,14 @@ impl<R: Register> Member<R> {
         let has_precedence = |index, beat: &Heartbeat| {
             // In a pair, a peer with a pending lone start is fencing this node and will serve afterwards.
             let is_fencing = beat.pending && !self.register.is_binding();
+            // The newer configuration wins.
+            let own = self.mandate.fields.version.rank();
+            let order =
+                beat.fields.map_or(Ordering::Equal, |fields| own.cmp(&fields.version.rank()));
+            let outranks = order.is_gt() || order.is_eq() && self.peers.outranks(index, beat);
             beat.state != NodeState::Starting
                 || self.has_left_the_pair(index)
-                || self.peers.outranks(index, beat) && !is_fencing
+                || outranks && !is_fencing
         };
         let has_precedence =
             self.peers.reachable(now_us).all(|(index, beat)| has_precedence(index, beat));
@@ -170,7 +184,7 @@ impl<R: Register> Member<R> {
         // The peer may serve under another register.
         let is_served =
             self.peers.reachable(now_us).any(|(_, beat)| beat.state == NodeState::Primary);
-        no_holder && !is_served && !self.drained
+        no_holder && !is_served && !self.mandate.drained
     }
 
     /// Returns whether all peers are reachable and newly started. If so, the state is lost, and the nodes can form a

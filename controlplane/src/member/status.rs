@@ -1,14 +1,14 @@
 //! Builds the member status shown to operators.
 
-use contract::{Directive, GateMode, Link, Path, PeerIndex, Role};
+use contract::{Directive, GateMode, Role};
 
 use crate::events::awaits_holder;
+use crate::fields::FileState;
 use crate::identity::NodeId;
-use crate::message::{Heartbeat, VERSION as CONTROL_VERSION};
 use crate::node_state::NodeState;
 use crate::peers::Peer;
 use crate::register::Register;
-use crate::status::{Gate, MemberCounters, MemberStatus, PathStatus, PeerStatus, Versions};
+use crate::status::{Gate, MemberCounters, MemberStatus};
 
 use super::{Activity, Member, Phase, Serving};
 
@@ -16,7 +16,7 @@ const UNKNOWN_KEY: &str =
     "this node is receiving messages on the link that use a key it does not have";
 
 impl<R: Register> Member<R> {
-    #[must_use]
+    /// Returns the status without the parts that the rollout adds.
     pub fn status(&self, now_us: u64) -> MemberStatus {
         let view = self.register.view();
         let state = match self.state() {
@@ -39,6 +39,7 @@ impl<R: Register> Member<R> {
             since_us: self.role_since_us,
             reason: self.reason(now_us),
             refused: matches!(self.phase, Phase::Spare(crate::events::SpareReason::Refused)),
+            awaits_upgrade: matches!(self.phase, Phase::Spare(_)) && self.awaits_upgrade(now_us),
             gate,
             silent,
             lan: self.lan.state,
@@ -47,13 +48,21 @@ impl<R: Register> Member<R> {
             in_sync: in_sync.iter().map(ToString::to_string).collect(),
             pair_in_sync,
             takeover_obstacle: self.takeover_obstacle(now_us).filter(|_| pair_in_sync || standby),
-            peers: self.peers.indices().map(|index| self.peer_status(now_us, index)).collect(),
+            peers: self
+                .peers
+                .indices()
+                .map(|index| self.peers.status(now_us, index, view))
+                .collect(),
             keys: self.peers.identity().keys.ids().map(|key| key.to_string()).collect(),
             takeover: self.takeover.timeline().filter(|_| matches!(self.phase, Phase::Primary(_))),
             switchover: self.switchovers.last.clone(),
-            drained: self.drained,
-            reload: self.reload_status(),
-            home: self.home().map(|name| name.to_string()),
+            drained: self.mandate.drained,
+            restarting: false,
+            configuration: None,
+            file: FileState::InEffect,
+            reload_error: None,
+            reload: None,
+            home: self.placement.home.map(|name| name.to_string()),
             standby,
             refusals: self.peers.refusals(),
             counters: MemberCounters {
@@ -104,21 +113,11 @@ impl<R: Register> Member<R> {
                 false => self.possible_holder().map(awaits_holder),
             };
         }
-        if let (Phase::Spare(_), Some(obstacle)) = (self.phase, self.following_obstacle()) {
-            return Some(format!(
-                "cannot run the primary's configuration: {obstacle}; fix that, then run `holdfast reload`"
-            ));
-        }
-        if let Some(failure) = self.yielding.as_ref().and_then(|it| it.failure.as_ref()) {
-            return Some(format!(
-                "cannot switch over to the configuration of group 0: {failure}; fix that or undo the change, then reload"
-            ));
-        }
         let text = match self.phase {
             _ if self.quarantine.is_some() => {
                 "in quarantine after a local stall; waiting for the peer to respond"
             }
-            Phase::Starting { .. } if self.last_poll.report.first_group_differs => {
+            Phase::Starting { .. } if self.mandate.defers_start => {
                 "waiting because this node does not match a peer: see group 0"
             }
             Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
@@ -145,10 +144,10 @@ impl<R: Register> Member<R> {
             Phase::Spare(_) if self.is_standby(now_us) => {
                 "on standby: the group already has enough copies"
             }
-            Phase::Spare(_) if !self.drained && self.expects_to_align() => {
+            Phase::Spare(_) if !self.mandate.drained && self.expects_to_align() => {
                 "the configuration differs from the primary's; waiting to switch over or restart"
             }
-            Phase::Spare(_) if !self.drained && self.awaits_upgrade(now_us) => {
+            Phase::Spare(_) if !self.mandate.drained && self.awaits_upgrade(now_us) => {
                 "the primary runs another release; continue to restart one node at a time"
             }
             Phase::Spare(reason) => reason.description(),
@@ -157,47 +156,11 @@ impl<R: Register> Member<R> {
     }
 
     fn awaits_upgrade(&self, now_us: u64) -> bool {
-        self.peers.reachable(now_us).any(|(_, beat)| {
+        self.peers.reachable(now_us).any(|(index, beat)| {
             beat.state == NodeState::Primary
+                && self.peers.is_fully_reachable(index, now_us)
                 && beat.log_version != self.peers.identity().log_version
                 && self.peers.can_restore_snapshots(beat, false)
         })
-    }
-
-    fn peer_status(&self, now_us: u64, index: PeerIndex) -> PeerStatus {
-        let peer = &self.peers[index];
-        let path = |path: Path| {
-            let detector = peer.detector(path);
-            PathStatus {
-                heard: peer.is_up(path, now_us),
-                last_heard_us_ago: detector
-                    .last_seen_us()
-                    .map(|at_us| now_us.saturating_sub(at_us)),
-                timeout_us: detector.timeout_us(),
-            }
-        };
-        let (id, beat) = (peer.id(), peer.heartbeat());
-        let second = peer.links().find(|link| *link == Link::Second);
-        let keys = |beat: &Heartbeat| beat.keys.iter().map(ToString::to_string).collect();
-        PeerStatus {
-            name: peer.name.to_string(),
-            incarnation: id.map(|id| id.incarnation.to_string()),
-            state: beat.map(|beat| format!("{:?}", beat.state).to_lowercase()),
-            drained: beat.is_some_and(|beat| beat.drained),
-            versions: beat.map(|beat| Versions {
-                control: CONTROL_VERSION.into(),
-                link: beat.link_version,
-                log: beat.log_version,
-                snapshot: beat.snapshot_version,
-            }),
-            in_sync: id.is_some_and(|id| self.register.view().has(id)),
-            keys: beat.map(keys).unwrap_or_default(),
-            link: path(Path::Link(Link::First)),
-            second_link: second.map(|link| path(Path::Link(link))),
-            active_link: 1 + peer.link() as u8,
-            lan: path(Path::Lan),
-            client_trust_differs: self.client_trust_differs(now_us, index),
-            lan_state: beat.map(|beat| beat.lan).unwrap_or_default(),
-        }
     }
 }

@@ -1,5 +1,4 @@
-//! Switchover, in which the primary passes the service to a peer without loss, and drain, which takes a node out of the
-//! in-sync set for maintenance.
+//! Switchover, in which the primary passes the service to a peer without loss.
 //!
 //! | primary | successor |
 //! |---|---|
@@ -20,19 +19,21 @@
 //!
 //! A peer with a different log version cannot follow the log. It receives the state as snapshots while the service is
 //! paused, so connections survive an upgrade between releases with compatible snapshots. The same applies to a peer that
-//! runs a [new configuration](super::reconfigure).
+//! runs a [new configuration](crate::rollout).
 //!
 //! The new view normally contains the old primary, as its proposer. If that node cannot follow the successor's log, it
 //! becomes spare, and the successor removes it with a second change before it starts serving.
 
 use contract::{Epoch, PeerIndex, Report, Transfer};
 
+use crate::backoff::Backoff;
 use crate::events::{AbortReason, Event, SpareReason};
-use crate::identity::{NodeId, NodeName};
+use crate::fields::RestartStage::{Queued, Restarting, Yielding};
+use crate::identity::{NodeId, NodeName, number_of};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::Register;
-use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
+use crate::role_command::{Accepted, RoleCommandError};
 use crate::status::{SwitchoverBy, SwitchoverStatus};
 use crate::timeline::Timeline;
 
@@ -86,57 +87,54 @@ pub(super) struct Switchovers {
     pub attempts: u32,
     pub last: Option<SwitchoverStatus>,
     pub failback: Failback,
+    /// Delays the next switchover that the mandate requires, because each attempt can pause clients.
+    pub backoff: Backoff,
+    /// See [`Member::take_failed_conversion`].
+    pub failed_conversion: Option<(u64, &'static str)>,
     /// The time and epoch of the last completed switchover away from this node.
     last_completed: Option<(u64, Epoch)>,
 }
 
 impl<R: Register> Member<R> {
-    /// Starts executing an operator's command. [`Self::status`] reports the outcome.
-    ///
-    /// # Errors
-    /// Fails without changing anything if the command is invalid or cannot be executed now.
-    pub fn command(
-        &mut self,
-        now_us: u64,
-        command: &RoleCommand,
-    ) -> Result<Accepted, RoleCommandError> {
-        let accepted = match command {
-            RoleCommand::Switchover { to } => {
-                let known =
-                    to.is_none_or(|to| to == self.me.name || self.peers.index_of(to).is_some());
-                if let Some(node) = to.filter(|_| !known) {
-                    return Err(RoleCommandError::UnknownNode { node });
-                }
-                if to.is_some() && *to == self.register.view().primary_name() {
-                    return Ok(Accepted::NothingToDo);
-                }
-                self.switch_over(now_us, *to)?
-            }
-            RoleCommand::Drain => self.drain(now_us)?,
-            RoleCommand::Undrain => self.undrain(now_us),
-        };
-        self.dirty = true;
-        Ok(accepted)
-    }
-
-    fn switch_over(
+    /// Starts the switchover that an operator has requested, or fails without changing anything.
+    pub fn switch_over(
         &mut self,
         now_us: u64,
         to: Option<NodeName>,
     ) -> Result<Accepted, RoleCommandError> {
+        if let Some(node) =
+            to.filter(|to| *to != self.me.name && self.peers.index_of(*to).is_none())
+        {
+            return Err(RoleCommandError::UnknownNode { node });
+        }
+        let primary = self.register.view().primary_name();
         let serving = match self.phase {
+            _ if to.is_some() && to == primary => return Ok(Accepted::NothingToDo),
             Phase::Primary(serving) => serving,
             Phase::Starting { .. } | Phase::Forming(_) => return Err(RoleCommandError::Busy),
             Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => {
-                let primary = self.register.view().primary_name();
                 return Err(RoleCommandError::NotPrimary { primary });
             }
         };
         let (partner, by) = self.successor(now_us, serving, to)?;
-        if self.pending_change.is_some() || !matches!(serving.activity, Activity::Idle) {
-            return Err(RoleCommandError::Busy);
-        }
+        self.dirty = true;
         Ok(Accepted::Began { attempt: self.start_switchover(now_us, serving, partner, by) })
+    }
+
+    /// Checks whether this member could leave its group now. A backup keeps its state until the primary has removed it,
+    /// since a switchover to it may be in progress.
+    pub fn can_leave(&self, now_us: u64) -> Result<(), RoleCommandError> {
+        match self.phase {
+            Phase::Primary(Serving { activity: Activity::SwitchingOver(_), .. })
+                if self.mandate.drained =>
+            {
+                Ok(())
+            }
+            Phase::Primary(serving) => self.successor(now_us, serving, None).map(drop),
+            Phase::Forming(_) => Err(RoleCommandError::Busy),
+            Phase::Starting { .. } if self.pending_change.is_some() => Err(RoleCommandError::Busy),
+            _ => Ok(()),
+        }
     }
 
     /// Starts a switchover to `partner` and returns the attempt number.
@@ -166,7 +164,7 @@ impl<R: Register> Member<R> {
     }
 
     /// Selects the next primary: the requested node, or else the first node that can serve.
-    fn successor(
+    pub(super) fn successor(
         &self,
         now_us: u64,
         serving: Serving,
@@ -175,15 +173,14 @@ impl<R: Register> Member<R> {
         let wanted = |index: &PeerIndex| to.is_none_or(|to| to == self.peers[*index].name);
         let in_sync = |index: &PeerIndex| serving.backups.get(*index).is_some();
         let (backups, others): (Vec<_>, Vec<_>) =
-            self.preferred().filter(wanted).partition(in_sync);
+            self.placement.preferred().filter(wanted).partition(in_sync);
+        let is_idle = self.pending_change.is_none() && matches!(serving.activity, Activity::Idle);
         let mut refused = None;
         for index in backups.into_iter().chain(others) {
             match self.can_serve(now_us, serving, index) {
-                Ok(successor) => return Ok(successor),
-                // A state transfer is running, so the command may succeed later.
-                Err(error @ (RoleCommandError::Busy | RoleCommandError::PeerNotInSync { .. })) => {
-                    refused = Some(error);
-                }
+                Ok(successor) if is_idle => return Ok(successor),
+                Ok(_) => return Err(RoleCommandError::Busy),
+                Err(error) if error.code().0.is_transient() => refused = Some(error),
                 Err(error) => drop(refused.get_or_insert(error)),
             }
         }
@@ -202,10 +199,12 @@ impl<R: Register> Member<R> {
         let (link_up, lan_up) = self.peers.two_way_paths(index, now_us);
         // If the LAN path between the two nodes is down, the peer's own LAN connection must be known to work.
         let lan = lan_up || backup.is_some() && self.peer_lan_works(index);
-        if backup.is_none()
+        let is_leaving = link_up
+            && matches!(self.peers[index].restart_stage(now_us), Yielding | Queued | Restarting);
+        let is_returning = backup.is_none()
             && self.awaits_restart_of(now_us, index)
-            && !(link_up && lan && self.conversion_for(index).is_some())
-        {
+            && !(link_up && lan && self.conversion_target(index).is_some());
+        if is_leaving || is_returning {
             return Err(RoleCommandError::PeerNotInSync { peer });
         }
         if self.quarantine.is_some() || !link_up || !lan {
@@ -225,7 +224,7 @@ impl<R: Register> Member<R> {
             SwitchoverBy::Log => (partner, Stage::CatchingUp),
             SwitchoverBy::Snapshot => (Partner { since_us: now_us, ..partner }, Stage::Quiescing),
         };
-        let converts_to = self.conversion_for(partner.index);
+        let converts_to = self.conversion_target(partner.index).map(number_of);
         let (since_us, decided) = (now_us, None);
         let switchover = ActiveSwitchover { partner, by, stage, since_us, decided, converts_to };
         // The offer may have changed while the register was deciding.
@@ -258,7 +257,7 @@ impl<R: Register> Member<R> {
         if !idle || differences.is_empty() {
             return Err(RoleCommandError::PeerNotInSync { peer: name });
         }
-        if !self.peers.can_restore_snapshots(beat, self.conversion_for(index).is_some()) {
+        if !self.peers.can_restore_snapshots(beat, self.conversion_target(index).is_some()) {
             let differences = differences.iter().map(ToString::to_string).collect();
             return Err(RoleCommandError::PeerIncompatible { peer: name, differences });
         }
@@ -383,12 +382,8 @@ impl<R: Register> Member<R> {
                     None => ("the state transfer timed out", true),
                 };
                 self.note_failure(now_us, partner.id, reason);
-                if is_final
-                    && converts
-                    && switchover.converts_to == self.conversion_for(partner.index)
-                {
-                    self.fail_conversion(now_us, reason.into());
-                }
+                self.switchovers.failed_conversion =
+                    switchover.converts_to.zip(is_final.then_some(reason));
             }
         }
         self.abort_switchover(now_us, switchover);
@@ -410,7 +405,7 @@ impl<R: Register> Member<R> {
         if let Some(last) = &mut self.switchovers.last {
             last.failed = Some(reason.to_owned());
         }
-        self.drained = false;
+        self.switchovers.backoff.record_failure(now_us);
         self.events.push(now_us, Event::SwitchoverFailed { to: to.name, reason });
     }
 
@@ -488,7 +483,6 @@ impl<R: Register> Member<R> {
         });
 
         self.lan.start_hold_down(now_us);
-        self.drained = false;
         self.enter(now_us, Phase::Primary(Serving { backups, activity: Activity::Idle }));
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
     }
@@ -512,41 +506,5 @@ impl<R: Register> Member<R> {
         if let Some(last) = self.switchovers.last.as_mut().filter(|_| serves) {
             last.peer_serves_us.get_or_insert(now_us);
         }
-    }
-
-    #[must_use]
-    pub fn is_drained(&self) -> bool {
-        self.drained
-    }
-
-    /// Drains this node. It keeps its state until the primary has removed it, since a switchover to it may be in
-    /// progress.
-    fn drain(&mut self, now_us: u64) -> Result<Accepted, RoleCommandError> {
-        if self.drained {
-            return Ok(Accepted::NothingToDo);
-        }
-        let accepted = match self.phase {
-            Phase::Starting { .. } | Phase::Forming(_) => return Err(RoleCommandError::Busy),
-            Phase::Primary(_) => self.switch_over(now_us, None)?,
-            Phase::Backup(_) | Phase::Joining(_) | Phase::Spare(_) => Accepted::Done,
-        };
-        self.drained = true;
-        if self.need().is_some() {
-            // The node restarts at once, and its peers should know that this is planned.
-            self.peers.expedite_heartbeat(now_us);
-        }
-        self.events.push(now_us, Event::Drained);
-        Ok(accepted)
-    }
-
-    pub(super) fn undrain(&mut self, now_us: u64) -> Accepted {
-        if !std::mem::take(&mut self.drained) {
-            return Accepted::NothingToDo;
-        }
-        self.events.push(now_us, Event::Undrained);
-        if matches!(self.phase, Phase::Spare(SpareReason::Drained)) {
-            self.become_spare(now_us, SpareReason::PeerServing);
-        }
-        Accepted::Done
     }
 }

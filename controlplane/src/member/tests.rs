@@ -6,7 +6,7 @@ use contract::{
     PeerLog, Report, Role, Transfer, Votes,
 };
 
-use super::Member;
+use crate::Node;
 use crate::config::MemberConfig;
 use crate::events::{Difference, Event, Removal, Severity, SpareReason};
 use crate::identity::{Identity, NodeName};
@@ -23,7 +23,6 @@ mod host;
 mod lan;
 mod links;
 mod rejoin;
-mod reload;
 mod switchover;
 pub mod world;
 
@@ -304,6 +303,7 @@ fn stalled_primary_is_silent_until_peer_responds() {
         carries_state: false,
         votes: Votes::steady(true),
         forward_secret: false,
+        revision: 1,
     };
     let logs = [Some(log), None, None];
     let expected =
@@ -315,9 +315,9 @@ fn stalled_primary_is_silent_until_peer_responds() {
 #[test]
 fn replayed_foreign_and_stale_datagrams_are_rejected() {
     let mut pair = World::formed_pair();
-    let stale = Member::new(MemberConfig::default(), identity("a", 1), 0).map(|mut member| {
+    let stale = Node::of_pair(MemberConfig::default(), identity("a", 1), 0).map(|mut member| {
         let mut sent = Vec::new();
-        member.poll(0, &Report::default(), &mut |_, _, bytes: &[u8]| sent.push(bytes.to_vec()));
+        member.poll(0, 0, &Report::default(), &mut |_, _, bytes: &[u8]| sent.push(bytes.to_vec()));
         sent.remove(0)
     });
     let stale = stale.unwrap();
@@ -326,25 +326,25 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
     let (_, own) = next_from(&mut pair, 1);
     pair.run_ms(10);
     let b = pair.member_mut(1);
-    assert_eq!(b.receive(now_us, path, &recorded), Err(MessageError::Replayed));
-    assert_eq!(b.receive(now_us, path, &own), Err(MessageError::Reflected));
+    assert_eq!(b.receive(now_us, 0, path, &recorded), Err(MessageError::Replayed));
+    assert_eq!(b.receive(now_us, 0, path, &own), Err(MessageError::Reflected));
     let mut other = identity("c", 9);
     other.peers = ArrayVec::from_iter([NodeName::new("b").unwrap()]);
-    let mut outsider = Member::new(MemberConfig::default(), other, 0).unwrap();
-    outsider.poll(0, &Report::default(), &mut |path, _, bytes: &[u8]| {
-        let refused = b.receive(now_us, path, bytes);
+    let mut outsider = Node::of_pair(MemberConfig::default(), other, 0).unwrap();
+    outsider.poll(0, 0, &Report::default(), &mut |path, _, bytes: &[u8]| {
+        let refused = b.receive(now_us, 0, path, bytes);
         assert!(matches!(refused, Err(MessageError::UnknownNode(_))));
     });
-    assert_eq!(b.receive(now_us, Path::Lan, b"garbage"), Err(MessageError::Malformed));
+    assert_eq!(b.receive(now_us, 0, Path::Lan, b"garbage"), Err(MessageError::Malformed));
     // Once a new incarnation of the primary is seen, messages from the previous one are rejected.
     pair.start_with(0, MemberConfig::default(), identity("a", 7), now_us);
     pair.run_ms(20);
     let b = pair.member_mut(1);
     assert_eq!(
-        b.receive(now_us, Path::Link(Link::First), &stale),
+        b.receive(now_us, 0, Path::Link(Link::First), &stale),
         Err(MessageError::StaleIncarnation)
     );
-    let counters = b.status(now_us).counters;
+    let counters = b.status(now_us, 0).counters;
     assert_eq!((counters.strangers, counters.malformed, counters.former_run), (2, 1, 1));
 }
 
@@ -352,10 +352,10 @@ fn replayed_foreign_and_stale_datagrams_are_rejected() {
 fn late_datagram_does_not_revive_old_incarnation() {
     let mut pair = World::pair(None, Some(identity("b", 2)));
     let (path, introduction) = next_from(&mut pair, 1);
-    let mut earlier = Member::new(MemberConfig::default(), identity("a", 1), 0).unwrap();
-    earlier.receive(pair.now_us, path, &introduction).unwrap();
+    let mut earlier = Node::of_pair(MemberConfig::default(), identity("a", 1), 0).unwrap();
+    earlier.receive(pair.now_us, 0, path, &introduction).unwrap();
     let mut late = Vec::new();
-    earlier.poll(pair.now_us, &Report::default(), &mut |_, _, bytes: &[u8]| {
+    earlier.poll(pair.now_us, 0, &Report::default(), &mut |_, _, bytes: &[u8]| {
         late.push(bytes.to_vec());
     });
     // The delayed datagrams are addressed to b's current incarnation. Node a restarts before they arrive.
@@ -363,7 +363,7 @@ fn late_datagram_does_not_revive_old_incarnation() {
     pair.run_ms(50);
     assert_eq!(pair.role(1), Role::Backup);
     for datagram in &late {
-        pair.members[1].as_mut().unwrap().receive(pair.now_us, path, datagram).unwrap();
+        pair.members[1].as_mut().unwrap().receive(pair.now_us, 0, path, datagram).unwrap();
         pair.run_ms(200);
         assert_eq!(pair.roles(), (CONFIRMED, Role::Backup));
     }
@@ -420,7 +420,7 @@ fn key_mismatch_prevents_pairing_and_lone_start() {
         let logged = logged.filter(|e| matches!(e, Event::Intrusion { key: Some(_), .. })).count();
         assert_eq!(logged, 1, "expected one event for all rejected datagrams");
     }
-    pair.member_mut(0).change_keys(KeyRing::single("lab", b"other"));
+    pair.member_mut(0).change_keys(&KeyRing::single("lab", b"other"));
     pair.run_ms(50);
     assert_eq!(pair.role(0), CONFIRMED, "the nodes should pair once their keys match");
     assert_eq!(pair.role(1), Role::Backup);
@@ -432,7 +432,7 @@ fn rolling_key_rotation_loses_no_heartbeats() {
     let mut pair = World::formed_pair();
     for keys in [ring(&[b"secret", b"new"]), ring(&[b"new", b"secret"]), ring(&[b"new"])] {
         for node in [0, 1] {
-            pair.member_mut(node).change_keys(keys.clone());
+            pair.member_mut(node).change_keys(&keys);
             pair.run_ms(100);
         }
     }

@@ -3,8 +3,8 @@
 use contract::{Path, PeerIndex};
 
 use crate::events::{Event, EventQueue};
-use crate::manifest::Manifest;
-use crate::message::{Body, Datagram, Heartbeat, ManifestKind, Message, MessageError};
+use crate::message::{Body, CHUNK_BYTES, Datagram, Heartbeat, ManifestKind, Message, MessageError};
+use crate::node_state::NodeState;
 
 use super::peer::SenderKind;
 use super::{ManifestFetch, Peers, fetch};
@@ -145,18 +145,15 @@ impl Peers {
     }
 
     /// Sends the manifest chunks that peers requested, and this node's own chunk requests.
-    pub fn send_manifests(
-        &mut self,
-        now_us: u64,
-        other: impl Fn(ManifestKind) -> Option<Manifest>,
-        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
-    ) {
+    pub fn send_manifests(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {
         for (to, path, kind, chunk) in std::mem::take(&mut self.responses) {
             let [config, content] = self.identity.manifests_for(self[to].log_version());
             let manifest = match kind {
                 ManifestKind::Config => Some(config.clone()),
                 ManifestKind::Content => Some(content.clone()),
-                _ => other(kind),
+                ManifestKind::OfferedConfig => self.offered.clone().map(|[config, _]| config),
+                ManifestKind::OfferedContent => self.offered.clone().map(|[_, content]| content),
+                ManifestKind::Source => self.identity.source.clone(),
             };
             if let Some(body) =
                 manifest.as_ref().and_then(|text| fetch::chunk_response(kind, text, chunk))
@@ -171,6 +168,18 @@ impl Peers {
                 self.transmit(now_us, to, self.config.paths(), body, emit);
             }
         }
+    }
+
+    /// Queues a command for the primary. Returns false if it is too long, or no reachable primary runs this release.
+    pub fn send_command(&mut self, now_us: u64, text: Vec<u8>) -> bool {
+        let primaries = self.reachable(now_us).filter(|(_, beat)| beat.state == NodeState::Primary);
+        // The previous release would log this message as an intrusion.
+        let primary = primaries.max_by_key(|(_, beat)| beat.view.epoch).filter(|(_, beat)| {
+            beat.log_version == self.identity.log_version && text.len() <= CHUNK_BYTES
+        });
+        let Some((to, _)) = primary else { return false };
+        self.commands.send(now_us, to, text);
+        true
     }
 
     pub fn send_commands(&mut self, now_us: u64, emit: &mut impl FnMut(Path, PeerIndex, &[u8])) {

@@ -9,6 +9,7 @@ mod intrusions;
 mod links;
 mod messages;
 mod peer;
+mod status;
 
 use std::ops::Index;
 
@@ -17,9 +18,10 @@ use contract::{KeyRing, MAX_PEERS, Path, PeerIndex, Report};
 
 use crate::config::MemberConfig;
 use crate::events::{Difference, Event, EventQueue};
-use crate::identity::{Identity, LegacyManifests, NodeId, NodeName};
+use crate::identity::{Identity, NodeId, NodeName};
 use crate::manifest::Manifest;
-use crate::message::{Heartbeat, ManifestKind};
+use crate::message::{HAS_FIELDS, Heartbeat, ManifestKind};
+use crate::rollout::Offer;
 use crate::status::MemberCounters;
 
 pub use commands::CommandId;
@@ -31,11 +33,17 @@ pub use peer::Peer;
 
 /// Maximum number of manifest chunks sent in one poll.
 const MAX_RESPONSES: usize = 4;
+/// Older nodes neither share their configuration nor read portable snapshots.
+const FIRST_LOG_VERSION_WITH_SOURCE: u16 = 7;
 
 #[derive(Debug)]
 pub struct Peers {
     config: MemberConfig,
     identity: Identity,
+    /// The manifests of this node's offer, which peers fetch if their own differs.
+    pub offered: Option<[Manifest; 2]>,
+    /// See [`Heartbeat::client_trust`].
+    pub client_trust: Option<u64>,
     peers: ArrayVec<Peer, MAX_PEERS>,
     /// When any peer, known or not, was last seen. Initially this node's start time.
     last_seen_us: u64,
@@ -72,6 +80,8 @@ impl Peers {
             peers: identity.peers.iter().map(|name| Peer::new(*name, config)).collect(),
             config: config.clone(),
             identity,
+            offered: None,
+            client_trust: None,
             last_seen_us: now_us,
             unknown_key_us: None,
             stall_end_us: now_us,
@@ -82,7 +92,7 @@ impl Peers {
             commands: Commands::default(),
             exchanges: Exchanges::new(config.forward_secrecy),
             intrusions: Intrusions::default(),
-            seq: 0,
+            seq: HAS_FIELDS,
             last_heartbeat_us: 0,
             next_heartbeat_us: now_us,
             counters: MemberCounters::default(),
@@ -93,21 +103,26 @@ impl Peers {
         &self.identity
     }
 
-    pub fn change_keys(&mut self, keys: KeyRing) {
-        self.identity.keys = keys.for_group(self.config.group);
+    pub fn change_keys(&mut self, keys: &KeyRing) {
+        self.identity.keys = keys.clone().for_group(self.config.group);
     }
 
     /// Replaces the manifests after a reload. Earlier comparisons with peers are discarded, as their results may
     /// change.
-    pub fn change_manifests(
-        &mut self,
-        config: Manifest,
-        content: Manifest,
-        older: Vec<LegacyManifests>,
-    ) {
-        (self.identity.config, self.identity.content, self.identity.older) =
-            (config, content, older);
+    pub fn change_manifests(&mut self, offer: &Offer) {
+        let Offer { config, content, older, source, .. } = offer.clone();
+        self.identity = Identity { config, content, older, source, ..self.identity.clone() };
         self.clear_refusals();
+    }
+
+    pub fn change_source(&mut self, source: Option<Manifest>) {
+        self.identity.source = source;
+    }
+
+    /// Makes this node send the heartbeats of a release without tagged fields.
+    #[cfg(test)]
+    pub fn omit_fields(&mut self) {
+        self.seq &= !HAS_FIELDS;
     }
 
     pub fn counters(&self) -> MemberCounters {
@@ -195,6 +210,28 @@ impl Peers {
     /// Returns whether this node wins a tie against the peer. The higher priority wins, then the smaller name.
     pub fn outranks(&self, index: PeerIndex, beat: &Heartbeat) -> bool {
         (self.config.priority, self[index].name) > (beat.priority, self.identity.name)
+    }
+
+    /// Returns whether this node and the sender of `beat` can exchange their configurations.
+    pub fn can_exchange_source(&self, beat: &Heartbeat) -> bool {
+        self.identity.source.is_some() && beat.log_version >= FIRST_LOG_VERSION_WITH_SOURCE
+    }
+
+    /// Returns whether the sender of `beat` has another configuration, and the node without state can adopt it.
+    pub fn can_align_with(&self, beat: &Heartbeat) -> bool {
+        let [config, _] = self.identity.manifests_for(Some(beat.log_version));
+        self.can_exchange_source(beat) && beat.config_digest != *config.digest()
+    }
+
+    /// Returns whether the sender of `beat` is about to switch over to the configuration that this node runs.
+    pub fn is_selected_by(&self, beat: &Heartbeat) -> bool {
+        beat.selects && beat.offered == Some(self.identity.digests())
+    }
+
+    /// Returns whether the peer accepts an offer in a heartbeat. Only the oldest releases lack reloads.
+    pub fn reads_offers(&self, index: PeerIndex) -> bool {
+        let oldest = self.identity.older.first().map_or(0, |older| older.log_version);
+        self[index].log_version().is_some_and(|log| log > oldest)
     }
 
     /// Returns the differences that prevent this node from pairing with the peer.

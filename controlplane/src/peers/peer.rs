@@ -4,6 +4,7 @@ use arrayvec::ArrayVec;
 use contract::{Incarnation, Link, MAX_LINKS, Path};
 
 use crate::config::MemberConfig;
+use crate::fields::RestartStage;
 use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
 
@@ -12,6 +13,7 @@ use super::links::{Delays, LinkSelector, max_lag_us};
 
 /// Number of previous incarnations to remember, because their datagrams may still be in flight.
 const MAX_STALE_INCARNATIONS: usize = 16;
+const RESTART_US: u64 = 20_000_000;
 
 /// A peer, tracked across all of its incarnations.
 #[derive(Debug)]
@@ -202,6 +204,13 @@ impl Peer {
     /// Returns whether the current incarnation was last seen drained, so that its exit is expected.
     pub fn is_drained(&self) -> bool {
         self.heartbeat().is_some_and(|beat| beat.drained)
+    }
+
+    /// Returns the stage that the peer last reported, unless it has been unresponsive for longer than a restart takes.
+    pub fn restart_stage(&self, now_us: u64) -> RestartStage {
+        let is_recent = self.last_seen_us().is_some_and(|seen_us| now_us <= seen_us + RESTART_US);
+        let fields = self.heartbeat().and_then(|beat| beat.fields).filter(|_| is_recent);
+        fields.unwrap_or_default().restart
     }
 
     /// Returns when the current incarnation was first seen.

@@ -67,6 +67,11 @@ impl RegisterKind {
     pub fn from_number(number: u8) -> Option<RegisterKind> {
         [Self::Pair, Self::New, Self::Binding].into_iter().find(|kind| *kind as u8 == number)
     }
+
+    /// Returns whether a peer with the register `other` would accept the views of this one.
+    pub(crate) fn is_accepted_by(self, other: Option<RegisterKind>) -> bool {
+        other != Some(if self == Self::Pair { Self::Binding } else { Self::Pair })
+    }
 }
 
 /// A member's interface to the register. No method blocks.

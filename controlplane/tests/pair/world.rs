@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use arrayvec::ArrayVec;
 use contract::{Directive, Epoch, GateMode, Incarnation, KeyRing, Path, Role};
 use controlplane::{
-    AnyRegister, Identity, Manifest, Member, MemberConfig, NodeName, PairRegister, RoleCommand,
+    AnyRegister, History, Identity, Manifest, MemberConfig, NodeName, PairRegister, RoleCommand,
     View,
 };
 use random::Random;
@@ -57,7 +57,7 @@ pub enum Fault {
 
 /// A simulated process. Its state is modeled as a count of logged inputs.
 pub struct Node {
-    member: Member<AnyRegister>,
+    member: controlplane::Node<AnyRegister>,
     pub incarnation: Incarnation,
     clock: Clock,
     pub directive: Directive,
@@ -241,6 +241,7 @@ impl World {
             keys: KeyRing::single("sim", b""),
             config: Manifest::new("shards = 4\n"),
             content: Manifest::new(""),
+            source: None,
             log_version: self.log_versions[side as usize],
             link_version: 1,
             snapshot_version: 1,
@@ -256,12 +257,14 @@ impl World {
             store.drift(side as usize, drift_ppm);
         }
         let config = self.config.clone();
-        let member = Member::with_register(config, identity, register, self.now_us).unwrap();
+        let member =
+            controlplane::Node::new(config, identity, [register], History::default(), self.now_us)
+                .unwrap();
         let state = self.checker.history.begin(Epoch::default());
         self.trace.push(format!("{} start {side:?}", self.now_us));
         self.checker.started(side);
         self.nodes[side as usize] = Some(Node {
-            directive: member.directive(),
+            directive: member.directive(0),
             member,
             incarnation,
             clock,
@@ -364,7 +367,7 @@ impl World {
 
     pub fn role_since_us(&self, side: Side) -> u64 {
         let node = self.node(side);
-        node.member.status(node.last_poll_us).since_us
+        node.member.status(node.last_poll_us, 0).since_us
     }
 
     pub fn silent(&self, side: Side) -> bool {
@@ -382,7 +385,7 @@ impl World {
         if let Some(node) = &mut self.nodes[side as usize]
             && node.paused_until_us <= now_us
         {
-            let response = node.member.command(node.clock.read(now_us), &command);
+            let response = node.member.command(node.clock.read(now_us), command);
             self.trace.push(format!("{now_us} {side:?}: {command:?}: {response:?}"));
         }
     }
@@ -583,10 +586,10 @@ impl World {
         let report = node.report(now_us);
         node.last_poll_us = now_us;
         let before = node.directive;
-        node.directive = node.member.poll(now_us, &report, &mut |path, _, bytes| {
+        node.directive = node.member.poll(now_us, 0, &report, &mut |path, _, bytes| {
             out.push((path, Payload::Control(bytes.to_vec())));
         });
-        while let Some((_, event)) = node.member.next_event() {
+        while let Some((_, event)) = node.member.next_event(0) {
             self.trace.push(format!("{} {side:?}: {event}", self.now_us));
         }
         self.check_roles(side, before.role);

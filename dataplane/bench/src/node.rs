@@ -165,11 +165,12 @@ impl Node for Engine {
 pub struct StubControl(Rc<Cell<Directive>>);
 
 impl ControlPlane for StubControl {
-    fn receive(&mut self, _now_us: u64, _path: Path, _datagram: &[u8]) {}
+    fn receive(&mut self, _now_us: u64, _group: usize, _path: Path, _datagram: &[u8]) {}
 
     fn poll(
         &mut self,
         _: u64,
+        _: usize,
         _: &Report,
         _: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
@@ -230,12 +231,13 @@ impl BenchNode {
             carries_state: false,
             votes: Votes::NONE,
             forward_secret: false,
+            revision: 1,
         };
         let logs = [peer.map(Incarnation).map(log), None, None];
         let directive = Directive { epoch, role, logs, ..Directive::SPARE };
         let config = node_config(index, size, protection);
         let control = StubControl(Rc::new(Cell::new(directive)));
-        let built = build(config, shares.collect(), [control.clone()]);
+        let built = build(config, shares.collect(), control.clone());
         let Workers { workers, queries, .. } = built.expect("every worker has its own queues");
         BenchNode { workers, queries, control, lan, link }
     }

@@ -35,7 +35,7 @@ use crate::nic::Nic;
 use crate::query::{self, Query};
 use crate::replica::Replica;
 use crate::replica::handshakes::Handshakes;
-use crate::worker::Worker;
+use crate::worker::{FRAMES_PER_RECEIVE, Worker};
 
 /// Transmit queue capacity in frames, on top of the frames that the gate may release at once.
 const QUEUE_FRAMES: usize = 1024;
@@ -100,17 +100,16 @@ pub enum BuildError {
     },
 }
 
-/// Builds one worker per element of `shares`. Workers that have NIC queues must come first. `control_planes` must yield
-/// one control plane per group.
+/// Builds one worker per element of `shares`. Workers that have NIC queues must come first.
 ///
 /// # Errors
 /// Returns a [`BuildError`] if the shares or the addresses are not valid for the node.
 pub fn build<N: Nic, S: ControlPlane>(
     node: WorkerConfig,
     shares: Vec<Shares<N>>,
-    control_planes: impl IntoIterator<Item = S>,
+    control_plane: S,
 ) -> Result<Workers<N, S>, BuildError> {
-    build_on(&[], node, shares, control_planes)
+    build_on(&[], node, shares, control_plane)
 }
 
 /// Like [`build`], but allocates each worker's memory while running on its element of `cores`. Linux places a page on
@@ -122,7 +121,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
     cores: &[u16],
     mut node: WorkerConfig,
     shares: Vec<Shares<N>>,
-    control_planes: impl IntoIterator<Item = S>,
+    control_plane: S,
 ) -> Result<Workers<N, S>, BuildError> {
     let workers = u16::try_from(shares.len()).unwrap_or(u16::MAX);
     if !(1..=1024).contains(&workers) {
@@ -184,6 +183,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             node: Arc::clone(&node),
             ports: Ports { lan, links: links.collect(), links_idle: true },
             rings,
+            control_frames: Vec::with_capacity(FRAMES_PER_RECEIVE),
             handoffs_left: false,
             periods: 0,
             silent: true,
@@ -198,8 +198,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
     }
     let wakers: Arc<[Waker]> = (0..workers).map(|_| Waker::default()).collect();
     let mut queries = Vec::new();
-    for ((group, config), control_plane) in (0..).zip(&configs).zip(control_planes) {
-        let mut control_plane = Some(control_plane);
+    for (group, config) in (0..).zip(&configs) {
         let ledger = Arc::new(engine::ledger::Ledger::new(&config.shard));
         let shared = Mailbox::all(workers, config.shard.shards)
             .into_iter()
@@ -208,13 +207,17 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             let _on_core = cores.get(usize::from(io.index)).and_then(|core| OnCore::enter(*core));
             let (sender, receiver) = query::channel();
             let replica = Replica::new(group, config.clone(), mailbox, Arc::clone(&ledger), io);
-            groups.push(Group::new(replica, control_plane.take(), receiver, unserved, io));
+            groups.push(Group::new(replica, receiver, unserved, io));
             queries.push(WakingSender::new(sender, &wakers[usize::from(io.index)]));
         }
     }
+    let mut control_plane = Some(control_plane);
     let finish = |(io, groups): (_, Vec<_>)| {
         let (handshakes, runner) = Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor)));
-        (Worker::new(io, groups.into(), handshakes, Arc::clone(&wakers)), runner)
+        (
+            Worker::new(io, groups.into(), control_plane.take(), handshakes, Arc::clone(&wakers)),
+            runner,
+        )
     };
     let (workers, handshakes) = parts.into_iter().map(finish).unzip();
     Ok(Workers { workers, handshakes, queries, events, ends })

@@ -4,22 +4,23 @@ use engine::addr::Addr;
 use engine::wire::ethernet::Mac;
 use replication::{Directive, LinkSecrets, MAX_PEERS, Path, PeerIndex, Report};
 
-/// Determines the node's role. The main worker polls it in every iteration, so it must not block.
+/// Determines the node's role in each group. The main worker polls it in every iteration, so it must not block.
 pub trait ControlPlane {
     /// Handles a datagram received on the control port.
-    fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]);
+    fn receive(&mut self, now_us: u64, group: usize, path: Path, datagram: &[u8]);
 
     /// Processes timers and `report`, passes datagrams for peers to `emit`, and returns the directive that now applies.
-    /// Called before the worker transmits anything in the current iteration.
+    /// Called for each group in order, before the worker transmits anything in the current iteration.
     fn poll(
         &mut self,
         now_us: u64,
+        group: usize,
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive;
 
     /// Returns the secrets for the logs that need one. A log whose secret is missing is never transmitted.
-    fn link_secrets(&self) -> &LinkSecrets {
+    fn link_secrets(&self, _group: usize) -> &LinkSecrets {
         static NONE: LinkSecrets = [const { None }; MAX_PEERS];
         &NONE
     }

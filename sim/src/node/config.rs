@@ -37,6 +37,7 @@ pub(super) fn identity(
         keys: keys(misconfig),
         config: manifest(Misconfig::Configuration, &machine.source()),
         content: manifest(Misconfig::Content, ""),
+        source: machine.sizing.map(|_| Manifest::new(machine.source())),
         log_version: LOG_VERSION,
         link_version: frame::VERSION.into(),
         snapshot_version: SNAPSHOT_VERSION,

@@ -1,10 +1,11 @@
 //! A simulated node: the production workers, replication and control plane, running on simulated NICs and a simulated
 //! clock.
 
+mod agent;
 mod config;
+mod control;
 mod handshakes;
 mod kernel;
-mod member;
 pub mod nic;
 pub mod offloads;
 mod reload;
@@ -15,7 +16,7 @@ use std::cell::{OnceCell, Ref};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use controlplane::{AnyRegister, Manifest, Member, MemberConfig, Offer, RoleCommand, View};
+use controlplane::{AnyRegister, History, Node, View};
 use crossbeam::channel::{Receiver, TryRecvError, bounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
@@ -28,11 +29,13 @@ use crate::net;
 use crate::plan::misconfig::Misconfig;
 use crate::plan::{MAX_NODES, Machine};
 use crate::time::{DriftingClock, MS, US};
+use agent::Agent;
 pub use config::member_config;
 use config::{config, identity};
+pub use control::Reply;
+use control::{Control, Shared};
 use handshakes::HandshakeThread;
 use kernel::Kernel;
-use member::{LocalMember, MemberView};
 use nic::{NicHandle, SimNic};
 use trigger::{Point, Trigger};
 
@@ -51,16 +54,13 @@ const RESPONSE_LOOPS: u32 = 70;
 /// One incarnation of a node, from process start to exit.
 #[derive(Debug)]
 pub struct Process {
-    workers: Vec<Worker<SimNic, LocalMember>>,
+    workers: Vec<Worker<SimNic, Control>>,
     handshakes: Vec<HandshakeThread>,
     queries: Vec<WakingSender<Query>>,
     events: Receiver<worker::events::Stamped>,
-    /// One member per group.
-    members: Vec<MemberView>,
-    /// A pending reload, with one receipt per worker that is signaled once the worker has the settings.
-    reload: Option<(Offer, Vec<Receiver<()>>)>,
-    /// The source of each configuration that the process has loaded, with its number, starting with the initial one.
-    loaded: Vec<(u64, String)>,
+    control: Rc<Shared>,
+    /// Each configuration that the process has loaded, with its number, starting with the initial one.
+    loaded: Vec<(u64, Machine)>,
     pub sizing: Option<u8>,
     acceptor: Arc<Acceptor>,
     kernel: Option<Kernel>,
@@ -133,7 +133,7 @@ impl Process {
     pub fn start(
         now_ns: u64,
         machine: &Machine,
-        registers: Vec<AnyRegister>,
+        (registers, history): (Vec<AnyRegister>, History),
         clock: DriftingClock,
         id: u64,
         misconfig: Option<Misconfig>,
@@ -157,25 +157,18 @@ impl Process {
         };
         let mut shares: Vec<_> = (1..machine.workers).map(without_queues).collect();
         shares.insert(0, Shares { lan, links: links.into_iter().collect() });
-        let (planes, members): (Vec<_>, _) = (0..)
-            .zip(registers)
-            .map(|(group, register)| {
-                let (config, identity) = (
-                    MemberConfig { group, ..machine.resized_member() },
-                    identity(machine, incarnation, misconfig),
-                );
-                let mut member =
-                    Member::with_register(config, identity, register, clock_us(clock, now_ns))
-                        .expect("the plan's timing should be valid");
-                let mut seed = [group; 32];
-                seed[..8].copy_from_slice(&id.to_le_bytes());
-                member.seed_key_exchange(&seed);
-                if machine.sizing.is_some() {
-                    member.share_source(Manifest::new(machine.source()));
-                }
-                LocalMember::new(member, Rc::clone(&trigger))
-            })
-            .unzip();
+        let (member, identity) =
+            (machine.resized_member(), identity(machine, incarnation, misconfig));
+        let agent =
+            member.shared_path.then(|| Agent::new(member.detection_timeout_us, 20 << (id % 7)));
+        let mut node = Node::new(member, identity, registers, history, clock_us(clock, now_ns))
+            .expect("the plan's timing should be valid");
+        for group in 0..node.groups() {
+            let mut seed = [group as u8; 32];
+            seed[..8].copy_from_slice(&id.to_le_bytes());
+            node.seed_key_exchange(group, &seed);
+        }
+        let (plane, control) = Control::new(node, agent, Rc::clone(&trigger));
         let acceptor = Arc::new(Acceptor::new(crate::crypto::environment()));
         let mut config = config(machine, incarnation, misconfig, &acceptor);
         let records = machine.offloaded_per_shard * usize::from(config.groups[0].shard.shards);
@@ -183,7 +176,7 @@ impl Process {
             (records > 0).then(|| Kernel::new(records, config.detection_timeout_us * US, id));
         config.flow_cache = kernel.as_ref().map(|kernel| Arc::clone(&kernel.cache));
         let built =
-            build(config, shares, planes).expect("the plan's node configuration should be valid");
+            build(config, shares, plane).expect("the plan's node configuration should be valid");
         Process {
             workers: built.workers,
             handshakes: built
@@ -193,9 +186,8 @@ impl Process {
                 .collect(),
             queries: built.queries,
             events: built.events,
-            members,
-            reload: None,
-            loaded: vec![(0, machine.source())],
+            control,
+            loaded: vec![(0, machine.clone())],
             sizing: machine.sizing,
             acceptor,
             kernel,
@@ -219,13 +211,13 @@ impl Process {
     /// Returns the node's current directive for a group.
     #[must_use]
     pub fn directive(&self, group: usize) -> Ref<'_, Directive> {
-        self.members[group].directive.borrow()
+        self.control.groups[group].directive.borrow()
     }
 
     /// Returns the node's copy of a group's register.
     #[must_use]
     pub fn view(&self, group: usize) -> Ref<'_, View> {
-        self.members[group].register.borrow()
+        self.control.groups[group].register.borrow()
     }
 
     /// Returns the node's current role in a group.
@@ -242,17 +234,22 @@ impl Process {
     }
 
     pub fn set_unplugged(&self, is_unplugged: bool) {
-        self.members[0].is_unplugged.set(is_unplugged);
+        self.control.is_unplugged.set(is_unplugged);
     }
 
     #[must_use]
     pub fn is_unplugged(&self) -> bool {
-        self.members[0].is_unplugged.get()
+        self.control.is_unplugged.get()
     }
 
-    /// Queues an operator command for the next iteration.
-    pub fn command(&self, group: usize, command: RoleCommand) {
-        self.members[group].commands.borrow_mut().push_back(command);
+    /// Returns whether the VIPs' traffic reaches the node. In host mode, that depends on its lease.
+    #[must_use]
+    pub fn has_routes(&self, now_ns: u64) -> bool {
+        let now_us = clock_us(self.clock, now_ns);
+        self.control
+            .agent
+            .as_ref()
+            .is_none_or(|agent| agent.borrow_mut().has_routes(now_us, self.is_unplugged()))
     }
 
     /// Sends an operator's backend command to all workers.
@@ -283,11 +280,12 @@ impl Process {
         self.kernel.as_ref()?.forward(self.clock.local_ns(now_ns), frame)
     }
 
-    /// Checks the fast path's table after an iteration.
+    /// Checks host mode's lease and the fast path's table after an iteration.
     ///
     /// # Errors
     /// Returns a description of the first violation.
-    pub fn check_fast_path(&self) -> Result<(), String> {
+    pub fn check_host(&self) -> Result<(), String> {
+        self.control.agent.iter().try_for_each(|agent| agent.borrow().check())?;
         let Some(kernel) = &self.kernel else { return Ok(()) };
         let lease_end_ns =
             self.last_local_ns + if self.serves(0) { kernel.max_lease_ns } else { 0 };
@@ -309,7 +307,6 @@ impl Process {
         let mut outcome = Outcome::default();
         let mut wake_ns = if self.blocks { u64::MAX } else { now_ns + MAX_SLEEP_NS };
         self.trigger.start_iteration();
-        self.offer_reload();
         for (worker, handshakes) in self.workers.iter_mut().zip(&mut self.handshakes) {
             let mut clock = LoopClock {
                 begin_ns: now_ns,
@@ -337,7 +334,9 @@ impl Process {
         if self.blocks && self.workers.iter().any(|worker| worker.waker().take()) {
             wake_ns = now_ns;
         }
-        self.lan.set_backup((0..self.members.len()).all(|group| self.role(group) == Role::Backup));
+        self.lan.set_backup(
+            (0..self.control.groups.len()).all(|group| self.role(group) == Role::Backup),
+        );
         outcome.fired_at = self.trigger.fired_at();
         let end_ns = now_ns + self.loop_ns;
         let links = Link::ALL.into_iter().map(|link| net::Station::of_link(link, index));
@@ -353,9 +352,7 @@ impl Process {
         }
         if !self.trigger.is_dead() {
             outcome.events.extend(self.events.try_iter().map(|(_, _, event)| event));
-            outcome.decisions.extend(
-                self.members.iter().flat_map(|member| member.events.take()).map(|(_, event)| event),
-            );
+            outcome.decisions = self.control.events.take();
         }
         self.frozen_until_ns = self.frozen_until_ns.max(now_ns + self.trigger.stalled_ns());
         let oversleeps = self.is_idle && wake_ns > now_ns + PEER_POLL_NS;
@@ -391,7 +388,7 @@ impl Process {
         self.workers.iter().flat_map(move |worker| worker.groups()[group].shards())
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Group<SimNic, LocalMember>> {
+    fn parts(&self) -> impl Iterator<Item = &Group<SimNic>> {
         self.workers.iter().flat_map(Worker::groups)
     }
 

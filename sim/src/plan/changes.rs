@@ -8,6 +8,8 @@ use super::{Fault, Level, Machine, Plan};
 use crate::time::{MS, S, US};
 
 const WITH_SMALLER_MTU: u8 = 3;
+/// The VIPs that a change adds are numbered from here.
+const ADDED_VIP: u8 = 4;
 
 pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 150);
@@ -19,6 +21,11 @@ pub(super) fn plan(seed: u64) -> Plan {
         can_change(plan) && (!is_focused || reloads_groups(plan))
     });
     plan.machines.iter_mut().for_each(|machine| machine.sizing = Some(0));
+    if Random::new(seed, 85).one_in(4) {
+        miss_an_edit(&mut plan, random);
+        plan.finalize_faults(random);
+        return plan;
+    }
     let (nodes, mut at_ns) = (plan.machines.len(), 0);
     // The checker of forwarded segments expects one MTU.
     let last = if plan.forwards() { 2 } else { WITH_SMALLER_MTU };
@@ -27,14 +34,43 @@ pub(super) fn plan(seed: u64) -> Plan {
         let span_ns = random.pick(&[30 * MS, 200 * MS, S]);
         at_ns += random.below(span_ns);
         let (first, restarts) = (random.below(nodes as u64) as usize, random.pick(&[0, 500, 1000]));
+        let gap_us = random.pick(&[1_000, 300_000, 300_000]);
         for node in (first..first + nodes).map(|node| node % nodes) {
-            at_ns += random.magnitude(1, 300_000) * US;
+            at_ns += random.magnitude(1, gap_us) * US;
             let restarts = *sizing == 0 || random.permille(restarts);
             plan.add_faults([(at_ns, Fault::Resize { node, sizing: *sizing, restarts })]);
         }
     }
     plan.finalize_faults(random);
     plan
+}
+
+/// One node is down during an edit, and keeps its old file through certificate hooks, restarts and perhaps a power cut.
+fn miss_an_edit(plan: &mut Plan, random: &mut Random) {
+    plan.faults.retain(|timed| !matches!(timed.fault, Fault::Reload { .. }));
+    let nodes = plan.machines.len();
+    let (stale, mut at_ns) = (random.below(nodes as u64) as usize, random.magnitude(1, 300) * MS);
+    let mut add = |gap_ms: u64, fault: Fault| {
+        at_ns += gap_ms * MS;
+        plan.add_faults([(at_ns, fault)]);
+    };
+    add(0, Fault::Stop { node: stale });
+    for node in (0..nodes).filter(|node| *node != stale) {
+        add(random.magnitude(1, 300), Fault::Reload { node, revision: 1 });
+    }
+    add(300, if random.one_in(8) { Fault::PowerCut } else { Fault::Restart { node: stale } });
+    for _ in 0..random.between(2, 6) {
+        let node = if random.one_in(2) { stale } else { random.below(nodes as u64) as usize };
+        add(random.magnitude(50, 1000), Fault::Renew { node });
+        add(
+            random.magnitude(1, 100),
+            Fault::Resize { node: random.below(nodes as u64) as usize, sizing: 0, restarts: true },
+        );
+    }
+    if random.one_in(6) {
+        add(random.magnitude(1, 1000), Fault::PowerCut);
+        add(3000, Fault::Renew { node: stale });
+    }
 }
 
 fn reloads_groups(plan: &Plan) -> bool {
@@ -54,6 +90,11 @@ impl Machine {
     /// Applies the machine's [sizing](Machine::sizing). The checkers derive limits from the plan, so none is tightened.
     pub fn resize(&self, shard: &mut SettingsBuilder) {
         let sizing = self.sizing.unwrap_or(0);
+        // No client uses this VIP, so it can be removed again.
+        if sizing > 0 {
+            let version = self.lan[usize::from(sizing) % self.lan.len()];
+            shard.vips.push(version.nth_vip(ADDED_VIP + sizing).into());
+        }
         shard.max_connections <<= sizing;
         shard.pool_blocks <<= sizing;
         shard.tx_segments <<= sizing;

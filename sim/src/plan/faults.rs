@@ -62,6 +62,12 @@ pub enum Fault {
     Reload { node: usize, revision: u8 },
     /// An operator changes the sizes and timers in a node's file, and reloads or restarts the node.
     Resize { node: usize, sizing: u8, restarts: bool },
+    /// A certificate hook reloads a node whose file has not changed.
+    Renew { node: usize },
+    /// A node is killed at once, unless it is indispensable.
+    Stop { node: usize },
+    /// All nodes are killed, and start again at different times.
+    PowerCut,
     /// `node` receives nothing from `peer` on the replication links.
     BlockPeer { node: usize, peer: usize, for_ns: u64 },
     /// A line drops all frames in one direction.
@@ -118,6 +124,9 @@ impl Fault {
             Fault::Reload { .. } => "reload",
             Fault::Resize { restarts: false, .. } => "reload with new sizes",
             Fault::Resize { .. } => "planned restart",
+            Fault::Renew { .. } => "reload without a change",
+            Fault::Stop { .. } => "kill before an edit",
+            Fault::PowerCut => "power cut",
             Fault::Cut { line: (Station::Link(_), _), .. } => "link cut one way",
             Fault::Cut { line: (Station::SecondLink(_), _), .. } => "second link cut one way",
             Fault::Cut { .. } => "line cut one way",

@@ -1,129 +1,131 @@
-//! Edits the nodes' files, and does the daemon's part of a configuration change: it meets the members' needs, and drains
-//! and restarts nodes.
+//! Edits the nodes' files, executes the actions of their rollouts, and checks the outcome of configuration changes.
 
-use controlplane::{Event, Need, RoleCommand};
+use controlplane::{Action, Event, FileStamp, History, Origin, Target};
+use replication::Role;
 
 use super::record::Impact;
 use super::{CheckResult, World};
 use crate::node::NAMES;
 use crate::plan::Machine;
-use crate::time::{MS, S};
+use crate::time::{MS, US};
 
-/// The interval at which a restarting node repeats its drain command.
-const DRAIN_INTERVAL_NS: u64 = 20 * MS;
-
-/// A planned restart, which ends the process only when it holds no state.
-#[derive(Debug)]
-pub(super) struct Restart {
-    /// The configuration to start with, or `None` for the node's file.
-    next: Option<Machine>,
-    /// Whether an operator has asked for a restart, which remains due if an automatic one is canceled.
-    is_requested: bool,
-    pub due_ns: u64,
+/// What a machine has on disk besides its file, and what its process has prepared for a restart.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    pub history: History,
+    file_changed_ms: u64,
+    /// The revision with which the node last served or was a backup when it stored its history.
+    stored_revision: u8,
+    loaded: Option<Machine>,
+    /// When the next action may be executed, since the daemon's thread needs time for it.
+    pub busy_until_ns: u64,
 }
 
 impl World {
+    pub(super) fn file_stamp(&self, index: usize) -> FileStamp {
+        let Machine { revision, sizing, .. } = self.plan.machines[index];
+        let digest = u64::from_le_bytes([1, revision, sizing.unwrap_or(0), 0, 0, 0, 0, 0]);
+        FileStamp { digest, changed_ms: self.nodes[index].changes.file_changed_ms }
+    }
+
     /// Replaces a node's file, and reloads or restarts the node.
     pub(super) fn edit_file(&mut self, index: usize, file: Machine, restarts: bool) {
-        let node = &mut self.nodes[index];
-        match &mut node.process {
-            Some(_) if restarts => self.plan_restart(index, None),
-            Some(process) => process.reload(&file, node.misconfig, false),
-            None => {}
+        if file.source() != self.plan.machines[index].source() {
+            self.nodes[index].changes.file_changed_ms = self.now_ns / MS;
+            self.may_go_back |=
+                self.plan.machines.iter().any(|other| other.revision > file.revision);
+            self.conversions_left += self.plan.groups().len();
         }
         self.plan.machines[index] = file;
-        self.conversions_left += self.plan.groups().len();
-    }
-
-    fn plan_restart(&mut self, index: usize, next: Option<Machine>) {
+        let origin = Origin::Reload { file: self.file_stamp(index), force: false };
         let node = &mut self.nodes[index];
-        let Some(process) = &node.process else { return };
-        let impact = Impact::Drain { incarnation: process.incarnation };
-        self.record.add(impact, self.now_ns..self.now_ns + S);
-        let is_requested =
-            next.is_none() || node.restart.as_ref().is_some_and(|it| it.is_requested);
-        node.restart = Some(Restart { next, is_requested, due_ns: self.now_ns });
+        match &mut node.process {
+            _ if restarts => self.restart_unit(index),
+            Some(process) => process.offer(&self.plan.machines[index], node.misconfig, origin),
+            None => {}
+        }
     }
 
-    /// Starts a dead node with its file after a delay.
-    pub(super) fn boot_after(&mut self, index: usize, delay_ns: u64) {
-        self.nodes[index].restart =
-            Some(Restart { next: None, is_requested: true, due_ns: self.now_ns + delay_ns });
+    pub(super) fn offer_own_file(&mut self, index: usize) {
+        let origin = Origin::Start(self.file_stamp(index));
+        let process = self.nodes[index].process.iter_mut();
+        process.for_each(|process| process.offer(&self.plan.machines[index], None, origin));
     }
 
-    /// Meets the needs that a node has reported in its last iteration.
-    pub(super) fn meet_needs(&mut self, index: usize) {
-        let node = &self.nodes[index];
-        let is_restarting = node.restart.as_ref().is_some_and(|it| it.next.is_some());
-        let Some(process) = node.process.as_ref().filter(|_| !is_restarting) else {
-            return;
+    /// Does what the daemon's rollout thread does.
+    pub(super) fn execute_action(&mut self, index: usize) -> CheckResult {
+        let node = &mut self.nodes[index];
+        let Some(process) =
+            node.process.as_mut().filter(|_| self.now_ns >= node.changes.busy_until_ns)
+        else {
+            return Ok(());
         };
-        let Some((group, need)) = process.need() else { return };
-        let is_spare = || self.plan.groups().all(|group| !process.holds_state(group));
-        let next = match need {
-            Need::Approval => return process.check_fit(&self.plan.machines[index]),
-            Need::Conversion(target) => {
-                let machine = self.originals[index].with_source(&target.source);
-                return process.prepare_conversion(group, &machine, target.number());
-            }
-            _ if process.is_primary_of_any_group() => return,
-            Need::RestartWithOffer => self.plan.machines[index].clone(),
-            Need::RestartUnused if is_spare() => self.plan.machines[index].clone(),
-            Need::RestartWith(primary) => {
-                self.coverage.count("changes", "a node followed the primary");
-                self.originals[index].with_source(&primary.source)
-            }
-            Need::RestartUnused => return,
+        let Some(action) = process.take_action() else { return Ok(()) };
+        node.changes.busy_until_ns = self.now_ns + self.random.magnitude(1, 30_000) * US;
+        let resolve = |target: &Target| match target {
+            Target::Offer(number) => process.loaded(*number).clone(),
+            Target::Peer(peer) => self.originals[index].with_source(&peer.source),
         };
-        self.plan_restart(index, Some(next));
-    }
-
-    pub(super) fn continue_restart(&mut self, index: usize) {
-        let must_wait = self.must_wait_to_restart(index);
-        let (node, now_ns) = (&mut self.nodes[index], self.now_ns);
-        let Some(mut restart) = node.restart.take_if(|it| it.due_ns <= now_ns) else { return };
-        restart.due_ns = now_ns + DRAIN_INTERVAL_NS;
-        match &node.process {
-            None => {
-                self.start_node_with(index, restart.next.as_ref(), None);
-                return self.offer_own_file(index, restart.next.is_some());
+        match action {
+            Action::Store => node.storing = Some(process.request(|node, _| node.history().clone())),
+            Action::CheckFit(ticket, target) => {
+                process.check_fit(ticket, &target, &resolve(&target))
             }
-            Some(process) if process.frozen_until_ns > now_ns => {}
-            Some(process) if restart.next.is_some() && process.is_primary_of_any_group() => {
-                self.plan.groups().for_each(|group| process.command(group, RoleCommand::Undrain));
-                if !restart.is_requested {
-                    return;
-                }
-                restart.next = None;
+            Action::Load(ticket, target) => {
+                // A follower keeps trying, whereas a failure of an offer would end the change.
+                let fails = matches!(target, Target::Peer(_)) && self.random.one_in(20);
+                node.changes.loaded = Some(resolve(&target));
+                let outcome = if fails { Err("a file is missing".into()) } else { Ok(()) };
+                process.request(move |node, now_us| node.respond(now_us, ticket, outcome));
             }
-            Some(process) if process.is_drained() => {
-                self.kill_node(index);
-                restart.due_ns = now_ns + self.random.magnitude(1, 300) * MS;
+            Action::Offer(_, peer) => {
+                self.coverage.count("changes", "a node caught up with a newer configuration");
+                self.record.add(Impact::Disturbance, self.now_ns..self.now_ns);
+                self.conversions_left += self.plan.groups().len();
+                process.offer(&resolve(&Target::Peer(peer)), None, Origin::Peer);
+                self.offer_own_file(index);
             }
-            Some(process) => {
-                let command = if must_wait { RoleCommand::Undrain } else { RoleCommand::Drain };
-                self.plan.groups().for_each(|group| process.command(group, command));
+            Action::Restart(history) => {
+                let next = node.changes.loaded.take().ok_or("restarted without a configuration")?;
+                node.changes.stored_revision = node.changes.stored_revision.min(next.revision);
+                return self.restart_itself(index, next, history);
             }
         }
-        self.nodes[index].restart = Some(restart);
+        Ok(())
     }
 
-    /// An operator restarts one node at a time, but nodes that restart by themselves never wait.
-    fn must_wait_to_restart(&self, index: usize) -> bool {
-        let rank = |node: usize| Some((self.nodes[node].restart.as_ref()?.next.is_some(), node));
-        rank(index).is_some_and(|(is_automatic, _)| !is_automatic)
-            && (0..self.nodes.len()).any(|other| rank(other) > rank(index))
-    }
-
-    fn offer_own_file(&mut self, index: usize, may_differ: bool) {
-        let process = self.nodes[index].process.as_mut().filter(|_| may_differ);
-        process.into_iter().for_each(|it| it.reload(&self.plan.machines[index], None, true));
+    /// Completes a write of the history, and checks that the node does not go back to an earlier revision by itself.
+    pub(super) fn check_history(&mut self, index: usize) -> CheckResult {
+        let node = &mut self.nodes[index];
+        let Some(process) = node.process.as_ref().filter(|process| process.sizing.is_some()) else {
+            node.changes.history = node
+                .storing
+                .as_ref()
+                .and_then(|reply| reply.take())
+                .unwrap_or(node.changes.history.clone());
+            return Ok(());
+        };
+        let (revision, role) = (process.running(0).revision, process.role(0));
+        if let Some(history) = node.storing.as_ref().and_then(|reply| reply.take()) {
+            node.changes.history = history;
+            if matches!(role, Role::Primary(_) | Role::Backup) && !process.has_actions() {
+                node.changes.stored_revision = revision;
+            }
+        }
+        match matches!(role, Role::Primary(_))
+            && revision < node.changes.stored_revision
+            && !self.may_go_back
+        {
+            true => Err(format!("node {index} serves with an outdated file")),
+            false => Ok(()),
+        }
     }
 
     /// Returns whether a switchover of a group to the node with this name would convert the state.
     pub(super) fn nodes_differ(&self, group: usize, index: usize, name: &str) -> bool {
-        let source = |index: usize| self.nodes[index].process.as_ref()?.source_of(group);
-        let other = NAMES.iter().position(|it| *it == name);
+        let source =
+            |index: usize| Some(self.nodes[index].process.as_ref()?.running(group).source());
+        let other = NAMES.iter().position(|known| *known == name);
         self.plan.machines[index].sizing.is_some()
             && other.is_some_and(|other| source(other) != source(index))
     }
@@ -144,10 +146,19 @@ impl World {
     /// Describes a change that should have taken effect, because all nodes are running and have the same file.
     pub(super) fn unfinished_change(&self) -> Option<String> {
         let file = self.plan.machines[0].source();
-        let is_due = self.plan.machines.iter().all(|it| it.sizing.is_some() && it.source() == file)
+        let is_due = self
+            .plan
+            .machines
+            .iter()
+            .all(|machine| machine.sizing.is_some() && machine.source() == file)
             && self.processes().count() == self.nodes.len()
             && self.checked_groups().eq(self.plan.groups());
-        let mut late = self.processes().filter(|(_, process)| is_due && !process.runs(&file));
-        late.next().map(|(index, _)| format!("node {index} never adopted its file"))
+        let lags = |process: &crate::node::Process| {
+            self.plan.groups().any(|group| process.running(group).source() != file)
+        };
+        let mut late = self.processes().filter(|(_, process)| is_due && lags(process));
+        let restarting = self.nodes.iter().position(|node| node.unit.is_busy()).filter(|_| is_due);
+        let late = late.next().map(|(index, _)| format!("node {index} never adopted its file"));
+        late.or(restarting.map(|index| format!("node {index} never completed its restart")))
     }
 }

@@ -1,6 +1,5 @@
 //! Injects faults, and ends them.
 
-use controlplane::RoleCommand;
 use replication::Role;
 
 use super::record::Impact;
@@ -12,6 +11,7 @@ use crate::node::nic::Limits;
 use crate::node::trigger::Halt;
 use crate::plan::misconfig::Misconfig;
 use crate::plan::{Fault, Machine};
+use crate::time::MS;
 
 /// A temporary fault of a node that needs to be reverted.
 #[derive(Clone, Copy, Debug)]
@@ -89,17 +89,17 @@ impl World {
                 let serves = |process: &&Process| matches!(process.role(group), Role::Primary(_));
                 let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
                 if let Some(process) = processes.into_iter().find(serves) {
-                    process.command(group, RoleCommand::Switchover { to: None });
+                    process.request(move |node, now_us| node.switch_over(now_us, group, None));
                 }
             }
             Fault::Drain { node, for_ns } => {
                 if let Some(process) = &self.nodes[node].process {
-                    self.plan.groups().for_each(|group| process.command(group, RoleCommand::Drain));
                     // A frozen node receives the command late.
                     let until_ns = process.frozen_until_ns.max(now_ns + for_ns);
                     self.record
                         .add(Impact::Drain { incarnation: process.incarnation }, now_ns..until_ns);
                     self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Drain));
+                    self.set_drained(node, true);
                 }
             }
             Fault::TailLoss { station, frames } => {
@@ -129,6 +129,16 @@ impl World {
             Fault::Resize { node, sizing, restarts } => {
                 let file = Machine { sizing: Some(sizing), ..self.plan.machines[node].clone() };
                 self.edit_file(node, file, restarts);
+            }
+            Fault::Renew { node } => self.edit_file(node, self.plan.machines[node].clone(), false),
+            Fault::Stop { node } if !self.must_defer_crash(node) => self.kill_node(node),
+            Fault::Stop { .. } => {}
+            Fault::PowerCut => {
+                for node in 0..self.nodes.len() {
+                    self.kill_node(node);
+                    let delay_ns = self.random.magnitude(1, 1500) * MS;
+                    self.boot_after(node, delay_ns);
+                }
             }
             Fault::Unplug { host, for_ns } => {
                 for direction in [Direction::Out, Direction::In] {
@@ -238,7 +248,6 @@ impl World {
             *at_ns > now_ns
         });
         for index in 0..self.nodes.len() {
-            self.continue_restart(index);
             let node = &mut self.nodes[index];
             if node.repairs.is_empty() {
                 continue;
@@ -255,9 +264,7 @@ impl World {
         let Some(process) = &mut self.nodes[index].process else { return };
         match repair {
             Repair::Speed => process.loop_ns = self.plan.machines[index].loop_ns,
-            Repair::Drain => {
-                self.plan.groups().for_each(|group| process.command(group, RoleCommand::Undrain))
-            }
+            Repair::Drain => self.set_drained(index, false),
             Repair::Nics => {
                 let nics = [&process.lan].into_iter().chain(&process.links);
                 nics.for_each(|nic| nic.set_limits(Limits::NORMAL));

@@ -336,7 +336,7 @@ impl World {
                 *other != node
                     && matches!(state.node_copies[*other], NodeCopy::Current { .. })
                     && process.role(group) != Role::Joining
-                    && self.nodes[*other].restart.is_none()
+                    && !self.nodes[*other].unit.is_busy()
                     && !self.record.is_drained(process.incarnation, self.now_ns)
                     && (is_awake || self.plan.register.is_binding())
             };

@@ -71,13 +71,22 @@ impl World {
     /// Kills a primary if any node reports that the cluster is protected, and requires that all groups recover.
     pub(super) fn kill_if_protected(&mut self) -> CheckResult {
         // The operator's previous command returns first.
-        while self.processes().any(|(_, process)| process.is_reloading()) {
+        while self.processes().any(|(_, process)| process.has_requests()) {
             self.run_until(self.now_ns + MS)?;
         }
         self.run_until(self.now_ns + MS)?;
-        self.processes().for_each(|(_, process)| process.request_status());
+        let check = |process: &Process| {
+            process.request(|node, now_us| {
+                (0..node.groups()).all(|group| node.status(now_us, group).is_protected())
+            })
+        };
+        let replies = Vec::from_iter(
+            self.processes().map(|(_, process)| (process.incarnation, check(process))),
+        );
         self.run_until(self.now_ns + STATUS_NS)?;
-        if !self.processes().any(|(_, process)| process.is_protected()) {
+        if !replies.iter().any(|(incarnation, reply)| {
+            reply.get() == Some(true) && !self.record.is_killed(*incarnation)
+        }) {
             self.coverage.count("status checks", "failed");
             return Ok(());
         }

@@ -1,9 +1,11 @@
 //! Starts and kills nodes.
 
+use controlplane::History;
 use replication::{GateMode, Incarnation, Role};
 
 use super::record::Impact;
 use super::register::pair_registers;
+use super::unit::Unit;
 use super::{CheckResult, Node, World};
 use crate::net::Station;
 use crate::node::Process;
@@ -54,20 +56,35 @@ impl World {
         Ok(())
     }
 
+    /// Starts a node with its file, or with the configuration that has replaced that file.
     pub(super) fn start_node(&mut self, index: usize, misconfig: Option<Misconfig>) {
-        self.start_node_with(index, None, misconfig);
+        let history = self.nodes[index].changes.history.clone().at_start(self.file_stamp(index));
+        self.nodes[index].unit = Unit::default();
+        match history.newer_source().map(|source| self.originals[index].with_source(source)) {
+            Some(newer) => {
+                self.coverage.count("changes", "a node ignored its outdated file");
+                self.resume_node(index, &newer, history);
+            }
+            None => {
+                self.start_process(index, &self.plan.machines[index].clone(), history, misconfig)
+            }
+        }
     }
 
-    /// Starts a node with `config`, or else with its file.
-    pub(super) fn start_node_with(
+    pub(super) fn resume_node(&mut self, index: usize, config: &Machine, history: History) {
+        self.start_process(index, config, history, None);
+        self.offer_own_file(index);
+    }
+
+    fn start_process(
         &mut self,
         index: usize,
-        config: Option<&Machine>,
+        machine: &Machine,
+        history: History,
         misconfig: Option<Misconfig>,
     ) {
-        let machine = config.unwrap_or(&self.plan.machines[index]);
         let node = &mut self.nodes[index];
-        node.restart = None;
+        (node.was_stopped, node.storing) = (false, None);
         node.starts += 1;
         // Each boot gives the clock a new origin.
         let clock_ns = machine.clock_ns + node.starts * 7 * S;
@@ -77,8 +94,14 @@ impl World {
             (Some(Transition::Witness { .. }), Some(0)) => pair_registers(self.plan.groups().len()),
             _ => self.registers.start(self.now_ns, index),
         };
-        node.process =
-            Some(Process::start(self.now_ns, machine, registers, clock, incarnation, misconfig));
+        node.process = Some(Process::start(
+            self.now_ns,
+            machine,
+            (registers, history),
+            clock,
+            incarnation,
+            misconfig,
+        ));
         node.misconfig = misconfig;
         node.repairs.clear();
         node.seen = Default::default();
@@ -96,7 +119,7 @@ impl World {
 
     pub(super) fn kill_node(&mut self, index: usize) {
         let Some(process) = self.nodes[index].process.take() else { return };
-        self.nodes[index].restart = None;
+        self.nodes[index].unit = Unit::default();
         if self.plan.transition.is_some() {
             let delay_ns = self.random.magnitude(1, 1000) * MS;
             self.boot_after(index, delay_ns);

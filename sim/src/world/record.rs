@@ -121,6 +121,16 @@ impl FaultRecord {
         self.disturbances(during) > 0
     }
 
+    /// Returns whether nothing has kept a heartbeat from arriving promptly in the seconds before `at_ns`.
+    pub fn is_undisturbed(&self, at_ns: u64) -> bool {
+        !self.has(&(at_ns.saturating_sub(2_000 * MS)..at_ns), |impact| match impact {
+            Impact::Line((station, _)) => {
+                !matches!(station, Station::Host(_) | Station::Backend(_))
+            }
+            _ => matches!(impact, Impact::Blocked { .. } | Impact::Stall { .. }),
+        })
+    }
+
     /// Returns the time of the latest crash, if there was one.
     pub fn last_crash_ns(&self) -> Option<u64> {
         let crash = self.entries.iter().rfind(|(impact, _)| matches!(impact, Impact::Dead { .. }));

@@ -34,6 +34,7 @@ impl World {
     /// Processes everything that is due now, then advances the time to the next event, but not beyond `limit_ns`.
     pub(super) fn step(&mut self, limit_ns: u64) -> CheckResult {
         self.repair();
+        (0..self.nodes.len()).try_for_each(|index| self.poll_unit(index))?;
         let events = self.registers.poll(self.now_ns, self.now_ns >= self.idle_from_ns);
         events.into_iter().try_for_each(|event| self.apply_fence(event))?;
         self.check_new_register()?;
@@ -64,7 +65,7 @@ impl World {
             .chain(self.backends.next_ns(self.now_ns))
             .chain(self.line_resets.iter().map(|(at_ns, _)| *at_ns))
             .chain(self.nodes.iter().filter_map(|node| Some(node.repairs.front()?.0)))
-            .chain(self.nodes.iter().filter_map(|node| Some(node.restart.as_ref()?.due_ns)))
+            .chain(self.nodes.iter().filter_map(|node| node.unit.next_ns()))
             .min();
         self.now_ns = next.unwrap_or(u64::MAX).min(limit_ns).max(self.now_ns + 1);
         Ok(())
@@ -94,6 +95,7 @@ impl World {
                     ""
                 }
                 Station::Backend(_) => "",
+                Station::Lan(index) if self.lacks_route(index, &frame) => "  (no route)",
                 Station::Lan(index) if self.forward_in_kernel(index, &frame)? => continue,
                 Station::Lan(index) | Station::Link(index) | Station::SecondLink(index) => {
                     self.deliver_to_node(location, index, &frame)
@@ -110,6 +112,11 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn lacks_route(&self, index: usize, frame: &Frame) -> bool {
+        self.nodes[index].process.as_ref().is_some_and(|process| !process.has_routes(self.now_ns))
+            && Header::read(&frame.bytes).is_some_and(|header| is_vip(header.destination.0))
     }
 
     fn deliver_to_node(&mut self, location: Station, index: usize, frame: &Frame) -> &'static str {
@@ -217,11 +224,12 @@ impl World {
         run.was_primary =
             self.plan.groups().map(|it| matches!(run.role(it), Role::Primary(_))).collect();
         let outcome = run.run_once(self.now_ns, index);
-        run.check_fast_path().map_err(|error| format!("node {index}: {error}"))?;
+        run.check_host().map_err(|error| format!("node {index}: {error}"))?;
         self.plan.groups().for_each(|group| self.sample_states(group, index));
         self.note_dispatcher(index);
-        self.meet_needs(index);
-        self.process_outcome(index, outcome)
+        self.check_history(index)?;
+        self.process_outcome(index, outcome)?;
+        self.execute_action(index)
     }
 
     pub(super) fn process_outcome(&mut self, index: usize, outcome: Outcome) -> CheckResult {

@@ -203,11 +203,7 @@ fn crash_of_the_primary_before_its_backup_knows() {
         run(plan, &faults)[0]
     };
     let lost = |register| {
-        (10..70)
-            .step_by(2)
-            .map(|ms| outcome(register, ms))
-            .take_while(Option::is_some)
-            .collect::<Vec<_>>()
+        (10..70).map(|ms| outcome(register, ms)).take_while(Option::is_some).collect::<Vec<_>>()
     };
     assert!(lost(PAIR).contains(&Some(Excuse::Unaware)));
     assert!(!lost(ETCD).contains(&Some(Excuse::Unaware)));

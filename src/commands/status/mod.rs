@@ -3,6 +3,7 @@
 pub mod groups;
 mod latency;
 pub mod ports;
+mod reload;
 mod render;
 pub mod services;
 mod summary;

@@ -6,10 +6,10 @@ use admin::{
 };
 use controlplane::{
     NodeState,
-    status::{Gate, LanState, PathStatus, PeerStatus, ReloadStatus},
+    status::{Gate, LanState, PathStatus, PeerStatus},
 };
 
-use super::{groups, ports, services, tls};
+use super::{groups, ports, reload, services, tls};
 use crate::{
     certificates::now_unix,
     output::text::{self, Table},
@@ -30,8 +30,8 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     if let Some(obstacle) = &member.takeover_obstacle {
         line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
     }
-    if let Some(reload) = &status.member.reload {
-        line("reload", pending_reload(reload));
+    for (index, text) in reload::lines(member).into_iter().enumerate() {
+        line(if index == 0 { "reload" } else { "" }, text);
     }
     if status.groups.is_empty() {
         line("epoch", epoch(status));
@@ -104,30 +104,6 @@ pub fn role(status: &Status) -> String {
     let silent = if member.silent { ", paused in post-stall quarantine" } else { "" };
     let drained = if member.drained { ", drained" } else { "" };
     format!("{name} for {since}{drained}{silent}")
-}
-
-fn pending_reload(reload: &ReloadStatus) -> String {
-    let ReloadStatus { waits_for, differs_from, failure, keys } = reload;
-    let (waits, differs) = (waits_for.join(" and "), differs_from.join(" and "));
-    let state = match (failure, waits_for.is_empty(), differs_from.is_empty()) {
-        (Some(failure), ..) => format!("FAILED: {}", failure.replace("\n ", "")),
-        (_, _, false) => format!(
-            "{differs} loaded a different configuration: run `holdfast reload` to see the difference"
-        ),
-        (_, false, true) => format!(
-            "waiting for {waits} to load the same configuration: run `holdfast reload` there, or correct this file"
-        ),
-        (_, true, true) => {
-            "about to take effect, provided that a peer is running and not drained".into()
-        }
-    };
-    match keys.split_at(keys.len().min(3)) {
-        ([], _) => state,
-        (shown, []) => format!("{state} (the file differs in {})", shown.join(", ")),
-        (shown, more) => {
-            format!("{state} (the file differs in {} and {} more)", shown.join(", "), more.len())
-        }
-    }
 }
 
 fn in_sync(status: &Status) -> String {

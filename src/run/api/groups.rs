@@ -1,7 +1,6 @@
-//! Treats a node's groups as a unit: aggregates their status and dispatches commands to all of them.
+//! Treats a node's groups as a unit in its status.
 
-use admin::RequestError;
-use controlplane::{Accepted, MemberStatus, NodeState, RoleCommand};
+use controlplane::{MemberStatus, NodeState};
 
 pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     use NodeState::{Backup, Forming, Joining, Primary, Spare};
@@ -49,32 +48,8 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
     node
 }
 
-/// Passes a command to each affected group via `send`, and stops at the first rejection. Groups with their primary on
-/// this node go first, so that a node that cannot switch them over remains a backup of the others.
-pub fn dispatch(
-    command: RoleCommand,
-    members: &[MemberStatus],
-    mut send: impl FnMut(usize) -> Result<Accepted, RequestError>,
-) -> Result<Accepted, RequestError> {
-    let (mut groups, others): (Vec<_>, Vec<_>) =
-        (0..members.len()).partition(|group| members[*group].state == NodeState::Primary);
-    if groups.is_empty() || !matches!(command, RoleCommand::Switchover { .. }) {
-        groups.extend(others);
-    }
-    let mut outcome = Accepted::NothingToDo;
-    for group in groups {
-        let accepted = send(group)?;
-        if outcome == Accepted::NothingToDo {
-            outcome = accepted;
-        }
-    }
-    Ok(outcome)
-}
-
 #[cfg(test)]
 mod tests {
-    use controlplane::RoleCommandError;
-
     use super::*;
     use crate::commands::status::testing;
 
@@ -90,21 +65,5 @@ mod tests {
         assert_eq!((node.state, node.pair_in_sync), (NodeState::Primary, false));
         members[0].standby = true;
         assert!(aggregate(&members).pair_in_sync);
-    }
-
-    #[test]
-    fn commands_go_to_primary_groups_first() {
-        let reached = |command, response: Result<Accepted, RequestError>| {
-            let mut reached = Vec::new();
-            let outcome = dispatch(command, &members(), |group| {
-                reached.push(group);
-                response.clone()
-            });
-            assert_eq!(outcome, response);
-            reached
-        };
-        assert_eq!(reached(RoleCommand::Switchover { to: None }, Ok(Accepted::Done)), [1]);
-        assert_eq!(reached(RoleCommand::Drain, Ok(Accepted::Done)), [1, 0]);
-        assert_eq!(reached(RoleCommand::Drain, Err(RoleCommandError::Busy.into())), [1]);
     }
 }

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use tracing::error;
 
 pub use event_log::EventLog;
-pub use sources::{RestartStage, Sources};
+pub use sources::Sources;
 
 #[derive(Debug)]
 pub struct AdminThread {

@@ -1,7 +1,6 @@
 //! The data source of the admin API. Queries the poll loops and the members, and combines their replies.
 
 mod backends;
-mod drain;
 mod peers;
 
 use std::{
@@ -17,13 +16,13 @@ use admin::{
     StateTransferStatus, Status, Unavailable, VipStatus, WorkerStatus, types::Counters,
 };
 use controlplane::{
-    Accepted, MemberStatus, Need, NodeName, Offer, ReloadView, RoleCommand, status::PeerStatus,
+    Accepted, MemberStatus, NodeName, Offer, Origin, ReloadView, RoleCommand, status::PeerStatus,
 };
 use crossbeam::channel::{Sender, bounded};
 use engine::addr::Endpoint;
 use engine::settings::{BackendConfig, PoolSettings, ServiceSettings};
 use engine::shard::Misfit;
-use runner::MemberQuery;
+use runner::{Control, Request};
 use tracing::info;
 use worker::{
     Clock, MonotonicClock, Query, Revision, WakingSender,
@@ -35,10 +34,9 @@ use crate::run::host_mode;
 use crate::run::{
     nics::NicStatus,
     register,
-    reload::{ConfigStore, LoadedConfig, RunningNode},
+    reload::{ConfigStore, LoadedConfig, ReloadParts},
 };
 use config::{Cluster, KeySource, NodeConfig, versions};
-pub use drain::RestartStage;
 
 /// Time allowed for a poll loop to reply. A poll loop checks for queries every few iterations, so one that takes this
 /// long is stuck.
@@ -51,8 +49,7 @@ pub struct Sources {
     keys: KeySource,
     cores: Vec<u16>,
     clock: MonotonicClock,
-    /// One channel per group.
-    members: Vec<WakingSender<MemberQuery>>,
+    control: WakingSender<Request>,
     /// One channel per worker and group, ordered by group.
     workers: Vec<WakingSender<Query>>,
     events: Arc<EventLog>,
@@ -62,7 +59,6 @@ pub struct Sources {
     pub fast_path: Option<host_mode::FastPathState>,
     /// Serializes commands, because a member handles only one at a time.
     command_lock: Mutex<()>,
-    restart_stage: Mutex<RestartStage>,
 }
 
 impl Sources {
@@ -70,7 +66,7 @@ impl Sources {
         config: &NodeConfig,
         configs: Arc<ConfigStore>,
         clock: MonotonicClock,
-        (members, workers): (Vec<WakingSender<MemberQuery>>, Vec<WakingSender<Query>>),
+        (control, workers): (WakingSender<Request>, Vec<WakingSender<Query>>),
         events: Arc<EventLog>,
         register: Option<register::Handle>,
         nics: NicStatus,
@@ -81,7 +77,7 @@ impl Sources {
             keys,
             cores,
             clock,
-            members,
+            control,
             workers,
             events,
             register,
@@ -89,7 +85,6 @@ impl Sources {
             nics,
             fast_path: None,
             command_lock: Mutex::new(()),
-            restart_stage: Mutex::default(),
         }
     }
 
@@ -98,21 +93,23 @@ impl Sources {
         &self.workers[group * self.cores.len()..][..self.cores.len()]
     }
 
-    /// Returns a need and its group. Restarts come last, because they wait for the switchovers of all groups.
-    pub fn need(&self) -> Result<Option<(usize, Need)>, Unavailable> {
-        let needs = self.members.iter().map(|member| send_query(member, MemberQuery::Need));
-        let needs = needs.collect::<Result<Vec<_>, _>>()?.into_iter().enumerate();
-        Ok(needs
-            .filter_map(|(group, need)| Some((group, need?)))
-            .min_by_key(|it| it.1.is_restart()))
+    fn groups(&self) -> usize {
+        self.workers.len() / self.cores.len()
     }
 
-    /// Approves the configuration with this number, or declines the group's need with the reason.
-    pub fn respond(&self, group: usize, outcome: Result<u64, String>) -> Result<(), RequestError> {
-        Ok(send_query(&self.members[group], |done| match outcome {
-            Ok(number) => MemberQuery::Approve(number, done),
-            Err(reason) => MemberQuery::Decline(reason, done),
-        })?)
+    /// Calls `request` with the control plane and the time, on the main worker, and waits for the result.
+    pub fn control<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&mut Control, u64) -> T + Send + 'static,
+    ) -> Result<T, Unavailable> {
+        send_query(&self.control, |reply| {
+            Box::new(move |control, now_us| drop(reply.try_send(request(control, now_us))))
+        })
+    }
+
+    /// Returns whether the poll loops have ended.
+    pub fn has_stopped(&self) -> bool {
+        self.control.try_send(Box::new(|_, _| {})).is_err_and(|error| error.is_disconnected())
     }
 
     pub fn pass_settings(&self, settings: &[Arc<Revision>]) -> Result<(), Unavailable> {
@@ -125,7 +122,9 @@ impl Sources {
     }
 
     pub fn members(&self) -> Result<Vec<MemberStatus>, Unavailable> {
-        self.members.iter().map(|member| send_query(member, MemberQuery::Status)).collect()
+        self.control(|Control { node, .. }, now_us| {
+            (0..node.groups()).map(|group| node.status(now_us, group)).collect()
+        })
     }
 
     fn summaries_of(&self, group: usize) -> Result<Vec<Summary>, Unavailable> {
@@ -198,7 +197,7 @@ impl AdminSource for Sources {
         let mut page = ConnPage::default();
         for (worker, summary) in self.workers.iter().zip(self.summaries()?) {
             let loaded = self.configs.get(summary.settings);
-            let group = (self.members.len() > 1).then_some(summary.group);
+            let group = (self.groups() > 1).then_some(summary.group);
             let mut next = Some(ListCursor::default());
             while let Some(cursor) = next {
                 let chunk = send_query(worker, |response| Query::Connections(cursor, response))?;
@@ -228,14 +227,15 @@ impl AdminSource for Sources {
     }
 
     fn role_command(&self, command: RoleCommand) -> Result<Accepted, RequestError> {
-        self.operator_command(command)
+        Ok(self.control(move |control, now_us| control.node.command(now_us, command))??)
     }
 
     fn switch_group(&self, group: u8, to: Option<NodeName>) -> Result<Accepted, RequestError> {
-        if usize::from(group) >= self.members.len() {
-            return Err(RequestError::unknown_group(group, self.members.len()));
+        if usize::from(group) >= self.groups() {
+            return Err(RequestError::unknown_group(group, self.groups()));
         }
-        self.send_command(group.into(), RoleCommand::Switchover { to })
+        Ok(self
+            .control(move |control, now_us| control.node.switch_over(now_us, group.into(), to))??)
     }
 
     fn latency(&self, reset: bool) -> Result<LatencyReport, Unavailable> {
@@ -256,14 +256,12 @@ impl AdminSource for Sources {
         let ring = self.keys.read().map_err(|error| RequestError::Conflict(error.to_string()))?;
         let keys: Vec<String> = ring.ids().map(|key| key.to_string()).collect();
         if !force {
-            let member = send_query(&self.members[0], MemberQuery::Status)?;
-            for peer in &member.peers {
+            for peer in &self.members()?[0].peers {
                 check_peer_keys(&keys, peer).map_err(RequestError::Conflict)?;
             }
         }
-        for member in &self.members {
-            send_query(member, |done| MemberQuery::Keys(ring.clone(), done))?;
-        }
+        let own = ring.clone();
+        self.control(move |control, _| control.node.change_keys(&own))?;
         for worker in &self.workers {
             send_query(worker, |done| Query::Keys(ring.clone(), done))?;
         }
@@ -271,25 +269,21 @@ impl AdminSource for Sources {
         Ok(KeyNames { keys })
     }
 
-    fn reload(&self) -> Result<ReloadReport, RequestError> {
-        let keys = self.keys.file.as_ref().map(|_| self.reload_keys(false)).transpose();
-        let keys =
-            keys.map_err(|error| RequestError::Conflict(format!("keys left unchanged: {error}")));
-        // Reload the keys and the configuration independently, so that an error in one does not block the other.
-        let mut warnings = Vec::new();
-        let result = match (self.configs.reload(self, &mut warnings), keys) {
-            (Ok(report), keys) => keys.map(|_| report),
-            (Err(error), Ok(_)) => Err(error),
-            (Err(error), Err(keys)) => Err(RequestError::Conflict(format!("{error}\n{keys}"))),
-        };
-        crate::output::warnings::log(&warnings);
-        match result {
-            Ok(report) => Ok(ReloadReport { warnings, ..report }),
-            Err(RequestError::Conflict(error)) => {
-                Err(RequestError::Conflict(crate::output::warnings::appended(&error, &warnings)))
+    fn reload(&self, force: bool) -> Result<ReloadReport, RequestError> {
+        let mut parts = ReloadParts::default();
+        if self.keys.file.is_some() {
+            let before = self.members()?.remove(0).keys;
+            match self.reload_keys(false) {
+                Ok(KeyNames { keys }) if keys == before => {}
+                Ok(_) => parts.applied.push("the new keys are now in use on this node".into()),
+                Err(error) => parts.failed.push(format!("keys left unchanged: {error}")),
             }
-            Err(error) => Err(error),
         }
+        let report = self.configs.reload(self, force, &mut parts);
+        crate::output::warnings::log(&parts.warnings);
+        let error = (!parts.failed.is_empty()).then(|| parts.failed.join("\n"));
+        self.control(move |control, now_us| control.node.note_reload(now_us, error))?;
+        parts.conclude(report?)
     }
 
     fn preview_reload(&self) -> Result<ReloadPreview, RequestError> {
@@ -313,30 +307,28 @@ impl AdminSource for Sources {
     }
 }
 
-impl RunningNode for Sources {
-    fn local_obstacle(
-        &self,
-        old: &NodeConfig,
-        new: &NodeConfig,
-    ) -> Result<Option<String>, RequestError> {
-        Ok(self.peer_obstacle(old, new)?)
-    }
-
-    fn apply_local(&self, config: &NodeConfig) -> Result<(), RequestError> {
+/// The operations that a configuration change performs on the running node.
+impl Sources {
+    /// Applies all local settings of `config`, of which some may be unchanged.
+    pub fn apply_local(&self, config: &NodeConfig) -> Result<(), RequestError> {
         self.set_peer_addresses(config)?;
         self.register.iter().for_each(|register| register.set_addresses(&config.register));
         Ok(())
     }
 
-    fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError> {
+    /// Passes a loaded configuration to the workers and then to the control plane. `settings` has one entry per group.
+    pub fn offer(
+        &self,
+        settings: &[Arc<Revision>],
+        offer: Offer,
+        origin: Origin,
+    ) -> Result<(), Unavailable> {
         self.pass_settings(settings)?;
-        for member in &self.members {
-            send_query(member, |response| MemberQuery::Offer(offer.clone(), response))?;
-        }
-        Ok(())
+        self.control(move |control, now_us| control.node.offer(now_us, offer, origin))
     }
 
-    fn misfit(&self, settings: &[Arc<Revision>]) -> Result<Option<Misfit>, RequestError> {
+    /// Returns why the connections that this node holds could not continue with `settings`, if they cannot.
+    pub fn misfit(&self, settings: &[Arc<Revision>]) -> Result<Option<Misfit>, RequestError> {
         for (group, settings) in settings.iter().enumerate() {
             for worker in self.workers_of(group) {
                 let misfit =
@@ -349,35 +341,19 @@ impl RunningNode for Sources {
         Ok(None)
     }
 
-    fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError> {
-        let views = self.members.iter().map(|member| send_query(member, MemberQuery::Reload));
-        let mut views = views.collect::<Result<Vec<_>, _>>()?;
-        // Report the state of the group that is furthest behind.
-        views.sort_by_key(|view| {
-            (view.differs.is_empty(), view.waits_for.is_empty(), view.current == number)
-        });
-        let mut view = views.remove(0);
-        for node in views.into_iter().flat_map(|other| other.waits_for) {
-            if !view.waits_for.contains(&node) {
-                view.waits_for.push(node);
-            }
-        }
-        let summaries = self.summaries()?;
-        let mut shards = summaries.iter().flat_map(|summary| &summary.shards);
-        let settled = shards.all(|shard| shard.settings == number);
-        let current = view.current;
-        Ok((view, settled && summaries.iter().all(|summary| summary.settings == current)))
+    /// Returns the reload's progress, and whether all local shards use the settings with this number.
+    pub fn progress(&self, number: u64) -> Result<(ReloadView, bool), Unavailable> {
+        let view = self.control(|control, now_us| control.node.reload_view(now_us))?;
+        let is_applied = |summary: &Summary| {
+            summary.settings == number
+                && summary.shards.iter().all(|shard| shard.settings == number)
+        };
+        Ok((view, self.summaries()?.iter().all(is_applied)))
     }
-}
 
-impl Sources {
     /// Returns the configuration that the node is currently using.
     fn active_config(&self, summaries: &[Summary]) -> Arc<LoadedConfig> {
         self.configs.get(summaries.first().map_or(0, |main_worker| main_worker.settings))
-    }
-
-    fn send_command(&self, group: usize, command: RoleCommand) -> Result<Accepted, RequestError> {
-        Ok(send_query(&self.members[group], |reply| MemberQuery::RoleCommand(command, reply))??)
     }
 
     fn group_status(&self, member: &MemberStatus, own: &[Summary]) -> GroupStatus {
@@ -424,8 +400,7 @@ impl Sources {
 
 /// Checks that this node and its peer could still decrypt each other's messages with `keys`.
 fn check_peer_keys(keys: &[String], peer: &PeerStatus) -> Result<(), String> {
-    let second = peer.second_link.is_some_and(|link| link.heard);
-    if !(peer.link.heard || second || peer.lan.heard) {
+    if !peer.is_reachable() {
         return Ok(());
     }
     let (name, sealing) = (&peer.name, keys.first());

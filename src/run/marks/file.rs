@@ -1,15 +1,15 @@
 //! The file `stale-backends.json`.
 
 use std::{
-    env,
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use anyhow::{anyhow, ensure};
 use engine::{addr::Endpoint, shard::Staleness};
 use serde::{Deserialize, Serialize};
+
+use crate::run::state_directory;
 
 const VERSION: u16 = 1;
 
@@ -37,11 +37,8 @@ struct Contents {
     checksum: String,
 }
 
-/// Returns the path of a node's file. systemd sets `STATE_DIRECTORY` to a list of directories.
 pub fn path(node: &str) -> PathBuf {
-    let listed = env::var_os("STATE_DIRECTORY").and_then(|list| env::split_paths(&list).next());
-    let base = listed.filter(|path| !path.as_os_str().is_empty());
-    base.unwrap_or_else(|| "/var/lib/holdfast".into()).join(node).join("stale-backends.json")
+    state_directory::path(node, "stale-backends.json")
 }
 
 fn checksum(records: &[Record]) -> serde_json::Result<String> {
@@ -74,14 +71,7 @@ pub fn write(path: &Path, records: &[Record]) -> anyhow::Result<()> {
     let replace = || -> io::Result<()> {
         let contents =
             Contents { version: VERSION, backends: records.into(), checksum: checksum(records)? };
-        let temporary = path.with_extension("new");
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec_pretty(&contents)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        // The node's directory may be new too.
-        path.ancestors().skip(1).take(2).try_for_each(|directory| File::open(directory)?.sync_all())
+        state_directory::replace(path, &serde_json::to_vec_pretty(&contents)?)
     };
     replace().map_err(|error| {
         anyhow!(

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use admin::{
     Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status, TlsStatus,
 };
-use controlplane::{NodeState, status::PathStatus};
+use controlplane::{NodeState, fields::FileState, status::PathStatus};
 
 use super::help::describe;
 
@@ -263,6 +263,24 @@ fn role_of(state: &NodeState) -> String {
 }
 
 fn peers(status: &Status, metrics: &mut Metrics) {
+    let member = &status.member;
+    let files = member.peers.iter().map(|peer| (&peer.name, peer.file, peer.reload_failed));
+    for (node, file, failed) in
+        files.chain([(&member.node, member.file, member.reload_error.is_some())])
+    {
+        let labels = [("node", node.as_str())];
+        let help =
+            "Whether the file that the node has loaded differs from the configuration in effect.";
+        metrics.gauge("file_differs", help, &labels, number(file != FileState::InEffect));
+        let help = "Whether the node's file is older than the configuration in effect.";
+        metrics.gauge("file_outdated", help, &labels, number(file == FileState::Outdated));
+        metrics.gauge(
+            "reload_failed",
+            "Whether the node's last reload failed.",
+            &labels,
+            number(failed),
+        );
+    }
     for peer in &status.member.peers {
         let help = "Whether the peer is in the in-sync set.";
         metrics.gauge("peer_in_sync", help, &[("peer", &peer.name)], number(peer.in_sync));

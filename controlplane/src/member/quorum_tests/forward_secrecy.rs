@@ -16,7 +16,7 @@ fn cluster_key() -> KeyRing {
 fn start(world: &mut World, side: usize, incarnation: u8, forward_secrecy: bool) {
     world.config.forward_secrecy = forward_secrecy;
     world.start(side, incarnation.into());
-    world.member_mut(side).seed_key_exchange(&[incarnation; 32]);
+    world.member_mut(side).seed_key_exchange(0, &[incarnation; 32]);
 }
 
 /// Starts one node for each of the `settings`.
@@ -41,7 +41,7 @@ fn index(world: &World, side: usize, peer: usize) -> usize {
 }
 
 fn secret(world: &World, side: usize, peer: usize) -> Option<LinkSecret> {
-    world.member(side).link_secrets()[index(world, side, peer)].clone()
+    world.member(side).link_secrets(0)[index(world, side, peer)].clone()
 }
 
 /// Returns a value that is equal for two secrets only if they yield the same log keys.
@@ -240,10 +240,10 @@ fn peer_that_cannot_exchange_keys_gets_no_log() {
 fn debug_output_does_not_depend_on_the_seed() {
     let debug = |seed| {
         let mut world = started(&[true, true]);
-        world.member_mut(A).seed_key_exchange(&[seed; 32]);
+        world.member_mut(A).seed_key_exchange(0, &[seed; 32]);
         world.run_ms(50);
         assert_protected(&world, A, B);
-        format!("{:?}", world.member(A).peers.exchanges)
+        format!("{:?}", world.member(A).members[0].peers.exchanges)
     };
     assert_eq!(debug(7), debug(8));
 }

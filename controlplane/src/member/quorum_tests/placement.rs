@@ -23,7 +23,7 @@ fn run_ms(world: &mut World, ms: u64) {
     for _ in 0..ms {
         for (member, report) in world.members.iter().zip(&mut world.reports) {
             let Some(member) = member else { continue };
-            let directive = member.directive();
+            let directive = member.directive(0);
             let is_gated = directive.logs.iter().flatten().all(|log| log.required);
             report.transfer = match directive.role {
                 Role::Primary(_) if is_gated => Transfer::Settled,
@@ -139,18 +139,7 @@ fn message_decrypts_only_in_its_own_group() {
         receiver.start(B, 2);
         ms_until(&mut sender, |world| !world.sent.is_empty());
         let (.., path, bytes) = sender.sent.iter().find(|sent| sent.1 == B).unwrap();
-        let result = receiver.member_mut(B).receive(1_000, *path, bytes);
+        let result = receiver.member_mut(B).receive(1_000, 0, *path, bytes);
         assert_eq!(result.is_ok(), from == to, "{from} to {to}: {result:?}");
     }
-}
-
-#[test]
-fn no_lone_start_while_first_group_differs_from_peer() {
-    let mut world = unstarted(2, 1, None);
-    world.start(B, 2);
-    world.reports[B].first_group_differs = true;
-    world.run_ms(2 * LONE_START_MS);
-    assert!(!world.serves(B) && world.reason(B).contains("see group 0"));
-    world.reports[B].first_group_differs = false;
-    ms_until(&mut world, |world| world.serves(B));
 }

@@ -15,7 +15,7 @@ fn differs(pair: &mut World, digests: [u64; 2]) -> Vec<bool> {
     }
     pair.run_ms(200);
     let members = pair.members.iter().flatten();
-    members.map(|member| member.status(pair.now_us).peers[0].client_trust_differs).collect()
+    members.map(|member| member.status(pair.now_us, 0).peers[0].client_trust_differs).collect()
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::*;
 
 fn send(pair: &mut World, text: &str) -> bool {
     let now_us = pair.now_us;
-    pair.member_mut(1).send_command(now_us, text.into())
+    pair.member_mut(1).send_command(now_us, 0, text.into())
 }
 
 /// Drops the datagrams that the members send in their next poll.
@@ -19,16 +19,16 @@ fn command_is_executed_once_despite_lost_messages() {
     assert!(send(&mut pair, "drain"));
     lose_next_datagrams(&mut pair);
     pair.run_ms(200);
-    let (id, text) = pair.member_mut(0).take_command().unwrap();
+    let (id, text) = pair.member_mut(0).take_command(0).unwrap();
     assert_eq!(text, b"drain");
     pair.run_ms(200);
-    assert_eq!(pair.member_mut(1).take_command_outcome(), None);
+    assert_eq!(pair.member_mut(1).take_command_outcome(0), None);
 
-    pair.member_mut(0).finish_command(id, true);
+    pair.member_mut(0).finish_command(0, id, true);
     lose_next_datagrams(&mut pair);
     pair.run_ms(200);
-    assert_eq!(pair.member_mut(1).take_command_outcome(), Some(true));
-    assert_eq!(pair.member_mut(0).take_command(), None);
+    assert_eq!(pair.member_mut(1).take_command_outcome(0), Some(true));
+    assert_eq!(pair.member_mut(0).take_command(0), None);
 }
 
 #[test]
@@ -37,21 +37,21 @@ fn late_outcome_does_not_count_for_the_next_command() {
     assert!(send(&mut pair, "drain"));
     pair.run_ms(1_100);
     assert_eq!(
-        pair.member_mut(1).take_command_outcome(),
+        pair.member_mut(1).take_command_outcome(0),
         Some(false),
         "the command should have timed out"
     );
-    let (first, _) = pair.member_mut(0).take_command().unwrap();
+    let (first, _) = pair.member_mut(0).take_command(0).unwrap();
 
     assert!(send(&mut pair, "undrain"));
-    pair.member_mut(0).finish_command(first, true);
+    pair.member_mut(0).finish_command(0, first, true);
     pair.run_ms(200);
-    assert_eq!(pair.member_mut(1).take_command_outcome(), None);
-    let (second, text) = pair.member_mut(0).take_command().unwrap();
+    assert_eq!(pair.member_mut(1).take_command_outcome(0), None);
+    let (second, text) = pair.member_mut(0).take_command(0).unwrap();
     assert_eq!(text, b"undrain");
-    pair.member_mut(0).finish_command(second, false);
+    pair.member_mut(0).finish_command(0, second, false);
     pair.run_ms(5);
-    assert_eq!(pair.member_mut(1).take_command_outcome(), Some(false));
+    assert_eq!(pair.member_mut(1).take_command_outcome(0), Some(false));
 }
 
 #[test]
@@ -59,17 +59,17 @@ fn restarted_node_resets_command_numbers() {
     let mut pair = World::formed_pair();
     assert!(send(&mut pair, "before"));
     pair.run_ms(5);
-    let (before, _) = pair.member_mut(0).take_command().unwrap();
+    let (before, _) = pair.member_mut(0).take_command(0).unwrap();
     pair.sent.clear();
     pair.start_as(1, identity("b", 3));
     pair.run_ms(100);
 
     assert!(send(&mut pair, "after"));
     pair.run_ms(5);
-    pair.member_mut(0).finish_command(before, true);
+    pair.member_mut(0).finish_command(0, before, true);
     pair.run_ms(5);
-    assert_eq!(pair.member_mut(0).take_command().unwrap().1, b"after");
-    assert_eq!(pair.member_mut(1).take_command_outcome(), None);
+    assert_eq!(pair.member_mut(0).take_command(0).unwrap().1, b"after");
+    assert_eq!(pair.member_mut(1).take_command_outcome(0), None);
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn successor_drained_during_switchover_keeps_state() {
     assert_eq!(pair.command(1, &RoleCommand::Drain), Ok(Accepted::Done));
     pair.run_ms(10);
     assert_eq!(pair.role(1), OPEN);
-    assert!(!pair.status(1).drained, "`drain --wait` must repeat the command");
+    assert!(pair.status(1).drained, "only an operator ends the drain");
 }
 
 #[test]

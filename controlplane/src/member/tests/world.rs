@@ -10,6 +10,7 @@ use crate::register::{
     AnyRegister, Change, FenceChannels, FencedRegister, PairRegister, QuorumChannels,
     QuorumRegister, View,
 };
+use crate::{FileStamp, History, Node, Offer, Origin};
 
 const MAX_NODES: usize = 3;
 pub const NAMES: [&str; MAX_NODES] = ["a", "b", "c"];
@@ -52,7 +53,9 @@ pub struct World {
     pub now_us: u64,
     /// Number of nodes.
     pub size: usize,
-    pub members: [Option<Member<AnyRegister>>; MAX_NODES],
+    pub members: [Option<Node<AnyRegister>>; MAX_NODES],
+    /// The history with which each node starts.
+    pub histories: [History; MAX_NODES],
     pub reports: [Report; MAX_NODES],
     pub events: [Vec<Event>; MAX_NODES],
     /// The settings that [`World::start`] gives to a member.
@@ -163,7 +166,8 @@ impl World {
                 AnyRegister::Quorum(register)
             }
         };
-        self.members[side] = Some(Member::with_register(config, me, register, now_us).unwrap());
+        self.members[side] =
+            Some(Node::new(config, me, [register], self.histories[side].clone(), now_us).unwrap());
     }
 
     pub fn run_ms(&mut self, ms: u64) {
@@ -190,7 +194,7 @@ impl World {
                 && !self.cut[from].contains(&path)
                 && !(path == Path::Lan && (self.lan_tx_down[from] || self.lan_rx_down[to]))
             {
-                let result = member.receive(self.now_us, path, &bytes);
+                let result = member.receive(self.now_us, 0, path, &bytes);
                 let is_expected = matches!(result, Ok(()) | Err(MessageError::UnknownKey(_)));
                 assert!(is_expected || self.allows_rejections, "{result:?}");
             }
@@ -200,12 +204,12 @@ impl World {
             self.probe_neighbors(side);
             let Some(member) = &mut self.members[side] else { continue };
             let directive =
-                member.poll(self.now_us, &self.reports[side], &mut |path, to, bytes| {
+                member.poll(self.now_us, 0, &self.reports[side], &mut |path, to, bytes| {
                     let to = others(side, self.size).nth(to.as_usize()).unwrap();
                     self.sent.push((side, to, path, bytes.to_vec()));
                 });
-            assert_eq!(directive, member.directive());
-            while let Some((_, event)) = member.next_event() {
+            assert_eq!(directive, member.directive(0));
+            while let Some((_, event)) = member.next_event(0) {
                 self.events[side].push(event);
             }
         }
@@ -236,7 +240,7 @@ impl World {
             (neighbors[side], self.lan_tx_down[side] || self.lan_rx_down[side]);
         let lan = &mut self.reports[side].lan;
         let since_us = lan.and_then(|lan| lan.unanswered_since_us).unwrap_or(self.now_us);
-        *lan = member.directive().probe_lan.then_some(LanResponses {
+        *lan = member.directive(0).probe_lan.then_some(LanResponses {
             neighbors,
             responded: neighbors > 0 && !is_down,
             unanswered_since_us: (neighbors > 0 && is_down).then_some(since_us),
@@ -248,17 +252,23 @@ impl World {
     }
 
     #[track_caller]
-    pub fn member(&self, side: usize) -> &Member<AnyRegister> {
+    pub fn member(&self, side: usize) -> &Node<AnyRegister> {
         self.members[side].as_ref().expect("node should be running")
     }
 
     #[track_caller]
-    pub fn member_mut(&mut self, side: usize) -> &mut Member<AnyRegister> {
+    pub fn member_mut(&mut self, side: usize) -> &mut Node<AnyRegister> {
         self.members[side].as_mut().expect("node should be running")
     }
 
     pub fn command(&mut self, side: usize, command: &RoleCommand) -> CommandResult {
-        self.members[side].as_mut().unwrap().command(self.now_us, command)
+        self.members[side].as_mut().unwrap().command(self.now_us, *command)
+    }
+
+    /// Reloads a node, as if its file had just been edited.
+    pub fn reload(&mut self, side: usize, offer: Offer) {
+        let (now_us, file) = (self.now_us, FileStamp { digest: offer.number(), changed_ms: 0 });
+        self.member_mut(side).offer(now_us, offer, Origin::Reload { file, force: false });
     }
 
     pub fn note_carrier(&mut self, side: usize, carrier: bool) {
@@ -266,11 +276,11 @@ impl World {
     }
 
     pub fn status(&self, side: usize) -> MemberStatus {
-        self.member(side).status(self.now_us)
+        self.member(side).status(self.now_us, 0)
     }
 
     pub fn directive(&self, side: usize) -> Directive {
-        self.member(side).directive()
+        self.member(side).directive(0)
     }
 
     pub fn role(&self, side: usize) -> Role {

@@ -25,7 +25,7 @@ impl Node {
     ) {
         match payload {
             Payload::Control(bytes) => {
-                let _refused = self.member.receive(now_us, path, &bytes);
+                let _refused = self.member.receive(now_us, 0, path, &bytes);
             }
             Payload::Log { epoch, from, to, state, complete } => {
                 let follows = matches!(self.directive.role, Role::Backup | Role::Joining);
@@ -58,9 +58,6 @@ impl Node {
     pub(super) fn report(&self, now_us: u64) -> Report {
         let serves = matches!(self.directive.role, Role::Primary(_));
         Report {
-            first_group_differs: false,
-            first_group_settings: 0,
-            yields_to: None,
             stalled_for_us: now_us - self.last_poll_us,
             unconfirmed_since_us: [self.unconfirmed_since_us, None, None],
             session_open: self.directive.logs[0].is_some(),

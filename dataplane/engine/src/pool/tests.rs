@@ -182,3 +182,43 @@ fn minus_log2_is_accurate() {
         assert!((minus_log2(number) as f64 - expected).abs() <= 2.0, "{number}");
     }
 }
+
+/// Returns the pool after a reload, in which the `unchecked` backend has not passed its check.
+fn reloaded(old: &Pool, before: &PoolSettings, after: &PoolSettings, unchecked: usize) -> Pool {
+    let map =
+        crate::renumbering::PoolMap::new(std::slice::from_ref(after), std::slice::from_ref(before));
+    let (mut pool, matched) = (new(after), map.get(0).unwrap());
+    pool.inherit(after, before, old, matched);
+    pool.continue_from(after, before, old, matched);
+    pool.withhold_new(Some(matched), |backend| backend == unchecked);
+    pool
+}
+
+#[test]
+fn reloads_continue_the_rotation_without_a_new_unchecked_backend() {
+    let (before, after) = (pool(&[1, 1, 1]), pool(&[1, 1, 1, 1]));
+    let mut old = new(&before);
+    assert_eq!(choices(&mut old, &before, 2, 0), [0, 1]);
+    assert_eq!(choices(&mut reloaded(&old, &before, &after, 3), &after, 4, 0), [2, 0, 1, 2]);
+    assert!(choices(&mut reloaded(&old, &before, &after, 0), &after, 4, 0).starts_with(&[2]));
+}
+
+#[test]
+fn lower_weights_do_not_cause_a_long_run_of_clients() {
+    let (before, after) = (pool(&[200, 200]), pool(&[1, 1]));
+    let mut old = new(&before);
+    choices(&mut old, &before, 1, 0);
+    assert!(choices(&mut reloaded(&old, &before, &after, 9), &after, 4, 0).contains(&0));
+}
+
+#[test]
+fn drain_survives_a_new_weight_and_a_new_address() {
+    let (mut before, mut after) = (pool(&[1, 1, 1]), pool(&[5, 1, 1]));
+    for config in [&mut before, &mut after] {
+        config.backends[1].name = "moved".into();
+    }
+    after.backends[1].endpoint.port = 81;
+    let mut old = new(&before);
+    (0..2).for_each(|backend| old.set_weight(backend, 0));
+    assert_eq!(choices(&mut reloaded(&old, &before, &after, 9), &after, 2, 0), [2, 2]);
+}

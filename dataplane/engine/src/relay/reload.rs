@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Relays;
 use crate::connections::{Slot, Slots};
-use crate::pool::Pool;
+use crate::pool::{IsUnchecked, Pool};
 use crate::relay::RelayContext;
 use crate::renumbering::PoolMap;
 use crate::retired::Needs;
@@ -39,7 +39,12 @@ impl RelayContext<'_> {
     }
 
     /// Switches to the new configuration's pools, matched by name. Retained backends keep their weight and health.
-    pub fn reload(&mut self, old_config: &Settings, old_to_new: &PoolMap) {
+    pub fn reload(
+        &mut self,
+        old_config: &Settings,
+        old_to_new: &PoolMap,
+        is_unchecked: Option<IsUnchecked<'_>>,
+    ) {
         let marks = self.marks_before_reload(old_config);
         let new_config = self.config;
         if new_config.pools != old_config.pools {
@@ -48,13 +53,16 @@ impl RelayContext<'_> {
             let new_to_old = PoolMap::new(&new_config.pools, &old_config.pools);
             for (index, (pool, config)) in self.pools.iter_mut().zip(&new_config.pools).enumerate()
             {
-                if let Some(matched) = new_to_old.get(index) {
-                    pool.inherit(
-                        config,
-                        &old_config.pools[matched.index],
-                        &old[matched.index],
-                        matched,
-                    );
+                let matched = new_to_old.get(index);
+                if let Some(matched) = matched {
+                    let (old_config, old) = (&old_config.pools[matched.index], &old[matched.index]);
+                    pool.inherit(config, old_config, old, matched);
+                    if is_unchecked.is_some() {
+                        pool.continue_from(config, old_config, old, matched);
+                    }
+                }
+                if let Some(is_unchecked) = is_unchecked {
+                    pool.withhold_new(matched, |backend| is_unchecked(index, backend));
                 }
             }
         }

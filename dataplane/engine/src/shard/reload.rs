@@ -11,6 +11,7 @@ use crate::connections::{ServiceUse, connections};
 use crate::content::Content;
 use crate::egress::Egress;
 use crate::group::view;
+use crate::pool::IsUnchecked;
 use crate::renumbering::{PoolMap, renamed_pools};
 use crate::retired::{Needs, Plan};
 use crate::settings::{CommitRule, ConfigError, ServiceKind, Settings, SettingsBuilder};
@@ -61,6 +62,24 @@ impl Settings {
 impl Shard {
     /// Switches to a new configuration and new files. Replicated like a [`step`](Self::step).
     ///
+    /// Each pool continues its rotation, and a backend that an operator has drained remains drained. A backend that is
+    /// new to its pool starts as down if `is_unchecked` returns true for the indices of the pool and the backend.
+    ///
+    /// # Errors
+    /// Fails without changing anything if [`Settings::may_become`] rejects the configuration.
+    pub fn apply_checked_settings<E: Egress>(
+        &mut self,
+        now: Instant,
+        (config, content): (&Settings, &Arc<Content>),
+        is_unchecked: impl Fn(usize, usize) -> bool,
+        egress: &mut E,
+    ) -> Result<(), ReloadError> {
+        self.switch_settings(now, config, content, Some(&is_unchecked), egress)
+    }
+
+    /// Like [`apply_checked_settings`](Self::apply_checked_settings), but a change to the pools restarts their rotation,
+    /// a new weight replaces any that an operator has set, and all new backends start as up.
+    ///
     /// # Errors
     /// Fails without changing anything if [`Settings::may_become`] rejects the configuration.
     pub fn apply_settings<E: Egress>(
@@ -68,6 +87,17 @@ impl Shard {
         now: Instant,
         config: &Settings,
         content: &Arc<Content>,
+        egress: &mut E,
+    ) -> Result<(), ReloadError> {
+        self.switch_settings(now, config, content, None, egress)
+    }
+
+    fn switch_settings<E: Egress>(
+        &mut self,
+        now: Instant,
+        config: &Settings,
+        content: &Arc<Content>,
+        is_unchecked: Option<IsUnchecked<'_>>,
         egress: &mut E,
     ) -> Result<(), ReloadError> {
         if !std::mem::take(&mut self.awaits_settings) {
@@ -93,7 +123,7 @@ impl Shard {
         if changes_sources {
             self.group.publish_sources(&self.usage, true);
         }
-        self.reload_pools(&old);
+        self.reload_pools(&old, is_unchecked);
         self.shared.tls.relist(|id| Some(self.slots.tcb(id)?.service));
         for id in 0..self.slots.all().len() as u32 {
             connections!(self).migrate_http(id);
@@ -119,9 +149,9 @@ impl Shard {
     }
 
     /// Switches the pools, and everything that refers to them, from `old` to the current settings.
-    pub(super) fn reload_pools(&mut self, old: &Settings) {
+    pub(super) fn reload_pools(&mut self, old: &Settings, is_unchecked: Option<IsUnchecked<'_>>) {
         let old_to_new = PoolMap::new(&old.pools, &self.config.pools);
-        self.relays().reload(old, &old_to_new);
+        self.relays().reload(old, &old_to_new, is_unchecked);
         self.forwarding.renumber_backends(&old_to_new, &mut self.pools);
         self.group.share_pools(&self.config, &mut self.pools);
         self.group.reload(&view!(self, self.relays.queues()));

@@ -12,6 +12,7 @@ use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
 
 use super::config::{CheckKind, PoolCheck};
+use super::health::Health;
 use super::https::TlsThread;
 use super::marks::{Mark, Marks};
 
@@ -22,12 +23,14 @@ pub(super) const PORTS: u16 = u16::MAX - FIRST_PORT;
 
 const UP: u8 = 1;
 const DOWN: u8 = 2;
+/// The last check has passed, but the result must be confirmed before it may override what the shards know.
+const PASSED: u8 = 3;
 
 /// The health of each backend and the flows used by checks. All workers of a node share one instance.
 #[derive(Debug, Default)]
 pub struct Findings {
     pub(crate) checks: Box<[PoolCheck]>,
-    /// For each check, the state of each backend in its pool: [`UP`], [`DOWN`], or zero if unknown.
+    /// For each check, the state of each backend in its pool: [`UP`], [`DOWN`], [`PASSED`], or zero if unknown.
     backends: Box<[Box<[AtomicU8]>]>,
     /// The destination of each backend's checks, in the same order as `backends`.
     pub(super) remotes: Box<[Remote]>,
@@ -183,8 +186,41 @@ impl Findings {
             })
     }
 
-    pub(super) fn set_state(&self, check: usize, backend: usize, is_up: Option<bool>) {
-        let state = is_up.map_or(0, |up| if up { UP } else { DOWN });
+    /// Returns the pool and index of each backend that has a check, and is not known to pass it.
+    pub(super) fn not_passed(&self) -> impl Iterator<Item = (usize, usize)> {
+        self.checks.iter().zip(&self.backends).flat_map(|(check, states)| {
+            let has_passed =
+                |index: &usize| matches!(states[*index].load(Ordering::Relaxed), UP | PASSED);
+            (0..states.len())
+                .filter(move |index| !has_passed(index))
+                .map(|index| (check.pool.into(), index))
+        })
+    }
+
+    /// Returns whether a pool has no regular backend that is known to be up, but one whose first result is still missing.
+    pub(crate) fn awaits_first_results(&self) -> bool {
+        self.backends.iter().enumerate().any(|(check, states)| {
+            let regular = || {
+                let backends = states
+                    .iter()
+                    .zip(self.remotes_of(check))
+                    .filter(|(_, remote)| !remote.backend.backup);
+                backends.map(|(state, remote)| {
+                    (state.load(Ordering::Relaxed), remote.endpoint().addr.is_host())
+                })
+            };
+            !regular().any(|(state, _)| matches!(state, UP | PASSED))
+                && regular().any(|backend| backend == (0, true))
+        })
+    }
+
+    pub(super) fn set_state(&self, check: usize, backend: usize, health: &Health) {
+        let state = match (health.verdict(), health.is_up) {
+            (Some(true), _) => UP,
+            (Some(false), _) => DOWN,
+            (None, Some(true)) => PASSED,
+            (None, _) => 0,
+        };
         self.backends[check][backend].store(state, Ordering::Relaxed);
     }
 

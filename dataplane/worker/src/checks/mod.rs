@@ -2,6 +2,7 @@
 //! `findings` shares the results among workers. The worker's `monitor` module drives the checks.
 
 mod authorities;
+pub(crate) mod bitmap;
 mod config;
 mod dialog;
 mod fault;

@@ -24,6 +24,8 @@ use super::https::{Session, TlsJobs};
 const ORIGIN_US: u64 = 1_000_000;
 /// The first round of checks is spread over this period, or over the check interval if that is shorter.
 const FIRST_ROUND_US: u64 = 1_000_000;
+/// Backends without a result are checked at this interval instead, unless there are too many, because clients may wait.
+const URGENT_INTERVAL_US: u64 = 5_000;
 /// A step that is late by more than this is treated as a stall of the poll loop.
 const STALL_THRESHOLD_US: u64 = 50_000;
 /// Interval at which the TLS thread is polled for completed sessions.
@@ -69,6 +71,8 @@ struct Target {
     due_us: u64,
     running: Option<Running>,
     health: Health,
+    /// A reload has added the backend, and its first result has not been reported yet.
+    is_new: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -125,6 +129,7 @@ impl Prober {
                 due_us: 0,
                 running: None,
                 health: Health::default(),
+                is_new: false,
             }
         };
         let targets: Box<[_]> = targets.zip(&findings.remotes).enumerate().map(target).collect();
@@ -150,17 +155,20 @@ impl Prober {
 
     /// Copies the results of another prober for the backends that both have. If the check has changed, only an "up"
     /// result is copied, so a backend that was down must first pass the new check.
-    pub fn inherit_results(&mut self, other: &Prober) {
+    pub fn inherit_results(&mut self, other: Option<&Prober>) {
+        self.targets.iter_mut().for_each(|target| target.is_new = true);
+        let Some(other) = other else { return };
         self.next_port = other.next_port;
         let indices = self.findings.indices_in(&other.findings);
         for (target, index) in self.targets.iter_mut().zip(indices) {
             let Some(earlier) = index.map(|index| &other.targets[index]) else { continue };
+            target.is_new = earlier.is_new;
             let new = &self.findings.checks[target.check];
             let old = &other.findings.checks[earlier.check];
             if earlier.health.is_up == Some(true) || (&new.kind, new.port) == (&old.kind, old.port)
             {
                 (target.health, target.addr) = (earlier.health, earlier.addr);
-                self.findings.set_state(target.check, target.backend, target.health.verdict());
+                self.findings.set_state(target.check, target.backend, &target.health);
             }
         }
     }
@@ -171,7 +179,27 @@ impl Prober {
         for (target, remote) in self.targets.iter_mut().zip(&self.findings.remotes) {
             target.move_to(remote.endpoint().addr);
             target.health.needs_confirmation = true;
-            self.findings.set_state(target.check, target.backend, target.health.verdict());
+            self.findings.set_state(target.check, target.backend, &target.health);
+        }
+    }
+
+    /// Calls `report` once for each backend that a reload has added, when its first result is known.
+    pub fn take_first_results(&mut self, mut report: impl FnMut(u16, u16, Option<Fault>)) {
+        for target in self.targets.iter_mut().filter(|target| target.is_new) {
+            let Some(is_up) = target.health.verdict() else { continue };
+            target.is_new = false;
+            let fault = target.health.fault.filter(|_| !is_up);
+            report(self.findings.checks[target.check].pool, target.backend as u16, fault);
+        }
+    }
+
+    /// Schedules an immediate check of the backends whose host names have a new address.
+    pub fn check_new_addresses(&mut self, now_us: u64) {
+        for (target, remote) in self.targets.iter_mut().zip(&self.findings.remotes) {
+            let addr = remote.endpoint().addr;
+            if target.running.is_none() && target.addr != addr && addr.is_host() {
+                (target.due_us, self.due_us) = (now_us, now_us);
+            }
         }
     }
 
@@ -285,9 +313,12 @@ impl Prober {
 
     fn start(&mut self, now_us: u64) {
         self.started_us = Some(now_us);
+        let mut urgent_us = (0..).map(|count| count * URGENT_INTERVAL_US);
         for index in 0..self.targets.len() {
-            let round_us = self.check(index).every_us.min(FIRST_ROUND_US);
-            self.targets[index].due_us = now_us + self.offset_of(index, round_us);
+            let spread_us = self.offset_of(index, self.check(index).every_us.min(FIRST_ROUND_US));
+            let target = &mut self.targets[index];
+            let urgent_us = target.health.is_up.is_none().then(|| urgent_us.next()).flatten();
+            target.due_us = now_us + spread_us.min(urgent_us.unwrap_or(u64::MAX));
         }
     }
 
@@ -329,7 +360,7 @@ impl Prober {
         }
         let target = &mut self.targets[index];
         target.move_to(remote.addr);
-        self.findings.set_state(target.check, target.backend, target.health.verdict());
+        self.findings.set_state(target.check, target.backend, &target.health);
         let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
             return;
         };
@@ -392,7 +423,7 @@ impl Prober {
             running.has_result = true;
         }
         target.health.record(now_us, result, &self.findings.checks[target.check]);
-        self.findings.set_state(target.check, target.backend, target.health.verdict());
+        self.findings.set_state(target.check, target.backend, &target.health);
     }
 
     fn handle_ready(&mut self, now_us: u64, ready: Ready) {

@@ -514,7 +514,7 @@ fn results_survive_a_pool_change() {
     let pool = PoolSettings::new("pool", &[backend(19), backend(20)]);
     let findings = Arc::new(Findings::new(&[check(CheckKind::Connect)], &[pool]));
     let mut prober = Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7);
-    prober.inherit_results(&world.prober);
+    prober.inherit_results(Some(&world.prober));
     let (_, known) = findings.pools().next().unwrap();
     assert_eq!(known.collect::<Vec<_>>(), [None, Some(true)]);
 }
@@ -601,7 +601,7 @@ fn changed_check_discards_only_down_results() {
         let checks = [change(check(http()))];
         let findings = Arc::new(Findings::new(&checks, &[PoolSettings::new("pool", &[backend])]));
         Prober::new(Arc::clone(&findings), [NODE.parse().unwrap()], 7)
-            .inherit_results(&world.prober);
+            .inherit_results(Some(&world.prober));
         findings.pools().next().unwrap().1.next().unwrap()
     };
     let good = Script { response: b"HTTP/1.1 200 OK\r\n", closes: true, ..Script::default() };

@@ -5,7 +5,6 @@ mod forwarded;
 use engine::shard::{ConnectionId, ConnectionInfo, Shard};
 use replication::Tail;
 
-use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::io::{Io, Ports};
 use crate::mailbox::earliest;
@@ -30,7 +29,7 @@ fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
     summary.collect()
 }
 
-impl<N: Nic, S: ControlPlane> Group<N, S> {
+impl<N: Nic> Group<N> {
     /// Responds to all pending queries. A response is dropped if the requester is no longer waiting.
     pub(crate) fn handle_queries(&mut self, now_us: u64, io: &mut Io<N>) {
         while let Ok(query) = self.queries.try_recv() {
@@ -213,7 +212,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 }
 
-impl<N: Nic, S: ControlPlane> Group<N, S> {
+impl<N: Nic> Group<N> {
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
         self.replica.shards.slots.iter().map(|slot| &slot.shard)
     }

@@ -1,7 +1,7 @@
 //! The duties of the main worker (worker 0). In each iteration it passes the merged report of all workers to the
 //! control plane and publishes the resulting directive.
 
-use replication::{GateMode, Path, PeerIndex, Report, Role, Transfer};
+use replication::{GateMode, Path, Report, Role, Transfer};
 
 use crate::control_plane::ControlPlane;
 use crate::io::lan_probe::LanProbe;
@@ -11,36 +11,24 @@ use crate::mailbox::WorkerReport;
 use crate::nic::Nic;
 use crate::replica::Replica;
 
-pub(crate) struct MainWorker<S> {
-    pub control_plane: S,
+#[derive(Default)]
+pub(crate) struct MainWorker {
     /// Whether all workers had quiesced in the previous iteration.
     was_quiesced: bool,
-    pub first_group_differs: bool,
-    pub first_group_settings: u64,
-    pub yields_to: Option<PeerIndex>,
 }
 
-impl<S: ControlPlane> MainWorker<S> {
-    pub fn new(control_plane: S) -> MainWorker<S> {
-        MainWorker {
-            control_plane,
-            was_quiesced: false,
-            first_group_differs: false,
-            first_group_settings: 0,
-            yields_to: None,
-        }
-    }
-
+impl MainWorker {
     /// Polls the control plane and publishes its directive to the other workers.
     pub fn poll<N: Nic>(
         &mut self,
         now_us: u64,
         gap_us: u64,
+        control_plane: &mut impl ControlPlane,
         replica: &mut Replica<N>,
         io: &mut Io<N>,
     ) -> replication::Directive {
         replica.check_flooding(now_us, io);
-        if let Some((address, mac)) = self.control_plane.take_conflict() {
+        if let Some((address, mac)) = control_plane.take_conflict() {
             io.handle_claim(&mut replica.ownership, now_us, address, mac);
         }
         let (report, stalled_us) = replica.mailbox.collect_reports(now_us);
@@ -51,9 +39,6 @@ impl<S: ControlPlane> MainWorker<S> {
         let group = replica.ownership.group;
         let shards = || io.ports.lan.local.layout.shards_of(group).len() as u16;
         let report = Report {
-            first_group_differs: self.first_group_differs,
-            first_group_settings: self.first_group_settings,
-            yields_to: self.yields_to,
             stalled_for_us: gap_us.max(stalled_us),
             unconfirmed_since_us: report.unconfirmed_since_us,
             session_open: report.session_open,
@@ -75,11 +60,11 @@ impl<S: ControlPlane> MainWorker<S> {
         };
         let Io { ports, counters, node, .. } = io;
         let directive =
-            self.control_plane.poll(now_us, &report, &mut |path: Path, peer, datagram| {
+            control_plane.poll(now_us, group.into(), &report, &mut |path: Path, peer, datagram| {
                 let to = Destination::control(peer, node.control_port_of(group));
                 ports.at(path).send_control(now_us, to, datagram, counters);
             });
-        let secrets = self.control_plane.link_secrets();
+        let secrets = control_plane.link_secrets(group.into());
         if *secrets != replica.log.secrets {
             replica.log.secrets.clone_from(secrets);
             replica.mailbox.publish_secrets(secrets);

@@ -20,30 +20,29 @@ use self::main_worker::MainWorker;
 pub(crate) use self::receive::strip_priority;
 
 /// One worker's part of a group.
-pub struct Group<N: Nic, S: ControlPlane> {
+pub struct Group<N: Nic> {
     pub(crate) replica: Replica<N>,
     pub(crate) monitor: Monitor<N::Frame>,
-    main: Option<MainWorker<S>>,
+    main: MainWorker,
     queries: Receiver<Query>,
     unserved: Unserved,
     /// End time of the most recent stall. Directives published before then are not trusted.
     stalled_until_us: u64,
 }
 
-impl<N: Nic, S: ControlPlane> Group<N, S> {
+impl<N: Nic> Group<N> {
     pub(crate) fn new(
         replica: Replica<N>,
-        control_plane: Option<S>,
         queries: Receiver<Query>,
         unserved: Unserved,
         io: &Io<N>,
-    ) -> Group<N, S> {
+    ) -> Group<N> {
         let monitor = Monitor::new(
             io.index == MAIN_WORKER && replica.ownership.group == 0,
             &io.node,
             &replica.config.checks,
         );
-        let main = control_plane.map(MainWorker::new);
+        let main = MainWorker::default();
         Group { replica, monitor, main, queries, unserved, stalled_until_us: 0 }
     }
 
@@ -55,9 +54,17 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 
     /// Fetches and applies the directive. The main worker polls the control plane; the others read the mailbox.
-    pub(crate) fn update_directive(&mut self, now_us: u64, gap_us: u64, io: &mut Io<N>) {
-        let (trusted, directive): (bool, Directive) = match &mut self.main {
-            Some(main) => (true, main.poll(now_us, gap_us, &mut self.replica, io)),
+    pub(crate) fn update_directive(
+        &mut self,
+        now_us: u64,
+        gap_us: u64,
+        control_plane: Option<&mut impl ControlPlane>,
+        io: &mut Io<N>,
+    ) {
+        let (trusted, directive): (bool, Directive) = match control_plane {
+            Some(control_plane) => {
+                (true, self.main.poll(now_us, gap_us, control_plane, &mut self.replica, io))
+            }
             None => {
                 let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
                 self.replica.mailbox.read_secrets(&mut self.replica.log.secrets);
@@ -110,10 +117,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
 
     /// Copies the node-wide state that only the first group can observe.
     pub(crate) fn sync_from_first_group(&mut self, first: &Replica<N>) {
-        let (Some(main), ownership) = (&mut self.main, &mut self.replica.ownership) else { return };
-        main.first_group_differs = first.directive.differs;
-        main.first_group_settings = first.directive.settings;
-        main.yields_to = first.directive.yields_to;
+        let ownership = &mut self.replica.ownership;
         if let (true, Some(own), Some(first)) =
             (ownership.vips.is_empty(), &mut ownership.conflict, &first.ownership.conflict)
         {
@@ -129,7 +133,6 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         let others = [
             shards.next_deadline_us().filter(|_| serves && !self.replica.blocked),
             mailbox.next_deadline_us(),
-            self.main.as_ref().and_then(|main| main.control_plane.next_deadline_us()),
             ownership.claim.map(|claim| claim.announcer.next_deadline_us()).filter(|_| serves),
             conflict.map(|conflict| conflict.next_deadline_us(serves)),
             self.monitor.next_deadline_us().filter(|_| !io.silent),
@@ -138,7 +141,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
     }
 }
 
-impl<N: Nic, S: ControlPlane> std::fmt::Debug for Group<N, S> {
+impl<N: Nic> std::fmt::Debug for Group<N> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Replica { state, directive, .. } = &self.replica;
         f.debug_tuple("Group").field(state).field(directive).finish()

@@ -7,10 +7,9 @@ use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 use replication::Path;
 
-use crate::control_plane::ControlPlane;
 use crate::io::classify::{Class, classify, fast_path_segment, is_for_service, is_for_us};
 use crate::io::port::is_addressed_to;
-use crate::io::{Io, MAIN_WORKER};
+use crate::io::{ControlFrame, Io, MAIN_WORKER};
 use crate::mailbox::worker_of_channel;
 use crate::nic::{BURST, Frame, Nic, RxChecksum};
 use crate::replica::flood::{FRAMES_PER_ITERATION, NextBuffered};
@@ -27,7 +26,7 @@ struct RxMode {
     fast_path: bool,
 }
 
-impl<N: Nic, S: ControlPlane> Group<N, S> {
+impl<N: Nic> Group<N> {
     /// Passes client frames on to the node that is active for this group, if the switch delivers them all to this node.
     /// This needs no connection state and is not logged. Other frames are left in `frames`.
     pub(crate) fn dispatch(
@@ -229,7 +228,7 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
         io: &mut Io<N>,
     ) {
         strip_priority(&mut frame);
-        let Group { replica, main: lead, .. } = self;
+        let replica = &mut self.replica;
         match classify(frame.bytes(), checksum, &io.ports.at(path).local) {
             Class::Drop(reason) => reason.count(&mut io.counters),
             Class::Arp(packet) => io.handle_arp(&mut replica.ownership, now_us, path, &packet),
@@ -252,10 +251,11 @@ impl<N: Nic, S: ControlPlane> Group<N, S> {
             }
             Class::Control { source, payload, .. } => {
                 observe_peer(now_us, path, source, &frame, io);
-                match lead {
-                    Some(lead) => lead.control_plane.receive(now_us, path, &frame.bytes()[payload]),
-                    None => io.hand_off(MAIN_WORKER, path, frame),
+                if io.index != MAIN_WORKER {
+                    return io.hand_off(MAIN_WORKER, path, frame);
                 }
+                let group = replica.ownership.group.into();
+                io.control_frames.push(ControlFrame { group, path, frame, payload });
             }
             Class::Session { peer, channel, payload, bundle, .. } => {
                 let owner = worker_of_channel(channel, io.workers);

@@ -90,7 +90,6 @@ impl Waker {
 }
 
 /// The sending end of a channel that a worker reads. Each message wakes the worker.
-#[derive(Debug)]
 pub struct WakingSender<T> {
     sender: Sender<T>,
     waker: Waker,
@@ -112,6 +111,12 @@ impl<T> WakingSender<T> {
     /// Fails if the channel stays full for `timeout`, or the worker has ended.
     pub fn send_timeout(&self, message: T, timeout: Duration) -> Result<(), SendTimeoutError<T>> {
         self.sender.send_timeout(message, timeout).inspect(|()| self.waker.wake())
+    }
+}
+
+impl<T> std::fmt::Debug for WakingSender<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WakingSender").finish_non_exhaustive()
     }
 }
 

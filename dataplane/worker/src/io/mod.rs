@@ -52,6 +52,8 @@ pub(crate) struct Io<N: Nic> {
     pub workers: u16,
     pub ports: Ports<N>,
     pub rings: Rings<N::Frame>,
+    /// The frames for the control plane, which the main worker passes on after each burst.
+    pub control_frames: Vec<ControlFrame<N::Frame>>,
     /// Whether handoffs from other workers are still pending after this iteration.
     pub handoffs_left: bool,
     /// The number of rounds of periodic work that are due in this iteration, which is usually 0.
@@ -66,6 +68,13 @@ pub(crate) struct Io<N: Nic> {
     pub counters: Counters,
     pub recorder: Recorder,
     pub events: Events,
+}
+
+pub(crate) struct ControlFrame<F> {
+    pub group: usize,
+    pub path: Path,
+    pub frame: F,
+    pub payload: std::ops::Range<usize>,
 }
 
 /// A worker's share of each of the node's ports.

@@ -18,6 +18,7 @@ use replication::Path;
 
 use crate::checks::{Finding, Findings, Prober};
 use crate::config::WorkerConfig;
+use crate::events::Event;
 use crate::io::{Io, MAIN_WORKER};
 use crate::nic::{BURST, Frame, Nic};
 use crate::replica::Replica;
@@ -71,11 +72,10 @@ impl<F: Frame> Monitor<F> {
     ) {
         let old = std::mem::replace(self, Monitor::new(self.runs_checks, &io.node, findings));
         self.was_joining = old.was_joining;
-        let Some(mut old) = old.checker else { return };
         if let Some(new) = &mut self.checker {
-            new.prober.inherit_results(&old.prober);
+            new.prober.inherit_results(old.checker.as_ref().map(|old| &old.prober));
         }
-        if !io.silent {
+        if let Some(mut old) = old.checker.filter(|_| !io.silent) {
             let Io { ports, counters, .. } = io;
             old.prober.stop(now_us, &mut CheckEgress { now_us, lan: &mut ports.lan, counters });
         }
@@ -132,10 +132,11 @@ impl<F: Frame> Monitor<F> {
         replica: &mut Replica<N>,
         io: &mut Io<N>,
     ) {
-        if !Arc::ptr_eq(&self.findings, &replica.config.checks) {
-            self.reconfigure(now_us, &replica.config.checks, io);
+        let findings = replica.upcoming_checks().unwrap_or(&replica.config.checks);
+        if !Arc::ptr_eq(&self.findings, findings) {
+            self.reconfigure(now_us, findings, io);
         }
-        if now_us < self.next_sync_us {
+        if !replica.switch_when_checked(now_us, false) || now_us < self.next_sync_us {
             return;
         }
         let Monitor { findings, checker, next_sync_us, was_joining, .. } = self;
@@ -148,11 +149,25 @@ impl<F: Frame> Monitor<F> {
                     .backends_of(pool)
                     .map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
             });
+            checker.iter_mut().for_each(|checker| checker.prober.check_new_addresses(now_us));
         }
         // This covers the backends with host names, whose addresses arrive with the shards.
         if *was_joining {
             *was_joining = slot.is_none();
             checker.iter_mut().for_each(|checker| checker.prober.require_confirmation());
+        }
+        // The shards have started these backends as down, so no command will report that they fail.
+        if let (Some(Checker { prober, .. }), Some(slot)) = (&mut *checker, slot) {
+            prober.take_first_results(|pool, backend, fault| {
+                let is_down = slot
+                    .shard
+                    .backends_of(pool)
+                    .nth(backend.into())
+                    .is_some_and(|counts| counts.down);
+                if let Some(fault) = fault.filter(|_| is_down && replica.ownership.serves()) {
+                    io.events.emit(now_us, Event::BackendDown { pool, backend, fault });
+                }
+            });
         }
         let all_applied = replica.apply_findings(findings, io, |command, check, io| {
             if let Some(Checker { prober, .. }) = checker {
@@ -180,6 +195,7 @@ impl<F: Frame> Monitor<F> {
         let is_down = |pool, backend| {
             Some(replica.shards.slots.first()?.shard.backends_of(pool).nth(backend)?.down)
         };
-        self.checker.iter().flat_map(move |checker| checker.prober.findings(now_us, is_down))
+        let checker = self.checker.iter().filter(|_| replica.upcoming_checks().is_none());
+        checker.flat_map(move |checker| checker.prober.findings(now_us, is_down))
     }
 }

@@ -7,7 +7,6 @@ use engine::settings::ServiceSettings;
 use engine::tls::{HandshakeId, HandshakeResult, TicketKey};
 use handshake::{Completed, Handshaker, StepQueue, StepRunner};
 
-use crate::control_plane::ControlPlane;
 use crate::group::Group;
 use crate::io::Io;
 use crate::nic::Nic;
@@ -39,12 +38,7 @@ impl Handshakes {
 
     /// Logs the results that have arrived, and queues further steps. Returns whether any work was done.
     #[inline(never)]
-    pub fn run<N: Nic, S: ControlPlane>(
-        &mut self,
-        groups: &mut [Group<N, S>],
-        now_us: u64,
-        io: &mut Io<N>,
-    ) -> bool {
+    pub fn run<N: Nic>(&mut self, groups: &mut [Group<N>], now_us: u64, io: &mut Io<N>) -> bool {
         let mut busy = false;
         for group in groups.iter_mut() {
             busy |= group.replica.finish_handshakes(&mut self.queue, now_us, io);

@@ -2,6 +2,9 @@
 //! all in-sync nodes have them, the primary logs the settings number for each shard, and the shard uses the settings
 //! from that record on. If a takeover interrupts this, the next primary logs the records for the remaining shards.
 //!
+//! A new backend gets no client until it has passed its health check. If that would leave a pool without a backend, the
+//! primary runs the new checks first, and serves with the old settings meanwhile.
+//!
 //! A node that joins later has only the current files. It can still follow downloads of older files, because a backup
 //! does not need their contents. It aborts those downloads before its first step as a primary.
 
@@ -9,6 +12,7 @@ use std::sync::Arc;
 
 use engine::time::Instant;
 
+use crate::checks::{Findings, bitmap};
 use crate::config::GroupConfig;
 use crate::io::Io;
 use crate::nic::Nic;
@@ -19,6 +23,22 @@ use super::early::LastSent;
 use super::input::Input;
 use super::shards::{FOREIGN_SETTINGS, Shards, Slot};
 use super::step::Now;
+
+/// How long a reload may wait for the first results of its health checks.
+const FIRST_RESULTS_US: u64 = 2_000_000;
+
+/// The directive's settings, until the worker has switched to them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Upcoming {
+    number: u64,
+    deadline_us: u64,
+}
+
+impl Upcoming {
+    pub fn new(now_us: u64, number: u64) -> Upcoming {
+        Upcoming { number, deadline_us: now_us + FIRST_RESULTS_US }
+    }
+}
 
 impl<F> Shards<F> {
     /// Frees older settings once all shards use the current ones.
@@ -49,8 +69,26 @@ impl<N: Nic> Replica<N> {
         self.shards.known.add(settings);
     }
 
+    pub fn upcoming_checks(&self) -> Option<&Arc<Findings>> {
+        Some(&self.shards.known.find(self.upcoming?.number)?.checks)
+    }
+
+    /// Switches to the upcoming settings, unless they still wait for their checks and that is not `urgent`. Returns
+    /// whether the worker now has the directive's settings.
+    pub fn switch_when_checked(&mut self, now_us: u64, urgent: bool) -> bool {
+        let Some(Upcoming { number, deadline_us }) = self.upcoming else { return true };
+        if urgent
+            || now_us >= deadline_us
+            || !self.upcoming_checks().is_some_and(|checks| checks.awaits_first_results())
+        {
+            self.upcoming = None;
+            self.change_settings(number);
+        }
+        self.upcoming.is_none()
+    }
+
     /// Switches the node to the settings with this number. Existing shards switch when the change is logged.
-    pub(super) fn change_settings(&mut self, number: u64) {
+    fn change_settings(&mut self, number: u64) {
         let Some(settings) = self.shards.known.find(number) else { return };
         let (shard, content) = (Arc::clone(&settings.config), Arc::clone(&settings.content));
         let checks = Arc::clone(&settings.checks);
@@ -85,6 +123,10 @@ impl<N: Nic> Replica<N> {
         };
         let is_converted = self.shards.slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
         let settings = known.find(known.current).cloned().or_else(|| is_converted.then(initial));
+        let is_understood = self.directive.logs.iter().flatten().all(|log| log.revision >= 1);
+        let unchecked = settings.as_ref().filter(|_| is_understood);
+        let unchecked =
+            unchecked.map_or(Vec::new(), |new| bitmap::of_unchecked(&new.config, &new.checks));
         for index in 0..self.shards.slots.len() {
             loop {
                 let shard = &self.shards.slots[index].shard;
@@ -97,7 +139,7 @@ impl<N: Nic> Replica<N> {
             if self.shards.slots[index].settings == settings.number {
                 continue;
             }
-            if !self.log_and_step(index, now, Input::Settings(settings), io) {
+            if !self.log_and_step(index, now, Input::Settings(settings, &unchecked), io) {
                 return false;
             }
             self.shards.slots[index].apply_settings(now.shard, settings);

@@ -130,11 +130,12 @@ fn first_result_of_a_restarted_node_is_subject_to_rise_and_fall() {
 fn pool_down_and_backends_unreachable_are_reported_once() {
     let mut world = World::with(8, 2, [1, 1], &relay());
     listen(&mut world, 9001);
+    let before = reported(&world, 0).len();
     world.clients.iter_mut().for_each(|client| client.serve(None));
     world.run_for(10 * SETTLE_US);
     let is_pool_down = |event: &&Event| matches!(event, Event::PoolDown { pool: 0 });
     let events = reported(&world, 0);
-    assert_eq!(events.iter().filter(is_pool_down).count(), 1, "{events:?}");
+    assert_eq!(events[before..].iter().filter(is_pool_down).count(), 1, "{events:?}");
     assert_eq!(
         reported(&world, 1),
         [],
@@ -156,9 +157,13 @@ fn pool_down_and_backends_unreachable_are_reported_once() {
 
 /// Reloads both nodes with the same pools and the given health checks.
 fn reload(world: &mut World, name: &str, checks: &[PoolCheck]) {
+    reload_to(world, name, &relay(), checks);
+}
+
+fn reload_to(world: &mut World, name: &str, config: &SettingsBuilder, checks: &[PoolCheck]) {
     let offer = offer(name);
     for node in 0..2 {
-        let config = relay().build().unwrap();
+        let config = config.clone().build().unwrap();
         let checks = Arc::new(Findings::new(checks, &config.pools));
         let content = Arc::new(Content::new([]).unwrap());
         let settings = Arc::new(Revision { number: offer.number(), config, content, checks });
@@ -195,5 +200,49 @@ fn reload_adds_changes_and_removes_checks() {
     listen(&mut world, 9002);
     world.run_for(SETTLE_US);
     assert_eq!((down(&mut world, 0), down(&mut world, 1)), (vec![false; 2], vec![false; 2]));
+    assert_no_fault(&world);
+}
+
+/// Runs until the reload has settled, and returns each state of the primary's backends on the way, with their last bytes.
+fn states_during_reload(world: &mut World, hosts: &[u8]) -> Vec<Vec<(u8, bool)>> {
+    let config = relay_config(CHECKED, hosts, 9001);
+    reload_to(world, "new", &config, &for_config(&config));
+    let mut states = Vec::new();
+    for _ in 0..2_000 {
+        world.run_for(50);
+        let shard = world.nodes[0].workers[0].groups()[0].shards().next().unwrap();
+        states.push(Vec::from_iter(
+            shard.backends_of(0).map(|counts| (counts.addr.unwrap().octets()[15], counts.down)),
+        ));
+    }
+    states.dedup();
+    states
+}
+
+#[test]
+fn new_backend_is_down_until_it_has_passed_its_check() {
+    let mut world = World::with(11, 2, [1, 1], &relay_config(CHECKED, &[10], 9001));
+    listen(&mut world, 9001);
+    world.clients[1].serve(None);
+    let before = reported(&world, 0).len();
+    let states = states_during_reload(&mut world, &[10, 11]);
+    assert!(
+        states.ends_with(&[vec![(10, false), (11, true)]])
+            && !states.concat().contains(&(11, false)),
+        "{states:?}"
+    );
+    world.run_for(SETTLE_US);
+    assert_eq!(
+        reported(&world, 0)[before..],
+        [Event::BackendDown { pool: 0, backend: 1, fault: Fault::Refused }]
+    );
+    assert_no_fault(&world);
+}
+
+#[test]
+fn replacing_all_backends_never_leaves_the_pool_empty() {
+    let mut world = World::with(12, 2, [1, 1], &relay_config(CHECKED, &[10], 9001));
+    listen(&mut world, 9001);
+    assert_eq!(states_during_reload(&mut world, &[11]), [[(10, false)], [(11, false)]]);
     assert_no_fault(&world);
 }

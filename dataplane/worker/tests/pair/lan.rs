@@ -196,7 +196,7 @@ fn probe_reply_counts_on_any_worker() {
     let (second, other_queue) = MemoryNic::new(mac(0, 1), 1500);
     let config = config_of(0, Incarnation(100), shard_config());
     let shares = vec![shares(first), shares(second)];
-    let built = build(config, shares, [manual.plane()]).unwrap();
+    let built = build(config, shares, manual.plane()).unwrap();
     let mut node = Node { built, lan, manual, now_us: 0 };
     let peer: IpAddr = [10, 77, 0, 2].into();
     assert!(node.run_ms(50).iter().all(|(target, _)| *target == peer) && node.awaits_reply());

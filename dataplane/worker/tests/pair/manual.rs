@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use controlplane::Member;
+use controlplane::Node;
 use replication::{Directive, LinkSecrets, Path, PeerIndex, Report};
 use worker::ControlPlane;
 
@@ -41,27 +41,30 @@ impl Manual {
 #[derive(Clone, Debug)]
 pub enum AnyControl {
     /// The production control plane. It performs no key exchange here, so its link secrets are empty.
-    Member(Arc<Mutex<Member>>, LinkSecrets),
+    Member(Arc<Mutex<Node>>, LinkSecrets),
     /// Includes the link secrets as of the last poll.
     Manual(Manual, LinkSecrets),
 }
 
 impl ControlPlane for AnyControl {
-    fn receive(&mut self, now_us: u64, path: Path, datagram: &[u8]) {
+    fn receive(&mut self, now_us: u64, group: usize, path: Path, datagram: &[u8]) {
         if let AnyControl::Member(member, _) = self {
             // The member counts rejected datagrams itself.
-            let _rejected = member.lock().unwrap().receive(now_us, path, datagram);
+            let _rejected = member.lock().unwrap().receive(now_us, group, path, datagram);
         }
     }
 
     fn poll(
         &mut self,
         now_us: u64,
+        group: usize,
         report: &Report,
         emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
     ) -> Directive {
         match self {
-            AnyControl::Member(member, _) => member.lock().unwrap().poll(now_us, report, emit),
+            AnyControl::Member(member, _) => {
+                member.lock().unwrap().poll(now_us, group, report, emit)
+            }
             AnyControl::Manual(manual, secrets) => {
                 let mut manual = manual.0.lock().unwrap();
                 manual.1 = *report;
@@ -71,7 +74,7 @@ impl ControlPlane for AnyControl {
         }
     }
 
-    fn link_secrets(&self) -> &LinkSecrets {
+    fn link_secrets(&self, _group: usize) -> &LinkSecrets {
         let (AnyControl::Member(_, secrets) | AnyControl::Manual(_, secrets)) = self;
         secrets
     }

@@ -36,7 +36,7 @@ fn rss_delivers_segments_to_the_owning_worker() {
     let mut shares: Vec<_> = nics.into_iter().map(share).collect();
     shares[0].links = [link].into_iter().collect();
     let control = Manual::new(directive(OPEN)).plane();
-    let mut built = build(config, shares, [control]).unwrap();
+    let mut built = build(config, shares, control).unwrap();
     run(&mut built, 1_000_000);
     for port in 4000..4200 {
         let packet = syn_from(port, 7);

@@ -3,7 +3,9 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, Mutex};
 
-use controlplane::{Identity, Manifest, Member, MemberConfig, NodeName, Offer, RoleCommand};
+use controlplane::{
+    FileStamp, Identity, Manifest, MemberConfig, NodeName, Offer, Origin, RoleCommand,
+};
 use crossbeam::channel::{Receiver, Sender};
 use engine::addr::{Addr, Endpoint};
 use engine::settings::{PoolSettings, ServiceKind, ServiceSettings, SettingsBuilder, StreamLength};
@@ -52,7 +54,7 @@ pub struct Node {
     pub blocked_until_us: Vec<u64>,
     pub event_log: Vec<Event>,
     /// The node's member, unless the test controls this node.
-    member: Option<Arc<Mutex<Member>>>,
+    member: Option<Arc<Mutex<controlplane::Node>>>,
     /// The manual control plane, if the test controls this node.
     pub manual: Option<Manual>,
 }
@@ -209,7 +211,7 @@ pub fn build_from(config: WorkerConfig, index: usize, workers: u16, control: Any
     };
     let mut shares: Vec<_> = (1..workers).map(|_| without_queues()).collect();
     shares.insert(0, Shares { lan, links: links.into_iter().collect() });
-    (build(config, shares, [control]).unwrap(), lan_wire, link_wires)
+    (build(config, shares, control).unwrap(), lan_wire, link_wires)
 }
 
 type Built = (Workers<MemoryNic, AnyControl>, Wire, Vec<Wire>);
@@ -311,6 +313,7 @@ impl World {
             keys: KeyRing::single("lab", b"secret"),
             config: self.manifest.clone(),
             content: Manifest::new(""),
+            source: None,
             log_version: self.log_version,
             link_version: 1,
             snapshot_version: 1,
@@ -322,7 +325,7 @@ impl World {
             detection_timeout_us: DETECTION_US,
             ..MemberConfig::default()
         };
-        let member = Member::new(settings, identity, self.clock_us(index)).unwrap();
+        let member = controlplane::Node::of_pair(settings, identity, self.clock_us(index)).unwrap();
         let member = Arc::new(Mutex::new(member));
         let control = AnyControl::Member(Arc::clone(&member), LinkSecrets::default());
         Node { member: Some(member), ..node_of(build_from(config, index, workers, control)) }
@@ -498,7 +501,7 @@ impl World {
     #[track_caller]
     pub fn begin_switchover(&mut self, node: usize) {
         let mut member = self.nodes[node].member.as_ref().unwrap().lock().unwrap();
-        member.command(self.clock_us(node), &RoleCommand::Switchover { to: None }).unwrap();
+        member.command(self.clock_us(node), RoleCommand::Switchover { to: None }).unwrap();
     }
 
     /// Passes `offer` to the members of a pair. Node 0 receives it last, and adopts it in its next iteration.
@@ -506,7 +509,11 @@ impl World {
         self.manifest = offer.config.clone();
         for (node, wait_us) in [(1, 100), (0, 0)] {
             let member = self.nodes[node].member.as_ref().unwrap();
-            member.lock().unwrap().offer(self.clock_us(node), offer.clone());
+            let origin = Origin::Reload {
+                file: FileStamp { digest: offer.number(), changed_ms: 0 },
+                force: false,
+            };
+            member.lock().unwrap().offer(self.clock_us(node), offer.clone(), origin);
             self.run_for(wait_us);
         }
     }

@@ -11,7 +11,7 @@ use admin::{BackendCommand, RequestError, Unavailable, UnreachedGroup};
 use crossbeam::channel::Receiver;
 use engine::settings::PoolSettings;
 use engine::shard::{ServerChange, ServerOrder, Staleness};
-use runner::{MemberQuery, PeerCommand};
+use runner::PeerCommand;
 use tracing::{info, warn};
 use worker::{Query, query::Summary};
 
@@ -35,7 +35,7 @@ impl Sources {
         let command =
             BackendCommand { weight: Some(resolved.weight), elsewhere: Vec::new(), ..command };
         let deadline = Instant::now() + RETRY_FOR;
-        let mut pending: Vec<usize> = (0..self.members.len()).collect();
+        let mut pending: Vec<usize> = (0..self.groups()).collect();
         loop {
             for group in std::mem::take(&mut pending) {
                 if !self.execute(group, &command)? && !self.send_to_primary(group, &command)? {
@@ -47,7 +47,7 @@ impl Sources {
             }
             thread::sleep(RETRY_EVERY);
         }
-        if pending.len() == self.members.len() {
+        if pending.len() == self.groups() {
             let message = "cannot reach a primary that runs this release; run the command on the \
                 primary shown by 'holdfast \
                  status'";
@@ -78,8 +78,8 @@ impl Sources {
                 false
             });
             // If this reply is lost, the peer's command times out.
-            let outcome = MemberQuery::CommandOutcome(id, done);
-            let _lost = self.members[usize::from(group)].send_timeout(outcome, QUERY_TIMEOUT);
+            let _lost =
+                self.control(move |control, _| control.node.finish_command(group, id, done));
         }
     }
 
@@ -89,13 +89,13 @@ impl Sources {
         self.send_to_primary(0, &record).unwrap_or(false)
     }
 
-    fn execute_for_peer(&self, group: u8, text: &[u8]) -> anyhow::Result<bool> {
+    fn execute_for_peer(&self, group: usize, text: &[u8]) -> anyhow::Result<bool> {
         if let Ok(record) = serde_json::from_slice(text) {
             self.configs.marks.recall(record);
             return Ok(true);
         }
         let command: BackendCommand = serde_json::from_slice(text)?;
-        let done = self.execute(group.into(), &command)?;
+        let done = self.execute(group, &command)?;
         if done {
             let BackendCommand { pool, backend, weight, reset, .. } = command;
             info!(
@@ -112,7 +112,9 @@ impl Sources {
         command: &impl serde::Serialize,
     ) -> Result<bool, Unavailable> {
         let text = serde_json::to_vec(command).map_err(|error| Unavailable(error.to_string()))?;
-        send_query(&self.members[group], |outcome| MemberQuery::Command(text, outcome))
+        send_query(&self.control, |reply| {
+            Box::new(move |control, now_us| control.send_command(now_us, group, text, reply))
+        })
     }
 
     /// Executes a command locally. Returns false if this node is not the group's primary.

@@ -7,7 +7,6 @@
 use admin::Unavailable;
 use config::NodeConfig;
 use controlplane::status::PeerStatus;
-use runner::MemberQuery;
 use worker::{Clock, Query, query::PeerAddresses};
 
 use super::{Sources, send_query};
@@ -15,7 +14,7 @@ use crate::run::host_mode;
 
 impl Sources {
     /// Returns why the peers' addresses cannot change from those in `old` to those in `new`, if they cannot.
-    pub(super) fn peer_obstacle(
+    pub fn peer_obstacle(
         &self,
         old: &NodeConfig,
         new: &NodeConfig,
@@ -51,13 +50,14 @@ impl Sources {
             send_query(worker, |done| Query::PeerAddresses(Box::new(addresses.clone()), done))?;
         }
         let Some(host) = &config.node.host else { return Ok(()) };
-        send_query(&self.members[0], |done| MemberQuery::HostPeers(host_mode::peers(host), done))
+        let peers = host_mode::peers(host);
+        self.control(move |control, _| control.set_host_peers(peers))
     }
 }
 
 /// Returns whether `peer` may still need heartbeats at an address from which the last one arrived at `seen_us`.
 fn depends_on_address(peer: &PeerStatus, seen_us: Option<u64>, now_us: u64) -> bool {
-    let paths = [peer.lan, peer.link].into_iter().chain(peer.second_link).filter(|path| path.heard);
+    let paths = peer.paths().filter(|path| path.heard);
     let window_us = paths.map(|path| path.last_heard_us_ago.unwrap_or(0) + path.timeout_us).max();
     // Until it has been removed from the in-sync set, an unresponsive peer may merely be stalled.
     let Some(window_us) = window_us else { return peer.in_sync };

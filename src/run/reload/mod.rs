@@ -1,6 +1,8 @@
 //! Reloads a node's files, and applies them once all nodes in service have loaded the same configuration. Only the
 //! [local settings](config::local) take effect immediately.
 
+mod report;
+
 use std::{
     path::PathBuf,
     sync::{
@@ -8,26 +10,31 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use admin::{KeyChange, ReloadMismatch, ReloadPreview, ReloadReport, RequestError};
-use controlplane::{Offer, OfferMismatch, ReloadView, manifest::difference};
-use engine::{content::Content, settings::PoolSettings, shard::Misfit};
+use admin::{ReloadPreview, ReloadReport, RequestError, Unavailable};
+use controlplane::{Offer, Origin, manifest::difference};
+use engine::{content::Content, settings::PoolSettings};
 use tracing::{info, warn};
 use worker::{Revision, checks::Findings};
 
-use super::{logging::Logging, marks::MarkStore, register::witness_obstacle};
+use super::{
+    api::Sources,
+    history::{self, HistoryFile},
+    logging::Logging,
+    marks::MarkStore,
+    register::witness_obstacle,
+};
 use crate::certificates::{Certificates, TlsServices};
 use config::{
     NodeConfig,
     changes::{self, Change, Effect, tls_obstacle},
     content_loader, content_manifest,
 };
+pub use report::ReloadParts;
+use report::{key_changes, refusal, wait};
 
-/// Time to wait for a reload's outcome. Agreement takes a few heartbeats, and fetching a diff slightly longer.
-const OUTCOME_TIMEOUT: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Number of recently offered configurations to retain, since the nodes may still agree on any of them.
 const MAX_OFFERED: usize = 4;
 /// Interval between checks for old files that no connection uses anymore.
@@ -39,15 +46,13 @@ pub struct LoadedConfig {
     /// The settings number, which is 0 for the configuration loaded at startup.
     pub number: u64,
     pub config: NodeConfig,
-    content: Arc<Content>,
+    pub content: Arc<Content>,
 }
 
 /// The operator's file, as it was last read. Its lock serializes configuration changes.
 #[derive(Debug)]
 pub struct Newest {
     pub file: NodeConfig,
-    /// Each group's settings, if the change needs a switchover.
-    pub settings: Vec<Arc<Revision>>,
     /// The digest of a configuration with which the node could not start, and the error. A reload clears it.
     pub failure: Option<([u8; 32], String)>,
 }
@@ -62,6 +67,8 @@ struct Proposal {
     settings: Vec<Arc<Revision>>,
 }
 
+type Differences = (u64, Vec<String>);
+
 /// All loaded configurations that the node uses or may switch to.
 #[derive(Debug)]
 pub struct ConfigStore {
@@ -70,38 +77,17 @@ pub struct ConfigStore {
     started: NodeConfig,
     pub certificates: Certificates,
     pub marks: MarkStore,
+    history: HistoryFile,
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
     current: AtomicU64,
     newest: Mutex<Newest>,
-    /// The keys in which the newest file differs from the configuration in effect.
-    pending_keys: RwLock<Vec<String>>,
+    /// The file that was offered last, and its differences from the configuration with the given number.
+    offered_file: RwLock<(NodeConfig, Option<Differences>)>,
     /// Whether a thread that frees old files is running.
     is_sweeping: AtomicBool,
     /// The logger, whose level a reload updates. The reference is weak so that the process can flush it on exit.
     log: Weak<Logging>,
-}
-
-/// The operations that a reload performs on the running node.
-pub trait RunningNode {
-    /// Returns why the [local settings](config::local) cannot change from `old` to `new` now, if they cannot.
-    fn local_obstacle(
-        &self,
-        old: &NodeConfig,
-        new: &NodeConfig,
-    ) -> Result<Option<String>, RequestError>;
-
-    /// Applies all local settings of `config`, of which some may be unchanged.
-    fn apply_local(&self, config: &NodeConfig) -> Result<(), RequestError>;
-
-    /// Passes a loaded configuration to the workers and then to the members. `settings` has one entry per group.
-    fn offer(&self, settings: &[Arc<Revision>], offer: Offer) -> Result<(), RequestError>;
-
-    /// Returns why the connections that this node holds could not continue with `settings`, if they cannot.
-    fn misfit(&self, settings: &[Arc<Revision>]) -> Result<Option<Misfit>, RequestError>;
-
-    /// Returns the reload's progress, and whether all local shards use the settings with this number.
-    fn progress(&self, number: u64) -> Result<(ReloadView, bool), RequestError>;
 }
 
 impl ConfigStore {
@@ -115,18 +101,19 @@ impl ConfigStore {
         log: &Arc<Logging>,
     ) -> Arc<Self> {
         let started = config.clone();
-        let newest = Newest { file: config.clone(), settings: Vec::new(), failure: None };
+        let newest = Newest { file: config.clone(), failure: None };
         let newest = Mutex::new(newest);
         let first = Arc::new(LoadedConfig { number: 0, config, content });
         Arc::new(Self {
             path,
+            offered_file: RwLock::new((started.clone(), None)),
+            history: HistoryFile::new(&started.node.name),
             started,
             certificates: Certificates::new(tls),
             marks,
             loaded: RwLock::new(vec![first]),
             current: AtomicU64::new(0),
             newest,
-            pending_keys: RwLock::default(),
             is_sweeping: AtomicBool::new(false),
             log: Arc::downgrade(log),
         })
@@ -137,6 +124,13 @@ impl ConfigStore {
         let loaded = self.loaded.read().unwrap_or_else(PoisonError::into_inner);
         let found = loaded.iter().find(|entry| entry.number == number).or(loaded.first());
         Arc::clone(found.expect("the active configuration is always retained"))
+    }
+
+    /// Returns the offer with this number.
+    pub fn find(&self, number: u64) -> Result<Arc<LoadedConfig>, String> {
+        Some(self.get(number))
+            .filter(|loaded| loaded.number == number)
+            .ok_or("a later reload has replaced it".into())
     }
 
     pub fn current(&self) -> Arc<LoadedConfig> {
@@ -155,44 +149,96 @@ impl ConfigStore {
         self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the keys in which the file differs from the configuration in effect.
     pub fn pending_keys(&self) -> Vec<String> {
-        self.pending_keys.read().unwrap_or_else(PoisonError::into_inner).clone()
+        let current = self.current();
+        let (file, known) = &mut *self.offered_file.write().unwrap_or_else(PoisonError::into_inner);
+        known.take_if(|(number, _)| *number != current.number);
+        let keys = || {
+            changes::between(&current.config, file).into_iter().map(|change| change.key).collect()
+        };
+        known.get_or_insert_with(|| (current.number, keys())).1.clone()
     }
 
-    /// Reloads and validates the files, and offers them to the other nodes. Any warnings are appended to `warnings`,
-    /// even if the reload fails.
+    pub fn store_history(&self, node: &Sources) -> Result<(), Unavailable> {
+        self.history.store(|| node.control(|control, _| control.node.history().clone()))
+    }
+
+    /// Reloads the files, and offers them to the other nodes. Returns `None` if the configuration was refused, for a
+    /// reason that is added to `parts`.
     ///
     /// # Errors
-    /// Fails if the files are invalid or change a setting that needs a restart, or if a poll loop does not respond.
+    /// Fails if a poll loop does not respond.
     pub fn reload(
         self: &Arc<Self>,
-        node: &impl RunningNode,
-        warnings: &mut Vec<String>,
-    ) -> Result<ReloadReport, RequestError> {
+        node: &Sources,
+        force: bool,
+        parts: &mut ReloadParts,
+    ) -> Result<Option<ReloadReport>, RequestError> {
         let mut newest = self.lock();
         let current = self.get(node.progress(0)?.0.current);
-        let file = self.read(warnings)?;
-        if let Some(log) = self.log.upgrade() {
-            log.change_level(&file.log);
+        let report = match self.reload_file(node, force, &current, &mut newest, parts) {
+            Err(RequestError::Conflict(error)) => {
+                parts.failed.push(error);
+                None
+            }
+            report => Some(report?),
+        };
+        // The file does not cover these services if it is outdated, refused or pending.
+        let running = &self.get(node.progress(0)?.0.current).config;
+        for (name, tls) in &running.cluster.tls {
+            let is_in_file = newest.file.cluster.tls.get(name) == Some(tls);
+            if !(is_in_file && report.is_some()) {
+                let loaded = TlsServices::load_one(
+                    if is_in_file { &newest.file } else { running },
+                    name,
+                    &mut Vec::new(),
+                );
+                match loaded.and_then(|service| self.certificates.renew(service)) {
+                    Ok(renewed) => parts.renewed.extend(renewed),
+                    // A pending change may have retired the files.
+                    Err(_) if report.as_ref().is_some_and(|report| !report.outdated) => {}
+                    Err(error) if parts.failed.iter().any(|known| known.contains(&error)) => {}
+                    Err(error) => parts.failed.push(error),
+                }
+            }
         }
-        let proposal = self.propose(file, &current, node, warnings)?;
+        if !parts.renewed.is_empty() {
+            info!(services = parts.renewed.join(","), "TLS files renewed");
+        }
+        self.store_history(node)?;
+        Ok(report)
+    }
+
+    fn reload_file(
+        self: &Arc<Self>,
+        node: &Sources,
+        force: bool,
+        current: &LoadedConfig,
+        newest: &mut Newest,
+        parts: &mut ReloadParts,
+    ) -> Result<ReloadReport, RequestError> {
+        let file = self.read(&mut parts.warnings)?;
+        self.log.upgrade().into_iter().for_each(|log| log.change_level(&file.log, parts));
+        let origin = Origin::Reload { file: history::stamp(&file, &self.path), force };
+        let proposal = self.propose(file, current, node, &mut parts.warnings)?;
         if let Some(refusal) = proposal.offer.refusal {
             return Err(RequestError::Conflict(refusal));
         }
-        let renewed = self.renew(&proposal.config, warnings).map_err(RequestError::Conflict)?;
+        parts.renewed = self.offer_certificates(&proposal.config, &mut parts.warnings)?;
         let (offer, keys) = (&proposal.offer, key_changes(&proposal.changes));
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let changes = difference(active[0].text(), offer.config.text())
             + &difference(active[1].text(), offer.content.text());
         let (number, needs_switchover) = (offer.number(), offer.needs_switchover);
-        newest.failure = None;
-        self.offer(proposal, &current, node, &mut newest)?;
-        if changes.is_empty() {
-            return Ok(ReloadReport { holds: true, renewed, keys, ..ReloadReport::default() });
-        }
-        let report = wait(node, number, needs_switchover)?;
+        (newest.file, newest.failure) = (proposal.config.clone(), None);
+        self.offer(proposal, current, node, origin)?;
+        let report = match changes.is_empty() {
+            true => ReloadReport { holds: true, ..ReloadReport::default() },
+            false => wait(node, number, needs_switchover)?,
+        };
         self.sweep_later();
-        Ok(ReloadReport { renewed, changes, keys, ..report })
+        Ok(ReloadReport { changes, keys, configuration: Some(format!("{number:016x}")), ..report })
     }
 
     /// Reports what a reload would do.
@@ -201,7 +247,7 @@ impl ConfigStore {
     /// Fails if the files are invalid, or if a poll loop does not respond.
     pub fn preview(
         &self,
-        node: &impl RunningNode,
+        node: &Sources,
         warnings: &mut Vec<String>,
     ) -> Result<ReloadPreview, RequestError> {
         let current = self.get(node.progress(0)?.0.current);
@@ -215,23 +261,55 @@ impl ConfigStore {
         })
     }
 
-    /// Offers the operator's file after the node has restarted itself, possibly with another configuration.
-    pub fn offer_own_file(self: &Arc<Self>, node: &impl RunningNode, text: &str) {
-        let (mut newest, current, ignored) = (self.lock(), self.get(0), &mut Vec::new());
-        let mut offer = || {
-            let file = config::parse(text, &self.path, ignored);
-            let file = file.map_err(|error| RequestError::Conflict(error.to_string()))?;
-            // The next restart needs the text even if it cannot be offered.
-            newest.file = file.clone().succeeding(&current.config);
-            let mut proposal = self.propose(file, &current, node, ignored)?;
-            self.renew(&proposal.config, ignored).map_err(RequestError::Conflict)?;
-            proposal.offer.waits_for_all = true;
-            self.offer(proposal, &current, node, &mut newest)
-        };
-        if let Err(error) = offer() {
-            warn!("cannot load this node's own file as a pending change: {error}");
+    /// Offers the operator's file if the node may have started with another configuration.
+    pub fn offer_own_file(self: &Arc<Self>, node: &Sources, text: &str) {
+        let mut newest = self.lock();
+        let file = config::parse(text, &self.path, &mut Vec::new());
+        let offered =
+            file.map_err(|error| RequestError::Conflict(error.to_string())).and_then(|file| {
+                // The next restart needs the text even if it cannot be offered.
+                newest.file = file.succeeding(&self.get(0).config);
+                self.offer_unrequested(node, newest.file.clone(), false)
+            });
+        if let Err(error) = offered {
+            let error =
+                Some(format!("cannot load this node's own file as a pending change: {error}"));
+            let _stalled =
+                node.control(move |control, now_us| control.node.note_reload(now_us, error));
         }
+    }
+
+    /// Offers a peer's configuration. The workers drop older settings when it takes effect, so the file must follow it.
+    pub fn offer_from_peer(
+        self: &Arc<Self>,
+        node: &Sources,
+        newest: &mut Newest,
+        config: NodeConfig,
+    ) -> Result<(), RequestError> {
+        self.offer_unrequested(node, config, true)?;
+        self.offer_unrequested(node, newest.file.clone(), false)
+    }
+
+    fn offer_unrequested(
+        self: &Arc<Self>,
+        node: &Sources,
+        config: NodeConfig,
+        is_from_peer: bool,
+    ) -> Result<(), RequestError> {
+        let (current, ignored) = (self.get(node.progress(0)?.0.current), &mut Vec::new());
+        let origin = if is_from_peer {
+            Origin::Peer
+        } else {
+            Origin::Start(history::stamp(&config, &self.path))
+        };
+        let proposal = self.propose(config, &current, node, ignored)?;
+        if let Some(refusal) = proposal.offer.refusal.clone().filter(|_| is_from_peer) {
+            return Err(RequestError::Conflict(refusal));
+        }
+        self.offer_certificates(&proposal.config, ignored)?;
+        self.offer(proposal, &current, node, origin)?;
         self.sweep_later();
+        Ok(())
     }
 
     fn read(&self, warnings: &mut Vec<String>) -> Result<NodeConfig, RequestError> {
@@ -244,7 +322,7 @@ impl ConfigStore {
         &self,
         file: NodeConfig,
         current: &LoadedConfig,
-        node: &impl RunningNode,
+        node: &Sources,
         warnings: &mut Vec<String>,
     ) -> Result<Proposal, RequestError> {
         let config = file.succeeding(&current.config);
@@ -273,7 +351,7 @@ impl ConfigStore {
         };
         if offer.refusal.is_none() && changes.iter().any(Change::is_local) {
             let conflict = current.config.local_conflict(&config, &self.path);
-            offer.refusal = conflict.or(node.local_obstacle(&current.config, &config)?);
+            offer.refusal = conflict.or(node.peer_obstacle(&current.config, &config)?);
         }
         offer.refusal = offer.refusal.or_else(|| witness_obstacle(&current.config, &config));
         Ok(Proposal { config, content, changes, offer, settings })
@@ -297,7 +375,7 @@ impl ConfigStore {
 
     /// Applies the local settings of `file`. All loaded configurations adopt them, because any of those may become the
     /// active one, which is the basis for comparisons and the fallback of a restart.
-    fn apply_local(&self, file: &NodeConfig, node: &impl RunningNode) -> Result<(), RequestError> {
+    fn apply_local(&self, file: &NodeConfig, node: &Sources) -> Result<(), RequestError> {
         node.apply_local(file)?;
         for entry in self.loaded.write().unwrap_or_else(PoisonError::into_inner).iter_mut() {
             let config = entry.config.with_local_settings(file, &self.path);
@@ -311,26 +389,22 @@ impl ConfigStore {
         &self,
         Proposal { config, content, changes, offer, settings }: Proposal,
         current: &LoadedConfig,
-        node: &impl RunningNode,
-        newest: &mut Newest,
+        node: &Sources,
+        origin: Origin,
     ) -> Result<(), RequestError> {
         info!(files = content.len(), bytes = content.size(), "configuration and files loaded");
         let active = [current.config.manifest(), content_manifest(&current.content)];
         let is_active = offer.digests() == active.map(|manifest| *manifest.digest());
-        let keys = |are_applied| {
-            let changes = changes
-                .iter()
-                .filter(|it| (offer.refusal.is_none() && it.is_local()) == are_applied);
-            Vec::from_iter(changes.map(|change| change.key.clone()))
-        };
-        let (applied, pending) = (keys(true), keys(false));
-        if !applied.is_empty() {
+        let local = changes.iter().filter(|change| offer.refusal.is_none() && change.is_local());
+        let local = Vec::from_iter(local.map(|change| change.key.as_str()));
+        if !local.is_empty() {
             self.apply_local(&config, node)?;
-            info!(keys = applied.join(","), "local settings changed");
+            info!(keys = local.join(","), "local settings changed");
         }
-        *self.pending_keys.write().unwrap_or_else(PoisonError::into_inner) = pending;
-        newest.file = config.clone();
-        newest.settings = if offer.needs_switchover { settings.clone() } else { Vec::new() };
+        if origin != Origin::Peer {
+            *self.offered_file.write().unwrap_or_else(PoisonError::into_inner) =
+                (config.clone(), None);
+        }
         let number = offer.number();
         // Local values such as paths may have changed, and the next comparison must start from them.
         if is_active {
@@ -339,24 +413,22 @@ impl ConfigStore {
         }
         self.keep(LoadedConfig { number, config, content }, current.number);
         // Offer even an unchanged configuration, because that withdraws any earlier offer.
-        node.offer(&settings, offer)
+        Ok(node.offer(&settings, offer, origin)?)
     }
 
     /// Loads the TLS files, and returns the names of the services for which they have changed.
-    fn renew(
+    fn offer_certificates(
         &self,
         config: &NodeConfig,
         warnings: &mut Vec<String>,
-    ) -> Result<Vec<String>, String> {
-        let renewed = TlsServices::load(config, warnings)
+    ) -> Result<Vec<String>, RequestError> {
+        TlsServices::load(config, warnings)
             .and_then(|services| self.certificates.offer(services))
             .map_err(|error| {
-                format!("{error}\nthe previous certificates and configuration remain in effect")
-            })?;
-        if !renewed.is_empty() {
-            info!(services = renewed.join(","), "TLS files renewed");
-        }
-        Ok(renewed)
+                RequestError::Conflict(format!(
+                    "{error}\nthe previous certificates and configuration remain in effect"
+                ))
+            })
     }
 
     fn keep(&self, new: LoadedConfig, current: u64) {
@@ -410,55 +482,4 @@ fn in_use(loaded: &[Arc<LoadedConfig>]) -> Vec<bool> {
         loaded.iter().filter(|other| Arc::ptr_eq(&other.content, &entry.content)).count()
     };
     loaded.iter().map(|entry| Arc::strong_count(&entry.content) > own(entry)).collect()
-}
-
-fn key_changes(changes: &[Change]) -> Vec<KeyChange> {
-    let convert = |change: &Change| KeyChange {
-        key: change.key.clone(),
-        effect: change.effect.name().into(),
-        description: change.to_string(),
-    };
-    changes.iter().map(convert).collect()
-}
-
-/// Explains the changes that a reload cannot make.
-fn refusal(changes: &[Change]) -> String {
-    let impossible = changes.iter().filter(|change| change.effect > Effect::Switchover);
-    let lines: String = impossible.map(|change| format!("\n  {}: {change}", change.key)).collect();
-    format!("cannot change these keys by a reload; undo them or restart:{lines}")
-}
-
-/// Waits until the offer is in effect, or until it is clear what it is waiting for. A switchover is not awaited,
-/// because this node is going to restart.
-fn wait(
-    node: &impl RunningNode,
-    number: u64,
-    needs_switchover: bool,
-) -> Result<ReloadReport, RequestError> {
-    let deadline = Instant::now() + OUTCOME_TIMEOUT;
-    loop {
-        let (view, settled) = node.progress(number)?;
-        let is_applied = view.current == number && settled;
-        let complete = view.differs.iter().all(|differing| differing.complete);
-        let disagree = !view.waits_for.is_empty() || !view.differs.is_empty();
-        if is_applied || (disagree || needs_switchover) && complete || Instant::now() > deadline {
-            return Ok(ReloadReport {
-                holds: is_applied,
-                waits_for: view.waits_for.iter().map(ToString::to_string).collect(),
-                differs: view.differs.iter().map(mismatch).collect(),
-                ..ReloadReport::default()
-            });
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-}
-
-fn mismatch(differing: &OfferMismatch) -> ReloadMismatch {
-    let lines = differing.texts.iter().map(|(what, ours, theirs)| match theirs {
-        Some(theirs) => difference(ours.text(), theirs),
-        None => format!(
-            "(the {what} cannot be compared line by line; compare `holdfast check --manifest`)\n"
-        ),
-    });
-    ReloadMismatch { node: differing.node.to_string(), diff: lines.collect() }
 }

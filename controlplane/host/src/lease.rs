@@ -1,0 +1,148 @@
+//! Both ends of the lease under which a host attracts the VIPs' traffic. This module does no I/O.
+
+use std::net::IpAddr;
+
+use contract::{Directive, Path, PeerIndex, Report, Role};
+use controlplane::{Node, Register};
+
+use crate::{Lease, Peers, Request, Status};
+
+const RENEWALS_PER_LEASE: u64 = 5;
+/// How long a switchover waits for the successor's announcement, which never arrives from another subnet.
+const SUCCESSOR_WAIT_US: u64 = 50_000;
+
+/// The node's end, which runs in the poll loop.
+#[derive(Debug)]
+pub struct LeaseClient {
+    request: Request,
+    next_request_us: u64,
+    renewal_us: u64,
+    status: Status,
+    served_elsewhere_us: Option<u64>,
+}
+
+impl LeaseClient {
+    #[must_use]
+    pub fn new(peers: Peers, lease_us: u64) -> LeaseClient {
+        LeaseClient {
+            request: Request { peers, ..Request::default() },
+            next_request_us: 0,
+            renewal_us: lease_us / RENEWALS_PER_LEASE,
+            status: Status::default(),
+            served_elsewhere_us: None,
+        }
+    }
+
+    pub fn note_status(&mut self, now_us: u64, status: Status, node: &mut Node<impl Register>) {
+        node.note_carrier(now_us, status.has_carrier);
+        self.served_elsewhere_us =
+            status.saw_announcement.then_some(now_us).or(self.served_elsewhere_us);
+        if status.serial == self.request.serial {
+            status
+                .is_connected
+                .into_iter()
+                .for_each(|is_connected| node.note_connectivity(now_us, is_connected));
+            self.status = Status { conflict: status.conflict.or(self.status.conflict), ..status };
+        }
+    }
+
+    #[must_use]
+    pub fn peers(&self) -> Peers {
+        self.request.peers
+    }
+
+    pub fn set_peers(&mut self, peers: Peers) {
+        self.change(Request { peers, ..self.request });
+    }
+
+    pub fn take_conflict(&mut self) -> Option<(IpAddr, [u8; 6])> {
+        self.status.conflict.take()
+    }
+
+    /// Polls the node's only group, and delays the parts of its directive for which the host's routes are not ready.
+    pub fn poll(
+        &mut self,
+        now_us: u64,
+        node: &mut Node<impl Register>,
+        report: &Report,
+        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
+    ) -> Directive {
+        let served_elsewhere_us = self.served_elsewhere_us.max(report.served_elsewhere_us);
+        let mut directive = node.poll(now_us, 0, &Report { served_elsewhere_us, ..*report }, emit);
+        let lease = match directive.role {
+            Role::Primary(_) if directive.silent => Lease::Lapse,
+            Role::Primary(_) => Lease::Renew,
+            _ => Lease::Release,
+        };
+        let (tests_connectivity, probes_vips) = (node.tests_connectivity(), node.probes_vips());
+        self.change(Request { lease, tests_connectivity, probes_vips, ..self.request });
+        self.status.holds_vips &= lease != Lease::Release;
+        self.status.can_redirect &= lease == Lease::Release;
+        directive.silent |= lease == Lease::Renew && !self.status.holds_vips;
+        directive.forward_to.take_if(|_| !self.status.can_redirect);
+        directive
+    }
+
+    /// Returns the request that is due. It is repeated, so the caller may drop it.
+    pub fn take_request(&mut self, now_us: u64) -> Option<Request> {
+        (now_us >= self.next_request_us).then(|| {
+            self.next_request_us = now_us + self.renewal_us;
+            self.request
+        })
+    }
+
+    fn change(&mut self, request: Request) {
+        if request != self.request {
+            self.request = Request { serial: request.serial.wrapping_add(1), ..request };
+            self.next_request_us = 0;
+        }
+    }
+}
+
+/// The agent's end.
+#[derive(Debug)]
+pub struct LeaseServer {
+    lease_us: u64,
+    expires_us: Option<u64>,
+    successor_due_us: Option<u64>,
+}
+
+impl LeaseServer {
+    #[must_use]
+    pub fn new(lease_us: u64) -> LeaseServer {
+        LeaseServer { lease_us, expires_us: None, successor_due_us: None }
+    }
+
+    /// Applies the request that has just arrived, if any, and the timers. The routes must then match [`Self::is_held`].
+    pub fn poll(&mut self, now_us: u64, request: Option<Lease>) {
+        if request == Some(Lease::Renew) {
+            self.expires_us = Some(now_us + self.lease_us);
+        }
+        let ends = |expires_us: &mut u64| request == Some(Lease::Release) || now_us >= *expires_us;
+        if self.expires_us.take_if(ends).is_some() {
+            self.successor_due_us = Some(now_us + SUCCESSOR_WAIT_US);
+        }
+        self.successor_due_us.take_if(|due_us| now_us >= *due_us);
+    }
+
+    /// Records that another host has announced a VIP.
+    pub fn note_successor(&mut self) {
+        self.successor_due_us = None;
+    }
+
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.expires_us.is_some()
+    }
+
+    /// See [`Status::can_redirect`].
+    #[must_use]
+    pub fn can_redirect(&self) -> bool {
+        !self.is_held() && self.successor_due_us.is_none()
+    }
+
+    #[must_use]
+    pub fn next_deadline_us(&self) -> Option<u64> {
+        self.expires_us.into_iter().chain(self.successor_due_us).min()
+    }
+}

@@ -1,0 +1,124 @@
+//! The tagged fields of a heartbeat, which can be extended without a new message version.
+//!
+//! Each field is a tag (u8), a length (u16) and a value. A reader skips unknown tags and any bytes at the end of a value,
+//! and uses the default for a missing field or an unknown variant.
+
+use serde::{Deserialize, Serialize};
+
+const VERSION: u8 = 1;
+const FILE: u8 = 2;
+const RESTART: u8 = 3;
+const LOG_REVISION: u8 = 4;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Fields {
+    pub version: Version,
+    pub file: FileState,
+    /// The sender's last reload failed, or its change was abandoned.
+    pub reload_failed: bool,
+    pub restart: RestartStage,
+    /// See [`PeerLog::revision`](contract::PeerLog::revision).
+    pub log_revision: u8,
+}
+
+/// The position of the sender's configuration in the cluster's [history](crate::History).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Version {
+    /// The generation of the last configuration that was in effect on the sender.
+    pub generation: u64,
+    /// The sender has since started with another one, with which no node has served yet.
+    pub is_edit: bool,
+}
+
+impl Version {
+    /// Returns the generation of the running configuration, if it has been in effect.
+    #[must_use]
+    pub fn in_effect(self) -> Option<u64> {
+        (!self.is_edit).then_some(self.generation)
+    }
+
+    /// Returns the precedence in a cold start. An edit that only some nodes have does not replace the last configuration.
+    pub(crate) fn rank(self) -> impl Ord {
+        (self.generation, !self.is_edit)
+    }
+}
+
+/// How a node's file, as it was last loaded, relates to the configuration that the node runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FileState {
+    #[default]
+    InEffect = 0,
+    /// The file is newer, and has not taken effect yet.
+    Pending = 1,
+    /// The cluster has changed its configuration since the file was edited.
+    Outdated = 2,
+}
+
+/// The sender's progress in restarting itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum RestartStage {
+    #[default]
+    None = 0,
+    /// It is passing its groups on.
+    Yielding = 1,
+    /// It is waiting for its turn.
+    Queued = 2,
+    Restarting = 3,
+    /// It has just started, for whatever reason, and is not in sync yet.
+    Rejoining = 4,
+}
+
+impl Fields {
+    /// Returns the fields of this release, with the defaults for everything that varies.
+    #[must_use]
+    pub fn own() -> Fields {
+        Fields { log_revision: contract::LOG_REVISION, ..Fields::default() }
+    }
+
+    pub(crate) fn write(&self, mut put: impl FnMut(&[u8])) {
+        let mut field = |tag: u8, parts: &[&[u8]]| {
+            put(&[tag]);
+            put(&(parts.iter().map(|part| part.len()).sum::<usize>() as u16).to_le_bytes());
+            parts.iter().for_each(|part| put(part));
+        };
+        field(VERSION, &[&self.version.generation.to_le_bytes(), &[self.version.is_edit.into()]]);
+        field(FILE, &[&[self.file as u8, self.reload_failed.into()]]);
+        field(RESTART, &[&[self.restart as u8]]);
+        field(LOG_REVISION, &[&[self.log_revision]]);
+    }
+
+    /// Returns `None` if a field is truncated.
+    pub(crate) fn read(mut bytes: &[u8]) -> Option<Fields> {
+        let mut fields = Fields::default();
+        while !bytes.is_empty() {
+            let (&[tag, length @ ..], rest) = bytes.split_first_chunk::<3>()?;
+            let (value, rest) = rest.split_at_checked(u16::from_le_bytes(length).into())?;
+            bytes = rest;
+            match tag {
+                VERSION => {
+                    let &[generation @ .., is_edit] = value.first_chunk::<9>()?;
+                    fields.version = Version {
+                        generation: u64::from_le_bytes(generation),
+                        is_edit: is_edit != 0,
+                    };
+                }
+                FILE => {
+                    let &[file, reload_failed] = value.first_chunk()?;
+                    let mut known = [FileState::Pending, FileState::Outdated].into_iter();
+                    fields.file = known.find(|known| *known as u8 == file).unwrap_or_default();
+                    fields.reload_failed = reload_failed != 0;
+                }
+                RESTART => {
+                    use RestartStage::{Queued, Rejoining, Restarting, Yielding};
+                    let (stage, mut known) =
+                        (*value.first()?, [Yielding, Queued, Restarting, Rejoining].into_iter());
+                    fields.restart = known.find(|known| *known as u8 == stage).unwrap_or_default();
+                }
+                LOG_REVISION => fields.log_revision = *value.first()?,
+                _ => {}
+            }
+        }
+        Some(fields)
+    }
+}

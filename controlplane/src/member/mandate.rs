@@ -1,0 +1,186 @@
+//! The interface between a member and the node's [rollout](crate::rollout), and the switchovers that it requests.
+
+use contract::{MAX_PEERS, PeerIndex};
+
+use crate::backoff::Backoff;
+use crate::events::{Event, SpareReason};
+use crate::fields::Fields;
+use crate::identity::Digests;
+use crate::manifest::Manifest;
+use crate::node_state::NodeState;
+use crate::peers::Peers;
+use crate::register::{Register, RegisterKind};
+use crate::rollout::Offer;
+use crate::status::SwitchoverBy;
+
+use super::{Activity, Member, Phase, Serving};
+
+/// How long a peer with a different configuration is expected to be restarting with this node's.
+const RESTART_US: u64 = 10_000_000;
+/// The heartbeat interval during a conversion. The nodes' timers may differ, and this suits the shortest valid timeout.
+const FAST_HEARTBEAT_US: u64 = 1_000;
+
+/// What the rollout requires of a member. The member never changes it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Mandate {
+    /// Leave the group. A primary switches over as soon as a peer can serve.
+    pub drained: bool,
+    /// Do not start without state.
+    pub defers_start: bool,
+    pub offered: Option<Digests>,
+    pub successor: Option<Successor>,
+    /// The node cannot run the primary's configuration, so the differences are worth reporting.
+    pub cannot_follow: bool,
+    pub fields: Fields,
+}
+
+/// The peer to which a primary must switch over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Successor {
+    pub peer: PeerIndex,
+    /// The configuration to which the switchover converts the state, if the peer runs it and this member does not.
+    pub converts_to: Option<Digests>,
+    /// The peer first has to restart with that configuration.
+    pub restarts: bool,
+    /// The connections fit that configuration, so the switchover may start.
+    pub is_approved: bool,
+}
+
+/// What the rollout can see of a member.
+#[derive(Debug)]
+pub(crate) struct Standing<'a> {
+    /// The number of the group.
+    pub number: usize,
+    pub state: NodeState,
+    /// The member is a primary with no operation in progress.
+    pub is_idle: bool,
+    /// The member became a spare by a switchover.
+    pub has_handed_over: bool,
+    pub in_sync: [bool; MAX_PEERS],
+    pub settings: u64,
+    pub register: RegisterKind,
+    pub peers: &'a Peers,
+}
+
+impl<R: Register> Member<R> {
+    pub(crate) fn standing(&self) -> Standing<'_> {
+        let mut in_sync = [false; MAX_PEERS];
+        for (index, in_sync) in self.peers.indices().zip(&mut in_sync) {
+            *in_sync = match self.phase {
+                Phase::Primary(serving) => serving.backups.get(index).is_some(),
+                _ => self.peers[index].id().is_some_and(|id| self.register.view().has(id)),
+            };
+        }
+        Standing {
+            number: self.config.group.into(),
+            state: self.state(),
+            is_idle: self.pending_change.is_none()
+                && matches!(self.phase, Phase::Primary(Serving { activity: Activity::Idle, .. })),
+            has_handed_over: matches!(self.phase, Phase::Spare(SpareReason::HandedOver)),
+            in_sync,
+            settings: self.settings,
+            register: self.register.kind(),
+            peers: &self.peers,
+        }
+    }
+
+    /// `manifests` are those of the offer in the mandate.
+    pub(crate) fn set_mandate(
+        &mut self,
+        now_us: u64,
+        mandate: Mandate,
+        manifests: Option<[&Manifest; 2]>,
+    ) {
+        let before = std::mem::replace(&mut self.mandate, mandate);
+        if before == mandate {
+            return;
+        }
+        if (before.drained, before.successor) != (mandate.drained, mandate.successor) {
+            self.switchovers.backoff = Backoff::default();
+        }
+        if !mandate.drained && matches!(self.phase, Phase::Spare(SpareReason::Drained)) {
+            self.become_spare(now_us, SpareReason::PeerServing);
+        }
+        self.peers.offered = manifests.map(|manifests| manifests.map(Manifest::clone));
+        self.dirty = true;
+        self.peers.expedite_heartbeat(now_us);
+    }
+
+    /// Switches to a configuration that the log can carry.
+    pub(crate) fn adopt(&mut self, now_us: u64, offer: &Offer) {
+        self.peers.change_manifests(offer);
+        (self.settings, self.dirty) = (offer.number(), true);
+        self.peers.expedite_heartbeat(now_us);
+        self.events.push(now_us, Event::Reloaded);
+    }
+
+    /// Returns the number of a configuration to which a conversion has failed in a way that is likely to recur, and why.
+    pub(crate) fn take_failed_conversion(&mut self) -> Option<(u64, &'static str)> {
+        self.switchovers.failed_conversion.take()
+    }
+
+    /// Starts the switchover that the mandate requires, once a peer is ready. Returns whether it did.
+    pub(super) fn try_mandated_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
+        if !self.switchovers.backoff.is_due(now_us) {
+            return false;
+        }
+        let named = self.mandate.successor.filter(|successor| successor.is_approved).and_then(
+            |successor| {
+                let ready = self.can_serve(now_us, serving, successor.peer).ok();
+                ready.filter(|(_, by)| *by == SwitchoverBy::Snapshot || !successor.restarts)
+            },
+        );
+        let any =
+            || self.mandate.drained.then(|| self.successor(now_us, serving, None).ok()).flatten();
+        named
+            .or_else(any)
+            .map(|(partner, by)| self.start_switchover(now_us, serving, partner, by))
+            .is_some()
+    }
+
+    /// Returns the digests of the peer's configuration if a switchover would convert the state to it.
+    pub(super) fn conversion_target(&self, index: PeerIndex) -> Option<Digests> {
+        let target = self
+            .mandate
+            .successor_at(index)
+            .filter(|successor| successor.is_approved)?
+            .converts_to?;
+        let is_ready = self.peers[index].heartbeat()?.digests() == target;
+        (is_ready && target != self.peers.identity().digests()).then_some(target)
+    }
+
+    /// Returns whether the peer is probably restarting by itself, and will then be able to take over.
+    pub(super) fn awaits_restart_of(&self, now_us: u64, index: PeerIndex) -> bool {
+        let peer = &self.peers[index];
+        let is_new = peer.known_since_us().is_some_and(|at_us| now_us < at_us + RESTART_US);
+        self.mandate.successor_at(index).is_some()
+            || is_new && peer.heartbeat().is_some_and(|beat| self.peers.can_align_with(beat))
+    }
+
+    pub(super) fn heartbeat_interval_us(&self) -> u64 {
+        let is_converting = |index: PeerIndex| {
+            self.conversion_target(index).is_some()
+                || self.state() != NodeState::Primary
+                    && self.peers[index]
+                        .heartbeat()
+                        .is_some_and(|beat| self.peers.is_selected_by(beat))
+        };
+        match self.peers.indices().any(is_converting) {
+            true => self.config.heartbeat_us.min(FAST_HEARTBEAT_US),
+            false => self.config.heartbeat_us,
+        }
+    }
+
+    /// Returns whether this spare's difference from a peer is about to be resolved, so that it needs no report.
+    pub(super) fn expects_to_align(&self) -> bool {
+        let mut beats = self.peers.iter().filter_map(|peer| peer.heartbeat());
+        !self.mandate.cannot_follow
+            && beats.any(|beat| !beat.state.holds_nothing() && self.peers.can_align_with(beat))
+    }
+}
+
+impl Mandate {
+    pub(super) fn successor_at(&self, index: PeerIndex) -> Option<Successor> {
+        self.successor.filter(|successor| successor.peer == index)
+    }
+}

@@ -1,0 +1,285 @@
+//! A node's control plane: one [member](crate::member) for each group, and the [rollout](crate::rollout) that they share.
+
+use contract::{Directive, Incarnation, KeyRing, LinkSecrets, Path, PeerIndex, Report};
+
+use crate::config::{ConfigError, MemberConfig};
+use crate::events::Event;
+use crate::identity::{Identity, NodeName};
+use crate::member::Member;
+use crate::message::MessageError;
+use crate::node_state::NodeState;
+use crate::peers::CommandId;
+use crate::register::{PairRegister, Register, View};
+use crate::role_command::{Accepted, RoleCommand, RoleCommandError};
+use crate::rollout::{Action, History, Offer, Origin, ReloadView, Rollout, Ticket};
+use crate::status::MemberStatus;
+
+/// Methods that take a `group` panic if it does not exist.
+#[derive(Debug)]
+pub struct Node<R = PairRegister> {
+    pub(crate) members: Box<[Member<R>]>,
+    rollout: Rollout,
+}
+
+impl Node<PairRegister> {
+    /// Creates a newly started node of a pair, with one group and no history.
+    ///
+    /// # Errors
+    /// Fails if the configuration is invalid.
+    pub fn of_pair(
+        config: MemberConfig,
+        identity: Identity,
+        now_us: u64,
+    ) -> Result<Node, ConfigError> {
+        Node::new(config, identity, [PairRegister::default()], History::default(), now_us)
+    }
+}
+
+impl<R: Register> Node<R> {
+    /// Creates a newly started node. `registers` has one entry per group, and the groups are numbered from `config.group`.
+    ///
+    /// # Errors
+    /// Fails if the configuration is invalid.
+    pub fn new(
+        config: MemberConfig,
+        identity: Identity,
+        registers: impl IntoIterator<Item = R>,
+        history: History,
+        now_us: u64,
+    ) -> Result<Node<R>, ConfigError> {
+        let member = |(group, register)| {
+            Member::new(
+                MemberConfig { group, ..config.clone() },
+                identity.clone(),
+                register,
+                now_us,
+            )
+        };
+        let members = (config.group..).zip(registers).map(member).collect::<Result<_, _>>()?;
+        let mut node = Node { members, rollout: Rollout::new(history, now_us) };
+        node.rollout.step(now_us, &mut node.members);
+        Ok(node)
+    }
+
+    #[must_use]
+    pub fn groups(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Records a datagram received on `path`. The next [`Self::poll`] acts on it.
+    ///
+    /// # Errors
+    /// Fails if the datagram is rejected. It is then counted and has no other effect.
+    pub fn receive(
+        &mut self,
+        now_us: u64,
+        group: usize,
+        path: Path,
+        datagram: &[u8],
+    ) -> Result<(), MessageError> {
+        self.members[group].receive(now_us, path, datagram)
+    }
+
+    /// Runs a group's state machine and the rollout, sends the group's due messages through `emit`, and returns its
+    /// directive. Call this for each group in every iteration of the poll loop, after [`Self::receive`] and before
+    /// transmitting anything.
+    ///
+    /// The call is cheap if nothing has changed.
+    pub fn poll(
+        &mut self,
+        now_us: u64,
+        group: usize,
+        report: &Report,
+        emit: &mut impl FnMut(Path, PeerIndex, &[u8]),
+    ) -> Directive {
+        if self.members[group].decide(now_us, report) {
+            self.rollout.adopt(now_us, group, &mut self.members);
+            self.rollout.step(now_us, &mut self.members);
+            self.members[group].publish(now_us, report, emit);
+        }
+        self.directive(group)
+    }
+
+    /// Returns the directive computed by the group's last poll.
+    #[must_use]
+    pub fn directive(&self, group: usize) -> Directive {
+        self.members[group].directive()
+    }
+
+    /// Returns the time of the next timer-driven action, in microseconds. A datagram or a new report may require an
+    /// earlier poll.
+    #[must_use]
+    pub fn next_deadline_us(&self) -> u64 {
+        self.members.iter().map(Member::next_deadline_us).min().unwrap_or(u64::MAX)
+    }
+
+    /// Removes and returns the group's oldest queued event and its timestamp. The rollout's events belong to group 0.
+    pub fn next_event(&mut self, group: usize) -> Option<(u64, Event)> {
+        self.members[group].next_event()
+    }
+
+    /// Returns the newest view of the group that this node knows.
+    #[must_use]
+    pub fn view(&self, group: usize) -> &View {
+        self.members[group].view()
+    }
+
+    #[must_use]
+    pub fn status(&self, now_us: u64, group: usize) -> MemberStatus {
+        let (first, member) = (&self.members[0], &self.members[group]);
+        let mut status = member.status(now_us);
+        self.rollout.describe(now_us, &first.standing(), &member.standing(), &mut status);
+        status
+    }
+
+    /// Starts executing an operator's command in all groups. [`Self::status`] reports the outcome.
+    ///
+    /// # Errors
+    /// Fails if the command is invalid or cannot be executed now. Only a switchover may then have started in some groups.
+    pub fn command(
+        &mut self,
+        now_us: u64,
+        command: RoleCommand,
+    ) -> Result<Accepted, RoleCommandError> {
+        let accepted = match command {
+            RoleCommand::Switchover { to } => {
+                let serves =
+                    |group: &usize| self.members[*group].standing().state == NodeState::Primary;
+                let (mut groups, others): (Vec<_>, Vec<_>) = (0..self.groups()).partition(serves);
+                if groups.is_empty() {
+                    groups = others;
+                }
+                groups.into_iter().try_fold(Accepted::NothingToDo, |before, group| {
+                    let accepted = self.switch_over(now_us, group, to)?;
+                    Ok(if before == Accepted::NothingToDo { accepted } else { before })
+                })
+            }
+            RoleCommand::Drain => self.rollout.drain(now_us, &mut self.members),
+            RoleCommand::Undrain => Ok(self.rollout.undrain(now_us, &mut self.members[0])),
+        };
+        self.rollout.step(now_us, &mut self.members);
+        accepted
+    }
+
+    /// Starts a switchover of one group.
+    ///
+    /// # Errors
+    /// Fails without changing anything if `to` is unknown, or if the switchover cannot start now.
+    pub fn switch_over(
+        &mut self,
+        now_us: u64,
+        group: usize,
+        to: Option<NodeName>,
+    ) -> Result<Accepted, RoleCommandError> {
+        self.members[group].switch_over(now_us, to)
+    }
+
+    /// Adopts `offer` as soon as all nodes in service have made the same offer. The workers must already have it.
+    pub fn offer(&mut self, now_us: u64, offer: Offer, origin: Origin) {
+        self.rollout.offer(now_us, offer, origin, &mut self.members);
+        self.rollout.step(now_us, &mut self.members);
+    }
+
+    /// Records why the last reload failed, or that it succeeded.
+    pub fn note_reload(&mut self, now_us: u64, error: Option<String>) {
+        self.rollout.note_reload(now_us, error, &mut self.members[0]);
+        self.rollout.step(now_us, &mut self.members);
+    }
+
+    #[must_use]
+    pub fn reload_view(&self, now_us: u64) -> ReloadView {
+        self.rollout.reload_view(now_us, &self.members[0].standing())
+    }
+
+    #[must_use]
+    pub fn history(&self) -> &History {
+        self.rollout.history()
+    }
+
+    #[must_use]
+    pub fn has_action(&self) -> bool {
+        self.rollout.has_action()
+    }
+
+    /// Removes and returns the next action. The caller must execute the actions in order.
+    pub fn take_action(&mut self) -> Option<Action> {
+        self.rollout.take_action()
+    }
+
+    /// Reports the outcome of an action. It is ignored if the rollout has moved on.
+    pub fn respond(&mut self, now_us: u64, ticket: Ticket, outcome: Result<(), String>) {
+        self.rollout.respond(ticket, outcome);
+        self.rollout.step(now_us, &mut self.members);
+    }
+
+    /// Records whether the LAN NIC has a carrier. At startup, a carrier is assumed to be present.
+    pub fn note_carrier(&mut self, now_us: u64, has_carrier: bool) {
+        self.members.iter_mut().for_each(|member| member.note_carrier(now_us, has_carrier));
+    }
+
+    /// Returns whether the caller must test the node's network, and pass the results to [`Self::note_connectivity`].
+    #[must_use]
+    pub fn tests_connectivity(&self) -> bool {
+        self.members.iter().any(Member::tests_connectivity)
+    }
+
+    pub fn note_connectivity(&mut self, now_us: u64, is_connected: bool) {
+        self.members.iter_mut().for_each(|member| member.note_connectivity(now_us, is_connected));
+    }
+
+    /// Returns whether a cold start is waiting for the probes of the VIPs.
+    #[must_use]
+    pub fn probes_vips(&self) -> bool {
+        self.members.iter().any(Member::probes_vips)
+    }
+
+    /// Treats `incarnation` as dead without proof, so that this node stops waiting for it and can start fresh.
+    pub fn assume_ended(&mut self, incarnation: Incarnation) {
+        self.members.iter_mut().for_each(|member| member.assume_ended(incarnation));
+    }
+
+    /// Replaces the keys. The first key is used for encryption, and all keys are accepted for decryption.
+    pub fn change_keys(&mut self, keys: &KeyRing) {
+        self.members.iter_mut().for_each(|member| member.peers_mut().change_keys(keys));
+    }
+
+    /// Supplies the randomness for a group's key exchanges. Call this before the first poll, even without
+    /// `forward_secrecy`, because a peer may request an exchange. `seed` must be secret, and must not be used again.
+    pub fn seed_key_exchange(&mut self, group: usize, seed: &[u8; 32]) {
+        self.members[group].peers_mut().exchanges.seed(seed);
+    }
+
+    /// Returns the secrets for the logs that the directive marks as [`contract::PeerLog::forward_secret`].
+    #[must_use]
+    pub fn link_secrets(&self, group: usize) -> &LinkSecrets {
+        self.members[group].peers().exchanges.secrets()
+    }
+
+    /// Sets the digest of this node's TLS client CAs and revocation lists, or `None` if no service uses any. The status
+    /// shows peers that differ, because a failover could readmit a revoked client.
+    pub fn set_client_trust(&mut self, digest: Option<u64>) {
+        self.members.iter_mut().for_each(|member| member.peers_mut().client_trust = digest);
+    }
+
+    /// Sends a command to the group's primary. [`Self::take_command_outcome`] returns the outcome within a second.
+    ///
+    /// Returns false if the command is too long, or no reachable primary runs this release.
+    pub fn send_command(&mut self, now_us: u64, group: usize, text: Vec<u8>) -> bool {
+        self.members[group].wake().send_command(now_us, text)
+    }
+
+    /// Returns whether the primary executed the last command, or `None` if the outcome is not yet known.
+    pub fn take_command_outcome(&mut self, group: usize) -> Option<bool> {
+        self.members[group].peers_mut().commands.take_outcome()
+    }
+
+    /// Returns the next command received from a peer. Pass its outcome to [`Self::finish_command`].
+    pub fn take_command(&mut self, group: usize) -> Option<(CommandId, Vec<u8>)> {
+        self.members[group].peers_mut().commands.take_received()
+    }
+
+    /// Notifies the sender of a command whether it was executed.
+    pub fn finish_command(&mut self, group: usize, id: CommandId, done: bool) {
+        self.members[group].wake().commands.finish(id, done);
+    }
+}

@@ -1,0 +1,125 @@
+//! Orders configurations, so that an outdated file never replaces a newer one.
+//!
+//! Each configuration that takes effect gets a higher *generation*, which the nodes exchange in their heartbeats. An
+//! edited file gets the generation that it would have, and is *outdated* once the cluster has reached that generation
+//! with another configuration. Generations follow the files' change times where those increase. They therefore also
+//! order the changes that two nodes have made without each other, and a wrong clock affects only that case.
+
+use serde::{Deserialize, Serialize};
+
+use crate::fields::Version;
+
+/// Identifies a version of the operator's file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FileStamp {
+    /// The digest of the settings that all nodes share.
+    pub digest: u64,
+    /// When the file was last changed, in milliseconds since the Unix epoch.
+    pub changed_ms: u64,
+}
+
+/// What a node remembers about its configurations across restarts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// The generation of the last configuration that was in effect on this node.
+    generation: u64,
+    file_digest: u64,
+    file_generation: u64,
+    /// The [source](crate::Identity::source) of that configuration, if the file is outdated.
+    newer_source: Option<String>,
+    /// The generation that the running configuration would get, if it has not been in effect yet.
+    edit: Option<u64>,
+    runs_file: bool,
+}
+
+impl History {
+    /// Returns the history of a process that an operator or a supervisor starts with `file`.
+    #[must_use]
+    pub fn at_start(mut self, file: FileStamp) -> History {
+        self.note_file(file, false);
+        self.runs_file = self.newer_source.is_none();
+        self.edit = Some(self.file_generation).filter(|edit| *edit > self.generation);
+        self
+    }
+
+    /// Returns the source of the configuration with which the node must start, because its file is outdated.
+    #[must_use]
+    pub fn newer_source(&self) -> Option<&str> {
+        self.newer_source.as_deref()
+    }
+
+    /// Returns whether no configuration has ever been in effect on this node.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.generation == 0
+    }
+
+    /// Returns the history of a process that cannot run [`Self::newer_source`], and uses its outdated file instead.
+    #[must_use]
+    pub fn reverted(self) -> History {
+        History { generation: self.file_generation, newer_source: None, runs_file: true, ..self }
+    }
+
+    /// Records that the file was read. It counts as a new edit if it has changed, or with `force`.
+    pub(super) fn note_file(&mut self, file: FileStamp, force: bool) {
+        if std::mem::replace(&mut self.file_digest, file.digest) != file.digest || force {
+            self.file_generation = file.changed_ms.max(self.generation.saturating_add(1));
+            self.newer_source = None;
+        }
+    }
+
+    pub(super) fn file_generation(&self) -> u64 {
+        self.file_generation
+    }
+
+    pub(super) fn is_file_outdated(&self) -> bool {
+        !self.runs_file && self.file_generation <= self.generation
+    }
+
+    pub(super) fn version(&self) -> Version {
+        Version { generation: self.generation, is_edit: self.edit.is_some() }
+    }
+
+    /// Returns whether a configuration of this generation is newer than both the running one and the file.
+    pub(super) fn is_behind(&self, generation: u64) -> bool {
+        generation > self.generation.max(self.file_generation)
+    }
+
+    /// Records that the node runs an offer, which counts once a node serves with it.
+    pub(super) fn adopt(&mut self, generation: u64, is_file: bool) {
+        (self.edit, self.runs_file) = (Some(generation), is_file);
+    }
+
+    /// Records that the node runs a primary's configuration. An older release does not send its generation.
+    pub(super) fn follow(&mut self, generation: Option<u64>) {
+        self.generation = generation.unwrap_or(self.generation);
+        (self.edit, self.runs_file) = (None, false);
+    }
+
+    /// Assigns the running configuration its generation. `shared` is the highest one that a peer reports for it.
+    pub(super) fn settle(&mut self, shared: Option<u64>, holds_service: bool) {
+        if let Some(shared) = shared.filter(|shared| *shared >= self.generation) {
+            (self.generation, self.edit) = (shared, None);
+        } else if let Some(edit) = self.edit.take_if(|_| holds_service) {
+            self.generation = edit.max(self.generation.saturating_add(1));
+        }
+    }
+
+    /// Compares the file with the running configuration, whose source is `source`. `runs_file` is `None` until the file
+    /// has been loaded again after the start.
+    pub(super) fn compare_file(&mut self, runs_file: Option<bool>, source: Option<&str>) {
+        self.runs_file = runs_file.unwrap_or(self.runs_file);
+        if self.runs_file && self.edit.is_none() {
+            self.file_generation = self.generation;
+        }
+        let source = source.filter(|_| self.is_file_outdated());
+        if self.newer_source.as_deref() != source {
+            self.newer_source = source.map(Into::into);
+        }
+    }
+
+    /// Returns the values whose change must be stored. The source changes only along with them.
+    pub(super) fn key(&self) -> ([u64; 3], bool) {
+        ([self.generation, self.file_digest, self.file_generation], self.newer_source.is_some())
+    }
+}

@@ -1,0 +1,82 @@
+//! Carries a pool's state over to its next configuration.
+
+use std::collections::BTreeSet;
+
+use super::{Backend, BackendCounts, Pool};
+use crate::renumbering::PoolMatch;
+use crate::settings::PoolSettings;
+
+/// Returns whether a backend, given by the indices of its pool and itself, has yet to pass its health check.
+pub(crate) type IsUnchecked<'a> = &'a dyn Fn(usize, usize) -> bool;
+
+impl Pool {
+    /// Inherits the state of `old`, the pool of the same name before a reload.
+    /// `matched` maps this pool's backends to those of `old`.
+    pub fn inherit(
+        &mut self,
+        config: &PoolSettings,
+        old_config: &PoolSettings,
+        old: &Pool,
+        matched: &PoolMatch,
+    ) {
+        (self.counts, self.replay_causes) = (old.counts, old.replay_causes);
+        (self.writer, self.has_used_writer) = (old.writer, old.has_used_writer);
+        for ((index, backend), config) in (0..).zip(&mut self.backends).zip(&config.backends) {
+            let Some(index) = matched.backend(index).map(usize::from) else { continue };
+            let (old_config, old) = (&old_config.backends[index], &old.backends[index]);
+            let weight =
+                if config.weight == old_config.weight { old.counts.weight } else { config.weight };
+            let counts = BackendCounts { weight, ..old.counts };
+            let (backup, max_connections) = (backend.backup, backend.max_connections);
+            *backend = Backend { backup, max_connections, counts, credit: 0, ..*old };
+        }
+    }
+
+    /// Completes [`inherit`](Self::inherit) with the position in the rotation and the operator's drains.
+    pub fn continue_from(
+        &mut self,
+        config: &PoolSettings,
+        old_config: &PoolSettings,
+        old: &Pool,
+        matched: &PoolMatch,
+    ) {
+        let is_drained = |index: &usize| {
+            old.backends[*index].counts.weight == 0 && old_config.backends[*index].weight > 0
+        };
+        let drained = (0..old.backends.len()).filter(is_drained);
+        let drained_names: BTreeSet<_> =
+            drained.map(|index| &old_config.backends[index].name).collect();
+        let (mut credit_sum, mut share_sum, mut kept) = (0, 0, 0);
+        for ((index, backend), config) in (0..).zip(&mut self.backends).zip(&config.backends) {
+            let before = matched.backend(index).map(usize::from);
+            // A backend that only moves to another address remains the same one for the operator.
+            if before.map_or(drained_names.contains(&config.name), |before| is_drained(&before)) {
+                backend.counts.weight = 0;
+            }
+            backend.credit = before.map_or(0, |before| old.backends[before].credit);
+            credit_sum += i64::from(backend.credit);
+            share_sum += i64::from(backend.counts.weight) * 256;
+            kept += i64::from(before.is_some());
+        }
+        // The credit of removed backends or of larger weights would otherwise send a long run of clients to one backend.
+        for (index, backend) in (0..).zip(&mut self.backends) {
+            if matched.backend(index).is_some() {
+                let centered = i64::from(backend.credit) - credit_sum / kept;
+                backend.credit = centered.clamp(-share_sum, share_sum) as i32;
+            }
+        }
+    }
+
+    /// Marks the new backends as down if they have not passed their check. `matched` is `None` for a new pool.
+    pub fn withhold_new(
+        &mut self,
+        matched: Option<&PoolMatch>,
+        is_unchecked: impl Fn(usize) -> bool,
+    ) {
+        for (index, backend) in (0..).zip(&mut self.backends) {
+            if matched.and_then(|matched| matched.backend(index)).is_none() {
+                backend.counts.down = is_unchecked(index.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The file `configuration.json`, which tells a starting node whether its `node.toml` is outdated.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use admin::Unavailable;
+use anyhow::ensure;
+use config::NodeConfig;
+use controlplane::{FileStamp, History};
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use super::state_directory;
+
+const VERSION: u16 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Contents {
+    version: u16,
+    #[serde(flatten)]
+    history: History,
+}
+
+#[derive(Debug)]
+pub struct HistoryFile {
+    path: PathBuf,
+    /// The history that was written last, or that could not be written.
+    written: Mutex<Option<History>>,
+}
+
+/// Identifies the file at `path`, from which `file` was read. Unlike the modification time, the change time also
+/// advances when an old copy is restored.
+pub fn stamp(file: &NodeConfig, path: &Path) -> FileStamp {
+    let changed_ms = fs::metadata(path)
+        .map_or(0, |data| data.ctime().saturating_mul(1000) + data.ctime_nsec() / 1_000_000);
+    FileStamp { digest: file.shared_digest(), changed_ms: changed_ms.try_into().unwrap_or(0) }
+}
+
+impl HistoryFile {
+    pub fn new(node: &str) -> HistoryFile {
+        HistoryFile {
+            path: state_directory::path(node, "configuration.json"),
+            written: Mutex::default(),
+        }
+    }
+
+    /// Returns the stored history. A node can run without it, so a problem is only appended to `warnings`.
+    pub fn read(&self, warnings: &mut Vec<String>) -> History {
+        let parse = || {
+            let bytes = match fs::read(&self.path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return Ok(History::default());
+                }
+                bytes => bytes?,
+            };
+            let contents: Contents = serde_json::from_slice(&bytes)?;
+            ensure!(contents.version == VERSION, "unknown version {}", contents.version);
+            Ok(contents.history)
+        };
+        parse().unwrap_or_else(|error| {
+            let path = self.path.display();
+            warnings.push(format!(
+                "cannot read {path}: {error}; treating this node's file as a new edit"
+            ));
+            History::default()
+        })
+    }
+
+    /// Writes the history that `current` returns. It is fetched under a lock, so an older one never replaces a newer one.
+    pub fn store(
+        &self,
+        current: impl FnOnce() -> Result<History, Unavailable>,
+    ) -> Result<(), Unavailable> {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = current()?;
+        if written.replace(history.clone()).as_ref() != Some(&history) {
+            let bytes = serde_json::to_vec_pretty(&Contents { version: VERSION, history });
+            if let Err(error) = bytes
+                .map_err(io::Error::from)
+                .and_then(|bytes| state_directory::replace(&self.path, &bytes))
+            {
+                warn!(
+                    "cannot write {}: {error}; after a restart, this node may not notice that its file is outdated; make \
+                     the directory writable, or set STATE_DIRECTORY to another one",
+                    self.path.display()
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_opens_and_a_damaged_file_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = HistoryFile {
+            path: directory.path().join("configuration.json"),
+            written: Mutex::default(),
+        };
+        let text = r#"{"version": 1, "generation": 9, "file_digest": 18446744073709551615, "file_generation": 5,
+            "newer_source": "name = 'x'", "edit": null, "runs_file": false}"#;
+        let (mut warnings, stamp) = (Vec::new(), FileStamp { digest: u64::MAX, changed_ms: 99 });
+        fs::write(&file.path, text).unwrap();
+        assert_eq!(file.read(&mut warnings).at_start(stamp).newer_source(), Some("name = 'x'"));
+        fs::write(&file.path, &text[..40]).unwrap();
+        assert_eq!((file.read(&mut warnings), warnings.len()), (History::default(), 1));
+    }
+}

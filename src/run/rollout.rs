@@ -1,0 +1,194 @@
+//! The thread that executes the rollout's [actions](Action). They read and write files, which a poll loop cannot do.
+
+use std::{
+    sync::Arc,
+    thread::{self, JoinHandle},
+};
+
+use admin::RequestError;
+use config::{
+    NodeConfig,
+    changes::{self, Effect},
+    content_loader,
+};
+use controlplane::{Action, History, PeerConfig, Target};
+use crossbeam::channel::Receiver;
+use engine::content::Content;
+use replication::Incarnation;
+use tracing::{debug, info};
+
+use super::{
+    api::Sources,
+    process::Interrupter,
+    reload::{ConfigStore, Newest},
+};
+use crate::certificates::TlsServices;
+
+/// The configuration with which the node is going to restart.
+#[derive(Debug, Clone)]
+pub struct Next {
+    pub config: NodeConfig,
+    /// The TLS services that the operator has retired, and whose files may therefore be missing.
+    pub retired: Vec<String>,
+}
+
+struct Executor {
+    node: Arc<Sources>,
+    configs: Arc<ConfigStore>,
+    loaded: Option<Next>,
+}
+
+/// Starts the thread, which exits when the control plane is dropped. If the node must restart, it interrupts the main
+/// thread and returns what the next incarnation needs.
+pub fn start(
+    node: Arc<Sources>,
+    configs: Arc<ConfigStore>,
+    actions: Receiver<Action>,
+    main: Interrupter,
+) -> std::io::Result<JoinHandle<Option<(Next, History)>>> {
+    let mut executor = Executor { node, configs, loaded: None };
+    let work = move || {
+        for action in actions {
+            if let Action::Restart(history) = action {
+                main.interrupt();
+                return executor.loaded.zip(Some(history));
+            }
+            // The rollout waits for the response, so a stalled worker must not make it get lost.
+            while let Err(error) = executor.execute(&action) {
+                debug!(%error, "cannot continue the configuration change yet");
+                if executor.node.has_stopped() {
+                    return None;
+                }
+            }
+        }
+        None
+    };
+    thread::Builder::new().name("rollout".into()).spawn(work)
+}
+
+impl Executor {
+    fn execute(&mut self, action: &Action) -> Result<(), RequestError> {
+        let (node, configs) = (&*self.node, &self.configs);
+        let (ticket, outcome) = match action {
+            Action::Store => return Ok(configs.store_history(node)?),
+            Action::Restart(_) => return Ok(()),
+            Action::CheckFit(ticket, target) => (*ticket, self.check_fit(target)?),
+            Action::Load(ticket, target) => {
+                let loaded = self.load(&configs.lock(), target);
+                (*ticket, loaded.map(|(next, _)| self.loaded = Some(next)))
+            }
+            Action::Offer(ticket, peer) => {
+                let mut newest = configs.lock();
+                let loaded = self.load(&newest, &Target::Peer(peer.clone()));
+                let offer =
+                    |(next, _): (Next, _)| configs.offer_from_peer(node, &mut newest, next.config);
+                match loaded.map_err(RequestError::Conflict).and_then(offer) {
+                    Err(RequestError::Conflict(reason)) => (*ticket, Err(reason)),
+                    result => return result,
+                }
+            }
+        };
+        Ok(self
+            .node
+            .control(move |control, now_us| control.node.respond(now_us, ticket, outcome))?)
+    }
+
+    fn check_fit(&self, target: &Target) -> Result<Result<(), String>, RequestError> {
+        let newest = self.configs.lock();
+        let settings = match target {
+            Target::Offer(number) => self
+                .configs
+                .find(*number)
+                .map(|offer| self.configs.revisions(&offer.config, &offer.content, *number)),
+            Target::Peer(peer) => following(&newest.file, &self.configs.current().config, peer)
+                .map(|(next, content)| {
+                    self.configs.revisions(&next.config, &content.into(), peer.number())
+                }),
+        };
+        let Ok(settings) = settings else { return Ok(settings.map(drop)) };
+        if matches!(target, Target::Peer(_)) {
+            self.node.pass_settings(&settings)?;
+        }
+        Ok(self.node.misfit(&settings)?.map_or(Ok(()), |misfit| Err(misfit.to_string())))
+    }
+
+    /// The files may have changed since the reload. Without them, the node could not even return to its previous
+    /// configuration.
+    fn load(&self, newest: &Newest, target: &Target) -> Result<(Next, Content), String> {
+        let running = &self.configs.current().config;
+        let (next, content) = match target {
+            Target::Offer(number) => {
+                load_files(self.configs.find(*number)?.config.clone(), Vec::new())?
+            }
+            Target::Peer(peer) => following(&newest.file, running, peer)?,
+        };
+        match &newest.failure {
+            Some((digest, error)) if digest == next.config.manifest().digest() => {
+                Err(error.clone())
+            }
+            _ => Ok((next, content)),
+        }
+    }
+}
+
+pub fn log_restart(running: &NodeConfig, next: &NodeConfig) {
+    let changes = changes::between(running, next);
+    let keys: Vec<_> = changes.iter().map(|change| change.key.as_str()).take(10).collect();
+    info!(keys = keys.join(","), "restarting with the cluster's configuration");
+}
+
+pub fn load_files(config: NodeConfig, retired: Vec<String>) -> Result<(Next, Content), String> {
+    let content =
+        content_loader::load(&config.content_roots, |_| {}).map_err(|error| error.to_string())?;
+    TlsServices::load_except(&config, &retired, &mut Vec::new())?;
+    Ok((Next { config, retired }, content))
+}
+
+/// Returns the configuration with which this node can join `peer`, or what prevents that.
+fn following(
+    file: &NodeConfig,
+    running: &NodeConfig,
+    peer: &PeerConfig,
+) -> Result<(Next, Content), String> {
+    let joining = |own_paths| {
+        let config = file.with_cluster(&peer.source, own_paths)?;
+        let own = file.clone().succeeding(&config);
+        let mut changes = changes::between(&config, &own).into_iter();
+        if let Some(fixed) =
+            changes.find(|change| change.effect == Effect::Stop && change.cause.is_none())
+        {
+            let (key, effect) = (fixed.key, fixed.effect.description());
+            return Err(format!(
+                "the file differs in {key}, which {effect}; to join instead, undo that and restart this node"
+            ));
+        }
+        // The primary may be waiting for this file, which differed only in the default of the virtual MAC address.
+        let is_awaited = own.manifest() != running.manifest()
+            && peer.offered.is_some_and(|[config, _]| config == *own.manifest().digest());
+        if is_awaited {
+            return load_files(own, Vec::new());
+        }
+        let is_retired =
+            |name: &&String| peer.is_older_than_file && !file.cluster.tls.contains_key(*name);
+        let retired = config.cluster.tls.keys().filter(is_retired).cloned().collect();
+        let (next, content) = load_files(config, retired)?;
+        let identity =
+            next.config.identity(Incarnation(1), &content).map_err(|error| error.to_string())?;
+        match identity.manifests_for(Some(peer.log_version)).map(|manifest| *manifest.digest()) {
+            [digest, _] if digest != peer.digests[0] => {
+                Err("the secret or the [register] table differs".into())
+            }
+            [_, digest] if digest != peer.digests[1] => {
+                let roots =
+                    next.config.content_roots.iter().map(|root| root.folder.display().to_string());
+                Err(format!(
+                    "the files in {} differ from the peer's",
+                    Vec::from_iter(roots).join(", ")
+                ))
+            }
+            _ => Ok((next, content)),
+        }
+    };
+    // The pending change may itself be a path.
+    joining(true).or_else(|error| joining(false).map_err(|_| error))
+}
