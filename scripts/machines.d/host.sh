@@ -39,11 +39,47 @@ case_host() {
         say "power loss and reboot of $node: the session still has PID $pid"
     done
 
+    automate_restarts "$pid"
+
     # This kills the agent too.
     remote "$(server)" systemctl kill -s KILL holdfast
     query_pid
     both systemctl stop holdfast
     both '! { ip link; nft list tables; tc qdisc; } | grep -e holdfast -e clsact && ! grep 1 /proc/sys/net/ipv4/conf/*/forwarding'
+}
+
+# Runs the commands that a playbook would, and checks their exit codes.
+automate_restarts() { # automate_restarts SESSION_PID
+    local node restarts=() file=/etc/holdfast/node.toml delay=/run/systemd/system/holdfast.service.d
+    until_true 120 "the pair to be in sync" in_sync
+    both "mkdir -p $delay && printf '[Service]\\nExecStartPre=sleep 8\\n' >$delay/slow.conf && systemctl daemon-reload"
+    for node in "${NODES[@]}"; do
+        remote "$node" systemctl restart holdfast &
+        restarts+=($!)
+    done
+    for node in "${restarts[@]}"; do wait "$node" || die "a simultaneous restart failed"; done
+    both "rm -r $delay && systemctl daemon-reload"
+    say "both nodes were restarted at once, with a slow start"
+
+    remote left "cp $file /root/good.toml && sed -i '/^\[cluster\]/a shards = 2' $file && ! systemctl restart holdfast"
+    remote left "cp /root/good.toml $file"
+    until_true 180 "left to join by itself" in_sync
+    say "the restart of a node that could not join failed, and the node kept trying"
+
+    remote right "cp $file /root/good.toml && echo '[broken' >>$file && ! systemctl reload holdfast && ! systemctl restart holdfast"
+    remote right "journalctl -u holdfast -n 30 | grep 'the node can be stopped' && cp /root/good.toml $file"
+    until_true 180 "right to join by itself" in_sync
+    say "a node with an invalid file was drained before it stopped"
+
+    remote left systemctl stop holdfast
+    remote right "sed -i 's/^check = .*/&\\nbalance = \"least\"/' $file && systemctl reload holdfast"
+    remote left 'systemctl start holdfast && systemctl reload holdfast'
+    remote right systemctl restart holdfast
+    remote right 'holdfast reload --dry-run | grep -x "no changes" && holdfast status | grep OUTDATED'
+    say "the file of a node that had missed an edit did not take effect"
+
+    query_pid
+    [ "$REPLY" = "$1" ] || die "the session did not survive the restarts"
 }
 
 runs_own_files() {
