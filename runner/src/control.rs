@@ -116,8 +116,11 @@ impl Control {
         {
             self.node.finish_command(group, id, false);
         }
-        if self.node.has_action() && !self.actions.is_full() {
-            let _ended = self.node.take_action().map(|action| self.actions.try_send(action));
+        if self.node.has_action()
+            && !self.actions.is_full()
+            && let Some(action) = self.node.take_action()
+        {
+            let _ended = self.actions.try_send(action);
         }
         while !self.events.is_full()
             && let Some((at_us, event)) = self.node.next_event(group)

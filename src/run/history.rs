@@ -25,11 +25,18 @@ struct Contents {
     history: History,
 }
 
+#[derive(Debug, Default)]
+enum Written {
+    #[default]
+    Nothing,
+    Stored(History),
+    Failed,
+}
+
 #[derive(Debug)]
 pub struct HistoryFile {
     path: PathBuf,
-    /// The history that was written last, or that could not be written.
-    written: Mutex<Option<History>>,
+    written: Mutex<Written>,
 }
 
 /// Identifies the file at `path`, from which `file` was read. Unlike the modification time, the change time also
@@ -77,20 +84,27 @@ impl HistoryFile {
     ) -> Result<(), Unavailable> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let history = current()?;
-        if written.replace(history.clone()).as_ref() != Some(&history) {
-            let bytes = serde_json::to_vec_pretty(&Contents { version: VERSION, history });
-            if let Err(error) = bytes
-                .map_err(io::Error::from)
-                .and_then(|bytes| state_directory::replace(&self.path, &bytes))
-            {
-                warn!(
-                    "cannot write {}: {error}; after a restart, this node may not notice that its file is outdated; make \
-                     the directory writable, or set STATE_DIRECTORY to another one",
-                    self.path.display()
-                );
-            }
+        if matches!(&*written, Written::Stored(stored) if *stored == history) {
+            return Ok(());
         }
+        let bytes =
+            serde_json::to_vec_pretty(&Contents { version: VERSION, history: history.clone() });
+        let result = bytes
+            .map_err(io::Error::from)
+            .and_then(|bytes| state_directory::replace(&self.path, &bytes));
+        if let (Err(error), false) = (&result, matches!(*written, Written::Failed)) {
+            warn!(
+                "cannot write {}: {error}; retrying, because this node may not notice an outdated file after a restart; \
+                 make the directory writable, or set STATE_DIRECTORY to another one",
+                self.path.display()
+            );
+        }
+        *written = result.map_or(Written::Failed, |()| Written::Stored(history));
         Ok(())
+    }
+
+    pub fn has_failed(&self) -> bool {
+        matches!(*self.written.lock().unwrap_or_else(PoisonError::into_inner), Written::Failed)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     sync::Arc,
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use admin::RequestError;
@@ -12,7 +13,7 @@ use config::{
     content_loader,
 };
 use controlplane::{Action, History, PeerConfig, Target};
-use crossbeam::channel::Receiver;
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use engine::content::Content;
 use replication::Incarnation;
 use tracing::{debug, info};
@@ -23,6 +24,8 @@ use super::{
     reload::{ConfigStore, Newest},
 };
 use crate::certificates::TlsServices;
+
+const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The configuration with which the node is going to restart.
 #[derive(Debug, Clone)]
@@ -48,7 +51,15 @@ pub fn start(
 ) -> std::io::Result<JoinHandle<Option<(Next, History)>>> {
     let mut executor = Executor { node, configs, loaded: None };
     let work = move || {
-        for action in actions {
+        loop {
+            let action = match actions.recv_timeout(STORE_RETRY_INTERVAL) {
+                Ok(action) => action,
+                Err(RecvTimeoutError::Timeout) if executor.configs.history.has_failed() => {
+                    Action::Store
+                }
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return None,
+            };
             if let Action::Restart(history) = action {
                 main.interrupt();
                 return executor.loaded.zip(Some(history));
@@ -61,7 +72,6 @@ pub fn start(
                 }
             }
         }
-        None
     };
     thread::Builder::new().name("rollout".into()).spawn(work)
 }

@@ -77,7 +77,7 @@ pub struct ConfigStore {
     started: NodeConfig,
     pub certificates: Certificates,
     pub marks: MarkStore,
-    history: HistoryFile,
+    pub history: HistoryFile,
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
     current: AtomicU64,
