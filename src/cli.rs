@@ -621,7 +621,7 @@ pub struct ReloadArgs {
     /// Wait like --wait, but only if all other nodes have already loaded the change
     #[arg(long, conflicts_with = "wait")]
     pub follow: bool,
-    /// Treat the file as a new edit, even if it is older than the configuration in effect
+    /// Apply the file even if it is outdated, and stop waiting for nodes that have gone down since it was loaded
     #[arg(long)]
     pub force: bool,
     /// Print JSON

@@ -103,7 +103,7 @@ impl Situation<'_> {
             // The successor may still need this incarnation's view.
             && !self.first.has_handed_over
             && self.reachable().all(|(_, beat)| beat.state.holds_nothing())
-            && (!entry.waits_for_all || entry.is_agreed(self.now_us, self.first));
+            && entry.suits_unused_cluster(self.now_us, self.first);
         is_unused.then(|| Goal::RunOffer { primary: None, digests: entry.offer.digests() })
     }
 

@@ -92,6 +92,10 @@ impl History {
 
     /// Records that the node runs a primary's configuration. An older release does not send its generation.
     pub(super) fn follow(&mut self, generation: Option<u64>) {
+        // The age of a file on a rebuilt machine is unknown, so it must not count as a new edit.
+        if let Some(generation) = generation.filter(|_| self.is_empty()) {
+            self.file_generation = self.file_generation.min(generation);
+        }
         self.generation = generation.unwrap_or(self.generation);
         (self.edit, self.runs_file) = (None, false);
     }

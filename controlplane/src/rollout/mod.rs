@@ -108,7 +108,8 @@ pub enum Origin {
     /// The node runs another configuration than the file that it found at its start. No operator has asked for that
     /// file to take effect, so it waits even for the nodes that are down.
     Start(FileStamp),
-    /// An operator has reloaded the file. With `force`, it counts as a new edit even if it is outdated.
+    /// An operator has reloaded the file. With `force`, it counts as a new edit even if it is outdated, and no longer
+    /// waits for nodes that have left the service.
     Reload { file: FileStamp, force: bool },
     /// See [`Action::Offer`].
     Peer,
@@ -218,7 +219,7 @@ impl Rollout {
                 )
             }
         };
-        self.offers.add(entry);
+        self.offers.add(now_us, entry, matches!(origin, Origin::Reload { force: true, .. }));
         members.iter_mut().for_each(|member| member.wake().expedite_heartbeat(now_us));
         // A reload for another reason, such as a certificate, must not disturb a change in progress. In the other stages,
         // the attempt starts again with the files that the node has now.
@@ -296,6 +297,7 @@ impl Rollout {
     /// Makes all other decisions, and updates the members' mandates.
     pub fn step<R: Register>(&mut self, now_us: u64, members: &mut [Member<R>]) {
         self.update_history(now_us, &mut members[0]);
+        self.offers.note_awaited(now_us, &members[0].standing());
         if let Some(pending) = self.offers.pending(&members[0].standing()) {
             self.conflicts.fetch(pending, members[0].peers_mut());
         }

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use contract::{MAX_GROUPS, PeerIndex};
+use contract::{MAX_GROUPS, MAX_PEERS, PeerIndex};
 
 use crate::identity::{Digests, LegacyManifests, number_of};
 use crate::manifest::Manifest;
@@ -72,14 +72,18 @@ pub(super) struct Entry {
     /// Whether the offer is a peer's newer configuration instead of this node's file.
     pub is_from_peer: bool,
     /// Whether nodes out of service must have the offer too.
-    pub waits_for_all: bool,
+    waits_for_all: bool,
+    /// The peers that were in service without this offer. A restart or a failure is not their consent to it.
+    awaited: [bool; MAX_PEERS],
+    since_us: u64,
     /// The groups that have adopted this offer or a later one. Their workers have then dropped its settings.
     passed: [bool; MAX_GROUPS],
 }
 
 impl Entry {
     pub fn new(offer: Offer, generation: u64, is_from_peer: bool, waits_for_all: bool) -> Entry {
-        Entry { offer, generation, is_from_peer, waits_for_all, passed: [false; MAX_GROUPS] }
+        let (awaited, since_us, passed) = Default::default();
+        Entry { offer, generation, is_from_peer, waits_for_all, awaited, since_us, passed }
     }
 
     pub fn is_held_by(&self, peers: &Peers, index: PeerIndex) -> bool {
@@ -98,7 +102,9 @@ impl Entry {
             let can_join =
                 |beat: &Heartbeat| !beat.drained && group.peers.differences(beat).is_empty();
             let peer = &group.peers[index];
-            self.waits_for_all || !peer.is_silent(now_us) && peer.heartbeat().is_some_and(can_join)
+            self.waits_for_all
+                || self.awaited[index.as_usize()]
+                || !peer.is_silent(now_us) && peer.heartbeat().is_some_and(can_join)
         };
         let is_needed = move |index: &PeerIndex| {
             group.in_sync[index.as_usize()] || group.number == 0 && stands_by(*index)
@@ -108,6 +114,18 @@ impl Entry {
 
     pub fn is_agreed(&self, now_us: u64, group: &Standing<'_>) -> bool {
         self.needed(now_us, group).all(|index| self.is_held_by(group.peers, index))
+    }
+
+    /// Returns whether all backups know that this node has the offer. Otherwise, one that takes over with the change in
+    /// its log could still be waiting for this node.
+    fn is_known_to_backups(&self, group: &Standing<'_>) -> bool {
+        let mut backups = group.peers.iter().zip(group.in_sync).filter(|(_, in_sync)| *in_sync);
+        backups.all(|(peer, _)| peer.echo_sent_us() > self.since_us)
+    }
+
+    /// Returns whether the offer may take effect while no node holds connections.
+    pub fn suits_unused_cluster(&self, now_us: u64, group: &Standing<'_>) -> bool {
+        !(self.waits_for_all || self.awaited.contains(&true)) || self.is_agreed(now_us, group)
     }
 }
 
@@ -120,13 +138,29 @@ pub(super) struct Offers {
 }
 
 impl Offers {
-    pub fn add(&mut self, entry: Entry) {
+    /// Without `force`, a repeated offer keeps waiting for the same peers.
+    pub fn add(&mut self, now_us: u64, mut entry: Entry, force: bool) {
+        entry.since_us = now_us;
+        let repeats = |file: &&Entry| !force && file.offer.digests() == entry.offer.digests();
+        entry.awaited = self.file().filter(repeats).map(|file| file.awaited).unwrap_or_default();
         self.entries.retain(|known| known.offer.digests() != entry.offer.digests());
         if self.entries.len() == MAX_OFFERS {
             self.entries.pop_front();
         }
         self.entries.push_back(entry);
         self.failure = None;
+    }
+
+    /// Records which peers the node's file is waiting for.
+    pub fn note_awaited(&mut self, now_us: u64, first: &Standing<'_>) {
+        let Some(file) = self.entries.iter_mut().rfind(|entry| !entry.is_from_peer) else { return };
+        let mut awaited = [false; MAX_PEERS];
+        if !file.waits_for_all && file.offer.digests() != first.peers.identity().digests() {
+            let lacking =
+                file.needed(now_us, first).filter(|index| !file.is_held_by(first.peers, *index));
+            lacking.for_each(|index| awaited[index.as_usize()] = true);
+        }
+        file.awaited = awaited;
     }
 
     /// Forgets the offers that came from peers.
@@ -175,9 +209,9 @@ impl Offers {
         };
         let reachable = || group.peers.reachable(now_us).map(|(_, beat)| beat);
         match group.state {
-            NodeState::Primary => {
-                next.filter(|entry| group.is_idle && entry.is_agreed(now_us, group))
-            }
+            NodeState::Primary => next.filter(|entry| {
+                group.is_idle && entry.is_agreed(now_us, group) && entry.is_known_to_backups(group)
+            }),
             NodeState::Forming | NodeState::Joining => None,
             state
                 if state.holds_service() || reachable().any(|beat| beat.state.holds_service()) =>
@@ -190,7 +224,7 @@ impl Offers {
                 self.by_log(group, primary.digests()).or(next.filter(|_| awaits_conversion))
             }
             // No node holds connections.
-            _ => next.filter(|entry| !entry.waits_for_all || entry.is_agreed(now_us, group)),
+            _ => next.filter(|entry| entry.suits_unused_cluster(now_us, group)),
         }
     }
 

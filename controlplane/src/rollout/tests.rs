@@ -81,6 +81,17 @@ fn config_takes_effect_after_both_nodes_reload() {
 }
 
 #[test]
+fn primary_adopts_an_offer_only_after_its_backup_knows_of_it() {
+    let mut pair = World::formed_pair();
+    read(&mut pair, 1, "new\n");
+    pair.run_ms(100);
+    read(&mut pair, 0, "new\n");
+    let now_us = pair.now_us;
+    let directive = pair.member_mut(0).poll(now_us, 0, &Report::default(), &mut |_, _, _| {});
+    assert_eq!(directive.settings, 0);
+}
+
+#[test]
 fn conflicting_offer_is_shown_as_diff() {
     let mut pair = World::formed_pair();
     read(&mut pair, 0, "a = 1\nb = 2\n");
@@ -111,7 +122,7 @@ fn file_found_at_startup_waits_even_for_a_dead_node() {
 }
 
 #[test]
-fn new_primary_adopts_its_pending_offer() {
+fn offer_keeps_waiting_for_a_node_that_has_left_until_it_is_forced() {
     let mut pair = World::formed_pair();
     read(&mut pair, 1, "new\n");
     pair.run_ms(100);
@@ -119,7 +130,12 @@ fn new_primary_adopts_its_pending_offer() {
     pair.sent.clear();
     pair.run_ms(500);
     assert_eq!(pair.role(1), OPEN);
-    assert_eq!(pair.directive(1).settings, offer("new\n").number());
+    for (force, expected) in [(false, 0), (true, offer("new\n").number())] {
+        let (now_us, file) = (pair.now_us, stamp("new\n", 0));
+        pair.member_mut(1).offer(now_us, offer("new\n"), Origin::Reload { file, force });
+        pair.run_ms(100);
+        assert_eq!(pair.directive(1).settings, expected);
+    }
     // Node a restarts with the old file, and joins once it has read the new one.
     pair.members[0] = World::pair(Some(identity("a", 3)), None).members[0].take();
     pair.run_ms(2_000);
@@ -285,6 +301,13 @@ fn outdated_file_takes_effect_only_with_force() {
         pair.run_ms(3_500);
         assert_eq!((pair.role(0), runs(&pair, 0)), (OPEN, expected));
     }
+}
+
+#[test]
+fn different_file_on_a_rebuilt_machine_counts_as_outdated() {
+    let mut history = History::default().at_start(stamp("template\n", 900));
+    history.follow(Some(500));
+    assert!(history.is_file_outdated());
 }
 
 #[test]

@@ -5,6 +5,13 @@ use controlplane::{MemberStatus, fields::FileState, status::ReloadStatus};
 pub fn lines(member: &MemberStatus) -> Vec<String> {
     let mut lines =
         Vec::from_iter(member.reload.as_ref().map(|reload| pending_reload(reload, member.file)));
+    let is_awaited =
+        |name| member.reload.as_ref().is_some_and(|reload| reload.waits_for.contains(name));
+    if member.file == FileState::Pending
+        && member.peers.iter().any(|peer| is_awaited(&peer.name) && !peer.is_reachable())
+    {
+        lines.push("to stop waiting for a node that is down, run `holdfast reload --force`".into());
+    }
     let withdrawn = member.reload.as_ref().and_then(|reload| reload.failure.as_ref());
     if let Some(error) = member.reload_error.as_ref().filter(|error| withdrawn != Some(error)) {
         lines.push(format!(

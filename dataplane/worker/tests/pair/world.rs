@@ -504,18 +504,19 @@ impl World {
         member.command(self.clock_us(node), RoleCommand::Switchover { to: None }).unwrap();
     }
 
-    /// Passes `offer` to the members of a pair. Node 0 receives it last, and adopts it in its next iteration.
+    /// Passes `offer` to the members of a pair. Returns as soon as node 0 has adopted it.
     pub fn reload(&mut self, offer: &Offer) {
         self.manifest = offer.config.clone();
-        for (node, wait_us) in [(1, 100), (0, 0)] {
+        for node in 0..2 {
             let member = self.nodes[node].member.as_ref().unwrap();
             let origin = Origin::Reload {
                 file: FileStamp { digest: offer.number(), changed_ms: 0 },
                 force: false,
             };
             member.lock().unwrap().offer(self.clock_us(node), offer.clone(), origin);
-            self.run_for(wait_us);
         }
+        let member = self.nodes[0].member.clone().unwrap();
+        self.run(100_000, |_| member.lock().unwrap().directive(0).settings == offer.number());
     }
 
     pub fn pause(&mut self, node: usize, time_us: u64) {
