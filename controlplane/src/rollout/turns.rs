@@ -24,7 +24,8 @@ pub(super) fn may_restart(
 ) -> bool {
     let allows = |index: PeerIndex| {
         let peer = &peers[index];
-        let absent_us = now_us.saturating_sub(peer.last_seen_us().unwrap_or(0));
+        // A peer that this process has never seen may be in the middle of its restart.
+        let absent_us = now_us.saturating_sub(peer.last_seen_us().unwrap_or(since_us));
         match peer.restart_stage(now_us) {
             RestartStage::Restarting | RestartStage::Rejoining => false,
             _ if peer.is_silent(now_us) && absent_us > PRESENCE_US => true,
