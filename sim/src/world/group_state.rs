@@ -294,9 +294,16 @@ impl World {
         // An old primary that receives nothing from its peers or the register keeps its gate closed.
         let is_cut_off = self.processes().any(|(node, process)| {
             let mut peers = (0..self.nodes.len()).filter(|peer| *peer != node);
+            // A peer that has never received this node's incarnation cannot address it, so its messages are ignored.
+            let is_unknown_to = |peer: usize| {
+                [self.nodes[peer].started_ns, self.now_ns]
+                    .iter()
+                    .all(|at_ns| self.is_silenced(node, peer, *at_ns))
+            };
             process.serves(group)
                 && self.registers.may_be_unaware(group, node, self.now_ns)
-                && peers.all(|peer| self.is_silenced(peer, node, self.now_ns))
+                && peers
+                    .all(|peer| self.is_silenced(peer, node, self.now_ns) || is_unknown_to(peer))
         });
         let since_ns = &mut self.groups[group].overlap_since_ns;
         *since_ns = since_ns.filter(|_| !is_cut_off).or(Some(self.now_ns));

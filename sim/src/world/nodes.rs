@@ -85,7 +85,7 @@ impl World {
     ) {
         let node = &mut self.nodes[index];
         (node.was_stopped, node.storing) = (false, None);
-        node.starts += 1;
+        (node.starts, node.started_ns) = (node.starts + 1, self.now_ns);
         // Each boot gives the clock a new origin.
         let clock_ns = machine.clock_ns + node.starts * 7 * S;
         let clock = DriftingClock::new(self.now_ns, clock_ns, machine.drift_ppm);
