@@ -38,7 +38,38 @@ fn main() -> io::Result<()> {
     control()?;
     http()?;
     tls_records()?;
+    tunnel()?;
+    chains()?;
     nodes()
+}
+
+fn record(bytes: &[u8]) -> Vec<u8> {
+    [&(bytes.len() as u16).to_be_bytes(), bytes].concat()
+}
+
+fn tunnel() -> io::Result<()> {
+    let fragment = |number: u16, total: u16, offset: u16, len: u16| {
+        let header = [0x0111, number, total, offset, len].map(u16::to_be_bytes);
+        [header.as_flattened(), &vec![7; len.into()]].concat()
+    };
+    let [whole, first, last] =
+        [fragment(1024, 9, 0, 9), fragment(1, 1030, 0, 1024), fragment(1, 1030, 1024, 6)];
+    write_seed("tunnel", "interleaved", &[&record(&last), &record(&whole), &record(&first)])?;
+    write_seed("tunnel", "merged", &[&record(&[first, last, whole].concat())])
+}
+
+fn chains() -> io::Result<()> {
+    use handshake::testing::{CA, CLIENT, CLIENT_EXPIRED, CLIENT_SELF_SIGNED, ECDSA, chain};
+    let records = |pem| chain(pem).iter().flat_map(|der| record(der)).collect::<Vec<_>>();
+    for (name, trusted, sent) in [
+        ("client", CA, CLIENT),
+        ("expired", CA, CLIENT_EXPIRED),
+        ("intermediate", CA, ECDSA),
+        ("pinned", CLIENT_SELF_SIGNED, CLIENT_SELF_SIGNED),
+    ] {
+        write_seed("chain", name, &[&[1], &records(trusted), &records(sent)])?;
+    }
+    Ok(())
 }
 
 fn tls_records() -> io::Result<()> {

@@ -26,3 +26,13 @@ pub fn decode(mut encoded: &[u8], last_kind: u8) -> impl Iterator<Item = (u8, u8
         Some((kind % (last_kind + 1), *peer, payload))
     })
 }
+
+/// Splits the input into records, each of which starts with its length in two bytes. The last one may be truncated.
+pub fn records(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (len, rest) = input.split_first_chunk()?;
+        let record;
+        (record, input) = rest.split_at(rest.len().min(u16::from_be_bytes(*len).into()));
+        Some(record)
+    })
+}

@@ -5,6 +5,7 @@
 
 pub mod admin;
 pub mod batch;
+pub mod chain;
 pub mod config;
 pub mod control;
 pub mod engine;
@@ -23,3 +24,4 @@ pub mod snapshot;
 pub mod standby;
 pub mod tls;
 pub mod tls_records;
+pub mod tunnel;

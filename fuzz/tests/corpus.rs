@@ -94,6 +94,7 @@ macro_rules! targets {
 targets! {
     admin 15_000
     batch 500_000
+    chain 3_000
     config 10_000
     control 20_000
     engine 1_000
@@ -105,4 +106,5 @@ targets! {
     options 500_000
     snapshot 1_000
     tls_records 2_000
+    tunnel 10_000
 }

@@ -13,6 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+pub use crate::trust::testing::check_chain;
 use crate::{Environment, ServiceSettings};
 
 /// The name in the server certificates, which are also valid for `localhost`.

@@ -10,6 +10,8 @@ mod names;
 mod path;
 mod report;
 mod revocation;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 mod usage;
 
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ use webpki::{EndEntityCert, Error, ExtendedKeyUsageValidator, KeyPurposeIdIter, 
 use super::{Algorithms, Cert, ClientTrust};
 
 /// The client's certificate, six intermediates and the root. webpki has the same limit.
-const MAX_PATH_LEN: usize = 8;
+pub(super) const MAX_PATH_LEN: usize = 8;
 
 impl ClientTrust {
     /// Returns the path from `first` to a self-signed certificate in the CA file, without checking any signature.
