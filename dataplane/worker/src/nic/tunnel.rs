@@ -137,22 +137,23 @@ impl<F: Frame> Tunnel<F> {
         own: Ipv4Addr,
         peers: impl IntoIterator<Item = (Ipv4Addr, SocketAddr)>,
     ) -> Tunnel<F> {
-        let has_gso = setsockopt(&socket, sockopt::UdpGsoSegment, &(DATAGRAM_LEN as i32)).is_ok();
         let _unsupported = setsockopt(&socket, sockopt::UdpGroSegment, &true);
-        Tunnel {
+        let mut tunnel = Tunnel {
             socket,
             own,
             peers: peers
                 .into_iter()
                 .map(|(inner, outer)| Peer { inner, outer, partials: ArrayVec::new() })
                 .collect(),
-            fragments_per_call: if has_gso { MAX_UDP_PAYLOAD / DATAGRAM_LEN } else { 1 },
+            fragments_per_call: 1,
             sent: worker % STREAMS * NUMBERS_PER_STREAM,
             buffer: vec![0; 1 << 16].into(),
             unread: (0..0, 0),
             invalid: 0,
             refused: 0,
-        }
+        };
+        tunnel.set_gso(true);
+        tunnel
     }
 
     /// Replaces the IP addresses of the peers' sockets.
@@ -179,12 +180,21 @@ impl<F: Frame> Tunnel<F> {
             if self.fragments_per_call > 1
                 && matches!(result, Err(Errno::IO | Errno::INVAL | Errno::MSGSIZE))
             {
-                let _unsupported = setsockopt(&self.socket, sockopt::UdpGsoSegment, &0);
-                self.fragments_per_call = 1;
+                self.set_gso(false);
                 result = self.send(frame.bytes());
+                // A blackhole route causes the same error.
+                if result.is_err() {
+                    self.set_gso(true);
+                }
             }
             self.refused += u64::from(result.is_err());
         }
+    }
+
+    fn set_gso(&mut self, is_wanted: bool) {
+        let size = if is_wanted { DATAGRAM_LEN as i32 } else { 0 };
+        let has_gso = setsockopt(&self.socket, sockopt::UdpGsoSegment, &size).is_ok() && is_wanted;
+        self.fragments_per_call = if has_gso { MAX_UDP_PAYLOAD / DATAGRAM_LEN } else { 1 };
     }
 
     fn send(&mut self, frame: &[u8]) -> Result<(), Errno> {
@@ -333,6 +343,17 @@ mod tests {
             ipv4::Packet::parse(&frames[0].bytes[14..], engine::wire::Checksums::Verify).unwrap();
         assert_eq!((ip.header.source, ip.header.destination, frames.len()), (PEER, OWN, 1));
         ip.payload.to_vec()
+    }
+
+    #[test]
+    fn error_that_gso_has_not_caused_leaves_it_on() {
+        let mut tunnel = looped();
+        // Like a blackhole route, this port makes the kernel return EINVAL.
+        tunnel.peers[0].outer.set_port(0);
+        let ip = ipv4::Header { source: OWN, destination: PEER, protocol: 17, ttl: 1 };
+        let frame = MemoryFrame::new([&[0; 14], &ip.to_bytes(1)[..], &[0]].concat(), 64, ());
+        tunnel.transmit(&mut [frame].into_iter().collect());
+        assert!(tunnel.refused == 1 && tunnel.fragments_per_call > 1);
     }
 
     #[test]
