@@ -13,8 +13,8 @@ use crate::{commands::profiles, machine::system::System};
 
 const DEVICES: &str = "/sys/bus/pci/devices";
 const DRIVERS: &str = "/sys/bus/pci/drivers";
-/// DPDK drivers for NICs that lack the INTx interrupts required by `uio_pci_generic`.
-const WITHOUT_INTX: [&str; 3] = ["net_iavf", "net_ixgbe_vf", "net_gve"];
+/// DPDK drivers for NICs that lack the INTx interrupts required by `uio_pci_generic`, or need an option for it.
+const WITHOUT_INTX: [&str; 4] = ["net_iavf", "net_ixgbe_vf", "net_gve", "net_ena"];
 /// Time allowed for a driver that probes its devices asynchronously.
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 

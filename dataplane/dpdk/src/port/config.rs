@@ -151,7 +151,8 @@ pub(super) fn configure(
     let long = request_tso_and_lro(info, offloads, long, &mut conf);
     if offloads.rss {
         conf.rxmode.mq_mode = sys::RTE_ETH_MQ_RX_RSS;
-        conf.rx_adv_conf.rss_conf.rss_key = key.as_mut_ptr();
+        conf.rx_adv_conf.rss_conf.rss_key =
+            if key.is_empty() { std::ptr::null_mut() } else { key.as_mut_ptr() };
         conf.rx_adv_conf.rss_conf.rss_key_len = key.len() as u8;
         conf.rx_adv_conf.rss_conf.rss_hf = rss_types(info, steering.is_some_and(|it| it.udp));
     }
@@ -314,12 +315,9 @@ pub(super) fn hashes_udp(info: &sys::rte_eth_dev_info) -> bool {
         && !Quirks::of(&driver_name(info)).ignores_udp_hashing
 }
 
+/// Since DPDK 23.11, the length must equal the reported size, even if that is 0 as with `vmxnet3`.
 fn rss_key(info: &sys::rte_eth_dev_info, config: &PortConfig) -> Vec<u8> {
-    let len = match info.hash_key_size {
-        0 => 40,
-        len => usize::from(len),
-    };
-    config.rss_key.iter().flatten().copied().cycle().take(len).collect()
+    config.rss_key.iter().flatten().copied().cycle().take(info.hash_key_size.into()).collect()
 }
 
 #[cfg(test)]
@@ -431,7 +429,7 @@ mod tests {
     #[test]
     fn rss_key_is_repeated_to_the_device_key_length() {
         let mut info = sys::rte_eth_dev_info::default();
-        assert_eq!(rss_key(&info, &config(Offloads::default())).len(), 40);
+        assert_eq!(rss_key(&info, &config(Offloads::default())).len(), 0);
         info.hash_key_size = 52;
         assert_eq!(rss_key(&info, &config(Offloads::default())), vec![0x6d; 52]);
     }

@@ -26,6 +26,9 @@ pub(super) struct Interrupt {
     early: ArrayVec<Mbuf, 32>,
 }
 
+/// `ixgbe` changes one mask for all queues without a lock. Only a worker that is idle takes this one.
+static MASK: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
 // SAFETY: the frames are changed only through `&mut self`.
 unsafe impl Sync for Interrupt {}
 
@@ -51,6 +54,7 @@ impl Interrupt {
             // SAFETY: the port is started, and `ethdev` is the queue's only user. DPDK's eventfds are non-blocking.
             self.failed = unsafe {
                 libc::eventfd_read(self.fd, &mut 0);
+                let _lock = MASK.lock();
                 sys::rte_eth_dev_rx_intr_enable(ethdev.port, ethdev.queue) != 0
             };
             fence(Ordering::SeqCst);
@@ -62,6 +66,7 @@ impl Interrupt {
 
     pub fn disarm(&mut self, ethdev: &mut Ethdev, failed: bool) {
         if !self.is_tap && !self.failed {
+            let _lock = MASK.lock();
             // SAFETY: the port is started, and `ethdev` is the queue's only user.
             unsafe { sys::rte_eth_dev_rx_intr_disable(ethdev.port, ethdev.queue) };
         }
