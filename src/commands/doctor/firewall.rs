@@ -31,7 +31,8 @@ struct Chain {
 enum Tool {
     Iptables(String),
     Nft(String),
-    Firewalld,
+    /// With the zone in which the peers' packets arrive, unless that is the default zone.
+    Firewalld(Option<String>),
 }
 
 /// Traffic that the firewall must accept.
@@ -93,6 +94,10 @@ impl Chain {
         }
         let (ip, family) = if is_ipv4 == Some(false) { ("ip6", "ipv6") } else { ("ip", "ipv4") };
         let rich = |rule| format!("--add-rich-rule 'rule family={family} {rule} accept'");
+        let zone = match &self.tool {
+            Tool::Firewalld(Some(zone)) => format!("--zone {} ", shell_word(zone)),
+            _ => String::new(),
+        };
         let (iptables, nft, firewalld) = match need {
             Need::FromDevice(name) => (
                 format!("-i {name}"),
@@ -108,7 +113,11 @@ impl Chain {
             Need::From(other, protocol, port) => (
                 format!("-s {other} -p {protocol} --dport {port}"),
                 format!("{ip} saddr {other} {protocol} dport {port}"),
-                Some(rich(format!("source address={other} port port={port} protocol={protocol}"))),
+                Some(
+                    zone + &rich(format!(
+                        "source address={other} port port={port} protocol={protocol}"
+                    )),
+                ),
             ),
             Need::To(other, protocol, port) => (
                 format!("-d {other} -p {protocol} --dport {port}"),
@@ -119,7 +128,7 @@ impl Chain {
         Some(match &self.tool {
             Tool::Iptables(insert) => format!("{insert} {iptables} -j ACCEPT"),
             Tool::Nft(insert) => format!("{insert} {nft} accept"),
-            Tool::Firewalld => format!("firewall-cmd --permanent {}", firewalld?),
+            Tool::Firewalld(_) => format!("firewall-cmd --permanent {}", firewalld?),
         })
     }
 }
@@ -136,6 +145,23 @@ fn completed(mut commands: String) -> String {
             .insert_str(0, &steps.map(|it| format!("firewall-cmd --permanent {it}\n")).concat());
     }
     if commands.contains("firewall-cmd") { commands + "\nfirewall-cmd --reload" } else { commands }
+}
+
+/// Explains how to make the effect of `commands` survive a reboot. firewalld's commands are permanent already.
+fn persistence(commands: &str) -> String {
+    let uses = |tools: &[&str]| {
+        commands.lines().any(|line| tools.iter().any(|tool| line.starts_with(tool)))
+    };
+    let mut text = String::new();
+    if uses(&["nft "]) {
+        text += "; to keep the nft rules after a reboot, add them to the start of their chains in /etc/nftables.conf, and \
+                 enable nftables.service";
+    }
+    if uses(&["iptables ", "ip6tables "]) {
+        text += "; to keep the iptables rules after a reboot, run `netfilter-persistent save` or, with ufw, add them to \
+                 /etc/ufw/before.rules and before6.rules";
+    }
+    text
 }
 
 fn mentions(rules: &str, word: &str) -> bool {
@@ -158,7 +184,23 @@ fn reachable(base: &str, mut rules: Vec<(&str, String)>) -> String {
     }
 }
 
-fn chains(system: &System) -> Vec<Chain> {
+/// Returns whether a chain of firewalld belongs to the input rules of a zone other than `zone`.
+fn is_of_other_zone(chain: &str, zone: &str) -> bool {
+    let Some(owner) =
+        chain.strip_prefix("filter_IN_").filter(|owner| !owner.starts_with("policy_"))
+    else {
+        return false;
+    };
+    let part = owner.strip_prefix(zone);
+    !part.is_some_and(|part| ["", "_pre", "_log", "_deny", "_allow", "_post"].contains(&part))
+}
+
+/// `interface` is the one on which the peers' packets arrive.
+fn chains(system: &System, interface: Option<&str>) -> Vec<Chain> {
+    let query =
+        |arguments: &[&str]| Some(system.run("firewall-cmd", arguments).ok()?.trim().to_owned());
+    let zone = interface.and_then(|name| query(&["--get-zone-of-interface", name]));
+    let effective = zone.clone().or_else(|| interface.and_then(|_| query(&["--get-default-zone"])));
     let mut chains = Vec::new();
     for (tool, is_ipv4) in [("iptables", Some(true)), ("ip6tables", Some(false))] {
         let Ok(listing) = system.run(tool, &["-S"]) else { continue };
@@ -193,10 +235,13 @@ fn chains(system: &System) -> Vec<Chain> {
         let rules = items("rule").filter(|rule| rule["family"] == family && rule["table"] == table);
         let rules =
             rules.filter_map(|rule| Some((rule["chain"].as_str()?, rule["expr"].to_string())));
+        let applies = |(chain, _): &(&str, _)| {
+            effective.as_ref().is_none_or(|zone| !is_of_other_zone(chain, zone))
+        };
         chains.push(Chain {
             hook,
             tool: match table {
-                "firewalld" => Tool::Firewalld,
+                "firewalld" => Tool::Firewalld(zone.clone()),
                 _ => Tool::Nft(format!(
                     "nft insert rule {family} {} {}",
                     shell_word(table),
@@ -204,7 +249,7 @@ fn chains(system: &System) -> Vec<Chain> {
                 )),
             },
             is_ipv4: (family != "inet").then_some(family == "ip"),
-            rules: reachable(name, rules.collect()) + &chain["policy"].to_string(),
+            rules: reachable(name, rules.filter(applies).collect()) + &chain["policy"].to_string(),
         });
     }
     chains.retain(|chain| BLOCKING_VERDICTS.iter().any(|verdict| mentions(&chain.rules, verdict)));
@@ -213,7 +258,7 @@ fn chains(system: &System) -> Vec<Chain> {
 
 /// Warns that a node with its own ports receives packets before the host's firewall does.
 pub fn bypassed(system: &System, report: &mut Report) {
-    if chains(system).iter().any(|chain| chain.hook == "input") {
+    if chains(system, None).iter().any(|chain| chain.hook == "input") {
         report.warn(
             AREA,
             "the host's firewall does not apply to the VIP",
@@ -226,11 +271,12 @@ pub fn bypassed(system: &System, report: &mut Report) {
 pub fn needed_rules(
     config: &NodeConfig,
     host: &Host,
-    is_local: impl Fn(IpAddr) -> bool,
+    interface_of: impl Fn(IpAddr) -> Option<String>,
     system: &System,
     report: &mut Report,
 ) {
-    let (chains, needs) = (chains(system), needs(config, host, is_local));
+    let chains = chains(system, interface_of(host.address).as_deref());
+    let needs = needs(config, host, |address| interface_of(address).is_some());
     let commands = chains.iter().flat_map(|chain| {
         needs
             .iter()
@@ -239,12 +285,13 @@ pub fn needed_rules(
     });
     match completed(Vec::from_iter(commands).join("\n")) {
         commands if commands.is_empty() => report.ok(AREA, "found no missing rule"),
-        commands => report.warn(
-            AREA,
-            "the firewall may block the node; run these commands, and make the rules persistent, \
-             for example in /etc/nftables.conf or /etc/ufw/before.rules",
-            commands,
-        ),
+        commands => {
+            let message = format!(
+                "the firewall may block the node; run these commands{}",
+                persistence(&commands)
+            );
+            report.warn(AREA, message, commands);
+        }
     }
     let filters = |hook| chains.iter().any(|chain| chain.hook == hook);
     if filters("input") && !filters("forward") {
@@ -323,6 +370,37 @@ mod tests {
     use super::*;
 
     #[test]
+    fn firewalld_needs_its_rules_in_the_zone_of_the_interface() {
+        let system = System::with_tools("/".as_ref(), |tool, arguments| {
+            let rule = |chain, expr| serde_json::json!({"rule": {"family": "inet", "table": "firewalld", "chain": chain, "expr": expr}});
+            let listing = serde_json::json!({"nftables": [
+                {"chain": {"family": "inet", "table": "firewalld", "name": "filter_INPUT", "hook": "input"}},
+                rule("filter_INPUT", "filter_IN_public filter_IN_internal_allow reject"),
+                rule("filter_IN_public", "dport 7400 accept"),
+                rule("filter_IN_internal_allow", "dport 7401 accept"),
+            ]});
+            match (tool, arguments) {
+                ("firewall-cmd", ["--get-zone-of-interface", "eth0"]) => Ok("internal\n".into()),
+                ("nft", _) => Ok(listing.to_string()),
+                _ => Err("not installed".into()),
+            }
+        });
+        let (config, mut report) =
+            (config::testing::read(&config::testing::in_host_mode()).unwrap(), Report::default());
+        let host = config.node.host.as_ref().unwrap();
+        needed_rules(
+            &config,
+            host,
+            |address| (address == host.address).then(|| "eth0".into()),
+            &system,
+            &mut report,
+        );
+        let fix = report.findings[0].fix.as_ref().unwrap();
+        let expected = "--zone internal --add-rich-rule 'rule family=ipv4 source address=10.77.0.2 port port=7400 protocol=udp";
+        assert!(fix.contains(expected) && !fix.contains("7401"), "{fix}");
+    }
+
+    #[test]
     fn iptables_gets_only_the_missing_rules_and_an_appliance_gets_a_warning() {
         let system = System::with_tools("/".as_ref(), |tool, _| {
             match tool {
@@ -337,7 +415,7 @@ mod tests {
         });
         let (config, mut report) =
             (config::testing::read(&config::testing::in_host_mode()).unwrap(), Report::default());
-        needed_rules(&config, config.node.host.as_ref().unwrap(), |_| false, &system, &mut report);
+        needed_rules(&config, config.node.host.as_ref().unwrap(), |_| None, &system, &mut report);
         let expected = "iptables -I INPUT -s 10.77.0.2 -p udp --dport 7401 -j ACCEPT\n\
                         iptables -I FORWARD -i holdfast7400 -j ACCEPT\niptables -I FORWARD -o holdfast7400 -j ACCEPT\n\
                         iptables -I FORWARD -d 10.77.0.100 -j ACCEPT";

@@ -65,7 +65,7 @@ pub fn network(config: &NodeConfig, host: &Host, system: &System, report: &mut R
         Ok(_) => firewall::needed_rules(
             config,
             host,
-            |address| topology.owner_of(address).is_some(),
+            |address| Some(topology.owner_of(address)?.name.clone()),
             system,
             report,
         ),
