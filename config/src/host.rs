@@ -21,6 +21,7 @@ pub struct Host {
     /// The peers' addresses, in file order.
     pub peers: Vec<IpAddr>,
     pub fast_path: bool,
+    pub path_probe: bool,
 }
 
 impl Host {
@@ -68,6 +69,9 @@ fn check_keys(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) {
     if node.fast_path.is_some() {
         expect("node.fast_path", true, true);
     }
+    if node.path_probe.is_some() {
+        expect("node.path_probe", true, true);
+    }
     expect("node.profile", !node.profile.is_empty(), false);
     expect("node.lan", node.lan.is_some(), false);
     expect("node.link", !node.link.0.is_empty(), false);
@@ -92,7 +96,9 @@ fn addresses(NodeFile { node, peer, .. }: &NodeFile, check: &mut Checker) -> Opt
         check.require(is_valid, &key, format!("cannot use {address}"), hint);
         all.push(address);
     }
-    Some(Host { address: all.remove(0), peers: all, fast_path: node.fast_path.unwrap_or(true) })
+    let [fast_path, path_probe] =
+        [node.fast_path, node.path_probe].map(|value| value.unwrap_or(true));
+    Some(Host { address: all.remove(0), peers: all, fast_path, path_probe })
 }
 
 /// Uses reserved addresses (RFC 1112 4), which never leave the host. The control port distinguishes the nodes on a host.

@@ -204,6 +204,8 @@ pub struct Node {
     pub name: String,
     pub priority: u16,
     pub lone_start_ms: u32,
+    /// `None` is unlimited.
+    pub holder_timeout_s: Option<u32>,
     pub handover_mbit: u32,
     /// Seconds before a group is returned to its home node, or 0 to never return it.
     #[serde(skip_serializing_if = "is_default_home_after")]

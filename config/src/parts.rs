@@ -132,6 +132,7 @@ impl NodeConfig {
             forward_secrecy: self.has_forward_secrecy(),
             vip_probe_us: self.probes_vips().then_some(VIP_PROBE_US),
             shared_path: self.node.host.is_some(),
+            holder_timeout_us: self.node.holder_timeout_s.map(|seconds| us(seconds) * 1000),
         }
     }
 

@@ -83,7 +83,7 @@ pub struct ClusterSection {
     /// Heartbeat interval, 1 to 10000 ms and at most a quarter of the detection timeout. Default: 5 or 10, by profile;
     /// a tenth of the timeout in host mode.
     pub heartbeat_ms: Option<u32>,
-    /// Whether nodes react to [losing the LAN](high-availability.md#loss-of-the-service-lan) and to
+    /// Whether an [unfit](high-availability.md#fitness) primary switches over, and whether nodes react to
     /// [isolation](host-mode.md#isolation). Default: true.
     #[serde(default = "default::lan_watch")]
     pub lan_watch: bool,
@@ -168,6 +168,9 @@ pub struct NodeSection {
     /// timeouts. Default: 10000.
     #[serde(default = "default::lone_start_ms")]
     pub lone_start_ms: u32,
+    /// With `raft` or `etcd`, how long a starting node [waits for a node](high-availability.md#after-a-power-cut) that may
+    /// still hold the connections, 30 to 86400 s, or 0 for no limit. Default: 60.
+    pub holder_timeout_s: Option<u32>,
     /// Rate limit for state transfer, shared equally by the groups, 1 to 1000000 Mbit/s. Default: 800.
     #[serde(default = "default::handover_mbit")]
     pub handover_mbit: u32,
@@ -198,6 +201,9 @@ pub struct NodeSection {
     /// Whether established connections use the [kernel's fast path](host-mode.md#the-kernel-fast-path), which bypasses the
     /// host's firewall. Only for host mode. Default: true.
     pub fast_path: Option<bool>,
+    /// Whether the node sends [test packets](host-mode.md#path-probes) through its host's routing and firewall. Only for
+    /// host mode. Default: true.
+    pub path_probe: Option<bool>,
     /// [CPU cores](sizing.md#cores) to use, with one worker per core. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,

@@ -326,10 +326,18 @@ fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
     tcp
 }
 
+/// The default of `node.holder_timeout_s`.
+const HOLDER_TIMEOUT_S: u32 = 60;
+
 fn node(section: &NodeSection, host: Option<Host>, check: &mut Checker) -> Option<Node> {
     let lan = section.lan.as_ref()?;
     let name = check.name("node.name", &section.name);
     let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
+    let holder_timeout_s =
+        Some(section.holder_timeout_s.unwrap_or(HOLDER_TIMEOUT_S)).filter(|seconds| *seconds > 0);
+    let shortest_s = (controlplane::config::MIN_HOLDER_TIMEOUT_US / 1_000_000) as u32;
+    let holder_timeout_s = holder_timeout_s
+        .map(|seconds| check.range("node.holder_timeout_s", seconds, shortest_s, 86_400));
     let handover_mbit = check.range("node.handover_mbit", section.handover_mbit, 1, 1_000_000);
     let home_after_s = section.home_after_s.unwrap_or(groups::HOME_AFTER_S);
     let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
@@ -349,6 +357,7 @@ fn node(section: &NodeSection, host: Option<Host>, check: &mut Checker) -> Optio
         name,
         priority,
         lone_start_ms,
+        holder_timeout_s,
         handover_mbit,
         home_after_s,
         backup_timeout_ms: section.backup_timeout_ms,

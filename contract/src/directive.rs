@@ -232,4 +232,21 @@ pub struct Report {
     pub served_elsewhere_us: Option<u64>,
     /// When another host last claimed a VIP with any other MAC address.
     pub conflict_us: Option<u64>,
+    /// The results of this node's own health checks.
+    pub checks: Outcomes,
+    /// For how long two nodes' results may differ after a backend has failed or recovered.
+    pub check_skew_us: u64,
+}
+
+/// The items that have failed and passed a test, in a form that fits a heartbeat. Item `n` has bit `n % 32`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Outcomes {
+    pub failed: u32,
+    pub passed: u32,
+}
+
+impl Outcomes {
+    pub fn add(&mut self, item: usize, has_passed: bool) {
+        *(if has_passed { &mut self.passed } else { &mut self.failed }) |= 1 << (item % 32);
+    }
 }

@@ -2,14 +2,16 @@
 //! cluster keys. This crate depends on none of those components.
 
 pub mod aead;
+mod arp_budget;
 pub mod directive;
 pub mod ids;
 pub mod keys;
 pub mod secret;
 
+pub use arp_budget::ArpBudget;
 pub use directive::{
-    Directive, GateMode, LOG_REVISION, LanResponses, Majority, Mismatch, PeerLog, Report, Role,
-    Transfer, Votes,
+    Directive, GateMode, LOG_REVISION, LanResponses, Majority, Mismatch, Outcomes, PeerLog, Report,
+    Role, Transfer, Votes,
 };
 pub use ids::{
     Address, BatchNumber, Epoch, Incarnation, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Path,

@@ -4,6 +4,9 @@ use contract::{MAX_LINKS, Path};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+/// The shortest [`MemberConfig::holder_timeout_us`] that nodes with different timeouts may use.
+pub const MIN_HOLDER_TIMEOUT_US: u64 = 30_000_000;
+
 /// Settings for heartbeats, failure detection and role changes. All times are in microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -23,7 +26,7 @@ pub struct MemberConfig {
     pub priority: u16,
     /// Number of replication links on this node, 1 or 2.
     pub links: u8,
-    /// Whether a primary whose service LAN fails switches over to a backup with a working LAN.
+    /// Whether an [unfit](crate::fitness) primary switches over to a backup that is less impaired.
     pub lan_watch: bool,
     /// Whether any service uses the majority commit rule, which releases packets once a majority of the in-sync set
     /// holds their log. Must be the same on all nodes.
@@ -45,6 +48,9 @@ pub struct MemberConfig {
     pub vip_probe_us: Option<u64>,
     /// Whether both paths to a peer use the same network, as in host mode.
     pub shared_path: bool,
+    /// How long a node without state waits for an unresponsive node that may hold the connections, before it starts
+    /// without them. `None` is unlimited. This applies only with a binding register.
+    pub holder_timeout_us: Option<u64>,
 }
 
 impl Default for MemberConfig {
@@ -66,6 +72,7 @@ impl Default for MemberConfig {
             forward_secrecy: false,
             vip_probe_us: None,
             shared_path: false,
+            holder_timeout_us: None,
         }
     }
 }
@@ -130,6 +137,12 @@ impl MemberConfig {
             Path::Lan => true,
         };
         Path::ALL.into_iter().filter(is_configured)
+    }
+
+    /// Returns how long a primary may be absent before a peer could have given up on it, in microseconds.
+    #[must_use]
+    pub fn lease_us(&self) -> u64 {
+        self.holder_timeout_us.unwrap_or(u64::MAX).min(MIN_HOLDER_TIMEOUT_US) * 5 / 6
     }
 
     /// Returns how long this node may stall before it enters quarantine, in microseconds.

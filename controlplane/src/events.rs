@@ -5,8 +5,9 @@ mod reasons;
 use std::collections::VecDeque;
 use std::fmt;
 
-use contract::{Epoch, KeyId, Link, Mismatch, Path};
+use contract::{Epoch, Incarnation, KeyId, Link, Mismatch, Path};
 
+use crate::fitness::Test;
 use crate::identity::{NodeId, NodeName};
 use crate::status::SwitchoverBy;
 use crate::timeline::Timeline;
@@ -33,6 +34,8 @@ pub enum Event {
     PeerDiscovered { peer: NodeId },
     /// A peer restarted and holds no state. It is a warning unless the peer was drained. Action: None; it rejoins.
     PeerRestarted { peer: NodeId, is_planned: bool },
+    /// Two running processes have the same node name. Action: Turn off the copy, which is usually a cloned machine.
+    Duplicate { peer: NodeId, other: Incarnation },
     /// A peer became reachable on a link or the service LAN.
     PathUp { path: Path, peer: NodeName },
     /// Heartbeats from a peer stopped on one path. Action: Unless the peer was drained, check that path's cable, switch
@@ -73,6 +76,12 @@ pub enum Event {
     Isolated,
     /// This primary is switching over because it lost its service LAN. Action: See `lan_lost`.
     LanSwitchover { to: NodeName },
+    /// This node fails a [fitness test](high-availability.md#fitness). Action: Follow the remedy in the message.
+    Unfit { test: Test },
+    /// This node passes its fitness tests again.
+    Fit,
+    /// This primary is switching over because a backup is fitter. Action: See `unfit`.
+    UnfitSwitchover { to: NodeName },
     /// A group is switching back to its home node.
     ReturningHome { to: NodeName },
     /// This node completed a switchover and is no longer primary.
@@ -145,9 +154,15 @@ pub enum Event {
     Intrusion { path: Path, key: Option<KeyId>, refused: u64 },
     /// A role change is waiting for the register. Action: Restore etcd or a majority of the voters.
     RegisterDelayed { what: &'static str, for_us: u64 },
-    /// This node is waiting for an unreachable node that may hold the connections. Action: Start that node. If it is
-    /// permanently lost, restart this one with `--assume-ended`.
-    AwaitingHolder { holder: NodeId },
+    /// This node is waiting for an unreachable node that may hold the connections. Action: Start that node, or wait
+    /// for `node.holder_timeout_s`.
+    AwaitingHolder { holder: NodeId, left_us: Option<u64> },
+    /// The node that may hold the connections has not returned, so this node starts without them. Action: Repair that
+    /// node.
+    GaveUpHolder { holder: NodeId },
+    /// This primary was paused or disconnected for so long that another node may have replaced it. It sends nothing
+    /// until the register has confirmed its role. Action: Restore its network and a majority of the voters.
+    LeaseLapsed,
     /// No node holds the previous connections, so their clients are reset. Action: Find out why all nodes stopped.
     FreshStart { epoch: Epoch },
     /// The peer is unresponsive on all paths, and is being fenced. Action: Find the cause, then power the peer on.
@@ -321,7 +336,19 @@ table! {
     RegisterDelayed { what, for_us } => "register_delays", Error,
         "request {what} has had no response from a majority of the register's voters for {}; roles cannot change \
          until then; see the register line of `holdfast status`", Ms(*for_us);
-    AwaitingHolder { holder } => "awaits_holder", Error, "{}", awaits_holder(*holder);
+    AwaitingHolder { holder, left_us } => "awaits_holder", Error, "{}", awaits_holder(*holder, *left_us);
+    GaveUpHolder { holder } => "holder_timeout", Warning,
+        "{holder} has not returned within node.holder_timeout_s, and nothing responds for the VIPs: starting without \
+         its connections";
+    LeaseLapsed => "lease_lapsed", Warning,
+        "this node was paused or disconnected for so long that a peer may have replaced it; traffic is suspended until \
+         the register confirms its role";
+    Duplicate { peer, other } => "duplicate", Error,
+        "two processes are running as node {peer}, with the incarnations {} and {other}; turn off the cloned machine or \
+         the second process", peer.incarnation;
+    Unfit { test } => "unfit", Warning, "this node {test}";
+    Fit => "fit", Info, "this node passes its fitness tests again";
+    UnfitSwitchover { to } => "unfit_switchover", Warning, "this node is unfit: switching over to {to}";
     Fencing { peer, what } => "fencing", Warning,
         "{peer} is unresponsive on all paths but may still be running: fencing it in order {what}";
     FenceFailed { peer } => "fence_failed", Error,
@@ -355,8 +382,15 @@ impl fmt::Display for Ms {
 
 /// Returns a message explaining that this node cannot start because `holder` may still hold connections.
 #[must_use]
-pub fn awaits_holder(holder: NodeId) -> String {
+pub fn awaits_holder(holder: NodeId, left_us: Option<u64>) -> String {
     let incarnation = holder.incarnation;
+    if let Some(left_us) = left_us {
+        return format!(
+            "waiting for {holder} (incarnation {incarnation}), which is unreachable and may hold the connections; \
+             starting without them in {} s, unless it returns or responds for a VIP",
+            left_us.div_ceil(1_000_000)
+        );
+    }
     format!(
         "waiting for {holder} (incarnation {incarnation}), which is unreachable and may hold the \
          connections; start {holder}, check that both nodes have loaded each other's addresses, \

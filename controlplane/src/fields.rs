@@ -3,12 +3,16 @@
 //! Each field is a tag (u8), a length (u16) and a value. A reader skips unknown tags and any bytes at the end of a value,
 //! and uses the default for a missing field or an unknown variant.
 
+use contract::Outcomes;
 use serde::{Deserialize, Serialize};
+
+use crate::fitness::{Faults, Fitness};
 
 const VERSION: u8 = 1;
 const FILE: u8 = 2;
 const RESTART: u8 = 3;
 const LOG_REVISION: u8 = 4;
+const FITNESS: u8 = 5;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Fields {
@@ -19,6 +23,7 @@ pub struct Fields {
     pub restart: RestartStage,
     /// See [`PeerLog::revision`](contract::PeerLog::revision).
     pub log_revision: u8,
+    pub fitness: Fitness,
 }
 
 /// The position of the sender's configuration in the cluster's [history](crate::History).
@@ -86,6 +91,14 @@ impl Fields {
         field(FILE, &[&[self.file as u8, self.reload_failed.into()]]);
         field(RESTART, &[&[self.restart as u8]]);
         field(LOG_REVISION, &[&[self.log_revision]]);
+        let masks = self
+            .fitness
+            .outcomes
+            .map(|outcomes| [outcomes.failed, outcomes.passed].map(u32::to_le_bytes));
+        field(
+            FITNESS,
+            &[&self.fitness.faults.0.to_le_bytes(), masks.as_flattened().as_flattened()],
+        );
     }
 
     /// Returns `None` if a field is truncated.
@@ -116,6 +129,15 @@ impl Fields {
                     fields.restart = known.find(|known| *known as u8 == stage).unwrap_or_default();
                 }
                 LOG_REVISION => fields.log_revision = *value.first()?,
+                FITNESS => {
+                    let (faults, masks) = value.split_first_chunk()?;
+                    fields.fitness.faults = Faults(u16::from_le_bytes(*faults));
+                    let pairs = masks.as_chunks::<4>().0.as_chunks::<2>().0;
+                    for (outcomes, pair) in fields.fitness.outcomes.iter_mut().zip(pairs) {
+                        let [failed, passed] = pair.map(u32::from_le_bytes);
+                        *outcomes = Outcomes { failed, passed };
+                    }
+                }
                 _ => {}
             }
         }

@@ -14,6 +14,7 @@ mod backoff;
 pub mod config;
 pub mod events;
 pub mod fields;
+pub mod fitness;
 pub mod identity;
 pub mod manifest;
 mod member;

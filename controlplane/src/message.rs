@@ -662,8 +662,11 @@ mod tests {
             (generation, is_edit, reload_failed, log_revision) in any::<(u64, bool, bool, u8)>(),
             file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
             restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
+            (faults, masks) in any::<(u16, [(u32, u32); 5])>(),
         ) -> Fields {
-            Fields { version: Version { generation, is_edit }, file, reload_failed, restart, log_revision }
+            let outcomes = masks.map(|(failed, passed)| contract::Outcomes { failed, passed });
+            let fitness = crate::fitness::Fitness { faults: crate::fitness::Faults(faults), outcomes };
+            Fields { version: Version { generation, is_edit }, file, reload_failed, restart, log_revision, fitness }
         }
     }
 

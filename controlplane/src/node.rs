@@ -4,6 +4,7 @@ use contract::{Directive, Incarnation, KeyRing, LinkSecrets, Path, PeerIndex, Re
 
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::Event;
+use crate::fitness::PathResults;
 use crate::identity::{Identity, NodeName};
 use crate::member::Member;
 use crate::message::MessageError;
@@ -215,6 +216,17 @@ impl<R: Register> Node<R> {
     /// Records whether the LAN NIC has a carrier. At startup, a carrier is assumed to be present.
     pub fn note_carrier(&mut self, now_us: u64, has_carrier: bool) {
         self.members.iter_mut().for_each(|member| member.note_carrier(now_us, has_carrier));
+    }
+
+    /// Records the latest results of probing the host's routing and firewall.
+    pub fn note_paths(&mut self, results: PathResults) {
+        self.members.iter_mut().for_each(|member| member.note_paths(results));
+    }
+
+    /// Records in the register that the connections have ended, in each group whose only holder was this node, so that
+    /// no other node waits for it. Repeat this until it returns true. The node must not be polled again.
+    pub fn record_stop(&mut self) -> bool {
+        self.members.iter_mut().map(Member::record_stop).filter(|is_done| !is_done).count() == 0
     }
 
     /// Returns whether the caller must test the node's network, and pass the results to [`Self::note_connectivity`].

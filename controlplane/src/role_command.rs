@@ -52,6 +52,8 @@ pub enum RoleCommandError {
         "cannot switch over to {peer}: it does not hold the state; retry when `holdfast status` shows `in sync`"
     )]
     PeerNotInSync { peer: NodeName },
+    #[error("cannot switch over to {peer}, which {}", crate::fitness::Test::Forwarding)]
+    PeerUnfit { peer: NodeName },
     #[error("{peer} is drained; run `holdfast undrain` on that node first")]
     PeerDrained { peer: NodeName },
     #[error(
@@ -94,7 +96,9 @@ impl RoleCommandError {
             UnknownNode { node } => (ErrorCode::UnknownNode, Some(node)),
             NotPrimary { primary } => (ErrorCode::NotPrimary, primary),
             Busy => (ErrorCode::Busy, None),
-            PeerUnreachable { peer } => (ErrorCode::PeerUnreachable, Some(peer)),
+            PeerUnreachable { peer } | PeerUnfit { peer } => {
+                (ErrorCode::PeerUnreachable, Some(peer))
+            }
             PeerNotInSync { peer } => (ErrorCode::PeerNotInSync, Some(peer)),
             PeerDrained { peer } => (ErrorCode::PeerDrained, Some(peer)),
             PeerIncompatible { peer, .. } => (ErrorCode::PeerIncompatible, Some(peer)),

@@ -51,6 +51,12 @@ pub struct MemberStatus {
     /// The state of this node's connection to the service LAN.
     #[serde(default)]
     pub lan: LanState,
+    /// The [fitness tests](crate::fitness::Test::name) that this node fails.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_tests: Vec<String>,
+    /// The time until this node stops waiting for a node that may hold the connections.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder_timeout_in_us: Option<u64>,
     pub epoch: u64,
     pub primary: Option<String>,
     /// The nodes in the in-sync set, starting with the primary.
@@ -131,6 +137,9 @@ pub struct PeerStatus {
     /// The LAN state that the peer reports.
     #[serde(default)]
     pub lan_state: LanState,
+    /// The fitness tests that the peer fails, if it is reachable.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_tests: Vec<String>,
     /// The state of the peer's file when the peer was last seen.
     #[serde(default)]
     pub file: FileState,

@@ -320,3 +320,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, node: a}
             exp_annotations: {summary: "The last reload failed on node a of cluster shop."}
+  - name: a node is unfit
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_unfit{job="shop",instance="left",node="b",test="forwarding"}', values: '0x5 1x5'}
+      - {series: 'holdfast_unfit{job="shop",instance="left",node="b",test="disk"}', values: '0x10'}
+    alert_rule_test:
+      - {alertname: HoldfastUnfit, eval_time: 5m, exp_alerts: []}
+      - alertname: HoldfastUnfit
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop, node: b, test: forwarding}
+            exp_annotations: {summary: "Node b of cluster shop fails the forwarding test, and could not serve properly."}

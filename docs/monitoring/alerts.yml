@@ -122,6 +122,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Backend failover failed: the backends of pool {{ $labels.pool }} returned different responses."
+      - alert: HoldfastUnfit
+        expr: max by (job, node, test) (holdfast_unfit) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.node }} of cluster {{ $labels.job }} fails the {{ $labels.test }} test, and could not serve properly.
       - alert: HoldfastFilesDiffer
         expr: max by (job, node) (holdfast_file_differs) == 1
         for: 15m

@@ -63,7 +63,9 @@ pub fn attach(config: &NodeConfig, host: &Host) -> anyhow::Result<(Attachment, S
         Tunnel::new(worker, socket, inner(node.links[0].address.address), ends())
     };
     let tunnels = (0..).zip(sockets).map(tunnel).collect();
-    let attachment = Attachment::new(&plan(config, host), "host-agent")?;
+    let tag = u64::from_le_bytes(*random_bytes()?);
+    let probe_tag = (host.path_probe && host::PathProber::is_supported(port)).then_some(tag);
+    let attachment = Attachment::new(&Plan { probe_tag, ..plan(config, host) }, "host-agent")?;
     let lease = host::LeaseClient::new(peers(host), config.member().detection_timeout_us);
     let plane = HostPlane::new(heartbeats, port, attachment.requests()?, lease);
     Ok((attachment, Sockets { plane, tunnels }))
@@ -80,6 +82,8 @@ pub fn plan(config: &NodeConfig, host: &Host) -> Plan {
         address: host.address,
         timeout: Duration::from_millis(cluster.detection_timeout_ms.into()),
         detects_conflicts: config.probes_vips(),
+        port: cluster.control_port,
+        probe_tag: None,
     }
 }
 

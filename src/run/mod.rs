@@ -19,6 +19,7 @@ mod marks;
 mod metrics;
 mod names;
 mod nics;
+mod paths;
 pub mod ports;
 mod process;
 pub mod register;
@@ -63,6 +64,9 @@ use register::RegisterThread;
 use reload::ConfigStore;
 pub use reload::ReloadParts;
 use restart::{Choice, Start};
+
+/// How long the last node of a cluster tries to record its stop in the register.
+const RECORD_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until SIGTERM or SIGINT.
 ///
@@ -234,6 +238,7 @@ struct Node {
     names: ResolverThread,
     rollout: RolloutThread,
     marks: MarkThreads,
+    paths: Option<paths::PathThread>,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Notifier>,
@@ -352,6 +357,12 @@ fn start(
     if let Some(text) = began.file.filter(|_| !is_terminated) {
         configs.offer_own_file(&sources, &text);
     }
+    let probed = attachment
+        .as_ref()
+        .filter(|_| config.node.host.as_ref().is_some_and(|host| host.path_probe));
+    let paths = probed
+        .map(|host| paths::PathThread::start(host, Arc::clone(&sources), Arc::clone(&configs)));
+    let paths = paths.transpose().context("cannot start the path probe thread")?.flatten();
     let rollout =
         rollout::start(Arc::clone(&sources), configs, channels.actions, signals.interrupter())
             .context("cannot start the rollout thread")?;
@@ -368,6 +379,7 @@ fn start(
         names,
         rollout,
         marks,
+        paths,
         metrics,
         claims,
         supervisor,
@@ -392,20 +404,30 @@ impl Node {
     fn stop(self) -> (History, RolloutThread) {
         self.admin.stop();
         self.names.stop();
+        self.paths.into_iter().for_each(paths::PathThread::stop);
         self.metrics.into_iter().for_each(metrics::Metrics::stop);
         drop(self.supervisor);
         self.nics.stop();
         self.stop.store(true, Ordering::Relaxed);
-        let mut history = History::default();
+        let mut control = None;
         for worker in self.workers {
             // A worker panic would already have aborted the process. Dropping the worker releases its frames and
             // queues, and closes its channels to the logging thread.
-            if let Some(control) = worker.join().ok().and_then(runner::Worker::into_control_plane) {
-                history = control.node.history().clone();
-            }
+            control = control.or(worker
+                .join()
+                .ok()
+                .and_then(runner::Worker::into_control_plane)
+                .map(|control| control.node));
         }
         drop(self.fast_path);
         drop(self.attachment);
+        let history = control.map_or_else(History::default, |mut node| {
+            let deadline = Instant::now() + RECORD_STOP_TIMEOUT;
+            while !node.record_stop() && Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            node.history().clone()
+        });
         self.marks.stop();
         // The logging threads exit on their own once the last worker has been dropped.
         for log in self.logs {

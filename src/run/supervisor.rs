@@ -199,6 +199,7 @@ pub struct Startup {
     /// The node has restarted itself after it was ready, so no command is waiting for it.
     was_ready: bool,
     is_first_start: bool,
+    has_awaited_holder: bool,
 }
 
 impl Startup {
@@ -210,6 +211,7 @@ impl Startup {
             timeout: lone_start + STARTUP_GRACE,
             was_ready,
             is_first_start,
+            has_awaited_holder: false,
         }
     }
 
@@ -237,6 +239,11 @@ impl Startup {
         }
         if is_settled(member) {
             return Some(Outcome::Ready);
+        }
+        // The holder timeout restarts whenever the holder shows a sign of life, so it extends the start only once.
+        if let Some(left_us) = member.holder_timeout_in_us.filter(|_| !self.has_awaited_holder) {
+            (self.timeout, self.has_awaited_holder) =
+                (self.timeout + Duration::from_micros(left_us), true);
         }
         if now - self.since <= self.timeout && now - self.accepted <= REFUSAL_GRACE {
             return None;

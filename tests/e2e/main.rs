@@ -16,6 +16,7 @@ mod checks;
 mod direct;
 mod etcd;
 mod fast_path;
+mod fitness;
 mod flood;
 mod forwarding;
 mod groups;

@@ -293,7 +293,8 @@ impl Driver {
                 }
             }
         }
-        self.channels.set_redundant(status.problem.is_none() && status.last_response.is_some());
+        let is_reachable = status.problem.is_none() && status.last_response.is_some();
+        self.channels.set_health(controlplane::register::Health::of_external(is_reachable));
         self.report(&status);
         self.status.send_replace(status);
         if self.all_endpoints_failed() {

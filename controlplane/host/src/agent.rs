@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use contract::ArpBudget;
 use rustix::event::{PollFd, PollFlags, poll};
 use socket2::Socket;
 
@@ -21,7 +22,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 const FIRST_REPEAT: Duration = Duration::from_millis(15);
 const COLD_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 const ACTIVE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
-const RECENT_NEIGHBORS: usize = 4;
+const RECENT_NEIGHBORS: usize = 2;
+/// Three rounds of the connectivity test must fit the budget.
+const MAX_WITNESSES: usize = 4;
 
 /// Runs the agent until the node, which is connected to its standard input, has ended. `plan` is a [`Plan`] as JSON.
 ///
@@ -40,6 +43,8 @@ struct Agent {
     device: u32,
     node: UnixStream,
     neighbors: Neighbors,
+    /// Replies are not limited, and do not count.
+    budget: ArpBudget,
     topology: Topology,
     /// The interface index of each VIP. It is kept while the interface has lost its address along with its carrier.
     interfaces: BTreeMap<IpAddr, u32>,
@@ -77,6 +82,7 @@ impl Agent {
             plan,
             node,
             neighbors: Neighbors::open().context("cannot open a packet socket")?,
+            budget: ArpBudget::default(),
             topology: Topology::default(),
             interfaces: BTreeMap::new(),
             gateways: Vec::new(),
@@ -134,14 +140,10 @@ impl Agent {
     }
 
     fn wait(&self) {
-        let deadlines = [
-            self.holding.map(|it| it.next_announcement),
-            self.test.as_ref().map(|test| test.next_round),
-            self.probe_interval().map(|_| self.next_probe),
-            self.lease.next_deadline_us().map(|at_us| self.started + Duration::from_micros(at_us)),
-        ];
-        let timeout =
-            deadlines.into_iter().flatten().fold(self.next_period, Instant::min) - Instant::now();
+        let lease =
+            self.lease.next_deadline_us().map(|at_us| self.started + Duration::from_micros(at_us));
+        let deadlines = self.deadlines().into_iter().chain([lease]);
+        let timeout = deadlines.flatten().fold(self.next_period, Instant::min) - Instant::now();
         let [arp, ndp] = self.neighbors.sockets.each_ref().map(AsFd::as_fd);
         let mut descriptors =
             [self.node.as_fd(), arp, ndp].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
@@ -203,21 +205,33 @@ impl Agent {
     }
 
     fn add_routes(&self) -> anyhow::Result<()> {
-        for &address in
-            self.plan.vips.iter().filter(|_| self.holding.is_some()).chain(&self.plan.internal)
-        {
+        let (plan, device) = (&self.plan, self.device);
+        for &address in plan.vips.iter().filter(|_| self.holding.is_some()).chain(&plan.internal) {
             // A local client needs a source address that the peer's host can reach after a failover.
             let source = self.interface_of(address).and_then(|on| on.source_for(address));
-            netlink::add_route(self.device, address, source)
-                .with_context(|| format!("cannot route {address} to {}", self.plan.device))?;
+            for table in self.tables() {
+                netlink::add_route(table, device, address, source)
+                    .with_context(|| format!("cannot route {address} to {}", plan.device))?;
+            }
+        }
+        for vip in plan.vips.iter().filter(|_| plan.probe_tag.is_some()) {
+            // The probes then fail, which reports the problem.
+            let _failed = netlink::add_probe_route(plan.probe_table(), device, *vip);
         }
         Ok(())
     }
 
+    /// The node's own table takes precedence over the host's routing rules. Routing daemons read the main table.
+    fn tables(&self) -> [u32; 2] {
+        [self.plan.table(), netlink::MAIN_TABLE]
+    }
+
     fn release(&mut self) -> anyhow::Result<()> {
         self.holding = None;
-        self.plan.vips.iter().try_for_each(|vip| {
-            netlink::delete_route(self.device, *vip)
+        let mut routes =
+            self.plan.vips.iter().flat_map(|vip| self.tables().map(|table| (table, *vip)));
+        routes.try_for_each(|(table, vip)| {
+            netlink::delete_route(table, self.device, vip)
                 .with_context(|| format!("cannot withdraw the route to {vip}"))
         })
     }
@@ -228,10 +242,9 @@ impl Agent {
         let neighbor = (on.index, message.sender);
         if is_vip(&message.sender) {
             self.lease.note_successor();
-            // Without probes, only this reveals a primary whose heartbeats do not arrive.
-            self.saw_announcement |= !self.plan.detects_conflicts
-                && !message.is_unicast
-                && message.target.is_none_or(|it| it == message.sender);
+            // This reveals a primary whose heartbeats do not arrive.
+            self.saw_announcement |=
+                !message.is_unicast && message.target.is_none_or(|it| it == message.sender);
             // The previous primary's last announcement may arrive just after a takeover.
             let is_unexpected =
                 self.request.probes_vips || self.holding.is_some_and(|it| now - it.since > PERIOD);
@@ -262,43 +275,98 @@ impl Agent {
         }
     }
 
+    /// Returns the earliest time at which the budget admits ARP frames for these addresses, and still has `reserve` left.
+    fn paced(
+        &self,
+        due: Instant,
+        addresses: impl Iterator<Item = IpAddr>,
+        reserve: usize,
+    ) -> Instant {
+        match addresses.filter(IpAddr::is_ipv4).count() {
+            0 => due,
+            frames => due.max(
+                self.started + Duration::from_micros(self.budget.available_us(frames + reserve)),
+            ),
+        }
+    }
+
+    fn charge(&mut self, now: Instant, addresses: impl Iterator<Item = IpAddr>) {
+        self.budget.record(
+            (now - self.started).as_micros() as u64,
+            addresses.filter(IpAddr::is_ipv4).count(),
+        );
+    }
+
+    /// Returns when the next announcement, probe of the VIPs and round of the connectivity test are due. The first
+    /// announcement never waits, so the others leave room for it.
+    fn deadlines(&self) -> [Option<Instant>; 3] {
+        let vips = || self.plan.vips.iter().copied();
+        let reserve =
+            if self.holding.is_some() { 0 } else { vips().filter(IpAddr::is_ipv4).count() };
+        let announcement = |holding: Holding| match holding.next_announcement == holding.since {
+            true => holding.since,
+            false => self.paced(holding.next_announcement, vips(), 0),
+        };
+        let round = |test: &ConnectivityTest| {
+            let targets = test.targets(self.witnesses()).into_iter().map(|(_, address)| address);
+            self.paced(test.next_round, targets, reserve.min(MAX_WITNESSES))
+        };
+        [
+            self.holding.map(announcement),
+            self.probe_interval().map(|_| self.paced(self.next_probe, vips(), reserve)),
+            self.test.as_ref().map(round),
+        ]
+    }
+
+    /// Returns the neighbors whose reply would prove that the network works.
+    fn witnesses(&self) -> Vec<Neighbor> {
+        let peers = self.request.peers.iter().flatten();
+        let peers = peers.filter_map(|peer| Some((self.topology.facing(*peer)?.index, *peer)));
+        self.gateways
+            .iter()
+            .copied()
+            .chain(peers)
+            .chain(self.recent.iter().copied())
+            .take(MAX_WITNESSES)
+            .collect()
+    }
+
     fn send_due(&mut self, now: Instant) {
-        if let Some(holding) = self.holding.as_mut().filter(|it| now >= it.next_announcement) {
-            holding.next_announcement =
-                now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
-            if self.request.lease == Lease::Renew {
-                self.vips().for_each(|(vip, on)| self.neighbors.advertise(on, vip, None));
-            }
-        }
-        if let Some(interval) = self.probe_interval().filter(|_| now >= self.next_probe) {
-            self.next_probe = now + interval;
-            // A router with proxy ARP would respond for a VIP outside the subnet.
-            let on_link = self.vips().filter(|(vip, on)| on.subnet_of(*vip).is_some());
-            on_link.for_each(|(vip, on)| self.neighbors.solicit(on, vip));
-            self.find_local_conflict();
-        }
-        if let Some(mut test) = self.test.take_if(|test| now >= test.next_round) {
+        let is_due =
+            |agent: &Agent, kind: usize| agent.deadlines()[kind].is_some_and(|due| now >= due);
+        if is_due(self, 2)
+            && let Some(mut test) = self.test.take()
+        {
             self.read_topology();
-            let peers = self
-                .request
-                .peers
-                .iter()
-                .flatten()
-                .filter_map(|peer| Some((self.topology.facing(*peer)?.index, *peer)));
-            let all = self
-                .gateways
-                .iter()
-                .copied()
-                .chain(peers)
-                .chain(self.recent.iter().copied())
-                .collect();
-            for (index, address) in test.start_round(now, all) {
+            let targets = test.start_round(now, self.witnesses());
+            for (index, address) in targets {
                 self.topology
                     .at(*index)
                     .into_iter()
                     .for_each(|on| self.neighbors.solicit(on, *address));
             }
+            self.charge(now, targets.iter().map(|(_, address)| *address));
             self.test = Some(test);
+        }
+        if is_due(self, 0)
+            && let Some(holding) = &mut self.holding
+        {
+            holding.next_announcement =
+                now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
+            if self.request.lease == Lease::Renew {
+                self.vips().for_each(|(vip, on)| self.neighbors.advertise(on, vip, None));
+                self.charge(now, self.plan.vips.clone().into_iter());
+            }
+        }
+        if is_due(self, 1)
+            && let Some(interval) = self.probe_interval()
+        {
+            self.next_probe = now + interval;
+            // A router with proxy ARP would respond for a VIP outside the subnet.
+            let on_link = self.vips().filter(|(vip, on)| on.subnet_of(*vip).is_some());
+            on_link.for_each(|(vip, on)| self.neighbors.probe(on, vip));
+            self.charge(now, self.plan.vips.clone().into_iter());
+            self.find_local_conflict();
         }
     }
 

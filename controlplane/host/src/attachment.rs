@@ -29,6 +29,7 @@ const MAX_SILENT_S: u32 = 10;
 /// A node's connection to its host. Dropping it waits until the host's settings have been restored.
 #[derive(Debug)]
 pub struct Attachment {
+    plan: Plan,
     namespace: File,
     device: u32,
     stream: UnixStream,
@@ -60,6 +61,7 @@ impl Attachment {
             // The agent inherits the lock on the registration, and must not be stopped along with the node by Ctrl-Z.
             command.stdin(OwnedFd::from(theirs)).stdout(registration).process_group(0);
             Ok(Attachment {
+                plan: plan.clone(),
                 namespace,
                 device: nix::net::if_::if_nametoindex(&*plan.device)?,
                 stream,
@@ -68,6 +70,11 @@ impl Attachment {
             })
         };
         attach().inspect_err(|_| drop(forwarding::unregister(plan)))
+    }
+
+    #[must_use]
+    pub fn plan(&self) -> &Plan {
+        &self.plan
     }
 
     /// Returns the interface index of the host's end of the device.

@@ -34,9 +34,14 @@ impl ConnectivityTest {
     }
 
     /// Returns the neighbors to probe: the one that replied in the previous round, or else all of them.
+    pub fn targets(&self, all: Vec<Neighbor>) -> Vec<Neighbor> {
+        self.responder
+            .filter(|_| self.unanswered_since.is_none())
+            .map_or(all, |responder| vec![responder])
+    }
+
     pub fn start_round(&mut self, now: Instant, all: Vec<Neighbor>) -> &[Neighbor] {
-        let proven = self.responder.filter(|_| self.unanswered_since.is_none());
-        self.probed = proven.map_or(all, |responder| vec![responder]);
+        self.probed = self.targets(all);
         self.has_failed = now - *self.unanswered_since.get_or_insert(now) >= self.timeout / 4;
         let is_urgent = now - self.started < 2 * self.timeout;
         self.next_round = now + if is_urgent { self.timeout / 8 } else { SLOW_INTERVAL };

@@ -33,8 +33,10 @@ const PREDECESSOR_WAIT: Duration = Duration::from_secs(10);
 pub struct Changes {
     /// The indices of the interfaces from which IPv4 is forwarded.
     pub ipv4: BTreeSet<u32>,
-    /// IPv6 forwarding has one switch for all interfaces.
+    /// Before Linux 6.17, IPv6 forwarding has one switch for all interfaces.
     pub ipv6: bool,
+    /// The indices of the interfaces from which IPv6 is forwarded on later kernels.
+    pub forced_ipv6: BTreeSet<u32>,
     ruleset: String,
     /// The table as nft printed it after it was loaded.
     listing: Option<String>,
@@ -182,6 +184,9 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     let routes_ipv4 = ipv4("all").is(1);
     new.ipv4.retain(|index| !routes_ipv4 && topology.at(*index).is_some());
     new.ipv6 &= Setting::ipv6("default", "forwarding").is(0);
+    let forced = |name: &str| Setting::ipv6(name, "force_forwarding");
+    new.forced_ipv6.retain(|index| topology.at(*index).is_some());
+    netlink::rules::update(&plans).context("cannot change the routing rules")?;
     if plans.is_empty() {
         new.ipv4
             .iter()
@@ -190,6 +195,8 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
         if new.ipv6 {
             Setting::ipv6("all", "forwarding").set(0)?;
         }
+        let mut interfaces = new.forced_ipv6.iter().filter_map(|index| topology.at(*index));
+        interfaces.try_for_each(|interface| forced(&interface.name).replace(1, 0))?;
         let deleted = ruleset::delete();
         return deleted.and(fs::remove_dir_all(&files.directory).map_err(Into::into));
     }
@@ -204,9 +211,16 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
                 .map(|it| it.index),
         );
     }
-    let enables_ipv6 = uses(false) && Setting::ipv6("all", "forwarding").is(0);
+    let lacks_ipv6 = uses(false) && Setting::ipv6("all", "forwarding").is(0);
+    let can_force = forced("lo").is(0) || forced("lo").is(1);
+    let unforced = topology
+        .interfaces
+        .iter()
+        .filter(|interface| interface.name != "lo" && forced(&interface.name).is(0));
+    new.forced_ipv6.extend(unforced.filter(|_| lacks_ipv6).map(|interface| interface.index));
+    let enables_ipv6 = lacks_ipv6 && !can_force;
     new.ipv6 |= enables_ipv6;
-    new.ruleset = ruleset::build(&plans, &topology, &new);
+    new.ruleset = ruleset::build(&plans, &topology, &new, new.ipv6 || lacks_ipv6);
     // The restrictions and the record must exist before forwarding is enabled.
     if new != old || verifies && ruleset::list().is_none_or(|table| Some(table) != old.listing) {
         new.listing = ruleset::load(&new.ruleset)?;
@@ -220,6 +234,11 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     plans.iter().try_for_each(|plan| Setting::ipv4(&plan.device, "rp_filter").replace(1, 2))?;
     if enables_ipv6 {
         keeping_default_routes(&topology, || enable_ipv6(&topology))?;
+    }
+    let mut interfaces = new.forced_ipv6.iter().filter_map(|index| topology.at(*index));
+    interfaces.try_for_each(|interface| forced(&interface.name).replace(0, 1))?;
+    if new.ipv6 {
+        netlink::gateways::leave_dead_routers();
     }
     // The fast path's route lookups require this of the interface from which a packet comes.
     let with_ipv6 = plans.iter().filter(|plan| plan.vips.iter().any(IpAddr::is_ipv6));

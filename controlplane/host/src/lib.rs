@@ -18,6 +18,7 @@ mod forwarding;
 mod lease;
 mod neighbors;
 mod netlink;
+mod probe;
 mod protocol;
 mod ruleset;
 mod topology;
@@ -31,6 +32,7 @@ pub use forwarding::clean_up;
 pub use lease::{LeaseClient, LeaseServer};
 pub use netlink::policies::{PolicyEvents, ensure_plain_routing};
 pub use netlink::{Blackhole, GSO_MAX_SIZE};
+pub use probe::{PathProber, Targets};
 pub use protocol::{Lease, Peers, Plan, Request, Status};
 pub use topology::{Interface, Topology};
 

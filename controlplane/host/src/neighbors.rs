@@ -85,8 +85,20 @@ impl Neighbors {
 
     /// Requests the MAC address of `target`.
     pub fn solicit(&self, on: &Interface, target: IpAddr) {
+        self.request(on, on.source_for(target), target);
+    }
+
+    /// Finds out whether another host uses `target`. Without a source address, a bridge that suppresses ARP and NDP does
+    /// not reply from its cache (RFC 5227 2.1.1, RFC 4862 5.4.2).
+    pub fn probe(&self, on: &Interface, target: IpAddr) {
+        let unspecified =
+            if target.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
+        self.request(on, Some(unspecified), target);
+    }
+
+    fn request(&self, on: &Interface, source: Option<IpAddr>, target: IpAddr) {
         let Some(mac) = on.mac().map(Mac) else { return };
-        match (on.source_for(target), target) {
+        match (source, target) {
             (Some(IpAddr::V4(source)), IpAddr::V4(target)) => {
                 self.send(
                     on,
@@ -97,7 +109,11 @@ impl Neighbors {
             }
             (Some(IpAddr::V6(source)), IpAddr::V6(target)) => {
                 let (request, group) = (
-                    Solicitation { source, target, source_mac: Some(mac) },
+                    Solicitation {
+                        source,
+                        target,
+                        source_mac: (!source.is_unspecified()).then_some(mac),
+                    },
                     ipv6::solicited_node(target.into()),
                 );
                 self.send(on, Mac::of_group(group), ETHERTYPE_IPV6, &request.to_bytes(group));

@@ -1,10 +1,13 @@
 //! Changes and queries devices, routes and routing rules (rtnetlink(7)).
 
+pub mod capture;
+pub mod gateways;
 pub mod policies;
+pub mod rules;
 pub mod tc;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
 use netlink_packet_core::{
@@ -16,8 +19,8 @@ use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol,
-    RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
+    RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
@@ -158,27 +161,50 @@ fn route_to(address: IpAddr) -> RouteMessage {
     route
 }
 
-fn route_through(device: u32, address: IpAddr) -> RouteMessage {
+pub const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+
+fn route_through(table: u32, device: u32, address: IpAddr) -> RouteMessage {
     let mut route = route_to(address);
-    (route.header.table, route.header.protocol) =
-        (RouteHeader::RT_TABLE_MAIN, RouteProtocol::Static);
+    route.header.protocol = RouteProtocol::Static;
     (route.header.scope, route.header.kind) = (RouteScope::Link, RouteType::Unicast);
-    route.attributes.extend([RouteAttribute::Oif(device), RouteAttribute::Priority(METRIC)]);
+    route.attributes.extend([
+        RouteAttribute::Table(table),
+        RouteAttribute::Oif(device),
+        RouteAttribute::Priority(METRIC),
+    ]);
     route
 }
 
 /// Routes `address` to a device. Local clients connect from `source`, if it is usable.
-pub fn add_route(device: u32, address: IpAddr, source: Option<IpAddr>) -> io::Result<()> {
-    let mut route = route_through(device, address);
+pub fn add_route(
+    table: u32,
+    device: u32,
+    address: IpAddr,
+    source: Option<IpAddr>,
+) -> io::Result<()> {
+    let mut route = route_through(table, device, address);
     route.attributes.extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
     match change(Message::NewRoute(route), CREATE, libc::EEXIST) {
-        Err(_) if source.is_some() => add_route(device, address, None),
+        Err(_) if source.is_some() => add_route(table, device, address, None),
         result => result,
     }
 }
 
-pub fn delete_route(device: u32, address: IpAddr) -> io::Result<()> {
-    change(Message::DelRoute(route_through(device, address)), NLM_F_ACK, libc::ESRCH)
+/// Routes the probes for a VIP to a device. The gateway has no effect there, except that scripts which search all tables
+/// for the primary's route do not match this one.
+pub fn add_probe_route(table: u32, device: u32, vip: IpAddr) -> io::Result<()> {
+    let mut route = route_through(table, device, vip);
+    (route.header.scope, route.header.flags) = (RouteScope::Universe, RouteFlags::Onlink);
+    let gateway = match vip {
+        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::new(169, 254, 0, 1)),
+        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1)),
+    };
+    route.attributes.push(RouteAttribute::Gateway(gateway.into()));
+    change(Message::NewRoute(route), CREATE, libc::EEXIST)
+}
+
+pub fn delete_route(table: u32, device: u32, address: IpAddr) -> io::Result<()> {
+    change(Message::DelRoute(route_through(table, device, address)), NLM_F_ACK, libc::ESRCH)
 }
 
 /// How the host reaches an address.
@@ -189,30 +215,50 @@ pub struct Route {
     pub mtu: Option<u32>,
 }
 
-pub fn look_up(address: IpAddr) -> Option<Route> {
-    let Message::NewRoute(found) = request(Message::GetRoute(route_to(address)), 0).ok()?? else {
-        return None;
-    };
-    let mut route = Route::default();
-    for attribute in found.attributes {
-        match attribute {
-            RouteAttribute::Oif(index) => route.interface = index,
-            RouteAttribute::Metrics(metrics) => {
-                route.mtu = metrics.iter().find_map(|metric| match metric {
-                    RouteMetric::Mtu(mtu) => Some(*mtu),
-                    _ => None,
-                })
+impl From<&RouteMessage> for Route {
+    fn from(message: &RouteMessage) -> Route {
+        let mut route = Route::default();
+        for attribute in &message.attributes {
+            match attribute {
+                RouteAttribute::Oif(index) => route.interface = *index,
+                RouteAttribute::Metrics(metrics) => {
+                    route.mtu = metrics.iter().find_map(|metric| match metric {
+                        RouteMetric::Mtu(mtu) => Some(*mtu),
+                        _ => None,
+                    })
+                }
+                RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => {
+                    route.gateway = Some((*gateway).into())
+                }
+                RouteAttribute::Gateway(RouteAddress::Inet6(gateway)) => {
+                    route.gateway = Some((*gateway).into())
+                }
+                _ => {}
             }
-            RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => {
-                route.gateway = Some(gateway.into())
-            }
-            RouteAttribute::Gateway(RouteAddress::Inet6(gateway)) => {
-                route.gateway = Some(gateway.into())
-            }
-            _ => {}
         }
+        route
     }
-    Some(route)
+}
+
+fn find_route(address: IpAddr, source: Option<IpAddr>, ingress: Option<u32>) -> Option<Route> {
+    let mut query = route_to(address);
+    query.header.source_prefix_length = source.map_or(0, |source| family_and_length(source).1);
+    query.attributes.extend(source.map(|source| RouteAttribute::Source(source.into())));
+    query.attributes.extend(ingress.map(RouteAttribute::Iif));
+    match request(Message::GetRoute(query), 0).ok()?? {
+        Message::NewRoute(found) => Some(Route::from(&found)),
+        _ => None,
+    }
+}
+
+/// Returns the route of the host's own packets to `address`, optionally from one of its addresses.
+pub fn look_up(address: IpAddr, source: Option<IpAddr>) -> Option<Route> {
+    find_route(address, source, None)
+}
+
+/// Returns the route of a packet from `source` that arrives on the interface `ingress`.
+pub fn look_up_forwarded(address: IpAddr, source: IpAddr, ingress: u32) -> Option<Route> {
+    find_route(address, Some(source), Some(ingress))
 }
 
 /// A routing rule that stops the kernel from forwarding the packets that a node receives through a packet socket. It is

@@ -20,6 +20,12 @@ pub struct Plan {
     /// The detection timeout, which is also the duration of the lease.
     pub timeout: Duration,
     pub detects_conflicts: bool,
+    /// The control port, which distinguishes the nodes on a host.
+    #[serde(default)]
+    pub port: u16,
+    /// The random sequence and acknowledgment numbers that identify [path probes](crate::PathProber), if there are any.
+    #[serde(default)]
+    pub probe_tag: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +102,7 @@ pub struct Status {
     pub is_connected: Option<bool>,
     /// A VIP that another host has claimed since the previous status, and that host's MAC address.
     pub conflict: Option<(IpAddr, [u8; 6])>,
-    /// Whether another host has announced a VIP since the previous status, although conflicts are ignored.
+    /// Whether another host has announced a VIP since the previous status.
     pub saw_announcement: bool,
 }
 

@@ -14,15 +14,36 @@ use crate::{Plan, Topology};
 
 /// Deletes the table whether or not it exists.
 const DELETE: &str = "add table inet holdfast\ndelete table inet holdfast\n";
+/// The hop limit of a late packet that a host has passed on. No client's packet arrives with one just below it.
+const PASSED_HOPS: u8 = 200;
 const MARKER: &str = "digest of these rules: ";
 
-/// Returns the chains of the table.
-pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
-    let [mut raw, mut forward, mut remote, mut local] = [const { String::new() }; 4];
-    let bridges = topology.interfaces.iter().filter(|bridge| is_container_bridge(&bridge.name));
+/// Returns the chains of the table. With `restricts_ipv6`, the host forwards IPv6 only for the nodes.
+pub fn build(
+    plans: &[Plan],
+    topology: &Topology,
+    changes: &Changes,
+    restricts_ipv6: bool,
+) -> String {
+    let [mut raw, mut forward, mut remote, mut local, mut resets, mut probes] =
+        [const { String::new() }; 6];
+    let bridges = topology.interfaces.iter().filter(|bridge| bridge.is_container_bridge());
     let containers = interface_sets(topology, bridges.map(|bridge| bridge.index));
     for plan @ Plan { device, vips, internal, address, .. } in plans {
         let uplinks = interface_sets(topology, topology.uplinks(plan).map(|uplink| uplink.index));
+        probes += &probe_chains(plan);
+        for vip in vips {
+            // A previous primary's host passes late packets on, but only once, or two hosts would pass them back and forth.
+            let (ip, hops) = (family(vip), if vip.is_ipv4() { "ttl" } else { "hoplimit" });
+            let from_uplinks = uplinks.iter().map(|(key, uplinks)| format!("i{key} {uplinks}"));
+            for ingress in from_uplinks.chain([format!("iifname {device}")]) {
+                let late = format!("{ip} daddr {vip} {ingress} oifname != {device} {ip} {hops}");
+                forward += &format!(
+                    "{late} {}-{PASSED_HOPS} drop\n{late} set {PASSED_HOPS}\n",
+                    PASSED_HOPS - 16
+                );
+            }
+        }
         for side in ["iifname", "oifname"] {
             // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a smaller MTU.
             forward += &format!(
@@ -31,8 +52,9 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
         }
         for vip in vips {
             let ip = family(vip);
-            // A previous primary's host passes late packets on.
             forward += &format!("{ip} daddr {vip} accept\n");
+            // If another program assigns the VIP, the kernel must not reset the connections before the service has moved.
+            resets += &format!("{ip} saddr {vip} tcp flags rst drop\n");
             // The kernel deletes a masqueraded connection when its route changes, as it does in a failover.
             let source = topology.interface_for(*vip, *address).and_then(|it| it.source_for(*vip));
             if let Some(source) = source {
@@ -64,7 +86,7 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
         let others: String = others.iter().map(|(key, set)| format!("i{key} != {set} ")).collect();
         drops += &format!("meta nfproto ipv4 {others}drop\n");
     }
-    drops += if changes.ipv6 { "meta nfproto ipv6 drop\n" } else { "" };
+    drops += if restricts_ipv6 { "meta nfproto ipv6 drop\n" } else { "" };
     let macs = set(topology.interfaces.iter().filter_map(|it| it.mac().map(Mac)));
     if let Some(macs) = macs.filter(|_| !drops.is_empty()) {
         // With br_netfilter, bridged frames pass this hook too.
@@ -73,9 +95,31 @@ pub fn build(plans: &[Plan], topology: &Topology, changes: &Changes) -> String {
     format!(
         "chain untracked {{ type filter hook prerouting priority raw;\n{raw}}}\n\
          chain only_vips {{ type filter hook forward priority filter;\n{forward}{drops}}}\n\
+         chain resets {{ type filter hook output priority raw;\n{resets}}}\n\
          chain sources {{ type nat hook postrouting priority 99;\n{remote}}}\n\
-         chain local_sources {{ type nat hook input priority 99;\n{local}}}\n"
+         chain local_sources {{ type nat hook input priority 99;\n{local}}}\n{probes}"
     )
+}
+
+/// Returns the chains that route a node's inbound [probes](crate::PathProber) to its device, and capture all of them.
+fn probe_chains(plan: &Plan) -> String {
+    let Some(tag) = plan.probe_tag else { return String::new() };
+    let (port, mark) = (plan.port, plan.probe_table());
+    let is_probe = format!("tcp sequence {} tcp ackseq {}", tag >> 32, tag as u32);
+    // The host's own rules must not see the mark. Only the confirmation of a tracked connection comes later than `last`.
+    let (first, last) = (i32::MIN + 1, i32::MAX - 1);
+    let chains = [
+        ("mark", "prerouting", last, format!("meta mark set {mark}")),
+        ("unmark", "forward", first, "meta mark set 0".into()),
+        ("capture", "postrouting", last, format!("log group {port} queue-threshold 1 drop")),
+        ("discard", "input", first, "drop".into()),
+    ];
+    let chain = |(name, hook, priority, action)| {
+        format!(
+            "chain {name}_probes_{port} {{ type filter hook {hook} priority {priority};\n{is_probe} {action}\n}}\n"
+        )
+    };
+    chains.map(chain).concat()
 }
 
 /// Returns the keys and sets that together match these interfaces. A key lacks its first letter, `i` or `o`.
@@ -94,15 +138,6 @@ fn interface_sets(
     let numbers = set(numbered.iter().map(|interface| interface.index));
     let sets = [("ifname", names), ("if", numbers)];
     sets.into_iter().filter_map(|(key, set)| Some((key, set?))).collect()
-}
-
-/// Returns whether this is a bridge of Docker or Podman, which masquerade their containers.
-fn is_container_bridge(name: &str) -> bool {
-    let has = |prefix, digits| {
-        name.strip_prefix(prefix)
-            .is_some_and(|id| id.len() >= digits && id.bytes().all(|it| it.is_ascii_hexdigit()))
-    };
-    has("docker", 1) || has("podman", 1) || has("br-", 12)
 }
 
 fn family(address: &IpAddr) -> &'static str {

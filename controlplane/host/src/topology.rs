@@ -54,6 +54,17 @@ impl Interface {
         std::fs::exists(format!("/sys/class/net/{}/bridge", self.name)).unwrap_or(false)
     }
 
+    /// Returns whether this is a bridge of Docker or Podman, which masquerade their containers.
+    pub(crate) fn is_container_bridge(&self) -> bool {
+        let has = |prefix, digits| {
+            let id = self.name.strip_prefix(prefix);
+            id.is_some_and(|id| {
+                id.len() >= digits && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+            })
+        };
+        has("docker", 1) || has("podman", 1) || has("br-", 12)
+    }
+
     #[must_use]
     pub fn mac(&self) -> Option<[u8; 6]> {
         self.link?.addr()
@@ -96,7 +107,10 @@ impl Topology {
         }
         Ok(Topology {
             interfaces,
-            default_routes: REMOTE.into_iter().filter_map(netlink::look_up).collect(),
+            default_routes: REMOTE
+                .into_iter()
+                .filter_map(|remote| netlink::look_up(remote, None))
+                .collect(),
         })
     }
 
@@ -136,23 +150,41 @@ impl Topology {
     /// Returns the interface through which the host sends to `address`.
     #[must_use]
     pub fn route_to(&self, address: IpAddr) -> Option<&Interface> {
-        self.at(netlink::look_up(address)?.interface)
+        self.at(netlink::look_up(address, None)?.interface)
     }
 
     /// Returns the gateways on the VIPs' interfaces, with the interface indices. One on a management network would prove
     /// nothing about the service.
     #[must_use]
     pub fn gateways(&self, vips: &[IpAddr], own: IpAddr) -> Vec<(u32, IpAddr)> {
-        let interfaces = || vips.iter().filter_map(|vip| self.interface_for(*vip, own));
-        let all =
-            self.default_routes.iter().filter_map(|route| Some((route.interface, route.gateway?)));
-        all.filter(|(index, _)| interfaces().any(|it| it.index == *index && it.link.is_some()))
-            .collect()
+        let mut gateways = Vec::new();
+        for vip in vips {
+            let Some(on) = self.interface_for(*vip, own).filter(|on| on.link.is_some()) else {
+                continue;
+            };
+            // A routing rule may select another default route by the source address.
+            let by_source = netlink::look_up(remote_for(*vip), on.source_for(*vip));
+            for route in self
+                .default_routes
+                .iter()
+                .chain(&by_source)
+                .filter(|route| route.interface == on.index)
+            {
+                let gateway = route.gateway.map(|gateway| (on.index, gateway));
+                gateways.extend(gateway.filter(|gateway| !gateways.contains(gateway)));
+            }
+        }
+        gateways
     }
 
     pub(crate) fn at(&self, index: u32) -> Option<&Interface> {
         self.interfaces.iter().find(|it| it.index == index)
     }
+}
+
+/// Returns an address of the same IP version that only a default route leads to.
+pub(crate) fn remote_for(address: IpAddr) -> IpAddr {
+    REMOTE[usize::from(address.is_ipv6())]
 }
 
 fn ip(address: SockaddrStorage) -> Option<IpAddr> {

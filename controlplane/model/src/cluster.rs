@@ -61,6 +61,8 @@ pub struct Faults {
     pub switchovers: u8,
     /// Maximum number of times that a fence command powers off a node. Any number of commands may fail.
     pub fences: u8,
+    /// Maximum number of times that the holder timeout expires. Applies to a quorum only.
+    pub timeouts: u8,
     /// Number of client inputs, at most 4.
     pub inputs: u8,
     /// The highest epoch that the register may reach.
@@ -342,9 +344,18 @@ impl Model for Cluster {
 
     fn init_states(&self) -> Vec<World> {
         let Faults { begin, crashes, stalls, cuts, losses, .. } = self.faults;
-        let Faults { withdrawals, switchovers, fences, inputs, .. } = self.faults;
-        let budget =
-            Budget { crashes, stalls, cuts, losses, withdrawals, switchovers, fences, inputs };
+        let Faults { withdrawals, switchovers, fences, timeouts, inputs, .. } = self.faults;
+        let budget = Budget {
+            crashes,
+            stalls,
+            cuts,
+            losses,
+            withdrawals,
+            switchovers,
+            fences,
+            timeouts,
+            inputs,
+        };
         vec![match begin {
             InitialState::Fresh => World::fresh(budget),
             InitialState::Formed => World::formed(budget),

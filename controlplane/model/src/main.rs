@@ -71,6 +71,9 @@ struct Bounds {
     /// Maximum number of times that the fence powers off a node. Applies to `fenced` only.
     #[arg(long, default_value_t = 1)]
     fences: u8,
+    /// Maximum number of times that a node stops waiting for an absent holder of the state
+    #[arg(long, default_value_t = 0)]
+    timeouts: u8,
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=4))]
     inputs: u8,
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=5))]
@@ -117,7 +120,7 @@ fn main() {
 
 fn cluster(kind: Kind, bounds: &Bounds) -> Cluster {
     let Bounds { begin, mismatch, plant, crashes, stalls, cuts, lan, .. } = *bounds;
-    let Bounds { losses, withdrawals, switchovers, fences, inputs, epochs, .. } = *bounds;
+    let Bounds { losses, withdrawals, switchovers, fences, timeouts, inputs, epochs, .. } = *bounds;
     let faults = Faults {
         begin,
         mismatch,
@@ -129,6 +132,7 @@ fn cluster(kind: Kind, bounds: &Bounds) -> Cluster {
         withdrawals,
         switchovers,
         fences,
+        timeouts,
         inputs,
         epochs,
     };

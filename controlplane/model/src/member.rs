@@ -10,14 +10,15 @@
 //! - a spare returns to the starting phase, and reports that, before it proposes to serve (`Member::start_fresh`);
 //! - only a reply to a message sent after this node learned the view proves that an incarnation has ended or holds no
 //!   state (`Member::possible_holder`);
-//! - an ended incarnation never becomes current again, however late its messages arrive (`Peer::is_newer_incarnation`);
+//! - an ended incarnation never becomes current again, however late its messages arrive (`Peer::is_newer_incarnation`).
+//!   Clones are not modeled;
 //! - a node that is added to the in-sync set holds the log for all packets released before the gate closed, and an
 //!   admission is never aborted while its change is undecided (`Member::poll_admission`).
 
 use crate::cluster::Cluster;
 use crate::log;
 use crate::mutant::Mutant;
-use crate::state::{Heartbeat, Incarnation, Node, Phase, Reason, Status, View, World};
+use crate::state::{Heartbeat, Incarnation, Lease, Node, Phase, Reason, Status, View, World};
 
 /// A decision that a node can make. Most are triggered by a timeout alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,6 +32,10 @@ pub enum Decision {
     FreshStart,
     /// Serve alone with an empty state.
     StartAlone,
+    /// Serve alone with an empty state, because the holder timeout has expired.
+    GiveUp,
+    /// Propose the same view again, because the lease has lapsed.
+    Renew,
     /// Become a spare because the peer is already serving.
     StandBy,
     TakeOver,
@@ -60,7 +65,7 @@ impl Decision {
             OpenGate, Remove, StandBy, StartAlone, StartSwitchover, TakeOver,
         };
         match phase {
-            Phase::Starting => &[Form, StartAlone, StandBy],
+            Phase::Starting => &[Form, StartAlone, StandBy, Decision::GiveUp],
             Phase::Forming { .. } => &[Formed, NotFormed, Remove, ExpireQuarantine],
             Phase::Spare => &[Join, FreshStart, StartAlone, TakeOver],
             Phase::Joining { .. } => &[AbortJoin, ExpireQuarantine],
@@ -71,7 +76,7 @@ impl Decision {
                 &[CompleteSwitchover, CancelSwitchover, Remove, ExpireQuarantine]
             }
             Phase::SendingSnapshots { .. } => &[CompleteSwitchover, AbortAdmission],
-            Phase::Alone => &[Admit],
+            Phase::Alone => &[Admit, Decision::Renew],
             Phase::Admitting { .. } => &[CloseGate, AddBackup, AbortAdmission],
         }
     }
@@ -114,6 +119,11 @@ impl Cluster {
                     return self.exclude_unresponsive(world, index, decision);
                 }
                 self.propose(world, index, None, Reason::FreshStart)
+            }
+            Decision::GiveUp => self.give_up(world, index),
+            Decision::Renew => {
+                (node.lease == Lease::Lapsed).then_some(())?;
+                self.propose(world, index, None, Reason::Renew)
             }
             Decision::StandBy => {
                 let serves = |status: Status| status.is_primary() || status == Status::Backup;
@@ -298,6 +308,20 @@ impl Cluster {
         let keeps = restored && may_be_named && !self.has_mutant(Mutant::DropsRestoredState);
         (dismissed || (ended || self.may_suspect(world, index)) && !keeps).then_some(())?;
         self.edit(world, index, Node::become_spare)
+    }
+
+    /// Models `Member::time_holders`. This assumes that a holder which neither renews its view nor responds for a VIP
+    /// throughout the timeout is dead, paused or without a network, and that its shorter lease has therefore lapsed.
+    fn give_up(&self, world: &mut World, index: usize) -> Option<()> {
+        (self.is_quorum() && !self.no_holder_remains(world.nodes[index].as_ref()?)).then_some(())?;
+        world.budget.timeouts = world.budget.timeouts.checked_sub(1)?;
+        (world.has_given_up, world.loss_allowed) = (true, true);
+        if let Some(holder) =
+            world.nodes[1 - index].as_mut().filter(|_| !self.has_mutant(Mutant::LeaseNeverLapses))
+        {
+            holder.lease = Lease::Lapsed;
+        }
+        self.propose(world, index, None, Reason::FreshStart)
     }
 
     /// Models `Member::start_fresh`.

@@ -46,6 +46,10 @@ pub enum Mutant {
     ViewOmitsProposer,
     /// A successor drops its restored snapshots when the primary becomes unresponsive.
     DropsRestoredState,
+    /// A holder that was absent for the holder timeout serves without renewing its view.
+    LeaseNeverLapses,
+    /// A proposal from before that absence counts as a renewal.
+    OldProposalRenews,
     /// In a pair, a node skips the quarantine after a stall.
     SkipsQuarantine,
     /// In a pair, the gate opens before a reachable backup has acknowledged its removal.

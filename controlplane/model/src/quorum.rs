@@ -15,7 +15,9 @@
 use crate::cluster::Cluster;
 use crate::log;
 use crate::mutant::Mutant;
-use crate::state::{Heartbeat, Incarnation, Node, Phase, Proposal, Reason, Status, View, World};
+use crate::state::{
+    Heartbeat, Incarnation, Lease, Node, Phase, Proposal, Reason, Status, View, World,
+};
 
 impl Cluster {
     /// Models `Register::compare_and_set`. Submits a proposal or, in a pair, updates the local copy immediately.
@@ -42,6 +44,9 @@ impl Cluster {
             return self.change_copy(world, index, proposal);
         }
         node.proposal = Some(proposal);
+        if node.lease == Lease::Lapsed {
+            node.lease = Lease::Renewing;
+        }
         // An outdated proposal has no effect.
         if world.epoch + 1 == proposal.view.epoch || self.has_mutant(Mutant::WritesBlindly) {
             *world.requests.iter_mut().find(|slot| slot.is_none())? = Some(proposal);
@@ -74,6 +79,11 @@ impl Cluster {
             *heartbeat = heartbeat.map(|heartbeat| Heartbeat { stale: true, ..heartbeat });
         }
         let won = node.proposal.filter(|proposal| proposal.view == view);
+        if won.is_some()
+            && (node.lease == Lease::Renewing || self.has_mutant(Mutant::OldProposalRenews))
+        {
+            node.lease = Lease::Valid;
+        }
         if node.proposal.is_some_and(|proposal| proposal.view.epoch <= view.epoch) {
             node.proposal = None;
         }
@@ -244,7 +254,7 @@ pub fn validate(world: &mut World, current: View, change: Proposal) {
         world.released.len() > 0 && world.nodes.iter().flatten().any(|node| member(&node));
     match change.reason {
         Reason::FreshStart => {
-            world.lost |= holder_alive;
+            world.lost |= holder_alive && !world.has_given_up;
             world.released = Default::default();
             world.start_epoch = change.view.epoch;
         }
@@ -255,6 +265,7 @@ pub fn validate(world: &mut World, current: View, change: Proposal) {
         | Reason::Admit(_)
         | Reason::AddBackup
         | Reason::SnapshotSwitchover
-        | Reason::RevertSwitchover => {}
+        | Reason::RevertSwitchover
+        | Reason::Renew => {}
     }
 }

@@ -258,6 +258,16 @@ pub enum Reason {
     SnapshotSwitchover,
     /// The switchover was canceled.
     RevertSwitchover,
+    Renew,
+}
+
+/// Models `Member::update_lease`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Lease {
+    Valid,
+    Lapsed,
+    /// The lease has lapsed, and the node has made a proposal since.
+    Renewing,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -309,6 +319,7 @@ pub struct Node {
     pub stalls: u8,
     pub quarantine: Option<Quarantine>,
     pub fence: Option<Fence>,
+    pub lease: Lease,
 }
 
 impl Node {
@@ -326,6 +337,7 @@ impl Node {
             stalls: 0,
             quarantine: None,
             fence: None,
+            lease: Lease::Valid,
         }
     }
 
@@ -335,7 +347,8 @@ impl Node {
 
     /// Returns whether the node sends the responses that its gate releases to clients.
     pub fn serves(&self) -> bool {
-        self.phase.is_primary() && self.is_running() && self.quarantine.is_none()
+        let is_suspended = self.lease != Lease::Valid && self.phase.gate_is_open();
+        self.phase.is_primary() && self.is_running() && self.quarantine.is_none() && !is_suspended
     }
 
     /// Returns the state that `Member` reports in heartbeats, including `Member::is_pending`.
@@ -416,6 +429,7 @@ pub struct Budget {
     pub withdrawals: u8,
     pub switchovers: u8,
     pub fences: u8,
+    pub timeouts: u8,
     pub inputs: u8,
 }
 
@@ -459,6 +473,8 @@ pub struct World {
     /// Whether a fault that can destroy the state has occurred: a crash, a withdrawal, or fencing by a node starting
     /// alone.
     pub loss_allowed: bool,
+    /// Whether a node has stopped waiting for a holder, which gives up the released input.
+    pub has_given_up: bool,
     /// Whether a node outside the in-sync set took over.
     pub usurped: bool,
     /// Whether a switchover has completed.
@@ -487,6 +503,7 @@ impl World {
             conflict: false,
             lost: false,
             loss_allowed: false,
+            has_given_up: false,
             usurped: false,
             switched_over: false,
             budget,

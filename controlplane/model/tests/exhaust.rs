@@ -25,6 +25,7 @@ const FRESH: Faults = Faults {
     withdrawals: 0,
     switchovers: 0,
     fences: 0,
+    timeouts: 0,
     inputs: 1,
     epochs: 3,
 };
@@ -34,13 +35,15 @@ const PAIR: Faults = Faults { inputs: 2, epochs: 4, ..FORMED };
 const WORKERS: Faults = Faults { mismatch: Mismatch::Workers, switchovers: 1, ..FORMED };
 const SNAPSHOTS: Faults =
     Faults { mismatch: Mismatch::LogVersion, switchovers: 1, inputs: 1, ..ALONE };
+const GIVING_UP: Faults = Faults { crashes: 1, timeouts: 1, ..FORMED };
 const JOINING: Faults = Faults { begin: InitialState::Joining, ..FRESH };
 /// A partition in which each direction of each path fails independently.
 const PARTITION: Faults = Faults { cuts: 4, lan: true, fences: 1, ..FORMED };
 
 /// The bounds that are explored exhaustively.
-const QUORUM_BOUNDS: [Faults; 8] = [
+const QUORUM_BOUNDS: [Faults; 9] = [
     FRESH,
+    GIVING_UP,
     Faults { crashes: 1, ..FORMED },
     ALONE,
     Faults { switchovers: 1, epochs: 4, ..FORMED },
@@ -70,7 +73,9 @@ const FENCED_BOUNDS: [Faults; 6] = [
 ];
 
 /// Each mutant, with bounds that expose it.
-const QUORUM_MUTANTS: [(Mutant, Faults); 20] = [
+const QUORUM_MUTANTS: [(Mutant, Faults); 22] = [
+    (Mutant::LeaseNeverLapses, GIVING_UP),
+    (Mutant::OldProposalRenews, GIVING_UP),
     (Mutant::ReleasesBeforeConfirmation, FORMED),
     (Mutant::OpensBeforeCommit, FORMED),
     (Mutant::TakesOverWithoutRegister, FORMED),

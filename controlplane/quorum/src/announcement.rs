@@ -9,6 +9,7 @@ use crate::roster::Roster;
 const MARKER: u8 = 0;
 const RECEIVES: u8 = 1;
 const INIT: u8 = 2;
+const FAILED_DISK: u8 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Announcement {
@@ -18,11 +19,14 @@ pub(crate) struct Announcement {
     pub receives: bool,
     /// Whether an operator has declared that the register is new.
     pub init: bool,
+    /// Whether the sender cannot save its state. It then clears `receives` too, which older releases understand.
+    pub has_failed_disk: bool,
 }
 
 impl Announcement {
     pub fn encode(&self) -> Vec<u8> {
-        let flags = [(self.receives, RECEIVES), (self.init, INIT)];
+        let flags =
+            [(self.receives, RECEIVES), (self.init, INIT), (self.has_failed_disk, FAILED_DISK)];
         let mut out = vec![MARKER, flags.iter().map(|(set, bit)| u8::from(*set) * bit).sum()];
         out.extend(self.id.to_le_bytes());
         self.roster.write(&mut out);
@@ -33,9 +37,10 @@ impl Announcement {
     pub fn split(bytes: &[u8]) -> Option<(Announcement, &[u8])> {
         let mut reader = Reader(bytes.strip_prefix(&[MARKER])?);
         let (flags, id) = (reader.u8()?, reader.u64().filter(|id| *id != 0)?);
-        let [receives, init] = [RECEIVES, INIT].map(|bit| flags & bit != 0);
+        let [receives, init, has_failed_disk] =
+            [RECEIVES, INIT, FAILED_DISK].map(|bit| flags & bit != 0);
         let roster = Roster::read(&mut reader)?;
-        Some((Announcement { id, roster, receives, init }, reader.0))
+        Some((Announcement { id, roster, receives, init, has_failed_disk }, reader.0))
     }
 }
 

@@ -21,6 +21,8 @@ const VERSION_WITH_GROUPS: u16 = 2;
 const TAG_BYTES: usize = 16;
 /// Number of ended incarnations to remember for each voter, since their datagrams may still be in flight.
 const MAX_STALE_INCARNATIONS: usize = 16;
+/// The number of unanswered datagrams after which a replaced incarnation may return.
+const RETURN_AFTER: u64 = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum DatagramError {
@@ -79,6 +81,8 @@ pub(crate) struct Channel {
     stale: Vec<u64>,
     sent: u64,
     received: u64,
+    /// The value of `sent` when the last message was accepted.
+    last_received_at: u64,
 }
 
 impl Channel {
@@ -97,6 +101,7 @@ impl Channel {
             stale: Vec::new(),
             sent: 0,
             received: 0,
+            last_received_at: 0,
         }
     }
 
@@ -168,10 +173,14 @@ impl Channel {
         let incarnation = number().filter(|incarnation| *incarnation != 0).ok_or(Malformed)?;
         let (to, sequence) = number().zip(number()).ok_or(Malformed)?;
         let echo = number().ok_or(Malformed)?;
-        if self.stale.contains(&incarnation) {
-            return Err(Replayed);
-        }
         let knows_us = to == self.local_incarnation;
+        if self.stale.contains(&incarnation) {
+            // It is still running, and the clone that replaced it has disappeared.
+            if !(knows_us && echo > self.last_received_at + RETURN_AFTER) {
+                return Err(Replayed);
+            }
+            self.stale.retain(|stale| *stale != incarnation);
+        }
         let succeeds = self.peer_incarnation == 0 || knows_us && echo > self.accepted_at;
         if incarnation != self.peer_incarnation && !succeeds {
             return Ok(None);
@@ -186,7 +195,7 @@ impl Channel {
         if sequence <= self.received {
             return Err(Replayed);
         }
-        self.received = sequence;
+        (self.received, self.last_received_at) = (sequence, self.sent);
         Ok(Some(rest))
     }
 
@@ -229,6 +238,24 @@ mod tests {
             left.open(&right.seal(b"")).unwrap();
         }
         (left, right)
+    }
+
+    #[test]
+    fn original_returns_only_after_its_clone_has_fallen_silent() {
+        let (mut original, mut right) = connected();
+        let mut clone = Channel::new(original.key.clone(), original.me, original.peer, 33);
+        let mut round = |clone: Option<&mut Channel>| {
+            let datagram = right.seal(b"");
+            if let Some(clone) = clone {
+                clone.open(&datagram).unwrap();
+                right.open(&clone.seal(b"")).unwrap();
+            }
+            original.open(&datagram).unwrap();
+            right.open(&original.seal(b"")).is_ok()
+        };
+        let with_clone = Vec::from_iter((0..50).map(|_| round(Some(&mut clone))));
+        assert!(!with_clone[3..].contains(&true));
+        assert_eq!((0..50).position(|_| round(None)), Some(RETURN_AFTER as usize));
     }
 
     #[test]

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use controlplane::NodeName;
+use controlplane::register::Health;
 use raft::eraftpb::ConfChange;
 
 use crate::announcement::Announcement;
@@ -30,6 +31,8 @@ pub enum PeerState {
     Unreachable,
     /// The peer does not receive this voter's messages.
     OneWay,
+    /// The peer cannot save its state.
+    FailedDisk,
     /// One of the two voters is blank, or has not applied the latest change of the roster.
     Joining,
     /// The peer's state belongs to another register.
@@ -52,13 +55,15 @@ struct Peer {
 pub(crate) struct Membership {
     peers: BTreeMap<NodeName, Peer>,
     pub init: bool,
+    /// The last write failed, so this voter takes no part in Raft.
+    pub has_failed_disk: bool,
     pub ticks: u64,
 }
 
 impl Membership {
     pub fn new(others: &[NodeName]) -> Membership {
         let peers = others.iter().map(|name| (*name, Peer::default())).collect();
-        Membership { peers, init: false, ticks: 0 }
+        Membership { peers, init: false, has_failed_disk: false, ticks: 0 }
     }
 
     /// Records a message. If Raft may process it, returns the sender's ID and the Raft message.
@@ -93,8 +98,9 @@ impl Membership {
         Announcement {
             id: log.id(),
             roster: log.roster().clone(),
-            receives: self.was_seen_within(to, UNREACHABLE_TICKS),
+            receives: self.was_seen_within(to, UNREACHABLE_TICKS) && !self.has_failed_disk,
             init: self.init,
+            has_failed_disk: self.has_failed_disk,
         }
     }
 
@@ -116,6 +122,7 @@ impl Membership {
             _ if !self.was_seen_within(name, UNREACHABLE_TICKS) => PeerState::Unreachable,
             None if log.is_legacy() => PeerState::Voting,
             None => PeerState::Outdated,
+            Some(peer) if peer.has_failed_disk => PeerState::FailedDisk,
             Some(peer) if !peer.receives => PeerState::OneWay,
             Some(peer) if is_foreign(log, peer) => PeerState::Foreign,
             Some(peer) if is_member(log, name, peer) => PeerState::Voting,
@@ -123,10 +130,18 @@ impl Membership {
         }
     }
 
-    /// Returns whether this voter would still be part of a majority after the loss of any other voter.
-    pub fn is_redundant(&self, log: &Log) -> bool {
-        let voting = self.peers.keys().filter(|it| self.state_of(log, **it) == PeerState::Voting);
-        log.is_member() && !log.has_pending_step() && voting.count() >= self.majority()
+    pub fn health(&self, log: &Log) -> Health {
+        let voting = self
+            .peers
+            .keys()
+            .filter(|name| self.state_of(log, **name) == PeerState::Voting)
+            .count();
+        let votes = log.is_member() && !self.has_failed_disk;
+        Health {
+            has_majority: votes && voting + 1 >= self.majority(),
+            is_redundant: votes && !log.has_pending_step() && voting >= self.majority(),
+            has_failed_disk: self.has_failed_disk,
+        }
     }
 
     /// Returns the roster of a new register, if this voter is to create one now.

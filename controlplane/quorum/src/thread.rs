@@ -277,8 +277,23 @@ impl Driver {
 
     async fn process_ready(&mut self, socket: &UdpSocket) -> Result<(), VoterError> {
         let out = &mut self.out;
-        self.voter
-            .process_ready(&mut self.file, &mut |to, bytes| out.push((to, bytes.to_vec())))?;
+        let had_failed = self.voter.health().has_failed_disk;
+        match self
+            .voter
+            .process_ready(&mut self.file, &mut |to, bytes| out.push((to, bytes.to_vec())))
+        {
+            Err(VoterError::Disk(_)) if had_failed => {}
+            Err(problem @ VoterError::Disk(_)) => {
+                error!(event = "register_voter_ended", "{problem}")
+            }
+            result => result?,
+        }
+        if had_failed && !self.voter.health().has_failed_disk {
+            info!(
+                event = "register_voter_resumed",
+                "this voter saved its state again, and has resumed voting"
+            );
+        }
         self.choose_version();
         for (to, bytes) in self.out.drain(..) {
             if let Some(peer) = self.peers.iter_mut().find(|peer| peer.channel.peer() == to) {

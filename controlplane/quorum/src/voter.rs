@@ -14,7 +14,7 @@
 use std::fmt;
 
 use contract::MAX_GROUPS;
-use controlplane::register::{Change, QuorumChannels, QuorumRegister, thread::publish};
+use controlplane::register::{Change, Health, QuorumChannels, QuorumRegister, thread::publish};
 use controlplane::{NodeName, View};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -41,6 +41,9 @@ const STAGGER_TICKS: u64 = 2;
 /// `RECENT_TICKS`.
 const TRANSFER_TICKS: u64 = 100;
 const RECENT_TICKS: u64 = 15;
+/// An idle voter saves its state at this interval, so that a failed disk is found before a takeover needs it.
+const SAVE_TICKS: u64 = 500;
+const SAVE_RETRY_TICKS: u64 = 100;
 /// Maximum size of the entries in one message, in bytes. The first entry is always included.
 const MESSAGE_BYTES: u64 = 600;
 /// Maximum size of the uncommitted entries on a leader, in bytes.
@@ -51,7 +54,7 @@ pub trait Disk {
     /// Replaces the saved state with `data`, and returns once the write is durable.
     ///
     /// # Errors
-    /// After an error, the write may or may not have taken effect, and the voter must stop voting.
+    /// After an error, the write may or may not have taken effect, and the voter stops voting until one succeeds.
     fn save(&mut self, data: &[u8]) -> std::io::Result<()>;
 }
 
@@ -59,7 +62,9 @@ pub trait Disk {
 pub enum VoterError {
     #[error("cannot load the register state: {0}")]
     Log(#[from] LogError),
-    #[error("cannot save the register state, so this voter has stopped voting: {0}")]
+    #[error(
+        "cannot save the register state, so this voter has stopped voting until its disk works again: {0}"
+    )]
     Disk(#[from] std::io::Error),
     #[error("Raft error in the register: {0}")]
     Raft(#[from] raft::Error),
@@ -97,6 +102,7 @@ pub struct Voter {
     spare_id: u64,
     is_outdated: bool,
     has_ticked: bool,
+    next_save: u64,
 }
 
 /// An undecided change proposed by the local node.
@@ -140,6 +146,7 @@ impl Voter {
             spare_id: derive_id(&id.to_le_bytes()),
             is_outdated: false,
             has_ticked: false,
+            next_save: SAVE_TICKS,
         })
     }
 
@@ -148,10 +155,9 @@ impl Voter {
         self.membership.init = true;
     }
 
-    /// Returns whether this voter would still be part of a majority after the loss of any other voter.
     #[must_use]
-    pub fn is_redundant(&self) -> bool {
-        self.membership.is_redundant(self.raft.store())
+    pub fn health(&self) -> Health {
+        self.membership.health(self.raft.store())
     }
 
     /// # Panics
@@ -188,7 +194,7 @@ impl Voter {
     pub fn publish(&self, channels: &[QuorumChannels]) {
         for (group, channels) in (0..).zip(channels) {
             publish(&channels.views, self.view(group));
-            channels.set_redundant(self.is_redundant());
+            channels.set_health(self.health());
         }
     }
 
@@ -219,6 +225,9 @@ impl Voter {
     pub fn tick(&mut self) {
         self.membership.ticks += 1;
         self.has_ticked = true;
+        if self.membership.has_failed_disk {
+            return;
+        }
         self.raft.tick();
         if self.membership.ticks.is_multiple_of(TRANSFER_TICKS) {
             self.transfer_leadership();
@@ -233,7 +242,10 @@ impl Voter {
             return;
         };
         let message = Message::parse_from_bytes(bytes).ok();
-        let Some(message) = message.filter(|it| self.is_plausible(sender, it)) else { return };
+        let is_accepted = |message: &Message| {
+            !self.membership.has_failed_disk && self.is_plausible(sender, message)
+        };
+        let Some(message) = message.filter(is_accepted) else { return };
         // A leader reports only commits that this voter has confirmed, so the state may be a restored backup.
         self.is_outdated |= message.get_msg_type() == MessageType::MsgHeartbeat
             && message.commit > self.raft.raft.raft_log.last_index();
@@ -292,7 +304,11 @@ impl Voter {
         let pending = &mut self.pending[usize::from(group)];
         pending.take_if(|pending| log.view(group).epoch >= pending.change.next.epoch);
         // Raft would let a voter without a roster elect itself.
-        let Some(pending) = pending.as_mut().filter(|_| log.is_member()) else { return };
+        let Some(pending) =
+            pending.as_mut().filter(|_| log.is_member() && !self.membership.has_failed_disk)
+        else {
+            return;
+        };
         let entry = || entry_data(group, &pending.change.next);
         let term = raft.term;
         let is_new_term = pending.proposed_in != Some(term);
@@ -358,17 +374,45 @@ impl Voter {
     /// Processes pending Raft output: persists the state, then sends the messages that depend on it.
     ///
     /// # Errors
-    /// Returns an error if the disk write fails. The voter must not be used afterward.
+    /// After [`VoterError::Disk`], the voter takes no part in Raft until a later write succeeds. After any other error,
+    /// it must not be used.
     pub fn process_ready(
         &mut self,
         disk: &mut impl Disk,
         send: &mut impl FnMut(NodeName, &[u8]),
     ) -> Result<(), VoterError> {
+        let result = self.try_process_ready(disk, send);
+        if let Err(VoterError::Disk(_)) = result {
+            // Continue as after a crash that followed the write. Nothing is sent until the write has been repeated.
+            let log = self.raft.store();
+            self.raft = start_raft(Log::decode(&log.encode(), log.voters().clone())?)?;
+            self.membership.has_failed_disk = true;
+            self.next_save = self.membership.ticks + SAVE_RETRY_TICKS;
+            self.pending.iter_mut().flatten().for_each(|pending| pending.proposed_in = None);
+        }
+        result
+    }
+
+    fn try_process_ready(
+        &mut self,
+        disk: &mut impl Disk,
+        send: &mut impl FnMut(NodeName, &[u8]),
+    ) -> Result<(), VoterError> {
         if std::mem::take(&mut self.has_ticked) {
-            self.update_membership(disk)?;
+            let is_busy = self.pending.iter().any(Option::is_some) || self.raft.has_ready();
+            if self.membership.ticks >= self.next_save
+                && (self.membership.has_failed_disk || !is_busy)
+            {
+                disk.save(&self.encode_state())?;
+                (self.membership.has_failed_disk, self.next_save) =
+                    (false, self.membership.ticks + SAVE_TICKS);
+            }
+            if !self.membership.has_failed_disk {
+                self.update_membership(disk)?;
+            }
             self.membership.announce(self.raft.store(), send);
         }
-        while self.raft.has_ready() {
+        while !self.membership.has_failed_disk && self.raft.has_ready() {
             let mut ready = self.raft.ready();
             let log = self.raft.mut_store();
             if !ready.snapshot().is_empty() {

@@ -54,6 +54,8 @@ pub(super) enum Intent {
     StartSnapshotSwitchover(Partner),
     /// Remain primary after winning against another primary in the same epoch.
     WinTie,
+    /// Show that this primary is still running. See `lease.rs`.
+    Renew,
 }
 
 impl Intent {
@@ -72,7 +74,8 @@ impl Intent {
             | Intent::FinishSwitchover(_)
             | Intent::RevertSwitchover
             | Intent::StartSnapshotSwitchover(_)
-            | Intent::WinTie => false,
+            | Intent::WinTie
+            | Intent::Renew => false,
         }
     }
 
@@ -86,7 +89,7 @@ impl Intent {
             Intent::Admit(_) => "to admit a peer",
             Intent::AddBackup(_) => "to add a peer to the in-sync set",
             Intent::Switchover(_) | Intent::StartSnapshotSwitchover(_) => "to switch over",
-            Intent::RevertSwitchover | Intent::WinTie => "to stay primary",
+            Intent::RevertSwitchover | Intent::WinTie | Intent::Renew => "to stay primary",
         }
     }
 }
@@ -151,6 +154,7 @@ impl<R: Register> Member<R> {
                 }
             }
             Proposal::Won => {
+                self.lease.note_won(change.since_us);
                 self.note_view(now_us);
                 self.apply_change(now_us, change.intent);
             }
@@ -215,6 +219,7 @@ impl<R: Register> Member<R> {
                 self.enter_switchover(now_us, partner, SwitchoverBy::Snapshot)
             }
             Intent::WinTie => self.enter(now_us, Phase::Primary(Serving::default())),
+            Intent::Renew => self.peers.expedite_heartbeat(now_us),
         }
     }
 

@@ -4,21 +4,28 @@
 //! incarnation in the in-sync set is proven to have ended or to hold no state. The proof is a peer's reply to a message
 //! sent after the view became known, showing either a new incarnation, or no state and no pending proposal to serve
 //! alone. Any other incarnation with this node's own name is known to have ended.
+//!
+//! After a power cut, that proof may never come. A node therefore also starts fresh after the *holder timeout*, provided
+//! that it has reached the register throughout, the view has not changed, and nothing has responded for a VIP.
+//! `lease.rs` describes how a holder that is still running reacts.
 
 use arrayvec::ArrayVec;
-use contract::{Epoch, Incarnation};
+use contract::{Epoch, Incarnation, Report};
 
 use crate::events::Event;
 use crate::identity::NodeId;
 use crate::register::{MAX_IN_SYNC, Register};
 
-use super::Member;
+use super::{Member, Phase};
 
 #[derive(Debug, Default)]
 pub(super) struct Holders {
     /// The epoch of the newest view, and when this node learned of it.
     view_epoch: Epoch,
     view_since_us: u64,
+    /// When the holder timeout expires, while it is running or has expired.
+    gives_up_us: Option<u64>,
+    has_given_up: bool,
     /// The incarnation that this node last logged as waiting for.
     awaited: Option<NodeId>,
     /// Incarnations that an operator has declared dead.
@@ -28,6 +35,11 @@ pub(super) struct Holders {
 impl Holders {
     pub fn new(now_us: u64) -> Holders {
         Holders { view_since_us: now_us, ..Holders::default() }
+    }
+
+    /// Returns the time until the holder timeout expires, if it is running.
+    pub fn left_us(&self, now_us: u64) -> Option<u64> {
+        self.gives_up_us.map(|at_us| at_us.saturating_sub(now_us))
     }
 }
 
@@ -39,6 +51,35 @@ impl<R: Register> Member<R> {
             self.holders.view_epoch = epoch;
             self.holders.view_since_us = now_us;
             self.dirty = true;
+        }
+    }
+
+    /// Runs the holder timeout.
+    pub(super) fn time_holders(&mut self, now_us: u64, report: &Report) {
+        let had_given_up = std::mem::take(&mut self.holders.has_given_up);
+        let is_stateless = matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_));
+        let is_responsive = |node: &NodeId| {
+            self.peers.peer_of(*node).is_some_and(|peer| !peer.is_silent(now_us))
+                && !self.has_lost_state(node)
+        };
+        let applies = is_stateless
+            && self.register.health().has_majority
+            && !self.mandate.drained
+            && !self.peers.saw_unknown_key(now_us)
+            && !self.register.view().in_sync.iter().any(is_responsive);
+        let holder = self.possible_holder().filter(|_| applies && self.register.is_binding());
+        let (Some(holder), Some(timeout_us)) = (holder, self.config.holder_timeout_us) else {
+            self.holders.gives_up_us = None;
+            return;
+        };
+        let signs =
+            [report.conflict_us, report.served_elsewhere_us, Some(self.peers.stall_end_us())];
+        let since_us = signs.into_iter().flatten().fold(self.holders.view_since_us, u64::max);
+        let at_us =
+            self.holders.gives_up_us.unwrap_or(now_us + timeout_us).max(since_us + timeout_us);
+        (self.holders.gives_up_us, self.holders.has_given_up) = (Some(at_us), now_us >= at_us);
+        if self.holders.has_given_up && !had_given_up {
+            self.events.push(now_us, Event::GaveUpHolder { holder });
         }
     }
 
@@ -54,7 +95,7 @@ impl<R: Register> Member<R> {
             .in_sync
             .iter()
             .copied()
-            .find(|node| !own(node) && !self.has_lost_state(node))
+            .find(|node| !own(node) && !self.has_lost_state(node) && !self.holders.has_given_up)
     }
 
     /// Returns whether the incarnation `node` has provably lost its state.
@@ -76,14 +117,18 @@ impl<R: Register> Member<R> {
 
     /// Logs that this node is waiting for a possible holder, once per incarnation.
     pub(super) fn log_holder(&mut self, now_us: u64) {
-        if !self.register.is_binding() || !self.lone_start_elapsed(now_us) {
+        if !self.register.is_binding()
+            || !self.lone_start_elapsed(now_us)
+            || self.peers.saw_unknown_key(now_us)
+        {
             return;
         }
         let holder = self.possible_holder();
         if holder != self.holders.awaited {
             self.holders.awaited = holder;
             if let Some(holder) = holder {
-                self.events.push(now_us, Event::AwaitingHolder { holder });
+                let left_us = self.holders.left_us(now_us);
+                self.events.push(now_us, Event::AwaitingHolder { holder, left_us });
             }
         }
     }

@@ -3,6 +3,9 @@
 //! Without a third vote or a fence, an unplugged node would continue alone, and could win the tie on its return. So once
 //! the peer's heartbeats are overdue, the node tests its own connectivity, and changes nothing unless that works. It
 //! keeps its role and state, so a pair also survives an outage of the switch.
+//!
+//! With a binding register, only a primary that reaches neither a peer nor the register runs the test. The result then
+//! only affects its [lease](super::lease).
 
 use crate::events::Event;
 use crate::register::Register;
@@ -19,16 +22,22 @@ pub(super) struct Isolation {
     /// The latest result of the current test.
     is_connected: Option<bool>,
     grace_until_us: u64,
+    is_advisory: bool,
 }
 
 impl Isolation {
     /// Returns whether the peer may have continued without this node, and has had no chance to report it.
     pub fn was_recent(&self, now_us: u64) -> bool {
-        now_us < self.grace_until_us
+        now_us < self.grace_until_us && !self.is_advisory
+    }
+
+    pub fn is_cut_off(&self) -> bool {
+        self.is_connected == Some(false)
     }
 
     pub fn defers_decisions(&self, now_us: u64) -> bool {
-        self.is_testing && self.is_connected != Some(true) || self.was_recent(now_us)
+        self.is_testing && !self.is_advisory && self.is_connected != Some(true)
+            || self.was_recent(now_us)
     }
 }
 
@@ -43,7 +52,9 @@ impl<R: Register> Member<R> {
         if !self.isolation.is_testing || self.isolation.is_connected == Some(is_connected) {
             return;
         }
-        if !is_connected {
+        if self.isolation.is_advisory {
+            // The lease logs its own event.
+        } else if !is_connected {
             if !self.isolation.was_recent(now_us) {
                 self.events.push(now_us, Event::Isolated);
             }
@@ -56,19 +67,21 @@ impl<R: Register> Member<R> {
 
     /// Starts the test halfway through the detection timeout, so that it does not delay a takeover.
     pub(super) fn note_isolation(&mut self, now_us: u64) {
-        if !self.config.shared_path
-            || !self.config.lan_watch
-            || self.register.is_binding()
-            || self.register.has_fence()
-        {
+        if !self.config.shared_path || !self.config.lan_watch || self.register.has_fence() {
             return;
         }
         let serves_alone =
             matches!(self.phase, Phase::Primary(serving) if serving.logs().next().is_none());
+        let is_advisory = self.register.is_binding();
+        let needs_test = if is_advisory {
+            serves_alone && !self.register.health().has_majority
+        } else {
+            !serves_alone
+        };
         let seen_us = self.peers.iter().filter_map(|peer| peer.last_seen_us()).max();
         let silent_us = now_us.saturating_sub(seen_us.unwrap_or(self.role_since_us));
-        if !serves_alone && silent_us > self.config.detection_timeout_us / 2 {
-            self.isolation.is_testing = true;
+        if needs_test && silent_us > self.config.detection_timeout_us / 2 {
+            (self.isolation.is_testing, self.isolation.is_advisory) = (true, is_advisory);
         } else {
             self.isolation = Isolation::default();
         }
@@ -76,6 +89,6 @@ impl<R: Register> Member<R> {
 
     /// A backup that can send but not receive would never acknowledge its removal, so it lets the primary time it out.
     pub(super) fn withholds_heartbeats(&self) -> bool {
-        self.isolation.is_connected == Some(false) && matches!(self.phase, Phase::Backup(_))
+        self.isolation.is_cut_off() && matches!(self.phase, Phase::Backup(_))
     }
 }

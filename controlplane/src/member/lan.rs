@@ -1,16 +1,13 @@
-//! Triggers a switchover when only one node loses its service LAN while its link still works, for example when a cable
-//! or port fails in one or both directions.
+//! Detects that only one node has lost its service LAN while its link still works, for example because a cable or port
+//! has failed in one or both directions. `fitness.rs` acts on the result.
 //!
 //! Missing heartbeats on the LAN do not show which node has the fault. So while the LAN path between a primary and a
 //! backup is down in either direction, both nodes probe their neighbors (see `io/lan_probe.rs` in the worker). A
 //! response proves that the node's own LAN connection works in both directions, whereas received or sent traffic proves
 //! only one. The nodes report the result in their heartbeats on the link.
 //!
-//! Only the primary acts on the result. If its probes have gone unanswered for two detection timeouts, and an in-sync
-//! backup got a response within the last timeout, it performs an ordinary switchover to that backup, so both stay in
-//! sync and nothing is lost. If neither node gets a response, nothing changes, because the fault lies between them and
-//! a switchover would not help. With a binding register and several backups, a backup that has lost its LAN lets
-//! another backup propose a takeover first.
+//! A node has lost its LAN if its probes have gone unanswered for two detection timeouts. Its LAN works if it got a
+//! response within the last timeout. If neither node gets a response, the fault lies between them.
 //!
 //! In normal operation no probes are sent, and there is no per-packet cost.
 //!
@@ -22,11 +19,10 @@
 use contract::{LanResponses, MAX_PEERS, Path, PeerIndex, Report};
 
 use crate::events::{Event, LanLoss};
-use crate::node_state::NodeState;
 use crate::register::Register;
-use crate::status::{LanState, SwitchoverBy};
+use crate::status::LanState;
 
-use super::{Member, Partner, Phase, Serving};
+use super::{Member, Phase};
 
 /// Number of detection timeouts without a response after which the LAN is considered lost. It stops counting as working
 /// after the first timeout.
@@ -34,11 +30,6 @@ const LOST_TIMEOUTS: u64 = 2;
 /// Minimum debounce delay for loss of carrier; half a detection timeout is used if that is longer. A backup polls its
 /// NIC and reports the result well within this time.
 const MIN_CARRIER_DEBOUNCE_US: u64 = 25_000;
-/// Backoff after the first switchover attempt. It doubles with each further attempt, up to `MAX_BACKOFF_US`.
-const INITIAL_BACKOFF_US: u64 = 1_000_000;
-const MAX_BACKOFF_US: u64 = 60_000_000;
-/// Time after a switchover during which the new primary keeps the service, even if its LAN fails.
-const HOLD_DOWN_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Lan {
@@ -49,21 +40,12 @@ pub(super) struct Lan {
     no_carrier: bool,
     /// The peers that were reachable on the LAN when the carrier was lost.
     reachable_before: [bool; MAX_PEERS],
-    /// The earliest time for the next switchover caused by a LAN failure.
-    not_before_us: u64,
-    attempts: u32,
 }
 
 impl Lan {
-    /// Starts the hold-down period after a switchover to this node.
-    pub fn start_hold_down(&mut self, now_us: u64) {
-        self.not_before_us = now_us + HOLD_DOWN_US;
-    }
-
-    fn record_attempt(&mut self, now_us: u64) {
-        let backoff_us = INITIAL_BACKOFF_US << self.attempts.min(16);
-        self.not_before_us = now_us + backoff_us.min(MAX_BACKOFF_US);
-        self.attempts += 1;
+    /// Returns whether there is current evidence that the LAN is lost, rather than merely none that it has returned.
+    pub fn is_proven_lost(&self, report: &Report) -> bool {
+        self.no_carrier || self.state == LanState::Silent && report.lan.is_some()
     }
 }
 
@@ -140,10 +122,7 @@ impl<R: Register> Member<R> {
                 let neighbors = report.lan.map_or(0, |lan| lan.neighbors);
                 Event::LanLost { reason: LanLoss::Unanswered { neighbors } }
             }
-            (true, false) => {
-                self.lan.attempts = 0;
-                Event::LanRegained
-            }
+            (true, false) => Event::LanRegained,
             _ => return,
         };
         self.events.push(now_us, event);
@@ -163,13 +142,9 @@ impl<R: Register> Member<R> {
         }
     }
 
-    pub(super) fn peer_lan_state(&self, index: PeerIndex) -> LanState {
-        self.peers[index].heartbeat().map_or(LanState::Untested, |beat| beat.lan)
-    }
-
     /// Returns whether the peer's LAN connection works, given that the LAN path between the two nodes is down.
     pub(super) fn peer_lan_works(&self, index: PeerIndex) -> bool {
-        match self.peer_lan_state(index) {
+        match self.peers[index].heartbeat().map_or(LanState::Untested, |beat| beat.lan) {
             LanState::Answers => true,
             // The peer has had no reason to probe yet.
             LanState::Untested => {
@@ -177,46 +152,5 @@ impl<R: Register> Member<R> {
             }
             LanState::Silent => false,
         }
-    }
-
-    /// Starts a switchover if this primary has lost its LAN and a backup's LAN works. Returns whether it started one.
-    pub(super) fn try_lan_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
-        let unanswered = self.lan.state == LanState::Silent && self.last_poll.report.lan.is_some();
-        let lost = self.config.lan_watch && (self.lan.no_carrier || unanswered);
-        if !lost || self.quarantine.is_some() || now_us < self.lan.not_before_us {
-            return false;
-        }
-        let works = |backup: &Partner| {
-            let beat = self.peers[backup.index].heartbeat();
-            let eligible = beat.is_some_and(|beat| beat.state == NodeState::Backup && !beat.silent);
-            let link_up = self.peers.two_way_paths(backup.index, now_us).0;
-            eligible && link_up && self.peer_lan_works(backup.index)
-        };
-        let Some(partner) = serving.backups.iter().find(works) else { return false };
-        self.lan.record_attempt(now_us);
-        self.events.push(now_us, Event::LanSwitchover { to: partner.id.name });
-        self.start_switchover(now_us, serving, partner, SwitchoverBy::Log);
-        true
-    }
-
-    /// Returns whether this backup should let another backup take over first, because its own LAN is lost. Applies only
-    /// with a binding register.
-    pub(super) fn defers_takeover(&self, now_us: u64, primary: Partner) -> bool {
-        let peer = &self.peers[primary.index];
-        let silent_us = now_us.saturating_sub(peer.last_seen_us().unwrap_or(0));
-        let others = self.peers.indices().filter(|index| *index != primary.index);
-        let better = |index: PeerIndex| {
-            let beat = self.peers[index].heartbeat();
-            let eligible = beat.is_some_and(|beat| beat.state == NodeState::Backup);
-            let in_sync = self.peers[index].id().is_some_and(|id| self.register.view().has(id));
-            eligible
-                && in_sync
-                && self.peers[index].is_link_up(now_us)
-                && self.peer_lan_state(index) != LanState::Silent
-        };
-        self.register.is_binding()
-            && self.lan.state == LanState::Silent
-            && silent_us <= LOST_TIMEOUTS * self.config.detection_ceiling_us
-            && others.into_iter().any(better)
     }
 }

@@ -22,16 +22,19 @@
 //! [`Member::decide`] makes all decisions; [`Member::receive`] only records incoming messages. The rules for each phase
 //! are in `startup.rs`, `primary.rs`, `backup.rs`, `admission.rs` and `switchover.rs`. `change.rs` handles register
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
-//! `isolation.rs` loss of the only network, `partners.rs` the nodes that share a log, and `holders.rs` the
-//! incarnations that may still hold connections. `new_register.rs` moves a pair to Raft, and `mandate.rs` follows the
+//! `isolation.rs` loss of the only network, `fitness.rs` the role changes for nodes that cannot serve, `partners.rs`
+//! the nodes that share a log, and `holders.rs` and `lease.rs` the incarnations that may still hold connections.
+//! `new_register.rs` moves a pair to Raft, and `mandate.rs` follows the
 //! node's rollout.
 
 mod admission;
 mod backup;
 mod change;
+mod fitness;
 mod holders;
 mod isolation;
 mod lan;
+mod lease;
 mod majority;
 mod mandate;
 mod new_register;
@@ -56,6 +59,8 @@ use contract::{
 
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::{Event, EventQueue, SpareReason};
+use crate::fields::Fields;
+use crate::fitness::Assessor;
 use crate::identity::{Identity, NodeId};
 use crate::message::{Body, Heartbeat, MessageError};
 use crate::node_state::NodeState;
@@ -66,9 +71,11 @@ use crate::status::SwitchoverBy;
 use admission::Joins;
 use backup::Takeover;
 use change::{Intent, PendingChange};
+use fitness::Damping;
 use holders::Holders;
 use isolation::Isolation;
 use lan::Lan;
+use lease::Lease;
 use majority::MajorityState;
 pub(crate) use mandate::{Mandate, Standing, Successor};
 use partners::{Partner, Partners};
@@ -100,6 +107,9 @@ pub(crate) struct Member<R> {
     pending_change: Option<PendingChange>,
     quarantine: Option<Quarantine>,
     holders: Holders,
+    lease: Lease,
+    fitness: Assessor,
+    damping: Damping,
     joins: Joins,
     lan: Lan,
     isolation: Isolation,
@@ -207,6 +217,9 @@ impl<R: Register> Member<R> {
             pending_change: None,
             quarantine: None,
             holders: Holders::new(now_us),
+            lease: Lease::default(),
+            fitness: Assessor::default(),
+            damping: Damping::default(),
             joins: Joins::default(),
             lan: Lan::default(),
             isolation: Isolation::default(),
@@ -260,6 +273,9 @@ impl<R: Register> Member<R> {
         self.reconcile(now_us);
         self.note_peer_serves(now_us);
         self.note_isolation(now_us);
+        self.assess_fitness(now_us, report);
+        self.update_lease(now_us, gap_us);
+        self.time_holders(now_us, report);
         let probe_since_us = self.vip_probe_since_us.take().unwrap_or(now_us);
         match self.phase {
             _ if self.pending_change.is_some() || self.isolation.defers_decisions(now_us) => {}
@@ -403,6 +419,7 @@ impl<R: Register> Member<R> {
             role,
             silent: self.quarantine.is_some()
                 || self.may_be_replaced(now_us)
+                || self.lease.is_suspended
                 || self.isolation.was_recent(now_us),
             logs,
             quiesce: if quiesce { self.switchovers.attempts } else { 0 },
@@ -513,7 +530,7 @@ impl<R: Register> Member<R> {
             switching_over,
             selects: self.mandate.successor_at(to).is_some_and(|successor| successor.is_approved),
             register: peer.reads_extensions().then(|| self.register.kind()),
-            lacks_voters: peer.reads_extensions() && !self.register.is_redundant(),
+            lacks_voters: peer.reads_extensions() && !self.register.health().is_redundant,
             keys: identity.keys.ids().collect(),
             log_version: identity.log_version,
             link_version: identity.link_version,
@@ -528,7 +545,7 @@ impl<R: Register> Member<R> {
                 .conversion_target(to)
                 .or(self.mandate.offered.filter(|_| self.peers.reads_offers(to))),
             client_trust: self.peers.client_trust.filter(|_| peer.reads_extensions()),
-            fields: Some(self.mandate.fields),
+            fields: Some(Fields { fitness: self.fitness.own, ..self.mandate.fields }),
         }
     }
 

@@ -29,9 +29,10 @@ impl<R: Register> Member<R> {
         }
         match serving.activity {
             Activity::Idle
-                if self.try_lan_switchover(now_us, serving)
+                if self.try_fitness_switchover(now_us, serving)
                     || self.try_mandated_switchover(now_us, serving)
-                    || self.try_failback(now_us, serving) => {}
+                    || self.try_failback(now_us, serving)
+                    || self.try_renewal(now_us, serving) => {}
             Activity::Idle => self.consider_admission(now_us, serving),
             Activity::Admitting { partner, gated } => {
                 self.poll_admission(now_us, serving, partner, gated, report);

@@ -5,6 +5,7 @@ mod forward_secrecy;
 mod majority;
 mod many;
 mod placement;
+mod recovery;
 mod successor;
 
 use contract::{Epoch, Incarnation, KeyRing, Role, Transfer};
@@ -263,7 +264,7 @@ fn restarted_node_waits_for_possible_state_holder() {
     assert_eq!(world.role(A), Role::Spare);
     assert!(world.reason(A).contains("--assume-ended 0000000000000002"), "{}", world.reason(A));
     let holder = id(B, 2);
-    assert!(world.happened(A, |e| *e == Event::AwaitingHolder { holder }));
+    assert!(world.happened(A, |e| *e == Event::AwaitingHolder { holder, left_us: None }));
     // A new incarnation of b proves that the old one has ended.
     world.start(B, 8);
     world.run_ms(100);

@@ -176,7 +176,7 @@ impl<R: Register> Member<R> {
     /// Returns whether no node holds the connections, so that this spare may start serving new ones. A binding register
     /// can prove this, whereas a pair relies on a timeout.
     pub(super) fn may_start_fresh(&self, now_us: u64) -> bool {
-        let is_authoritative = self.register.is_binding() && self.register.view().primary.is_some();
+        let is_authoritative = self.register.is_binding() && self.register.view().epoch.0 > 0;
         let no_holder = match is_authoritative {
             true => self.possible_holder().is_none(),
             false => self.lone_start_elapsed(now_us) || self.all_have_just_started(now_us),

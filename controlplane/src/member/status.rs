@@ -43,6 +43,8 @@ impl<R: Register> Member<R> {
             gate,
             silent,
             lan: self.lan.state,
+            failed_tests: self.fitness.own.faults.names(),
+            holder_timeout_in_us: self.holders.left_us(now_us),
             epoch: view.epoch.0,
             primary: view.primary.map(|node| node.to_string()),
             in_sync: in_sync.iter().map(ToString::to_string).collect(),
@@ -110,7 +112,9 @@ impl<R: Register> Member<R> {
             // The holder may be running with another key, in which case it must not be given up.
             return match self.peers.saw_unknown_key(now_us) {
                 true => Some(UNKNOWN_KEY.into()),
-                false => self.possible_holder().map(awaits_holder),
+                false => self
+                    .possible_holder()
+                    .map(|holder| awaits_holder(holder, self.holders.left_us(now_us))),
             };
         }
         let text = match self.phase {

@@ -29,6 +29,7 @@ use contract::{Epoch, PeerIndex, Report, Transfer};
 use crate::backoff::Backoff;
 use crate::events::{AbortReason, Event, SpareReason};
 use crate::fields::RestartStage::{Queued, Restarting, Yielding};
+use crate::fitness::{Faults, Test};
 use crate::identity::{NodeId, NodeName, number_of};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -172,8 +173,9 @@ impl<R: Register> Member<R> {
     ) -> Result<(Partner, SwitchoverBy), RoleCommandError> {
         let wanted = |index: &PeerIndex| to.is_none_or(|to| to == self.peers[*index].name);
         let in_sync = |index: &PeerIndex| serving.backups.get(*index).is_some();
-        let (backups, others): (Vec<_>, Vec<_>) =
+        let (mut backups, others): (Vec<_>, Vec<_>) =
             self.placement.preferred().filter(wanted).partition(in_sync);
+        backups.sort_by_key(|index| self.peers[*index].faults().impairment());
         let is_idle = self.pending_change.is_none() && matches!(serving.activity, Activity::Idle);
         let mut refused = None;
         for index in backups.into_iter().chain(others) {
@@ -209,6 +211,10 @@ impl<R: Register> Member<R> {
         }
         if self.quarantine.is_some() || !link_up || !lan {
             return Err(RoleCommandError::PeerUnreachable { peer });
+        }
+        let can_forward = |faults: Faults| !faults.has(Test::Forwarding);
+        if can_forward(self.fitness.own.faults) && !can_forward(self.peers[index].faults()) {
+            return Err(RoleCommandError::PeerUnfit { peer });
         }
         match (backup, serving.activity) {
             (Some(partner), _) => Ok((partner, SwitchoverBy::Log)),
@@ -482,7 +488,7 @@ impl<R: Register> Member<R> {
             ..Timeline::default()
         });
 
-        self.lan.start_hold_down(now_us);
+        self.damping.start_hold_down(now_us);
         self.enter(now_us, Phase::Primary(Serving { backups, activity: Activity::Idle }));
         self.events.push(now_us, Event::SwitchedOver { epoch, from: from.id.name });
     }

@@ -15,6 +15,7 @@
 //! available for a takeover, a switchover or a tail exchange.
 //!
 //! A secret belongs to one group and one pair of incarnations. It is dropped when the peer's next incarnation is seen.
+//! If that was a clone and the original returns, the original receives a new public key, and responds with one too.
 
 use std::fmt;
 
@@ -34,6 +35,8 @@ pub struct Exchanges {
     current: [Option<Exchange>; MAX_PEERS],
     /// Whether any incarnation of each peer has asked for an exchange.
     ever_requested: [bool; MAX_PEERS],
+    /// For each peer, a public key for which it no longer has the private key.
+    spent: [Option<[u8; 32]>; MAX_PEERS],
     secrets: LinkSecrets,
 }
 
@@ -42,6 +45,8 @@ struct Exchange {
     public: PublicKey,
     /// `None` once the secret has been computed. Boxed so that moves leave no copies.
     private: Option<Box<StaticSecret>>,
+    /// The public key with which the secret was computed.
+    theirs: Option<[u8; 32]>,
 }
 
 /// Derives private keys from a seed. Each key replaces the seed, so earlier keys cannot be recovered from memory.
@@ -74,6 +79,13 @@ impl Exchanges {
         self.secrets[index.as_usize()] = None;
     }
 
+    /// Records the step of an incarnation whose exchange this node has dropped.
+    pub(super) fn note_return(&mut self, index: PeerIndex, step: KeyExchange) {
+        if let KeyExchange::PublicKey(key) = step {
+            self.spent[index.as_usize()] = Some(key);
+        }
+    }
+
     /// Processes a heartbeat from `peer`, the current incarnation. Returns whether there is a new public key to send.
     pub(super) fn receive(
         &mut self,
@@ -87,14 +99,26 @@ impl Exchanges {
         }
         self.ever_requested[index] = true;
         let Some(generator) = &mut self.generator else { return false };
+        let offered = match step {
+            KeyExchange::PublicKey(key) if self.spent[index] != Some(key) => Some(key),
+            _ => None,
+        };
+        self.current[index]
+            .take_if(|exchange| exchange.theirs.zip(offered).is_some_and(|(old, new)| old != new));
         let is_new = self.current[index].is_none();
         let exchange = self.current[index].get_or_insert_with(|| {
             let private = generator.generate();
-            Exchange { peer, public: PublicKey::from(&*private), private: Some(private) }
+            Exchange {
+                peer,
+                public: PublicKey::from(&*private),
+                private: Some(private),
+                theirs: None,
+            }
         });
-        if let KeyExchange::PublicKey(theirs) = step
+        if let Some(theirs) = offered
             && let Some(private) = exchange.private.take()
         {
+            exchange.theirs = offered;
             let shared = private.diffie_hellman(&PublicKey::from(theirs));
             let ours = exchange.public.to_bytes();
             let parts: [&[u8]; 3] = [shared.as_bytes(), &ours.min(theirs), &ours.max(theirs)];

@@ -67,26 +67,41 @@ impl Peers {
             &message,
             self.identity.incarnation,
         )?;
-        self.last_seen_us = now_us;
-        match sender {
-            SenderKind::Introduction => return Ok(None),
-            SenderKind::KnownIncarnation => {}
-            SenderKind::NewIncarnation { replaces } => {
-                self.fetches[index.as_usize()] = ManifestFetch::default();
-                self.commands.note_restart(index);
-                self.exchanges.note_restart(index);
-                self.expedite_heartbeat(now_us);
-                let event = if replaces {
-                    Event::PeerRestarted { peer, is_planned }
-                } else {
-                    Event::PeerDiscovered { peer }
-                };
-                events.push(now_us, event);
+        if let SenderKind::Returned(other) | SenderKind::Duplicated(other) = sender {
+            let both = Some([other.0.min(peer.incarnation.0), other.0.max(peer.incarnation.0)]);
+            if std::mem::replace(&mut self.peers[index.as_usize()].duplicates, both) != both {
+                events.push(now_us, Event::Duplicate { peer, other });
             }
+        }
+        match sender {
+            SenderKind::Duplicated(_) => return Err(MessageError::StaleIncarnation),
+            _ => self.last_seen_us = now_us,
+        }
+        if let SenderKind::NewIncarnation { .. } | SenderKind::Returned(_) = sender {
+            self.fetches[index.as_usize()] = ManifestFetch::default();
+            self.commands.note_restart(index);
+            self.exchanges.note_restart(index);
+            self.expedite_heartbeat(now_us);
+        }
+        match (sender, &message.body) {
+            (SenderKind::Introduction, _) => return Ok(None),
+            (SenderKind::NewIncarnation { replaces: true }, _) => {
+                events.push(now_us, Event::PeerRestarted { peer, is_planned });
+            }
+            (SenderKind::NewIncarnation { .. }, _) => {
+                events.push(now_us, Event::PeerDiscovered { peer })
+            }
+            (SenderKind::Returned(_), Body::Heartbeat(beat)) => {
+                self.exchanges.note_return(index, beat.key_exchange);
+            }
+            _ => {}
         }
         match message.body {
             Body::Heartbeat(heartbeat) => {
-                if self.exchanges.receive(index, peer.incarnation, heartbeat.key_exchange) {
+                let is_newest = self[index].is_newest(message.seq);
+                if is_newest
+                    && self.exchanges.receive(index, peer.incarnation, heartbeat.key_exchange)
+                {
                     self.expedite_heartbeat(now_us);
                 }
                 return Ok(self.note_heartbeat(index, message.seq, heartbeat).then_some(index));

@@ -5,8 +5,10 @@ use contract::{Incarnation, Link, MAX_LINKS, Path};
 
 use crate::config::MemberConfig;
 use crate::fields::RestartStage;
+use crate::fitness::{Faults, Test};
 use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
+use crate::status::LanState;
 
 use super::detector::Detector;
 use super::links::{Delays, LinkSelector, max_lag_us};
@@ -23,6 +25,8 @@ pub struct Peer {
     /// The incarnation to which this node addresses its messages.
     introduced: Option<Introduced>,
     stale: ArrayVec<Incarnation, MAX_STALE_INCARNATIONS>,
+    /// The last two incarnations that were logged as duplicates, in ascending order.
+    pub(super) duplicates: Option<[u64; 2]>,
     paths: [PathState; Path::ALL.len()],
     /// Number of links on this node.
     links: usize,
@@ -73,6 +77,10 @@ pub enum SenderKind {
     NewIncarnation {
         replaces: bool,
     },
+    /// The sender was replaced by a duplicate with this incarnation, which has disappeared again.
+    Returned(Incarnation),
+    /// The sender was replaced by a duplicate with this incarnation, and both are running.
+    Duplicated(Incarnation),
 }
 
 impl Peer {
@@ -92,6 +100,7 @@ impl Peer {
             current: None,
             introduced: None,
             stale: ArrayVec::new(),
+            duplicates: None,
             paths: Path::ALL.map(path),
             links: config.links.into(),
             delays: Delays::default(),
@@ -109,10 +118,10 @@ impl Peer {
         me: Incarnation,
     ) -> Result<SenderKind, MessageError> {
         let sender = message.from.incarnation;
-        if self.stale.contains(&sender) {
-            return Err(MessageError::StaleIncarnation);
-        }
         let known = self.current.as_ref().map(|current| current.incarnation);
+        if let Some(duplicate) = known.filter(|_| self.stale.contains(&sender)) {
+            return self.accept_replaced(now_us, message, me, duplicate);
+        }
         if known != Some(sender) && !self.is_newer_incarnation(message) {
             // After a rollback, the peer can echo only a heartbeat that its release can parse.
             if self.is_silent(now_us)
@@ -142,6 +151,34 @@ impl Peer {
         state.detector.record_arrival(now_us);
         self.delays.record_arrival(now_us, path, message.seq);
         Ok(kind)
+    }
+
+    /// Handles a message from an incarnation that has been replaced. If it has received a recent message, it has not
+    /// ended, and its replacement is a clone.
+    fn accept_replaced(
+        &mut self,
+        now_us: u64,
+        message: &Message<'_>,
+        me: Incarnation,
+        duplicate: Incarnation,
+    ) -> Result<SenderKind, MessageError> {
+        let Body::Heartbeat(beat) = &message.body else {
+            return Err(MessageError::StaleIncarnation);
+        };
+        if message.to != Some(me) || !self.is_newer_incarnation(message) {
+            return Err(MessageError::StaleIncarnation);
+        }
+        // The echo must be newer than any that could have been recorded while the clone was running.
+        let gone_us = self.last_seen_us().unwrap_or(0) + self.link_timeout_us();
+        if beat.echo_sent_us <= gone_us {
+            return Ok(SenderKind::Duplicated(duplicate));
+        }
+        let sender = message.from.incarnation;
+        self.stale.retain(|stale| *stale != sender);
+        self.introduce(sender, message);
+        self.change_incarnation(now_us, sender);
+        self.paths.iter_mut().for_each(|path| path.seq = message.seq);
+        Ok(SenderKind::Returned(duplicate))
     }
 
     /// Returns whether the sender started after the current incarnation and so may replace it. An earlier incarnation
@@ -185,6 +222,11 @@ impl Peer {
         });
     }
 
+    /// Returns whether no later heartbeat has arrived from the current incarnation.
+    pub fn is_newest(&self, seq: u64) -> bool {
+        self.current.as_ref().is_some_and(|current| seq > current.seq)
+    }
+
     /// Stores a heartbeat from the current incarnation, unless a newer one has already arrived on another path.
     pub fn store_heartbeat(&mut self, seq: u64, heartbeat: Heartbeat) -> Option<&Heartbeat> {
         let current = self.current.as_mut()?;
@@ -199,6 +241,13 @@ impl Peer {
     /// Returns the last heartbeat of the current incarnation.
     pub fn heartbeat(&self) -> Option<&Heartbeat> {
         self.current.as_ref()?.heartbeat.as_ref()
+    }
+
+    /// Returns the fitness tests that the peer failed when it was last seen. Older releases report only their LAN.
+    pub fn faults(&self) -> Faults {
+        let Some(beat) = self.heartbeat() else { return Faults::default() };
+        let faults = beat.fields.unwrap_or_default().fitness.faults;
+        faults.with(Test::Lan, faults.has(Test::Lan) || beat.lan == LanState::Silent)
     }
 
     /// Returns whether the current incarnation was last seen drained, so that its exit is expected.

@@ -48,6 +48,7 @@ impl Peers {
             lan: path(Path::Lan),
             client_trust_differs: !peer.is_silent(now_us)
                 && trust.is_some_and(|(own, other)| own != other),
+            failed_tests: if peer.is_silent(now_us) { Vec::new() } else { peer.faults().names() },
             lan_state: beat.map(|beat| beat.lan).unwrap_or_default(),
         }
     }

@@ -74,6 +74,24 @@ impl RegisterKind {
     }
 }
 
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Health {
+    /// This node could change the view now, and would learn of another node's change.
+    pub has_majority: bool,
+    /// This node could still change the view after the loss of any other node.
+    pub is_redundant: bool,
+    /// This node's voter cannot save its state.
+    pub has_failed_disk: bool,
+}
+
+impl Health {
+    /// Returns the health of a register that has no voter on this node.
+    #[must_use]
+    pub fn of_external(is_reachable: bool) -> Health {
+        Health { has_majority: is_reachable, is_redundant: is_reachable, has_failed_disk: false }
+    }
+}
+
 /// A member's interface to the register. No method blocks.
 pub trait Register {
     /// Returns the newest view known to this node.
@@ -134,9 +152,8 @@ pub trait Register {
         false
     }
 
-    /// Returns whether this node could still change the view after the loss of any other node.
-    fn is_redundant(&self) -> bool {
-        true
+    fn health(&self) -> Health {
+        Health::of_external(true)
     }
 }
 
@@ -216,8 +233,8 @@ impl Register for AnyRegister {
         self.inner().is_declared_new()
     }
 
-    fn is_redundant(&self) -> bool {
-        self.inner().is_redundant()
+    fn health(&self) -> Health {
+        self.inner().health()
     }
 
     fn inherit(&mut self, view: &View) {

@@ -4,12 +4,12 @@
 //! never blocks on either.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use contract::Epoch;
 use tokio::sync::{mpsc, watch};
 
-use super::{Observation, Proposal, Register, RegisterKind, View};
+use super::{Health, Observation, Proposal, Register, RegisterKind, View};
 
 /// Capacity of the channel for proposed changes. A member proposes only one change at a time.
 const CHANGE_CAPACITY: usize = 4;
@@ -28,7 +28,7 @@ pub struct QuorumRegister {
     views: watch::Receiver<View>,
     changes: mpsc::Sender<Change>,
     sent: Option<View>,
-    is_redundant: Arc<AtomicBool>,
+    health: Arc<AtomicU8>,
     kind: RegisterKind,
     is_declared_new: bool,
     /// Whether `view` is that of a pair, which any decided view replaces.
@@ -43,13 +43,15 @@ pub struct QuorumChannels {
     /// The member's proposals. Each must be retried until a view for its epoch is decided, because the member sends it
     /// only once and does nothing else in the meantime.
     pub changes: mpsc::Receiver<Change>,
-    is_redundant: Arc<AtomicBool>,
+    health: Arc<AtomicU8>,
 }
 
 impl QuorumChannels {
-    /// Sets the result of [`Register::is_redundant`], which is initially false.
-    pub fn set_redundant(&self, is_redundant: bool) {
-        self.is_redundant.store(is_redundant, Ordering::Relaxed);
+    /// Sets the result of [`Register::health`], which is initially the default.
+    pub fn set_health(&self, Health { has_majority, is_redundant, has_failed_disk }: Health) {
+        let bits =
+            u8::from(has_majority) | u8::from(is_redundant) << 1 | u8::from(has_failed_disk) << 2;
+        self.health.store(bits, Ordering::Relaxed);
     }
 }
 
@@ -59,18 +61,18 @@ impl QuorumRegister {
     pub fn new(view: View) -> (QuorumRegister, QuorumChannels) {
         let (views, views_rx) = watch::channel(view.clone());
         let (changes, changes_rx) = mpsc::channel(CHANGE_CAPACITY);
-        let is_redundant = Arc::default();
+        let health = Arc::default();
         let register = QuorumRegister {
             view,
             views: views_rx,
             changes,
             sent: None,
-            is_redundant: Arc::clone(&is_redundant),
+            health: Arc::clone(&health),
             kind: RegisterKind::Binding,
             is_declared_new: false,
             is_inherited: false,
         };
-        (register, QuorumChannels { views, changes: changes_rx, is_redundant })
+        (register, QuorumChannels { views, changes: changes_rx, health })
     }
 
     /// Marks the register as [new](RegisterKind::New) until its first view is decided.
@@ -154,9 +156,11 @@ impl Register for QuorumRegister {
         self.is_declared_new
     }
 
-    /// The thread closes its channels if it fails, for example after a disk error.
-    fn is_redundant(&self) -> bool {
-        self.is_redundant.load(Ordering::Relaxed) && !self.changes.is_closed()
+    fn health(&self) -> Health {
+        // The thread closes its channels if it fails.
+        let bits = if self.changes.is_closed() { 0 } else { self.health.load(Ordering::Relaxed) };
+        let [has_majority, is_redundant, has_failed_disk] = [1, 2, 4].map(|bit| bits & bit != 0);
+        Health { has_majority, is_redundant, has_failed_disk }
     }
 }
 

@@ -54,6 +54,8 @@ fn load(now_ns: impl FnOnce() -> u64) -> Program {
         address: "10.0.0.1".parse().unwrap(),
         timeout: Duration::ZERO,
         detects_conflicts: false,
+        port: 7400,
+        probe_tag: None,
     };
     let mut program =
         Program::load(&plan, if_nametoindex("device").unwrap(), RECORDS, keys(), now_ns).unwrap();

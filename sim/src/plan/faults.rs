@@ -54,6 +54,10 @@ pub enum Fault {
     WitnessDown { for_ns: u64 },
     /// A node or the witness, which follows the nodes, is replaced by a machine with an empty disk.
     LoseDisk { voter: usize, for_ns: u64 },
+    /// Writes to the disk of a node's or the witness's voter fail.
+    FailDisk { voter: usize, for_ns: u64 },
+    /// A node's path probes report that its host blocks everything. The traffic itself is not affected.
+    Unfit { node: usize, for_ns: u64 },
     /// A primary crashes if `status --check` would succeed on any node.
     KillIfProtected,
     /// The fence command fails.
@@ -119,6 +123,8 @@ impl Fault {
             Fault::CutRegister { .. } => "node cut off from the register",
             Fault::WitnessDown { .. } => "witness down",
             Fault::LoseDisk { .. } => "disk lost",
+            Fault::FailDisk { .. } => "disk fails",
+            Fault::Unfit { .. } => "unfit node",
             Fault::KillIfProtected => "status check",
             Fault::FenceDown { .. } => "fence command fails",
             Fault::Reload { .. } => "reload",

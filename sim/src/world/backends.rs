@@ -243,7 +243,12 @@ impl World {
     /// Returns whether node faults may have left a connection without any reachable backend.
     fn may_have_no_backend(&self, job: &Job) -> bool {
         let (start_ns, checked_ns) = self.times_of(job);
-        self.may_seem_down(start_ns, checked_ns)
+        // A relay sends its last SYN to a backend after three seconds, and gives up after five.
+        let has_timed_out = self.now_ns >= start_ns + 5 * S
+            && job.has_received_nothing()
+            && self.may_fail_over(start_ns..start_ns + S)
+            && self.record.has_lan_fault(start_ns + 3 * S..start_ns + 3 * S + S / 4);
+        has_timed_out || self.may_seem_down(start_ns, checked_ns)
     }
 
     /// Returns whether node faults may have made healthy backends fail a connection since `start_ns`, or a health check

@@ -46,6 +46,22 @@ impl World {
         }
     }
 
+    /// Stops waiting for a dead node, as the status advises. Only the worlds with restarts model outdated files, and
+    /// they need no such help.
+    pub(super) fn force_reload(&mut self, index: usize) {
+        let (file, origin) = (
+            &self.plan.machines[index],
+            Origin::Reload { file: self.file_stamp(index), force: true },
+        );
+        let is_any_dead = self.processes().count() < self.nodes.len();
+        if let Some(process) =
+            self.nodes[index].process.as_mut().filter(|_| is_any_dead && file.sizing.is_none())
+            && process.running(0).revision != file.revision
+        {
+            process.offer(file, None, origin);
+        }
+    }
+
     pub(super) fn offer_own_file(&mut self, index: usize) {
         let origin = Origin::Start(self.file_stamp(index));
         let process = self.nodes[index].process.iter_mut();
@@ -74,6 +90,9 @@ impl World {
             Action::Load(ticket, target) => {
                 // A follower keeps trying, whereas a failure of an offer would end the change.
                 let fails = matches!(target, Target::Peer(_)) && self.random.one_in(20);
+                if matches!(target, Target::Peer(_)) && !fails {
+                    self.coverage.count("changes", "a node followed the primary");
+                }
                 node.changes.loaded = Some(resolve(&target));
                 let outcome = if fails { Err("a file is missing".into()) } else { Ok(()) };
                 process.request(move |node, now_us| node.respond(now_us, ticket, outcome));

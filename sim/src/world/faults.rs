@@ -19,6 +19,7 @@ pub(super) enum Repair {
     Speed,
     Nics,
     Drain,
+    Fitness,
     Misconfig,
 }
 
@@ -116,6 +117,15 @@ impl World {
                 }
             }
             Fault::LoseDisk { voter, for_ns } => self.lose_disk(voter, for_ns),
+            Fault::FailDisk { voter, for_ns } => {
+                if let Registers::Raft(raft) = &mut self.registers {
+                    raft.fail_disk(voter, now_ns + for_ns);
+                }
+            }
+            Fault::Unfit { node, for_ns } => {
+                self.set_blocked(node, true);
+                self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Fitness));
+            }
             // This takes time, so the caller runs it.
             Fault::KillIfProtected => {}
             Fault::FenceDown { for_ns } => {
@@ -264,6 +274,7 @@ impl World {
         let Some(process) = &mut self.nodes[index].process else { return };
         match repair {
             Repair::Speed => process.loop_ns = self.plan.machines[index].loop_ns,
+            Repair::Fitness => self.set_blocked(index, false),
             Repair::Drain => self.set_drained(index, false),
             Repair::Nics => {
                 let nics = [&process.lan].into_iter().chain(&process.links);
@@ -286,9 +297,12 @@ impl World {
         self.network.lines().for_each(|(_, line)| line.reset());
         for index in 0..self.nodes.len() {
             self.nodes[index].repairs.clear();
-            for repair in [Repair::Misconfig, Repair::Speed, Repair::Nics, Repair::Drain] {
+            for repair in
+                [Repair::Misconfig, Repair::Speed, Repair::Nics, Repair::Drain, Repair::Fitness]
+            {
                 self.apply_repair(index, repair);
             }
+            self.force_reload(index);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Replaces machines, and checks the move of a pair to a witness and the promise of `status --check`.
 
+use controlplane::fitness::PathResults;
 use replication::Role;
 
 use super::record::Impact;
@@ -30,6 +31,16 @@ impl World {
             self.boot_after(voter, for_ns);
         } else {
             raft.stop_witness(self.now_ns + for_ns);
+        }
+    }
+
+    /// Sets the result of a node's path probes.
+    pub(super) fn set_blocked(&mut self, node: usize, is_blocked: bool) {
+        let results = PathResults { is_blocked, ..PathResults::default() };
+        // Other worlds keep their timing.
+        let is_planned = self.plan.machines[node].member.holder_timeout_us.is_some();
+        for process in self.nodes[node].process.iter().filter(|_| is_planned) {
+            process.request(move |node, _| node.note_paths(results));
         }
     }
 

@@ -69,6 +69,8 @@ impl FaultRecord {
             Fault::Slow { for_ns, .. }
             | Fault::Misconfig { for_ns, .. }
             | Fault::CutRegister { for_ns, .. }
+            | Fault::FailDisk { for_ns, .. }
+            | Fault::Unfit { for_ns, .. }
             | Fault::WitnessDown { for_ns }
             | Fault::FenceDown { for_ns }
             | Fault::ReduceMtu {
@@ -129,6 +131,11 @@ impl FaultRecord {
             }
             _ => matches!(impact, Impact::Blocked { .. } | Impact::Stall { .. }),
         })
+    }
+
+    /// Returns whether a node's line to the service LAN was impaired at some time in `during`.
+    pub fn has_lan_fault(&self, during: Range<u64>) -> bool {
+        self.has(&during, |impact| matches!(impact, Impact::Line((Station::Lan(_), _))))
     }
 
     /// Returns the time of the latest crash, if there was one.

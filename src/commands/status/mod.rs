@@ -41,8 +41,11 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     };
     let Some(seconds) = args.watch else {
         print(&output()?)?;
-        let passes = previous.is_some_and(|status| status.member.is_protected()) || !args.check;
-        return Ok(if passes { ExitCode::SUCCESS } else { ExitCode::from(PROBLEM) });
+        let unprotected = previous.filter(|status| args.check && !status.member.is_protected());
+        let Some(Status { member, .. }) = unprotected else { return Ok(ExitCode::SUCCESS) };
+        let reason = member.takeover_obstacle.unwrap_or("no backup is in sync".into());
+        eprintln!("holdfast: the connections are not protected: {reason}");
+        return Ok(ExitCode::from(PROBLEM));
     };
     let pause = Duration::try_from_secs_f64(seconds.max(0.1)).map_err(|_| {
         Failure::usage(format!("invalid --watch={seconds}: expected a number of seconds, e.g. 1"))

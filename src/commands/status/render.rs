@@ -5,7 +5,8 @@ use admin::{
     VotingStatus,
 };
 use controlplane::{
-    NodeState,
+    MemberStatus, NodeState,
+    fitness::Test,
     status::{Gate, LanState, PathStatus, PeerStatus},
 };
 
@@ -29,6 +30,9 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     line("in sync", in_sync(status));
     if let Some(obstacle) = &member.takeover_obstacle {
         line("", format!("A TAKEOVER COULD FAIL: {obstacle}"));
+    }
+    for (index, text) in fitness(member).enumerate() {
+        line(if index == 0 { "fitness" } else { "" }, text);
     }
     for (index, text) in reload::lines(member).into_iter().enumerate() {
         line(if index == 0 { "reload" } else { "" }, text);
@@ -150,6 +154,22 @@ fn path(path: &PathStatus) -> String {
 }
 
 /// Describes whether the peer can reach its neighbors on the service LAN.
+/// Describes the failed tests of all nodes, except for the one that is already shown as the obstacle to a takeover.
+fn fitness(member: &MemberStatus) -> impl Iterator<Item = String> {
+    let peers = member.peers.iter().map(|peer| (&peer.name, &peer.failed_tests));
+    let failures = [(&member.node, &member.failed_tests)].into_iter().chain(peers).flat_map(
+        |(node, names)| {
+            // The LAN has its own lines.
+            let tests = names
+                .iter()
+                .filter_map(|name| Test::from_name(name))
+                .filter(|test| *test != Test::Lan);
+            tests.map(move |test| format!("{node} {test}"))
+        },
+    );
+    failures.filter(|text| member.takeover_obstacle.as_ref() != Some(text))
+}
+
 fn lan(state: LanState) -> &'static str {
     match state {
         LanState::Untested => "",

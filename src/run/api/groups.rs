@@ -1,5 +1,7 @@
 //! Treats a node's groups as a unit in its status.
 
+use std::collections::BTreeSet;
+
 use controlplane::{MemberStatus, NodeState};
 
 pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
@@ -17,6 +19,9 @@ pub fn aggregate(members: &[MemberStatus]) -> MemberStatus {
         .find_map(|(group, member)| Some(format!("group {group}: {}", member.reason.as_ref()?)));
     node.pair_in_sync = all().all(|member| member.pair_in_sync || member.standby);
     node.takeover_obstacle = all().find_map(|member| member.takeover_obstacle.clone());
+    node.failed_tests = BTreeSet::from_iter(all().flat_map(|member| member.failed_tests.clone()))
+        .into_iter()
+        .collect();
     node.drained = all().all(|member| member.drained);
     node.standby = all().all(|member| member.standby);
     node.silent = all().any(|member| member.silent);

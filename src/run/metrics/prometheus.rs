@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use admin::{
     Bucket, Counters, Distribution, GroupStatus, LatencyReport, RegisterStatus, Status, TlsStatus,
 };
+use controlplane::fitness::Test;
 use controlplane::{NodeState, fields::FileState, status::PathStatus};
 
 use super::help::describe;
@@ -264,6 +265,16 @@ fn role_of(state: &NodeState) -> String {
 
 fn peers(status: &Status, metrics: &mut Metrics) {
     let member = &status.member;
+    let peers = member.peers.iter().map(|peer| (&peer.name, &peer.failed_tests));
+    for (node, failed) in peers.chain([(&member.node, &member.failed_tests)]) {
+        for test in Test::ALL.map(Test::name) {
+            let (labels, help) = (
+                [("node", node.as_str()), ("test", test)],
+                "Whether the node fails the fitness test.",
+            );
+            metrics.gauge("unfit", help, &labels, number(failed.iter().any(|name| name == test)));
+        }
+    }
     let files = member.peers.iter().map(|peer| (&peer.name, peer.file, peer.reload_failed));
     for (node, file, failed) in
         files.chain([(&member.node, member.file, member.reload_error.is_some())])

@@ -58,6 +58,7 @@ fn problem(peer: PeerState, voter: &quorum::thread::Status) -> Option<&'static s
     let joining = voter.peers.iter().filter(|(_, it)| *it == PeerState::Joining).count();
     Some(match peer {
         PeerState::Voting | PeerState::Unreachable => return None,
+        PeerState::FailedDisk => "it cannot write register.state; repair its disk",
         PeerState::OneWay => "it does not receive this node's messages; check its firewall",
         PeerState::Joining if !voter.raft_status.is_member => "this node does not vote yet",
         PeerState::Joining if 2 * joining > voter.peers.len() => {

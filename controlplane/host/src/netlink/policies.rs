@@ -5,13 +5,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use anyhow::Context;
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use netlink_packet_route::RouteNetlinkMessage as Message;
-use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::net::{self, RecvFlags, netlink::SocketAddrNetlink};
 
-use super::{HEADER_LEN, dump, open, receive_dump, send};
+use super::rules::{self, Rule};
+use super::{HEADER_LEN, open, receive_dump, send};
 
 const XFRMNLGRP_POLICY: u32 = 4;
 
@@ -24,23 +23,14 @@ pub fn ensure_plain_routing() -> anyhow::Result<()> {
         !has_ipsec_policies().context("cannot list the IPsec policies")?,
         "the host has IPsec policies, which it would bypass; `ip xfrm policy` lists them"
     );
-    let rules =
-        dump(Message::GetRule(RuleMessage::default())).context("cannot list the routing rules")?;
+    let rules = rules::list().context("cannot list the routing rules")?;
+    let may_match_marks =
+        |rule: &[u8]| Rule::parse(rule).is_none_or(|rule| rule.has_mark && !rule.is_own());
     anyhow::ensure!(
         !rules.iter().any(|rule| may_match_marks(rule)),
         "the host routes by firewall marks, which it would bypass; `ip rule` and `ip -6 rule` list the rules"
     );
     Ok(())
-}
-
-fn may_match_marks(rule: &[u8]) -> bool {
-    let is_mark = |attribute: &RuleAttribute| matches!(attribute, RuleAttribute::FwMark(_));
-    match NetlinkMessage::deserialize(rule).map(|message| message.payload) {
-        Ok(NetlinkPayload::InnerMessage(Message::NewRule(rule))) => {
-            rule.attributes.iter().any(is_mark)
-        }
-        _ => true,
-    }
 }
 
 fn has_ipsec_policies() -> io::Result<bool> {

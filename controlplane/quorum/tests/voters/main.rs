@@ -36,13 +36,15 @@ struct SimDisk {
     durable: Option<Vec<u8>>,
     /// Whether the machine crashes during the next write.
     crashes: bool,
+    /// Whether writes fail while the machine keeps running.
+    fails: bool,
     /// Whether writes report success without being stored, which no voter can tolerate.
     drops_writes: bool,
 }
 
 impl Disk for SimDisk {
     fn save(&mut self, data: &[u8]) -> io::Result<()> {
-        if self.crashes {
+        if self.crashes || self.fails {
             return Err(io::Error::other("the machine crashed"));
         }
         if !self.drops_writes {
@@ -145,7 +147,8 @@ impl World {
         let Some(voter) = &mut self.voters[index] else { return };
         let mut out = Vec::new();
         let mut send = |to: NodeName, bytes: &[u8]| out.push((to, bytes.to_vec()));
-        let survived = voter.process_ready(&mut self.disks[index], &mut send).is_ok();
+        let survived = voter.process_ready(&mut self.disks[index], &mut send).is_ok()
+            || !self.disks[index].crashes;
         if survived {
             for group in 0..3 {
                 let view = voter.view(group);
@@ -405,7 +408,31 @@ fn one_view_is_decided_per_epoch_despite_faults() {
     });
 }
 
-/// Verifies that the previous test can fail: a disk that loses writes allows two decisions for one epoch.
+#[test]
+fn idle_voter_reports_a_failed_disk_and_resumes_after_the_repair() {
+    for_seeds(30, |world| {
+        let broken = world.random.between(0, 2) as usize;
+        let health = |world: &World, index: usize| world.voters[index].as_ref().unwrap().health();
+        world.run_ms(2_000);
+        world.disks[broken].fails = true;
+        world.run_ms(6_000);
+        assert!(
+            health(world, broken).has_failed_disk
+                && (0..3).all(|index| !health(world, index).is_redundant)
+        );
+        // The proposal needs the broken voter.
+        let proposer = if broken == B { B } else { A };
+        world.crash((0..3).rfind(|index| ![broken, proposer].contains(index)).unwrap());
+        let view = world.propose(proposer).unwrap();
+        world.run_ms(2_000);
+        assert!(broken == proposer || !world.has_view(proposer, &view));
+        world.disks[broken].fails = false;
+        world.run_ms(3_000);
+        assert!(world.has_view(proposer, &view));
+    });
+}
+
+/// Verifies that `one_view_is_decided_per_epoch_despite_faults` can fail: a disk that loses writes allows two decisions for one epoch.
 #[test]
 fn disk_that_loses_writes_is_detected() {
     let decided_twice = |seed: &u64| {

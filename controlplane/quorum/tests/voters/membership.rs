@@ -28,12 +28,12 @@ impl World {
         for (survivor, lost) in [(A, B), (B, A)] {
             self.heal();
             self.run_ms(2_500);
-            assert!((0..3).all(|index| self.voter(index).is_redundant()));
+            assert!((0..3).all(|index| self.voter(index).health().is_redundant));
             self.crash(lost);
             let view = self.propose(survivor).unwrap();
             self.run_ms(1_200);
             assert!(self.has_view(WITNESS, &view));
-            assert!(!self.voter(survivor).is_redundant());
+            assert!(!self.voter(survivor).health().is_redundant);
         }
     }
 }
@@ -126,5 +126,5 @@ fn voter_of_another_register_is_not_admitted() {
     world.start(B);
     world.run_ms(3_000);
     assert_eq!(world.voter(A).peer_state(name(B)), PeerState::Foreign);
-    assert!(!world.voter(A).is_redundant());
+    assert!(!world.voter(A).health().is_redundant);
 }

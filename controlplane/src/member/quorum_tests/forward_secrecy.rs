@@ -45,7 +45,7 @@ fn secret(world: &World, side: usize, peer: usize) -> Option<LinkSecret> {
 }
 
 /// Returns a value that is equal for two secrets only if they yield the same log keys.
-fn fingerprint(secret: LinkSecret) -> [u8; 16] {
+pub(super) fn fingerprint(secret: LinkSecret) -> [u8; 16] {
     let (sender, receiver) = (Incarnation(1), Incarnation(2));
     let address = Address { channel: 0, epoch: Epoch(1), sender, receiver };
     let keys = cluster_key().with_secret(secret);

@@ -215,11 +215,13 @@ impl World {
         }
     }
 
-    fn decide(&mut self, side: usize) {
+    /// Exchanges proposals and views between a node and the external register.
+    pub fn decide(&mut self, side: usize) {
         let (Some(_), Some(channels)) = (&self.members[side], &mut self.channels[side]) else {
             return;
         };
         self.waiting[side].extend(channels.changes.try_recv());
+        channels.set_health(crate::register::Health::of_external(!self.register_cut[side]));
         if self.register_cut[side] {
             return;
         }

@@ -59,6 +59,8 @@ impl Node {
         let serves = matches!(self.directive.role, Role::Primary(_));
         Report {
             stalled_for_us: now_us - self.last_poll_us,
+            checks: contract::Outcomes::default(),
+            check_skew_us: 0,
             unconfirmed_since_us: [self.unconfirmed_since_us, None, None],
             session_open: self.directive.logs[0].is_some(),
             digest_mismatch: self.diverged.then_some(Mismatch {

@@ -32,6 +32,11 @@ pub struct PoolCheck {
 }
 
 impl PoolCheck {
+    /// Returns the time within which a node detects that a backend has failed or recovered.
+    pub(crate) fn detection_time_us(&self) -> u64 {
+        (u64::from(self.fall.max(self.rise)) + 1) * self.every_us + self.timeout_us
+    }
+
     /// Returns whether a state change resets connections: the backend's own if down, those to backups if up.
     pub(crate) fn resets_connections(&self, is_up: bool, is_backup: bool) -> bool {
         if is_up { self.resets_backups && !is_backup } else { self.resets }

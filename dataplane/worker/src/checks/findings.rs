@@ -10,6 +10,7 @@ use arrayvec::ArrayVec;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
+use replication::Outcomes;
 
 use super::config::{CheckKind, PoolCheck};
 use super::health::Health;
@@ -167,6 +168,15 @@ impl Findings {
             _ => None,
         };
         self.checks.iter().zip(self.backends.iter().map(move |backends| backends.iter().map(is_up)))
+    }
+
+    /// Summarizes the health of all backends, for comparison with the other nodes.
+    pub(crate) fn outcomes(&self) -> Outcomes {
+        let mut outcomes = Outcomes::default();
+        for (index, is_up) in self.pools().flat_map(|(_, backends)| backends).enumerate() {
+            is_up.into_iter().for_each(|is_up| outcomes.add(index, is_up));
+        }
+        outcomes
     }
 
     /// Returns whether a backend is known to be up, or has no check.

@@ -1,7 +1,7 @@
 //! The duties of the main worker (worker 0). In each iteration it passes the merged report of all workers to the
 //! control plane and publishes the resulting directive.
 
-use replication::{GateMode, Path, Report, Role, Transfer};
+use replication::{GateMode, Outcomes, Path, Report, Role, Transfer};
 
 use crate::control_plane::ControlPlane;
 use crate::io::lan_probe::LanProbe;
@@ -23,6 +23,7 @@ impl MainWorker {
         &mut self,
         now_us: u64,
         gap_us: u64,
+        (checks, check_skew_us): (Outcomes, u64),
         control_plane: &mut impl ControlPlane,
         replica: &mut Replica<N>,
         io: &mut Io<N>,
@@ -57,6 +58,8 @@ impl MainWorker {
             served_elsewhere_us: conflict
                 .as_ref()
                 .and_then(|conflict| conflict.served_elsewhere_us),
+            checks,
+            check_skew_us,
         };
         let Io { ports, counters, node, .. } = io;
         let directive =

@@ -62,9 +62,17 @@ impl<N: Nic> Group<N> {
         io: &mut Io<N>,
     ) {
         let (trusted, directive): (bool, Directive) = match control_plane {
-            Some(control_plane) => {
-                (true, self.main.poll(now_us, gap_us, control_plane, &mut self.replica, io))
-            }
+            Some(control_plane) => (
+                true,
+                self.main.poll(
+                    now_us,
+                    gap_us,
+                    self.monitor.summary,
+                    control_plane,
+                    &mut self.replica,
+                    io,
+                ),
+            ),
             None => {
                 let Some((published_us, directive)) = self.replica.mailbox.read() else { return };
                 self.replica.mailbox.read_secrets(&mut self.replica.log.secrets);

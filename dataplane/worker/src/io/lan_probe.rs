@@ -5,25 +5,28 @@
 
 use arrayvec::ArrayVec;
 use engine::addr::Addr;
-use replication::LanResponses;
+use replication::{ArpBudget, LanResponses};
 
 use super::port::MAX_PROBE_TARGETS;
 
-/// Probe interval during the first `FAST_PERIOD_US` without a reply.
+/// The interval after an unanswered probe, as far as the [`ArpBudget`] allows.
 const FAST_INTERVAL_US: u64 = 10_000;
-const FAST_PERIOD_US: u64 = 1_000_000;
-/// Probe interval while replies arrive, and after `FAST_PERIOD_US` without one, since probing may last for days.
-const SLOW_INTERVAL_US: u64 = 100_000;
+/// The interval while replies arrive. It leaves enough of the budget for two rounds after a lost reply.
+const SLOW_INTERVAL_US: u64 = 250_000;
+/// The neighbors take turns, so that three rounds fit the budget.
+const TARGETS_PER_ROUND: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct LanProbe {
-    /// The targets of the most recent probe.
+    /// The neighbors whose reply counts.
     targets: ArrayVec<Addr, MAX_PROBE_TARGETS>,
     probed_us: u64,
     next_us: u64,
     /// The neighbor that replied most recently.
     last_responder: Option<Addr>,
     unanswered_since_us: Option<u64>,
+    rounds: usize,
+    budget: ArpBudget,
 }
 
 impl LanProbe {
@@ -40,8 +43,10 @@ impl LanProbe {
         self.probed_us = now_us;
         let since_us = self.unanswered_since_us.unwrap_or(now_us);
         self.unanswered_since_us = (!self.targets.is_empty()).then_some(since_us);
-        let fast = now_us.saturating_sub(since_us) < FAST_PERIOD_US;
-        self.next_us = now_us + if fast { FAST_INTERVAL_US } else { SLOW_INTERVAL_US };
+        self.rounds += 1;
+        self.budget.record(now_us, self.targets().count());
+        let available_us = self.budget.available_us(neighbors.len().min(TARGETS_PER_ROUND));
+        self.next_us = available_us.max(now_us + FAST_INTERVAL_US);
         proven.is_some()
     }
 
@@ -50,13 +55,18 @@ impl LanProbe {
         if self.targets.contains(&responder) {
             self.last_responder = Some(responder);
             self.unanswered_since_us = None;
-            self.next_us = self.probed_us + SLOW_INTERVAL_US;
+            self.next_us = self.budget.available_us(1).max(self.probed_us + SLOW_INTERVAL_US);
         }
     }
 
     /// Returns the targets of the most recent probe.
-    pub fn targets(&self) -> &[Addr] {
-        &self.targets
+    pub fn targets(&self) -> impl Iterator<Item = Addr> {
+        let turns = self.targets.len().div_ceil(TARGETS_PER_ROUND).max(1);
+        self.targets
+            .iter()
+            .copied()
+            .skip((self.rounds - 1) % turns * TARGETS_PER_ROUND)
+            .take(TARGETS_PER_ROUND)
     }
 
     pub fn report(&self) -> LanResponses {
@@ -84,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_probes_start_fast_then_slow_down() {
+    fn unanswered_probes_start_fast_and_stay_within_the_budget() {
         let mut probe = LanProbe::default();
         let times: Vec<u64> = (0..110)
             .map(|_| {
@@ -95,7 +105,7 @@ mod tests {
             })
             .collect();
         assert_eq!(times[..3], [0, 10_000, 20_000]);
-        assert_eq!(times[108] - times[107], 100_000);
+        assert!(times.windows(7).all(|rounds| rounds[6] - rounds[0] >= 1_000_000));
         let unanswered_since_us = Some(0);
         let expected = LanResponses { neighbors: 2, responded: false, unanswered_since_us };
         assert_eq!(probe.report(), expected);
@@ -106,7 +116,7 @@ mod tests {
         let mut probe = LanProbe::default();
         probe.start_round(7_000, &both());
         probe.record_reply(CLIENT);
-        assert_eq!(probe.next_deadline_us(), 107_000);
+        assert_eq!(probe.next_deadline_us(), 257_000);
         assert_eq!(probe.report().unanswered_since_us, None);
         assert!(probe.start_round(107_000, &both()));
         assert_eq!(probe.targets[..], [CLIENT]);

@@ -164,7 +164,7 @@ impl<N: Nic> Io<N> {
         let lan = &mut self.ports.lan;
         let unicast = probe.start_round(now_us, &lan.probe_targets(now_us));
         for neighbor in probe.targets() {
-            lan.solicit(*neighbor, unicast, &mut self.counters);
+            lan.solicit(neighbor, unicast, &mut self.counters);
         }
     }
 

@@ -14,9 +14,9 @@ use engine::addr::{Addr, Flow};
 use engine::wire::Checksums;
 use engine::wire::ethernet;
 use engine::wire::segment::Segment;
-use replication::Path;
+use replication::{Outcomes, Path};
 
-use crate::checks::{Finding, Findings, Prober};
+use crate::checks::{Finding, Findings, PoolCheck, Prober};
 use crate::config::WorkerConfig;
 use crate::events::Event;
 use crate::io::{Io, MAIN_WORKER};
@@ -38,6 +38,8 @@ pub(crate) struct Monitor<F> {
     next_sync_us: u64,
     /// A state transfer to this node has been in progress since the shards were last compared with the results.
     was_joining: bool,
+    /// The values for [`Report::checks`](replication::Report::checks) and the field after it.
+    pub summary: (Outcomes, u64),
 }
 
 struct Checker<F> {
@@ -60,7 +62,9 @@ impl<F: Frame> Monitor<F> {
             received: ArrayVec::new(),
         };
         let checker = (runs_checks && !findings.checks.is_empty()).then(checker);
-        Monitor { findings, runs_checks, checker, next_sync_us: 0, was_joining: false }
+        let skew_us = findings.checks.iter().map(PoolCheck::detection_time_us).max().unwrap_or(0);
+        let summary = (Outcomes::default(), skew_us);
+        Monitor { findings, runs_checks, checker, next_sync_us: 0, was_joining: false, summary }
     }
 
     /// Switches to a new configuration, keeping the results for the backends that remain.
@@ -139,7 +143,7 @@ impl<F: Frame> Monitor<F> {
         if !replica.switch_when_checked(now_us, false) || now_us < self.next_sync_us {
             return;
         }
-        let Monitor { findings, checker, next_sync_us, was_joining, .. } = self;
+        let Monitor { findings, checker, next_sync_us, was_joining, summary, .. } = self;
         let Shards { slots, known, .. } = &replica.shards;
         // Skip a shard that has not applied the current configuration yet, since its pool indices may differ.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
@@ -178,6 +182,10 @@ impl<F: Frame> Monitor<F> {
         *next_sync_us = if all_applied { now_us + SYNC_INTERVAL_US } else { now_us };
         if let Some(Checker { watch, .. }) = checker {
             watch.poll(now_us, findings, replica, io);
+            // The indices of an upcoming configuration would mean nothing to the peers.
+            summary.0 = replica
+                .upcoming_checks()
+                .map_or_else(|| findings.outcomes(), |_| Outcomes::default());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use engine::shard::{ServerChange, ServerOrder};
 
-use crate::checks::{Fault, Findings, PoolCheck};
+use crate::checks::{Fault, Findings};
 use crate::events::Event;
 use crate::io::Io;
 use crate::nic::Nic;
@@ -41,11 +41,6 @@ pub(super) fn report<N: Nic>(
     );
 }
 
-/// Returns the time within which the primary also detects a failed backend.
-fn detection_time_us(check: &PoolCheck) -> u64 {
-    u64::from(check.fall + 1) * check.every_us + check.timeout_us
-}
-
 impl Watch {
     pub fn new(pools: usize) -> Watch {
         Watch { pools: vec![Pool::default(); pools].into() }
@@ -72,7 +67,7 @@ impl Watch {
                 continue;
             }
             let since_us = *watched.unreachable_since_us.get_or_insert(now_us);
-            if !watched.is_reported && now_us - since_us >= detection_time_us(check) {
+            if !watched.is_reported && now_us - since_us >= check.detection_time_us() {
                 watched.is_reported = true;
                 io.events.emit(now_us, Event::BackendsUnreachable { pool });
             }

@@ -131,7 +131,11 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
         assert_eq!(node.lan(), None);
         node.manual.set(PROBING);
         let since_us = node.now_us + 1_000;
-        assert_eq!(count_probes(&node.run_ms(100)), 10);
+        assert_eq!(
+            count_probes(&node.run_ms(100)),
+            6,
+            "two neighbors use up the budget in six rounds"
+        );
         let report = node.lan().unwrap();
         assert_eq!((report.responded, report.unanswered_since_us), (false, Some(since_us)));
         assert_eq!(report.neighbors, 2, "the peer should be probed as well");
@@ -154,11 +158,11 @@ fn probe_reply_proves_lan_works_over_ipv4_and_ipv6() {
             }
             probes.extend(now);
         }
-        assert!((9..=11).contains(&probes.len()), "{probes:?}");
+        assert!((2..=5).contains(&probes.len()), "{probes:?}");
         assert!(probes.iter().all(|probes| *probes == (gateway, TEST_HOST_MAC)), "{probes:?}");
         // When that neighbor stops replying, all neighbors are probed again at the higher rate.
         while node.run_ms(1).is_empty() {}
-        assert!(count_probes(&node.run_ms(100)) >= 9 && node.awaits_reply());
+        assert!(count_probes(&node.run_ms(100)) >= 3 && node.awaits_reply());
         node.manual.set(NORMAL);
         node.run_ms(1);
         assert_eq!(node.run_ms(1_000), []);

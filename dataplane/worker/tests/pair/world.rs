@@ -504,9 +504,16 @@ impl World {
         member.command(self.clock_us(node), RoleCommand::Switchover { to: None }).unwrap();
     }
 
-    /// Passes `offer` to the members of a pair. Returns as soon as node 0 has adopted it.
+    /// Passes `offer` to the members of a pair. If it is a change, returns as soon as node 0 has adopted it.
     pub fn reload(&mut self, offer: &Offer) {
-        self.manifest = offer.config.clone();
+        if std::mem::replace(&mut self.manifest, offer.config.clone()) == offer.config {
+            return self.offer_to_pair(offer).run_for(100);
+        }
+        let member = self.offer_to_pair(offer).nodes[0].member.clone().unwrap();
+        self.run(100_000, |_| member.lock().unwrap().directive(0).settings == offer.number());
+    }
+
+    fn offer_to_pair(&mut self, offer: &Offer) -> &mut World {
         for node in 0..2 {
             let member = self.nodes[node].member.as_ref().unwrap();
             let origin = Origin::Reload {
@@ -515,8 +522,7 @@ impl World {
             };
             member.lock().unwrap().offer(self.clock_us(node), offer.clone(), origin);
         }
-        let member = self.nodes[0].member.clone().unwrap();
-        self.run(100_000, |_| member.lock().unwrap().directive(0).settings == offer.number());
+        self
     }
 
     pub fn pause(&mut self, node: usize, time_us: u64) {

@@ -72,7 +72,9 @@ impl Model {
     pub fn poll(&mut self, now_ns: u64) {
         for node in 0..self.nodes.len() {
             let is_connected = self.cut_until_ns[node] <= now_ns;
-            self.nodes[node].1.iter().for_each(|channels| channels.set_redundant(is_connected));
+            self.nodes[node].1.iter().for_each(|channels| {
+                channels.set_health(controlplane::register::Health::of_external(is_connected))
+            });
             while let Some(change) = self.nodes[node].1.as_mut().and_then(next_change) {
                 self.send(now_ns, node, Message::Change(change));
             }

@@ -17,11 +17,17 @@ const IDLE_TICK_NS: u64 = 160 * MS;
 
 /// An in-memory disk whose writes complete instantly.
 #[derive(Debug, Default)]
-struct MemoryDisk(Option<Vec<u8>>);
+struct MemoryDisk {
+    saved: Option<Vec<u8>>,
+    fails: bool,
+}
 
 impl Disk for MemoryDisk {
     fn save(&mut self, memory: &[u8]) -> io::Result<()> {
-        self.0 = Some(memory.to_vec());
+        if self.fails {
+            return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+        }
+        self.saved = Some(memory.to_vec());
         Ok(())
     }
 }
@@ -40,6 +46,7 @@ struct Machine {
     channels: Vec<QuorumChannels>,
     frozen_until_ns: u64,
     cut_until_ns: u64,
+    disk_fails_until_ns: u64,
 }
 
 /// All voters, and the messages between them.
@@ -80,6 +87,7 @@ impl Raft {
             channels: Vec::new(),
             frozen_until_ns: 0,
             cut_until_ns: 0,
+            disk_fails_until_ns: 0,
         };
         Raft {
             machines: names.map(machine).collect(),
@@ -103,16 +111,16 @@ impl Raft {
         let machine = &mut self.machines[index];
         let voters = Voters::new("sim", me, others, witness);
         if std::mem::take(&mut machine.is_legacy) {
-            machine.disk.0 = Some(voters.legacy_state());
+            machine.disk.saved = Some(voters.legacy_state());
         }
-        if machine.disk.0.is_none() {
+        if machine.disk.saved.is_none() {
             // The real channels reject datagrams for an earlier incarnation, on which a blank voter relies.
             self.in_flight.retain(|_, (_, to, _)| *to != index);
         }
         self.starts += 1;
-        let voter = Voter::new(voters, machine.disk.0.as_deref(), self.starts);
+        let voter = Voter::new(voters, machine.disk.saved.as_deref(), self.starts);
         let voter = voter.expect("a voter should be able to read its saved state");
-        machine.disk.0.get_or_insert_with(|| voter.encode_state());
+        machine.disk.saved.get_or_insert_with(|| voter.encode_state());
         let groups = 0..if index < self.nodes { self.decided.len() as u8 } else { 0 };
         let (registers, channels): (Vec<_>, _) = groups.map(|group| voter.register(group)).unzip();
         (machine.voter, machine.channels, machine.frozen_until_ns) = (Some(voter), channels, 0);
@@ -129,7 +137,7 @@ impl Raft {
         let remaining = members - usize::from(self.machines[index].is_member);
         let can_erase = remaining > self.machines.len() / 2;
         if can_erase {
-            (self.machines[index].disk.0, self.machines[index].is_member) = (None, false);
+            (self.machines[index].disk.saved, self.machines[index].is_member) = (None, false);
         }
         can_erase
     }
@@ -153,9 +161,15 @@ impl Raft {
         machine.cut_until_ns = machine.cut_until_ns.max(until_ns);
     }
 
+    pub fn fail_disk(&mut self, voter: usize, until_ns: u64) {
+        self.machines[voter].disk_fails_until_ns = until_ns;
+    }
+
     pub fn recover(&mut self) {
         self.witness_ns = 0;
-        self.machines.iter_mut().for_each(|machine| machine.cut_until_ns = 0);
+        self.machines
+            .iter_mut()
+            .for_each(|machine| (machine.cut_until_ns, machine.disk_fails_until_ns) = (0, 0));
     }
 
     /// Returns whether a majority of voters would remain after one more node crash. The witness always restarts.
@@ -232,9 +246,10 @@ impl Raft {
         let machine = &mut self.machines[index];
         let Some(voter) = &mut machine.voter else { return };
         let mut out = Vec::new();
+        machine.disk.fails = machine.disk_fails_until_ns > now_ns;
         let acted =
             voter.process_ready(&mut machine.disk, &mut |to, bytes| out.push((to, bytes.to_vec())));
-        acted.expect("the in-memory disk should never fail");
+        assert!(acted.is_ok() || machine.disk.fails, "{acted:?}");
         for (group, decided) in (0..).zip(&mut self.decided) {
             let view = voter.view(group);
             assert!(

@@ -1,0 +1,154 @@
+//! Acts on the nodes' [fitness](crate::fitness): an unfit primary switches over to a backup that is less impaired.
+//!
+//! The switchover is an ordinary one, so both nodes stay in sync and nothing is lost. Between equally impaired nodes,
+//! nothing moves. An unfit backup still takes over from a dead primary, unless a better one does so first.
+
+use contract::{PeerIndex, Report};
+
+use crate::events::Event;
+use crate::fitness::{Evidence, Faults, Impairment, PathResults, Test};
+use crate::node_state::NodeState;
+use crate::register::Register;
+use crate::status::{LanState, SwitchoverBy};
+
+use super::{Member, Partner, Serving};
+
+/// The delay after the first switchover attempt. It doubles with each further attempt, up to `MAX_BACKOFF_US`.
+const INITIAL_BACKOFF_US: u64 = 1_000_000;
+const MAX_BACKOFF_US: u64 = 60_000_000;
+/// Time after a switchover during which the new primary keeps the service, even if it is unfit.
+const HOLD_DOWN_US: u64 = 10_000_000;
+/// Each switchover for a partial impairment doubles the hold-down for the next one, until this time passes without any.
+/// An impairment that follows the role, such as overload, would otherwise make the roles flap.
+const MEMORY_US: u64 = 3_600_000_000;
+/// How long a backup must have been fitter. A change on all hosts is found at a different time on each.
+const LEAD_US: u64 = 1_500_000;
+/// For how many detection timeouts an unfit backup lets a better one take over.
+const DEFERRAL_TIMEOUTS: u64 = 2;
+
+/// Limits the rate of the switchovers that unfitness causes.
+#[derive(Debug, Default)]
+pub(super) struct Damping {
+    not_before_us: u64,
+    /// Since when a backup has been fitter than this primary.
+    behind_since_us: Option<u64>,
+    /// The attempts since the node was last fit.
+    attempts: u32,
+    /// The number of recent switchovers for a partial impairment, and the time of the last one.
+    partial: (u32, u64),
+}
+
+impl Damping {
+    /// Starts the hold-down period after a switchover to this node.
+    pub fn start_hold_down(&mut self, now_us: u64) {
+        (self.not_before_us, self.behind_since_us) = (now_us + HOLD_DOWN_US, None);
+    }
+
+    fn try_attempt(&mut self, now_us: u64, impairment: Impairment) -> bool {
+        let (count, last_us) = self.partial;
+        let count = if now_us > last_us + MEMORY_US { 0 } else { count };
+        let is_partial = impairment == Impairment::Partial;
+        let is_recent = count > 0 && now_us < last_us + (HOLD_DOWN_US << count.min(8));
+        if now_us < self.not_before_us || is_partial && is_recent {
+            return false;
+        }
+        if is_partial {
+            self.partial = (count + 1, now_us);
+        }
+        self.not_before_us =
+            now_us + MAX_BACKOFF_US.min(INITIAL_BACKOFF_US << self.attempts.min(16));
+        self.attempts += 1;
+        true
+    }
+}
+
+impl<R: Register> Member<R> {
+    pub fn note_paths(&mut self, results: PathResults) {
+        self.dirty |= std::mem::replace(&mut self.fitness.paths, results) != results;
+    }
+
+    pub(super) fn assess_fitness(&mut self, now_us: u64, report: &Report) {
+        let evidence = Evidence {
+            has_lost_lan: self.lan.state == LanState::Silent || self.isolation.is_cut_off(),
+            has_failed_disk: self.register.health().has_failed_disk,
+            checks: report.checks,
+            check_skew_us: report.check_skew_us,
+        };
+        let (before, own) = (self.fitness.own.faults, self.peers.identity().config.digest());
+        let comparable =
+            self.peers.reachable(now_us).filter(|(_, beat)| beat.config_digest == *own);
+        self.fitness.assess(
+            now_us,
+            evidence,
+            comparable.filter_map(|(_, beat)| Some(beat.fields?.fitness)),
+        );
+        let faults = self.fitness.own.faults;
+        if faults.impairment() == Impairment::None {
+            self.damping.attempts = 0;
+        }
+        // The LAN has its own events.
+        let [before, faults] = [before, faults].map(|faults| faults.with(Test::Lan, false));
+        for test in faults.iter().filter(|test| !before.has(*test)) {
+            self.events.push(now_us, Event::Unfit { test });
+        }
+        if faults == Faults::default() && before != faults {
+            self.events.push(now_us, Event::Fit);
+        }
+    }
+
+    /// Starts a switchover if this primary is impaired, and a backup is less so. Returns whether it started one.
+    pub(super) fn try_fitness_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
+        let since_us = self.damping.behind_since_us.take().unwrap_or(now_us);
+        let has_lost_lan = self.lan.is_proven_lost(&self.last_poll.report);
+        let faults = self.fitness.own.faults.with(Test::Lan, has_lost_lan);
+        let impairment = faults.impairment();
+        if impairment == Impairment::None || !self.config.lan_watch || self.quarantine.is_some() {
+            return false;
+        }
+        let is_better = |backup: &Partner| {
+            let peer = &self.peers[backup.index];
+            let is_eligible = peer
+                .heartbeat()
+                .is_some_and(|beat| beat.state == NodeState::Backup && !beat.silent);
+            let (link_up, lan_up) = self.peers.two_way_paths(backup.index, now_us);
+            let lan_works = lan_up && !has_lost_lan || self.peer_lan_works(backup.index);
+            is_eligible && link_up && lan_works && peer.faults().impairment() < impairment
+        };
+        let candidates = serving.backups.iter().filter(is_better);
+        let best = candidates.min_by_key(|backup| self.peers[backup.index].faults().impairment());
+        self.damping.behind_since_us = best.map(|_| since_us);
+        let is_certain = has_lost_lan || now_us >= since_us + LEAD_US;
+        let Some(partner) =
+            best.filter(|_| is_certain && self.damping.try_attempt(now_us, impairment))
+        else {
+            return false;
+        };
+        let to = partner.id.name;
+        self.events.push(
+            now_us,
+            match has_lost_lan {
+                true => Event::LanSwitchover { to },
+                false => Event::UnfitSwitchover { to },
+            },
+        );
+        self.start_switchover(now_us, serving, partner, SwitchoverBy::Log);
+        true
+    }
+
+    /// Returns whether this backup should let a less impaired one take over first. Applies only with a binding register.
+    pub(super) fn defers_takeover(&self, now_us: u64, primary: Partner) -> bool {
+        let silent_us =
+            now_us.saturating_sub(self.peers[primary.index].last_seen_us().unwrap_or(0));
+        let is_better = |index: PeerIndex| {
+            let peer = &self.peers[index];
+            index != primary.index
+                && peer.heartbeat().is_some_and(|beat| beat.state == NodeState::Backup)
+                && peer.id().is_some_and(|id| self.register.view().has(id))
+                && peer.is_link_up(now_us)
+                && peer.faults().impairment() < self.fitness.own.faults.impairment()
+        };
+        self.register.is_binding()
+            && silent_us <= DEFERRAL_TIMEOUTS * self.config.detection_ceiling_us
+            && self.peers.indices().any(is_better)
+    }
+}
