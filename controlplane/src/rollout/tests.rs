@@ -208,6 +208,18 @@ fn successor_that_reverts_its_file_follows_the_primary() {
 }
 
 #[test]
+fn nodes_that_run_each_others_offers_do_not_switch_over() {
+    let mut pair = World::pair(Some(running(0, 1, "old\n")), None);
+    pair.run_ms(3_100);
+    pair.start_as(1, running(1, 2, "new\n"));
+    pair.reload(1, Offer { needs_switchover: true, ..offer("old\n") });
+    pair.run_ms(20);
+    pair.reload(0, Offer { needs_switchover: true, ..offer("new\n") });
+    pair.run_ms(20);
+    assert_eq!(action(&mut pair, 0), None);
+}
+
+#[test]
 fn restart_waits_until_the_operator_has_ended_a_drain() {
     let mut pair = World::pair(Some(running(0, 1, "old\n")), None);
     pair.run_ms(3_100);
