@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use super::World;
+use crate::node::Process;
 use crate::plan::Register;
 use crate::time::{MS, US};
 
@@ -29,6 +30,7 @@ pub enum Excuse {
     ShortFreeze,
     Quarantined,
     NoDispatcher,
+    GivenUp,
 }
 
 impl Excuse {
@@ -46,6 +48,7 @@ impl Excuse {
             Excuse::ShortFreeze => "one node of a pair froze briefly, then the other crashed",
             Excuse::Quarantined => "a stalled node of a pair lost its peer",
             Excuse::NoDispatcher => "the group that owns the shared VIP was lost",
+            Excuse::GivenUp => "the only holder was absent for most of the holder timeout",
         }
     }
 }
@@ -110,6 +113,16 @@ impl World {
             Some(_) if self.nodes[peer].process.is_none() => Some(Excuse::ShortFreeze),
             _ => self.is_silenced(node, peer, stale_ns).then_some(Excuse::Partition),
         }
+    }
+
+    /// Returns the excuse, if any, for `node` starting without the state that `holder` has.
+    pub(super) fn excuse_holder_timeout(&self, node: usize, holder: &Process) -> Option<Excuse> {
+        let timeout_ns = self.plan.machines[node].member.holder_timeout_us? * US;
+        let mut stalls = self.record.stalls(holder.incarnation);
+        let is_absent =
+            stalls.any(|stall| stall.start + timeout_ns / 2 < self.now_ns.min(stall.end));
+        (is_absent && self.now_ns > self.nodes[node].started_ns + timeout_ns)
+            .then_some(Excuse::GivenUp)
     }
 
     /// Returns the excuse, if any, for `node` holding the state but never serving: it stalled, it cannot know what it

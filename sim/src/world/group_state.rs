@@ -4,7 +4,8 @@
 //! - no node holds the state anymore;
 //! - a node of a pair opens its gate while its peer can still take over;
 //! - a node serves alone with stale state or without any state;
-//! - two primaries coexist for longer than they need to detect each other.
+//! - two primaries coexist for longer than they need to detect each other;
+//! - a holder serves again after the register has given up on it.
 //!
 //! Only injected faults grant an excuse. The nodes' views must also match a documented case, so a view can make a
 //! world fail, but cannot justify a loss.
@@ -12,7 +13,7 @@
 //! Once a group has an excuse, its connections are no longer checked. Other groups are unaffected.
 
 use controlplane::View;
-use replication::{GateMode, Role, majority_of};
+use replication::{GateMode, Incarnation, Role, majority_of};
 use worker::Split;
 
 use super::excuse::Excuse;
@@ -63,6 +64,8 @@ pub(super) struct GroupState {
     /// Whether a new register has decided its first view.
     pub has_moved: bool,
     overlap_since_ns: Option<u64>,
+    /// The holder that was left behind by the holder timeout.
+    given_up: Option<Incarnation>,
 }
 
 impl GroupState {
@@ -92,15 +95,35 @@ impl World {
 
     /// Records the latest view of a binding register.
     pub(super) fn record_decided_view(&mut self, group: usize) {
-        if let Some(view) =
-            self.registers.decided(group).filter(|it| it.epoch > self.groups[group].view.epoch)
-        {
-            self.groups[group].view.clone_from(view);
+        let known = &self.groups[group].view;
+        let Some(view) = self.registers.decided(group).filter(|it| it.epoch > known.epoch).cloned()
+        else {
+            return;
+        };
+        let starter = view.primary.filter(|primary| !known.in_sync.contains(primary));
+        let given_up =
+            starter.zip(self.holders(group).next()).and_then(|(starter, (_, holder))| {
+                let excuse =
+                    self.excuse_holder_timeout(self.node_of(starter.incarnation), holder)?;
+                Some((excuse, holder.incarnation))
+            });
+        if let Some((excuse, holder)) = given_up {
+            self.groups[group].given_up = Some(holder);
+            self.mark_lost(group, excuse);
         }
+        self.groups[group].view = view;
     }
 
     /// Checks the changes that a node made in its last iteration.
     pub(super) fn check_node(&mut self, group: usize, node: usize) -> CheckResult {
+        // A node that thaws finishes its iteration before it can notice the pause.
+        if self.nodes[node].process.as_ref().is_some_and(|process| {
+            self.groups[group].given_up == Some(process.incarnation)
+                && process.serves(group)
+                && self.now_ns > process.frozen_until_ns + MS
+        }) {
+            return Err(format!("node {node} serves connections that were given up"));
+        }
         let Some(process) = self.nodes[node].process.as_ref().filter(|_| !self.is_lost(group))
         else {
             return Ok(());

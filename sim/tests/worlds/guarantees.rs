@@ -60,7 +60,8 @@ fn run(mut plan: Plan, faults: &Faults) -> Vec<Option<Excuse>> {
         host.jobs = vec![JobPlan::new(0, Work::Echo { bytes: 10_000 }, habits.clone())];
         host.msl_us = Some(100_000);
     }
-    let mut plan = Plan { faults: Vec::new(), faults_end_ns: 3 * S, may_lose_state: true, ..plan };
+    let faults_end_ns = plan.faults_end_ns.max(3 * S);
+    let mut plan = Plan { faults: Vec::new(), faults_end_ns, may_lose_state: true, ..plan };
     plan.add_faults(faults.iter().map(|(at_ms, fault)| (at_ms * MS, fault.clone())));
     let register = plan.register;
     let report = World::new(plan, false).run();
@@ -152,6 +153,35 @@ fn host_mode_with_a_partition_that_probes_do_not_detect() {
 #[test]
 fn crash_of_both_nodes() {
     assert_eq!(outcomes(&vec![(500, crash(0)), (900, crash(1))]), [Some(Excuse::AllKilled); 4]);
+}
+
+/// Node 1 restarts, and only the register connects it with node 0. That node freezes for `frozen_ms`, and
+/// cannot reach the register for a while after it thaws.
+fn absent_holder(register: Register, at_ms: u64, frozen_ms: u64) -> Option<Excuse> {
+    let mut plan = Plan { faults_end_ns: 14 * S, ..pair(register, [1, 1]) };
+    plan.machines.iter_mut().for_each(|node| node.member.holder_timeout_us = Some(6_000_000));
+    let for_ns = plan.faults_end_ns;
+    let lose =
+        |direction| Fault::Loss { line: (Station::Lan(0), direction), permille: 1000, for_ns };
+    let block = |node| Fault::BlockPeer { node, peer: 1 - node, for_ns };
+    let partition = [lose(Direction::In), lose(Direction::Out), block(0), block(1)];
+    let mut faults = vec![(100, crash(1)), (500, Fault::Restart { node: 1 })];
+    faults.extend(partition.map(|fault| (500, fault)));
+    let cut_off = Fault::CutRegister { node: 0, for_ns: (frozen_ms + 100) * MS };
+    faults.extend([(at_ms, freeze(0, frozen_ms)), (at_ms, cut_off)]);
+    run(plan, &faults)[0]
+}
+
+#[test]
+fn absence_of_the_only_holder() {
+    for register in [ETCD, RAFT] {
+        assert_eq!(absent_holder(register, 2000, 1000), SURVIVES);
+        assert_eq!(absent_holder(register, 2000, 8000), Some(Excuse::GivenUp));
+    }
+    // A shorter freeze suffices if it begins just before a renewal.
+    for at_ms in (3000..5000).step_by(400) {
+        absent_holder(ETCD, at_ms, 4900);
+    }
 }
 
 #[test]
