@@ -4,16 +4,20 @@
 //! A client can keep such a thread busy, so the thread must not inherit the priority of the poll loops.
 
 use std::thread::Builder;
+use std::time::Instant;
 
 use anyhow::Context;
-use handshake::StepRunner;
+use engine::tls::HandshakeRequest;
+use handshake::{RefusedCertificate, StepRunner};
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
-use tracing::warn;
+use tracing::{info, warn};
 use worker::Waker;
 
 /// The difference in nice values at which a thread gets a quarter of a core that it shares with a busy worker.
 const NICE_STEP: i32 = 5;
+/// Clients must not be able to fill the disk. The counters still include every refusal.
+const LOGGED_REFUSALS_PER_SECOND: u32 = 10;
 
 #[derive(Debug, PartialEq, Eq)]
 struct Placement {
@@ -57,10 +61,27 @@ pub fn start(
             if let Err(error) = placement.apply() {
                 warn!(worker = index, "TLS handshakes may delay the poll loop: {error:#}");
             }
-            runner.run(|| waker.wake());
+            runner.run(|| waker.wake(), refusal_log());
         })?;
     }
     Ok(())
+}
+
+fn refusal_log() -> impl FnMut(&HandshakeRequest, RefusedCertificate) {
+    let (mut since, mut count) = (Instant::now(), 0);
+    move |request, RefusedCertificate { subject, issuer, cause }| {
+        if since.elapsed().as_secs() > 0 {
+            (since, count) = (Instant::now(), 0);
+        }
+        count += 1;
+        if count <= LOGGED_REFUSALS_PER_SECOND {
+            let (client, service) = (request.client.map(tracing::field::display), &request.service);
+            info!(
+                event = "client_certificate_refused",
+                client, service, subject, issuer, cause, "client certificate refused"
+            );
+        }
+    }
 }
 
 #[cfg(test)]

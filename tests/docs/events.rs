@@ -14,7 +14,7 @@ backend_address: A backend's DNS name gained, changed or lost its address.
 backend_down: Action: See `holdfast backends` for the cause. The backend must accept connections from the nodes' own \
     addresses.
 backend_unnamed: A backend's DNS name did not resolve to a usable address, so the previous address, if any, is kept. \
-    Action: Check the name and `/etc/resolv.conf`.
+    Action: Check the name, `/etc/hosts` and `/etc/resolv.conf`.
 backends_left_out: A DNS name has more addresses than the backend's `servers` setting. Action: Raise `servers`.
 backend_stale: Action: [Resynchronize it](backend-failover.md#stale-backends).
 backends_unreachable: Action: Check that this node can reach the backends and that they accept connections from it.
@@ -22,6 +22,7 @@ claim_called_off: The `node.claim` command was canceled by a role change.
 claim_done: The `node.claim` command succeeded.
 claim_failed: The `node.claim` command failed, and will be retried. Action: Run it manually, because clients may be \
     unable to reach the VIPs.
+client_certificate_refused: A client's certificate was refused. Each worker logs up to ten of these per second.
 connection_ended: A connection ended. See the [connection log](load-balancing.md#connection-log).
 digest_mismatch: Action: See `diverged`.
 fence_began: The fence command started. Action: See `fencing`.

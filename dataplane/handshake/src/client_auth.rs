@@ -8,9 +8,9 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::ClientTrust;
 use crate::context::{self, input, invalid_input};
 use crate::recording::Kind;
+use crate::{ClientTrust, certificate};
 
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
@@ -18,8 +18,38 @@ pub(crate) struct ClientVerifier {
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-fn verify_once<T>(verify: impl FnOnce() -> Result<T, Error>) -> Result<(), Error> {
-    input(Kind::ClientVerified, |_| verify().map(|_| Vec::new())).map(drop)
+/// A client's certificate that was refused. The client has chosen the texts, so they must be escaped.
+#[derive(Debug)]
+pub struct RefusedCertificate {
+    pub subject: String,
+    pub issuer: String,
+    pub cause: String,
+}
+
+impl RefusedCertificate {
+    fn new(leaf: &CertificateDer<'_>, cause: &str) -> RefusedCertificate {
+        let names = certificate::parse(leaf).map(|parsed| {
+            let fields = parsed.tbs_certificate();
+            [fields.subject(), fields.issuer()].map(ToString::to_string)
+        });
+        let [subject, issuer] = names.unwrap_or_default();
+        let [subject, issuer, cause] =
+            [&subject, &issuer, cause].map(|text| text.chars().take(256).collect());
+        RefusedCertificate { subject, issuer, cause }
+    }
+}
+
+/// Verifies the client's proof that it has the key of `leaf`.
+fn verify_once<T>(
+    leaf: &CertificateDer<'_>,
+    verify: impl FnOnce() -> Result<T, Error>,
+) -> Result<(), Error> {
+    let cause = "the client lacks the certificate's key, or that key is unsupported";
+    let verified = input(Kind::ClientVerified, |context| {
+        verify().inspect_err(|_| context.refused = Some(RefusedCertificate::new(leaf, cause)))?;
+        Ok(Vec::new())
+    });
+    verified.map(drop)
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -33,8 +63,13 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let value = input(Kind::ClientVerified, |_| {
-            Ok(self.trust.verify(leaf, intermediates, now.as_secs())?.to_le_bytes().to_vec())
+        let value = input(Kind::ClientVerified, |context| {
+            let not_after =
+                self.trust.verify(leaf, intermediates, now.as_secs()).map_err(|rejection| {
+                    context.refused = Some(RefusedCertificate::new(leaf, &rejection.cause));
+                    rejection.error
+                })?;
+            Ok(not_after.to_le_bytes().to_vec())
         })?;
         // Resumption does not verify the chain again, so a ticket must not outlive its certificates or their lists.
         let not_after = u64::from_le_bytes(*value.first_chunk().ok_or_else(invalid_input)?);
@@ -48,7 +83,9 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_once(|| verify_tls12_signature(message, certificate, signature, &self.algorithms))?;
+        verify_once(certificate, || {
+            verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        })?;
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -58,7 +95,9 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_once(|| verify_tls13_signature(message, certificate, signature, &self.algorithms))?;
+        verify_once(certificate, || {
+            verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        })?;
         Ok(HandshakeSignatureValid::assertion())
     }
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use engine::tls::Secret;
 use rustls::Error;
 
-use crate::Acceptor;
 use crate::provider::EphemeralKeys;
 use crate::recording::{Kind, Recording};
+use crate::{Acceptor, RefusedCertificate};
 
 thread_local! {
     static CURRENT: RefCell<Option<Context>> = const { RefCell::new(None) };
@@ -27,6 +27,7 @@ pub(crate) struct Context {
     pub is_interrupted: bool,
     /// Whether no certificate has a key type that the client supports.
     pub lacks_certificate: bool,
+    pub refused: Option<RefusedCertificate>,
     /// The latest expiry of a new ticket, in Unix seconds.
     pub ticket_deadline: u64,
     /// The first application traffic secrets of TLS 1.3.
@@ -44,6 +45,7 @@ impl Context {
             is_repeating: true,
             is_interrupted: false,
             lacks_certificate: false,
+            refused: None,
             ticket_deadline: u64::MAX,
             client_secret: Secret::default(),
             server_secret: Secret::default(),

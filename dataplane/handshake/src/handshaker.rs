@@ -10,7 +10,7 @@ use crate::cache::Cache;
 use crate::context::Context;
 use crate::provider::EphemeralKeys;
 use crate::recording::Header;
-use crate::{Acceptor, Digest, Service, digest, outcome};
+use crate::{Acceptor, Digest, RefusedCertificate, Service, digest, outcome};
 
 /// A handshake is not cached once its client has sent more than this, because rustls may be buffering all of it.
 const MAX_CACHED_BYTES: usize = 4 << 10;
@@ -22,12 +22,19 @@ pub struct Handshaker {
     ephemeral_keys: EphemeralKeys,
     /// Saves the repetition of earlier steps, and has no other effect.
     cache: Cache<Box<Cached>, 1024>,
+    /// The certificate that the last step has refused.
+    pub(crate) refused: Option<RefusedCertificate>,
 }
 
 impl Handshaker {
     #[must_use]
     pub fn new(acceptor: Arc<Acceptor>) -> Handshaker {
-        Handshaker { acceptor, ephemeral_keys: EphemeralKeys::default(), cache: Cache::default() }
+        Handshaker {
+            acceptor,
+            ephemeral_keys: EphemeralKeys::default(),
+            cache: Cache::default(),
+            refused: None,
+        }
     }
 
     /// Processes the client's new records, up to the end of the handshake.
@@ -55,6 +62,7 @@ impl Handshaker {
         context.ephemeral_keys = mem::take(&mut self.ephemeral_keys);
         let (mut context, status) = context.enter(|| exchange.process(new));
         self.ephemeral_keys = mem::take(&mut context.ephemeral_keys);
+        self.refused = context.refused.take();
         if context.is_interrupted {
             return None;
         }

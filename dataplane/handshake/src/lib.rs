@@ -37,6 +37,7 @@ mod trust;
 
 pub use acceptor::Acceptor;
 pub use certificate::{CertificateInfo, KeyType};
+pub use client_auth::RefusedCertificate;
 pub use environment::Environment;
 pub use error::LoadError;
 pub use handshaker::Handshaker;

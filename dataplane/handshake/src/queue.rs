@@ -10,7 +10,7 @@ use std::time::Duration;
 use engine::tls::{HandshakeRequest, HandshakeResult};
 use rtrb::{Consumer, Producer, RingBuffer};
 
-use crate::Handshaker;
+use crate::{Handshaker, RefusedCertificate};
 
 /// The maximum number of steps in flight. Further steps wait in their shards, which order and shed them.
 pub const MAX_STEPS_IN_FLIGHT: usize = 16;
@@ -128,9 +128,17 @@ impl StepRunner {
 
     /// Performs the oldest step. Returns false if there is none.
     pub fn run_once(&mut self) -> bool {
+        self.run_reporting(|_, _| {})
+    }
+
+    fn run_reporting(
+        &mut self,
+        mut report: impl FnMut(&HandshakeRequest, RefusedCertificate),
+    ) -> bool {
         let message = self.has_step().then(|| self.messages.pop());
         let Some(Ok(Message::Perform(request))) = message else { return false };
         let result = self.handshaker.step(&request);
+        self.handshaker.refused.take().into_iter().for_each(|refused| report(&request, refused));
         self.completed
             .push(Completed { request, result })
             .expect("the ring can hold all steps in flight");
@@ -138,10 +146,14 @@ impl StepRunner {
     }
 
     /// Performs steps on the calling thread until the queue is dropped. Calls `wake` after each step.
-    pub fn run(mut self, wake: impl Fn()) {
+    pub fn run(
+        mut self,
+        wake: impl Fn(),
+        mut report: impl FnMut(&HandshakeRequest, RefusedCertificate),
+    ) {
         self.thread.get_or_init(thread::current);
         while !self.messages.is_abandoned() {
-            if self.run_once() {
+            if self.run_reporting(&mut report) {
                 wake();
             } else {
                 thread::park_timeout(EXIT_CHECK_INTERVAL);

@@ -87,7 +87,12 @@ impl Shard {
     pub fn handshake_request(&self, id: HandshakeId) -> Option<HandshakeRequest> {
         let (tcb, handshake) = (self.slots.tcb(id.slot)?, self.shared.tls.pending(id)?);
         let service = &self.config.services[usize::from(tcb.service)].name;
-        Some(handshake.request(id, service, &tcb.recv, &self.shared.buffers.blocks))
+        let client =
+            Some(self.client_behind(super::ConnectionId(id.slot)).unwrap_or(tcb.flow.remote));
+        Some(HandshakeRequest {
+            client,
+            ..handshake.request(id, service, &tcb.recv, &self.shared.buffers.blocks)
+        })
     }
 
     /// Returns whether the result of an earlier request is still needed. This compares all inputs of the step, because

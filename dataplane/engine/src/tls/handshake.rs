@@ -2,6 +2,7 @@
 
 use super::record::{self, HEADER_LEN, MAX_RECORD_LEN};
 use super::{Details, Secret, TlsFailure, TrafficKeys};
+use crate::addr::Endpoint;
 use crate::buffer::{Chain, Pool};
 use crate::settings::TlsSettings;
 use crate::snapshot::{Reader, Snapshot, SnapshotError, Writer};
@@ -32,6 +33,8 @@ pub struct HandshakeRequest {
     pub id: HandshakeId,
     /// The name of the connection's service.
     pub service: String,
+    /// The client's address, for the log. Behind a proxy, it is the one in the PROXY header.
+    pub client: Option<Endpoint>,
     /// The client's complete records. They may extend past the end of the handshake.
     pub records: Vec<u8>,
     /// The number of bytes of `records` that earlier steps have processed.
@@ -47,6 +50,7 @@ impl HandshakeRequest {
         HandshakeRequest {
             id: HandshakeId { slot: u32::MAX, began_at: Instant::ZERO, step: 0 },
             service: service.to_owned(),
+            client: None,
             records: Vec::new(),
             processed: 0,
             recorded: Secret::default(),
@@ -226,7 +230,7 @@ impl Handshake {
         }
         records.truncate(end);
         let (service, recorded) = (service.to_owned(), self.recorded.clone());
-        HandshakeRequest { id, service, records, processed, recorded }
+        HandshakeRequest { id, service, client: None, records, processed, recorded }
     }
 }
 

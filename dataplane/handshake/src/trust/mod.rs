@@ -8,6 +8,7 @@
 mod cert;
 mod names;
 mod path;
+mod rejection;
 mod report;
 mod revocation;
 #[cfg(any(test, feature = "testing"))]
@@ -23,6 +24,7 @@ use rustls::{CertificateError, DistinguishedName};
 
 use crate::{Digest, Environment, LoadError, digest};
 use cert::Cert;
+use rejection::Rejection;
 pub use report::{Expiry, TrustKind};
 use revocation::Crl;
 
@@ -86,16 +88,18 @@ impl ClientTrust {
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         now: u64,
-    ) -> Result<u64, CertificateError> {
+    ) -> Result<u64, Rejection> {
         if others.len() >= MAX_CERTIFICATES {
-            return Err(CertificateError::ApplicationVerificationFailure);
+            return Err(CertificateError::ApplicationVerificationFailure.into());
         }
         let parse =
             |der: &CertificateDer<'_>| Cert::parse(der).or(Err(CertificateError::BadEncoding));
         let (leaf, others) =
             (parse(leaf)?, others.iter().map(parse).collect::<Result<Vec<_>, _>>()?);
         let path = self.select_path(&leaf, &others, now).ok_or(CertificateError::UnknownIssuer)?;
-        path.iter().try_for_each(|cert| cert.check_validity(now))?;
+        for (index, cert) in path.iter().enumerate() {
+            cert.check_validity(now).map_err(|error| Rejection::at(index, cert, error))?;
+        }
         // The signatures come before all checks whose cost depends on the contents of the certificates.
         path::verify(&path, self.algorithms, now)?;
         usage::check(&path)?;
@@ -103,7 +107,9 @@ impl ClientTrust {
         let mut valid_until = u64::MAX;
         for (index, cert) in path.iter().enumerate() {
             let issuer = path.get(index + 1).unwrap_or(cert);
-            let next_update = self.check_revocation(cert, issuer, now)?;
+            let next_update = self
+                .check_revocation(cert, issuer, now)
+                .map_err(|error| Rejection::at(index, cert, error))?;
             valid_until = valid_until.min(cert.not_after()).min(next_update);
         }
         Ok(valid_until)

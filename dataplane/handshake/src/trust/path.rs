@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use webpki::{EndEntityCert, Error, ExtendedKeyUsageValidator, KeyPurposeIdIter, VerifiedPath};
 
@@ -56,11 +55,7 @@ fn select_issuer<'a>(
 }
 
 /// Has webpki verify exactly this path. It starts at the root, so it never uses a key that no trusted CA has signed.
-pub(super) fn verify(
-    path: &[&Cert],
-    algorithms: Algorithms,
-    now: u64,
-) -> Result<(), CertificateError> {
+pub(super) fn verify(path: &[&Cert], algorithms: Algorithms, now: u64) -> Result<(), Error> {
     // A pinned certificate is identical to an entry of the CA file, so it needs no signature.
     let [leaf, intermediates @ .., root] = path else { return Ok(()) };
     let intermediates: Vec<_> = intermediates.iter().map(|cert| cert.der[..].into()).collect();
@@ -68,26 +63,20 @@ pub(super) fn verify(
         let found = found.intermediate_certificates().map(|cert| cert.der());
         found.eq(intermediates.iter().cloned()).then_some(()).ok_or(Error::UnknownIssuer)
     };
-    let verify = || {
-        let anchors = [webpki::anchor_from_trusted_cert(&root.der)?];
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-        let visits = Visits(Cell::new(path.len() - 1));
-        EndEntityCert::try_from(&leaf.der)?
-            .verify_for_usage(
-                algorithms,
-                &anchors,
-                &intermediates,
-                now,
-                visits,
-                None,
-                Some(&is_selected),
-            )
-            .map(drop)
-    };
-    verify().map_err(|error| match error {
-        Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        _ => CertificateError::BadEncoding,
-    })
+    let anchors = [webpki::anchor_from_trusted_cert(&root.der)?];
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
+    let visits = Visits(Cell::new(path.len() - 1));
+    EndEntityCert::try_from(&leaf.der)?
+        .verify_for_usage(
+            algorithms,
+            &anchors,
+            &intermediates,
+            now,
+            visits,
+            None,
+            Some(&is_selected),
+        )
+        .map(drop)
 }
 
 /// The number of certificates that webpki may still visit. Without this limit, it would try every order of

@@ -6,10 +6,10 @@ use std::sync::OnceLock;
 
 use rustls::CertificateError;
 use x509_cert::certificate::Raw;
-use x509_cert::crl::CertificateList;
+use x509_cert::crl::TbsCertList;
 use x509_cert::der::asn1::{Any, AnyRef, BitString};
 use x509_cert::der::oid::AssociatedOid;
-use x509_cert::der::{self, Decode, Encode};
+use x509_cert::der::{self, Decode, Encode, Tagged};
 use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::crl::dp::DistributionPoint;
 use x509_cert::ext::pkix::name::DistributionPointName::FullName;
@@ -19,9 +19,12 @@ use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use super::cert::{Cert, IssuerId, extension};
 use super::{Algorithms, ClientTrust};
 
+/// The INTEGER 0 in DER.
+const VERSION_1: [u8; 3] = [2, 1, 0];
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CrlError {
-    #[error("it is malformed, or has version 1")]
+    #[error("it is malformed")]
     Malformed(#[from] der::Error),
     #[error("it is a delta list or an indirect list, or covers only some reasons")]
     Partial,
@@ -47,10 +50,13 @@ pub(super) struct Crl {
 
 impl Crl {
     pub fn parse(der: &[u8]) -> Result<Crl, CrlError> {
-        let list = CertificateList::<Raw>::from_der(der)?;
-        let (signed, _) = AnyRef::from_der_partial(AnyRef::from_der(der)?.value())?;
-        let fields = list.tbs_cert_list;
-        if fields.signature != list.signature_algorithm {
+        let [signed, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der)?[..] else { return Err(CrlError::Malformed(der::ErrorKind::Failed.into())) };
+        // x509-cert requires the version field, which a list of version 1 omits (RFC 5280 5.1.2.1).
+        let version: &[u8] =
+            if signed.value().first() == VERSION_1.first() { &[] } else { &VERSION_1 };
+        let fields: TbsCertList<Raw> =
+            Any::new(signed.tag(), [version, signed.value()].concat())?.decode_as()?;
+        if fields.signature != algorithm.decode_as()? {
             return Err(CrlError::Malformed(der::ErrorKind::Failed.into()));
         }
         let extensions = fields.crl_extensions.unwrap_or_default();
@@ -78,8 +84,8 @@ impl Crl {
             next_update: fields.next_update.map_or(u64::MAX, |it| it.to_unix_duration().as_secs()),
             serials: entries.iter().map(|entry| entry.serial_number.as_bytes().to_vec()).collect(),
             signed: signed.to_der()?,
-            algorithm: Any::encode_from(&list.signature_algorithm)?,
-            signature: list.signature,
+            algorithm: algorithm.into(),
+            signature: signature.decode_as()?,
             signer: OnceLock::new(),
         })
     }

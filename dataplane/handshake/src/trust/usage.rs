@@ -5,6 +5,7 @@ use x509_cert::Version;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc5280;
 
+use super::Rejection;
 use super::cert::{Cert, NETSCAPE_TYPE};
 
 const NETSCAPE_CLIENT: u8 = 0x80;
@@ -30,12 +31,15 @@ const UNSUPPORTED: [ObjectIdentifier; 3] = [
     ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.1.14"),
 ];
 
-pub(super) fn check(path: &[&Cert]) -> Result<(), CertificateError> {
+pub(super) fn check(path: &[&Cert]) -> Result<(), Rejection> {
     let is_allowed = |(index, cert): (usize, &&Cert)| match index {
         0 => may_be_client(cert),
         _ => may_issue(cert) && allows_intermediates(cert, &path[1..index]),
     };
-    path.iter().enumerate().all(is_allowed).then_some(()).ok_or(CertificateError::InvalidPurpose)
+    let misused = path.iter().enumerate().find(|entry| !is_allowed(*entry));
+    misused.map_or(Ok(()), |(index, cert)| {
+        Err(Rejection::at(index, cert, CertificateError::InvalidPurpose))
+    })
 }
 
 pub(super) fn may_be_client(cert: &Cert) -> bool {

@@ -257,13 +257,14 @@ impl List {
         let key = self.signer.as_ref().unwrap_or(&issuer.key);
         let entry = |serial: &u32| sequence(&[&serial.to_der().unwrap(), &date(self.validity[0])]);
         let entries: Vec<_> = self.revoked.iter().flat_map(entry).collect();
+        let if_v2 = |field| if self.extensions.is_empty() { Vec::new() } else { field };
         key.signed(&sequence(&[
-            &[2, 1, 1],
+            &if_v2(vec![2, 1, 1]),
             &key.signature_algorithm(),
             &tlv(0x30, self.name.as_ref().unwrap_or(&issuer.name)),
             &self.validity.map(date).concat(),
             &if entries.is_empty() { entries } else { tlv(0x30, entries) },
-            &tlv(0xa0, tlv(0x30, self.extensions.concat())),
+            &if_v2(tlv(0xa0, tlv(0x30, self.extensions.concat()))),
         ]))
     }
 }

@@ -92,6 +92,8 @@ const VARIATIONS: &[Variation] = &[
 
     ("another is revoked", [A; 4], |c, i| list(c, i).revoked.push(u32::MAX)),
     ("revoked", [R; 4], |c, i| lists(c, i, &[([-5, 60], true)])),
+    ("list of version 1", [A; 4], |c, i| list(c, i).extensions.clear()),
+    ("revoked in version 1", [R; 4], |c, i| { lists(c, i, &[([-5, 60], true)]); list(c, i).extensions.clear() }),
     ("no list", [R; 4], |c, i| lists(c, i, &[])),
     ("expired list", [R; 4], |c, i| lists(c, i, &[([-5, -1], false)])),
     ("future list", [R; 4], |c, i| lists(c, i, &[([1, 60], false)])),
