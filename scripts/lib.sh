@@ -20,7 +20,7 @@ ETCD=${ETCD:-$(command -v etcd || echo "$FETCHED/etcd")}
 LAB_DIR=${LAB_DIR:-/var/tmp/holdfast-lab}
 
 # `--seeds` of the simulation in scripts/test. scripts/mutants searches the same worlds.
-SIM_WORLDS=${SIM_WORLDS:-200}
+SIM_WORLDS=${SIM_WORLDS:-210}
 
 say() { printf '%s\n' "$*" >&2; }
 die() {

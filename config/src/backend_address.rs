@@ -68,7 +68,7 @@ fn parse_host_name(text: &str) -> Option<BackendAddress> {
             (host, port.parse().ok().filter(|port| digits && *port > 0)?)
         }
     };
-    // A trailing dot marks a fully qualified name. All names are treated as fully qualified here.
+    // The nodes compare names without a trailing dot. See `Cluster::absolute_names`.
     let host = host.strip_suffix('.').unwrap_or(host);
     // A name whose last label is numeric is a malformed IP address.
     let last = host.rsplit('.').next()?;

@@ -1,13 +1,13 @@
 //! Validates the health check keys of `[[cluster.pool]]`.
 
-use std::{error::Error, fmt, path::Path};
+use std::{collections::BTreeMap, error::Error, fmt, path::Path};
 
 use engine::settings::PoolSettings;
 use pem_file::PemReader;
 use serde::{Deserialize, Deserializer, de};
 use worker::checks::{Authorities, Bytes, CheckKind, PoolCheck, Trust};
 
-use super::{checker::Checker, schema::PoolSection};
+use super::{checker::Checker, pools::names_of, schema::PoolSection};
 
 /// Default interval between checks of a backend, in milliseconds.
 const EVERY_MS: u32 = 2000;
@@ -24,8 +24,10 @@ const MAX_BYTES: usize = 1024;
 const MAX_USER_LEN: usize = 128;
 
 const HTTP: &[&str] = &["http", "https"];
-const ANY: &[&str] =
-    &["connect", "http", "https", "tls", "expect", "mysql", "postgres", "redis", "smtp", "ldap"];
+const ANY: &[&str] = &[
+    "connect", "http", "https", "tls", "expect", "mysql", "postgres", "redis", "smtp", "ldap",
+    "command",
+];
 
 /// An HTTP status code or range: a number, or a string such as `200-299`.
 #[derive(Debug, Clone)]
@@ -102,8 +104,8 @@ pub fn checks(
 /// Requires `check_port` if a backend has no port. Such a backend is reached on the port that the client connected to,
 /// but a health check has no client.
 fn require_check_port(pool: &PoolSettings, pool_check: &PoolCheck, key: &str, check: &mut Checker) {
-    let portless = pool.backends.iter().find(|backend| backend.endpoint.port == 0);
-    if let Some(backend) = portless.filter(|_| pool_check.port.is_none()) {
+    let mut portless = pool.backends.iter().filter(|backend| backend.endpoint.port == 0);
+    if let Some(backend) = portless.find(|backend| pool_check.port_of(backend).is_none()) {
         let message = format!("missing, and backend \"{}\" has no port to check", backend.name);
         let hint =
             "expected a port on which all backends in the pool listen, e.g. check_port = 8008";
@@ -119,6 +121,7 @@ fn pool_check(
     check: &mut Checker,
 ) -> Option<PoolCheck> {
     reject_unused_keys(section, key, check);
+    let backend_ports = backend_ports(section, key, check);
     let kind = match section.check.as_deref()? {
         "connect" => CheckKind::Connect,
         "http" => http(section, key, None, check),
@@ -133,6 +136,7 @@ fn pool_check(
         "redis" => CheckKind::Redis,
         "smtp" => CheckKind::Smtp,
         "ldap" => CheckKind::Ldap,
+        "command" => CheckKind::Command { program: program(section, key, check) },
         other => {
             let hint = format!("expected {}", quoted(ANY, ", "));
             check.fail(&format!("{key}.check"), format!("unknown value \"{other}\""), hint);
@@ -146,13 +150,10 @@ fn pool_check(
     let rise = number("check_rise", section.check_rise, RISE, 1, 100);
     let fall = number("check_fall", section.check_fall, FALL, 1, 100);
     let port = section.check_port.map(|port| number("check_port", Some(port), 0, 1, 65_535));
-    let timeout_ms = section.check_timeout_ms.unwrap_or(TIMEOUT_MS.min(every_ms));
-    let message = format!("{timeout_ms} ms is out of range");
-    let hint = format!(
-        "expected 50 to {every_ms} (check_every_ms), because checks of a backend cannot overlap"
-    );
-    let is_valid = (50..=every_ms).contains(&timeout_ms);
-    check.require(is_valid, &format!("{key}.check_timeout_ms"), message, &hint);
+    let timeout_ms =
+        number("check_timeout_ms", section.check_timeout_ms, TIMEOUT_MS.min(every_ms), 50, 600_000);
+    let fast_ms =
+        section.check_fast_ms.map(|ms| number("check_fast_ms", Some(ms), 0, 50, every_ms));
     let resets = section.when_down.as_ref().and_then(|word| {
         check.choice(&format!("{key}.when_down"), word, &[("keep", false), ("reset", true)])
     });
@@ -165,7 +166,9 @@ fn pool_check(
         pool,
         kind,
         port: port.map(|port| port as u16),
+        backend_ports,
         every_us: u64::from(every_ms) * 1000,
+        fast_us: fast_ms.map(|ms| u64::from(ms) * 1000),
         timeout_us: u64::from(timeout_ms) * 1000,
         rise: rise as u8,
         fall: fall as u8,
@@ -174,15 +177,49 @@ fn pool_check(
     })
 }
 
+fn backend_ports(section: &PoolSection, key: &str, check: &mut Checker) -> BTreeMap<String, u16> {
+    let mut ports = BTreeMap::new();
+    for (index, backend) in section.backends.iter().enumerate() {
+        let Some(port) = backend.check_port else { continue };
+        let key = format!("{key}.backend[{index}].check_port");
+        check.require(
+            section.check.is_some(),
+            &key,
+            "this pool has no health check",
+            "remove it, or set check in the pool",
+        );
+        let port = check.range(&key, port, 1, 65_535) as u16;
+        // Invalid names have already been reported.
+        let names = names_of(backend, &key, &mut Checker::default());
+        ports.extend(names.into_iter().map(|name| (name, port)));
+    }
+    ports
+}
+
+/// A node adopts its primary's `[cluster]` table, so the name must not lead out of the node's own directory.
+fn program(section: &PoolSection, key: &str, check: &mut Checker) -> String {
+    let name = section.check_command.clone().unwrap_or_default();
+    let message = match section.check_command {
+        None => "missing".to_owned(),
+        Some(_) => format!("invalid file name {name:?}"),
+    };
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let hint = "expected the name of a program in node.check_directory, without a path or arguments, e.g. \"galera\"";
+    check.require(is_valid, &format!("{key}.check_command"), message, hint);
+    name
+}
+
 fn quoted(words: &[&str], separator: &str) -> String {
     words.iter().map(|word| format!("\"{word}\"")).collect::<Vec<_>>().join(separator)
 }
 
 /// Reports keys that do not apply to the pool's type of check.
 fn reject_unused_keys(section: &PoolSection, key: &str, check: &mut Checker) {
-    let keys: [(&str, &[&str], bool); 15] = [
+    let keys: [(&str, &[&str], bool); 17] = [
         ("check_port", ANY, section.check_port.is_some()),
         ("check_every_ms", ANY, section.check_every_ms.is_some()),
+        ("check_fast_ms", ANY, section.check_fast_ms.is_some()),
         ("check_timeout_ms", ANY, section.check_timeout_ms.is_some()),
         ("check_rise", ANY, section.check_rise.is_some()),
         ("check_fall", ANY, section.check_fall.is_some()),
@@ -195,6 +232,7 @@ fn reject_unused_keys(section: &PoolSection, key: &str, check: &mut Checker) {
         ("check_send", &["expect"], section.check_send.is_some()),
         ("check_expect", &["expect"], section.check_expect.is_some()),
         ("check_user", &["mysql", "postgres"], section.check_user.is_some()),
+        ("check_command", &["command"], section.check_command.is_some()),
         ("check_ca_file", &["https"], section.check_ca_file.is_some()),
     ];
     let kind = section.check.as_deref();

@@ -138,6 +138,9 @@ pub struct Cluster {
     /// The backend pools of `relay` services.
     #[serde(flatten, serialize_with = "engine::settings::stored::serialize_pools")]
     pub pools: Vec<PoolSettings>,
+    /// The backends' host names that end with a dot in the file, so that no search domain applies.
+    #[serde(skip)]
+    pub absolute_names: Vec<String>,
     #[serde(rename = "check", skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<PoolCheck>,
     /// Names of the `http` services that serve dotfiles.
@@ -219,6 +222,8 @@ pub struct Node {
     pub claim: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vip_probe: Option<bool>,
+    pub check_directory: PathBuf,
+    pub check_run_as: String,
     /// Present in host mode, where `lan`, `links` and the peers have only internal addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<Host>,

@@ -10,10 +10,7 @@ use engine::{
     wire::ethernet::Mac,
 };
 use replication::{Incarnation, Protection};
-use worker::{
-    AddressConfig, NetworkConfig,
-    checks::{Findings, Marks},
-};
+use worker::{AddressConfig, NetworkConfig, checks::Findings};
 
 use serde::Serialize;
 
@@ -199,10 +196,8 @@ impl NodeConfig {
         &self,
         incarnation: Incarnation,
         content: Arc<Content>,
-        marks: Marks,
+        checks: Arc<Findings>,
     ) -> worker::WorkerConfig {
-        let checks =
-            Arc::new(Findings::new(&self.cluster.checks, &self.cluster.pools).with_marks(marks));
         let group = |group| worker::GroupConfig {
             shard: self.settings(group),
             content: Arc::clone(&content),

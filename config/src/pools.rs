@@ -64,6 +64,14 @@ pub fn backend_count(section: &PoolSection) -> usize {
     section.backends.iter().map(|backend| count(backend) as usize).sum()
 }
 
+pub fn absolute_names(sections: &[PoolSection]) -> Vec<String> {
+    let backends = sections.iter().flat_map(|pool| &pool.backends);
+    backends
+        .filter_map(|backend| backend.address.split(':').next()?.strip_suffix('.'))
+        .map(str::to_ascii_lowercase)
+        .collect()
+}
+
 /// Validates all pools. `vips` is `None` if `cluster.vip` is invalid.
 pub fn pools(
     sections: &[PoolSection],
@@ -117,6 +125,7 @@ pub fn pools(
         (pool.proxy_header, pool.proxy_tls) = proxy_header(section, &key, check);
         pool.mode = mode(section, &key, check);
         check_single_writer(section, &key, check);
+        read_affinity(section, &key, &mut pool, check);
         if let Some(ms) = section.connect_timeout_ms {
             let ms = check.range(&format!("{key}.connect_timeout_ms"), ms, 100, 600_000);
             pool.connect_timeout_us = u64::from(ms) * 1000;
@@ -132,6 +141,33 @@ pub fn pools(
         pools.push(pool);
     }
     pools
+}
+
+/// Reads the keys that keep clients on their backend. The pool must already have its mode and its algorithm.
+fn read_affinity(section: &PoolSection, key: &str, pool: &mut PoolSettings, check: &mut Checker) {
+    if let Some(word) = &section.hash_by {
+        let key = format!("{key}.hash_by");
+        pool.hashes_names =
+            check.choice(&key, word, &[("address", false), ("name", true)]).unwrap_or_default();
+        let hint = "set balance = \"source\", or remove hash_by";
+        check.require(
+            pool.balance == Balance::Source,
+            &key,
+            "has no effect without a source hash",
+            hint,
+        );
+    }
+    pool.redispatch = section.redispatch.unwrap_or(true);
+    let moves_clients =
+        pool.has_single_writer() || matches!(pool.mode, PoolMode::Replay(_) | PoolMode::Standby(_));
+    let message =
+        "cannot be false with a single writer, replay or a standby, which decide when clients move";
+    check.require(
+        pool.redispatch || !moves_clients,
+        &format!("{key}.redispatch"),
+        message,
+        "remove it",
+    );
 }
 
 /// Returns the pool's mode. If the section selects several, a problem is reported.
@@ -207,7 +243,7 @@ fn backends(
 }
 
 /// Returns the backend names for an entry. If a host name expands to several backends, they are numbered.
-fn names_of(backend: &BackendSection, key: &str, check: &mut Checker) -> Vec<String> {
+pub fn names_of(backend: &BackendSection, key: &str, check: &mut Checker) -> Vec<String> {
     let backends = backend.servers.unwrap_or(1);
     let backends = check.range(&format!("{key}.servers"), backends, 1, MAX_PER_NAME);
     let key = format!("{key}.name");
@@ -248,7 +284,7 @@ fn address(
         format!("\"{text}\" is a single address, but servers = {}", backend.servers.unwrap_or(1));
     let hint = "use a host name that resolves to several addresses, or remove servers";
     check.require(!(several && address.host.is_empty()), &key, message, hint);
-    let check_needs_port = pool.check.is_some() && pool.check_port.is_none();
+    let check_needs_port = pool.check.is_some() && pool.check_port.or(backend.check_port).is_none();
     let message = format!("\"{text}\" has no port for the health check");
     let hint = "add a port, or set check_port in the pool";
     check.require(address.port > 0 || !check_needs_port, &key, message, hint);

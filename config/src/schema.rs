@@ -204,6 +204,11 @@ pub struct NodeSection {
     /// Whether the node sends [test packets](host-mode.md#path-probes) through its host's routing and firewall. Only for
     /// host mode. Default: true.
     pub path_probe: Option<bool>,
+    /// Directory of the programs that [checks by a command](load-balancing.md#checks-by-a-command) may run. Default:
+    /// `/usr/local/libexec/holdfast`.
+    pub check_directory: Option<String>,
+    /// Unprivileged user that runs those programs. Default: `nobody`.
+    pub check_run_as: Option<String>,
     /// [CPU cores](sizing.md#cores) to use, with one worker per core. Default: `[0]`.
     #[serde(default = "default::cores")]
     pub cores: Vec<u16>,

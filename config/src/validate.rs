@@ -39,7 +39,7 @@ pub fn validate(
 ) -> Result<NodeConfig, Vec<Problem>> {
     let mut check = Checker::default();
     let cluster = cluster(&file.cluster, file.peer.0.len(), base, &profiles, &mut check);
-    let node = node(&file.node, host, &mut check);
+    let node = node(&file.node, host, base, &mut check);
     let peers = peers(&file.peer.0, &mut check);
     let metrics = file.metrics.listen.as_ref().and_then(|text| {
         let address = text.parse().ok();
@@ -208,6 +208,7 @@ fn cluster(
         services,
         pools,
         checks,
+        absolute_names: pools::absolute_names(&section.pools),
         dotfiles: roots.iter().filter(|root| root.dotfiles).map(|root| root.name.clone()).collect(),
         tls,
         tls_without_fence: section.tls_without_fence,
@@ -329,7 +330,12 @@ fn tcp(section: &TcpSection, check: &mut Checker) -> TcpConfig {
 /// The default of `node.holder_timeout_s`.
 const HOLDER_TIMEOUT_S: u32 = 60;
 
-fn node(section: &NodeSection, host: Option<Host>, check: &mut Checker) -> Option<Node> {
+fn node(
+    section: &NodeSection,
+    host: Option<Host>,
+    base: &Path,
+    check: &mut Checker,
+) -> Option<Node> {
     let lan = section.lan.as_ref()?;
     let name = check.name("node.name", &section.name);
     let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
@@ -364,6 +370,9 @@ fn node(section: &NodeSection, host: Option<Host>, check: &mut Checker) -> Optio
         forward_secrecy: section.forward_secrecy,
         claim,
         vip_probe: section.vip_probe,
+        check_directory: base
+            .join(section.check_directory.as_deref().unwrap_or("/usr/local/libexec/holdfast")),
+        check_run_as: section.check_run_as.clone().unwrap_or_else(|| "nobody".into()),
         host,
         cores,
         lan,

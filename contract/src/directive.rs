@@ -130,6 +130,12 @@ pub struct Directive {
 }
 
 impl Directive {
+    /// Returns the latest [`LOG_REVISION`] that this node and all of its partners support.
+    #[must_use]
+    pub fn log_revision(&self) -> u8 {
+        self.logs.iter().flatten().map(|log| log.revision).fold(LOG_REVISION, u8::min)
+    }
+
     /// The initial directive.
     pub const SPARE: Directive = Directive {
         epoch: Epoch(0),

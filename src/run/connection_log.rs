@@ -73,7 +73,7 @@ fn write(ended: &ConnectionEnd, names: &Names) {
         bytes_out,
         waited_ms,
         lasted_ms = ended.lasted_us / 1000,
-        reason = ended.why.name(),
+        reason = ended.reason(),
         replay = ended.coverage.map(Coverage::name),
         replay_cause = ended.replay_cause.map(ReplayCause::name),
         standby = ended.protection.map(Protection::name),

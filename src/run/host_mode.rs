@@ -11,7 +11,7 @@ use admin::FastPathStatus;
 use anyhow::Context;
 use config::{Host, NodeConfig};
 use dpdk::Mbuf;
-use engine::addr::Addr;
+use engine::addr::{Addr, Endpoint};
 use fastpath::{FastPath, OffReason, Program};
 use host::{Attachment, Peers, Plan};
 use runner::{HostPlane, Request};
@@ -159,4 +159,19 @@ pub fn watch(attachment: &Attachment, control: WakingSender<Request>) -> std::io
             signal_hook::low_level::exit(crate::exit::PROBLEM.into())
         }
     })
+}
+
+/// Returns the addresses from which a backend may receive this host's health checks, with the likeliest first.
+pub fn check_sources(config: &NodeConfig, backend: Endpoint) -> Vec<Addr> {
+    let Some(host) = &config.node.host else { return Vec::new() };
+    // Connecting a UDP socket selects a source address without sending anything.
+    let routed = || {
+        let socket =
+            UdpSocket::bind(if backend.addr.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect((backend.addr.to_ip(), backend.port)).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    let routed = backend.addr.is_host().then(routed).flatten();
+    let vips = config.cluster.vips.iter().map(|vip| vip.address);
+    routed.into_iter().chain([host.address]).chain(vips).map(Addr::from).collect()
 }

@@ -5,6 +5,7 @@
 //! stored in etcd, the register. The main thread waits for signals.
 
 mod api;
+pub mod check_commands;
 mod claim;
 mod command;
 mod connection_log;
@@ -135,6 +136,10 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
     let init = args.init && resumed.is_none();
     let (registers, register_task) = register::open(&config, incarnation.0, init)?;
 
+    // A missing program must not keep the node from protecting the connections. Its checks fail until it is installed.
+    check_commands::verify(&config).unwrap_or_else(|error| warn!("{error:#}"));
+    let (_check_thread, check_queue) = check_commands::start(&config.node)?;
+
     let _rules = machine::prepare(&config, &args.config)?;
     let attached = config.node.host.as_ref().map(|host| host_mode::attach(&config, host));
     let (attachment, host) = attached.transpose()?.unzip();
@@ -148,6 +153,7 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
         Arc::clone(&content),
         tls,
         marks,
+        check_queue,
         &log,
     );
     configs.lock().failure = began.failure.clone();
@@ -268,7 +274,7 @@ fn start(
     } = core;
     let mut clock = MonotonicClock::since(Instant::now());
     let mut worker_config =
-        config.worker(incarnation, Arc::clone(&content), configs.marks.marks_for(&config.cluster));
+        config.worker(incarnation, Arc::clone(&content), configs.findings(config));
     worker_config.vmac = Mac(ports.service_mac);
     worker_config.acceptor = Arc::clone(&configs.certificates.acceptor);
     // This precedes the members, which would take the time for loading the program for a stall.

@@ -38,6 +38,7 @@ mod metrics;
 mod mtu;
 mod names;
 mod page;
+mod pools;
 mod relay;
 mod reload;
 mod replay;

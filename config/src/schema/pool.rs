@@ -24,6 +24,11 @@ pub struct PoolSection {
     /// hash; few clients move when the pool changes) or [`single_writer`](load-balancing.md#single-writer). Default:
     /// `round_robin`.
     pub balance: Option<String>,
+    /// Whether `source` balancing identifies backends by `address` or by `name`, which [keeps clients on their
+    /// backend](load-balancing.md#keeping-clients-on-their-backend) across pools and address changes. Default: `address`.
+    pub hash_by: Option<String>,
+    /// Whether a client may be sent to another backend if the selected one fails to accept it. Default: true.
+    pub redispatch: Option<bool>,
     /// Whether a single writer is replaced as soon as an earlier backend is available again. Default: false.
     pub failback: Option<bool>,
     /// PROXY protocol header for backends that expect one: `none`, `v1`, `v2`, or `v2-tls` to add the [details of
@@ -72,7 +77,9 @@ pub struct PoolSection {
     pub check_port: Option<u32>,
     /// Check interval, 100 to 600000 ms. Default: 2000.
     pub check_every_ms: Option<u32>,
-    /// Check timeout, from 50 ms to the interval. Default: the interval, at most 5000.
+    /// Shorter interval while a backend is about to be marked up or down, from 50 ms to the interval. Default: none.
+    pub check_fast_ms: Option<u32>,
+    /// Check timeout, 50 to 600000 ms. A slow check delays the next one. Default: the interval, at most 5000.
     pub check_timeout_ms: Option<u32>,
     /// Consecutive successes needed to mark a backend up, 1 to 100. Default: 2.
     pub check_rise: Option<u32>,
@@ -94,11 +101,13 @@ pub struct PoolSection {
     pub check_expect: Option<Payload>,
     /// Database user name. Required for `mysql` and `postgres`.
     pub check_user: Option<String>,
+    /// Name of a [program](load-balancing.md#checks-by-a-command) in `node.check_directory`. Required for `command`.
+    pub check_command: Option<String>,
     /// PEM file with the CAs that `https` checks trust. Default: any certificate passes.
     pub check_ca_file: Option<String>,
     /// Whether to `keep` or `reset` a backend's connections when it goes down. Default: `keep`.
     pub when_down: Option<String>,
-    /// Action when a regular backend recovers: `keep` the connections to `backup` backends, or reset them
+    /// Action when a regular backend becomes available: `keep` the connections to `backup` backends, or reset them
     /// (`reset_backups`). Default: `keep`.
     pub when_up: Option<String>,
 }
@@ -108,7 +117,7 @@ pub struct PoolSection {
 pub struct BackendSection {
     /// Backend name. Required.
     pub name: String,
-    /// IP address or DNS name, with an optional port. Without a port, the client's destination port is used. Required.
+    /// IP address or host name, with an optional port. Without a port, the client's destination port is used. Required.
     pub address: String,
     /// Relative share of new connections, 0 (none) to 256. Default: 1.
     pub weight: Option<i64>,
@@ -117,6 +126,8 @@ pub struct BackendSection {
     pub backup: bool,
     /// Maximum concurrent connections, 1 to 16777216. Default: the pool's.
     pub max_connections: Option<u32>,
+    /// TCP port to check. Default: the pool's `check_port`.
+    pub check_port: Option<u32>,
     /// Number of backends to create from the addresses that a DNS name resolves to, 1 to 64. Default: 1.
     pub servers: Option<u32>,
 }

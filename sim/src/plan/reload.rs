@@ -56,6 +56,7 @@ impl Machine {
             }
             for pool in &mut config.pools {
                 pool.balance = match pool.balance {
+                    Balance::Source if !pool.redispatch => Balance::Source,
                     Balance::RoundRobin => Balance::Least,
                     Balance::Least | Balance::Source => Balance::RoundRobin,
                     single_writer => single_writer,

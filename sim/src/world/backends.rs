@@ -1,6 +1,7 @@
 //! Runs the backends, injects their faults, and checks that both sides of each exchange received all data.
 
 mod access;
+mod affinity;
 mod limits;
 mod replay;
 mod standby;
@@ -299,6 +300,7 @@ impl World {
         if self.resets_on_health(pool) && self.may_change_health(pool) {
             return true;
         }
+        let is_pinned = self.pins_clients(pool);
         let (backends, pool) = (&self.backends, self.plan.backends_of(pool));
         let (start_ns, checked_ns) = self.times_of(job);
         let is_fatal = |kind| matches!(kind, OutageKind::Crash | OutageKind::Disconnect);
@@ -307,7 +309,8 @@ impl World {
             backends.had_outage(backend, checked_ns, |kind| kind != OutageKind::Stall)
                 || self.is_still_drained(backend)
         };
-        let is_refused = pool.clone().all(refuses);
+        let is_refused =
+            if is_pinned { pool.clone().any(refuses) } else { pool.clone().all(refuses) };
         if let Some((backend, _)) = self.served_for(job).next() {
             // After a client is refused with a RST, its next segment in flight can redeem the SYN cookie again.
             let may_be_reopened = self.plan.is_stateless() && job.has_received_nothing();

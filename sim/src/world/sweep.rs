@@ -50,6 +50,7 @@ impl World {
                     self.validate_standby()?;
                     self.validate_acked_data()?;
                     self.validate_limits()?;
+                    self.validate_affinity()?;
                     self.note_summaries(&node_summaries);
                     return self.check_divergence_detected(&node_summaries);
                 }

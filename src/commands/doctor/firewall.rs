@@ -351,9 +351,10 @@ fn needs(
 fn backend_ports(cluster: &Cluster) -> Vec<(IpAddr, u16)> {
     let mut all = Vec::new();
     for (index, pool) in (0..).zip(&cluster.pools) {
-        let checked =
-            cluster.checks.iter().find(|check| check.pool == index).and_then(|check| check.port);
-        for endpoint in pool.backends.iter().map(|backend| backend.endpoint) {
+        let check = cluster.checks.iter().find(|check| check.pool == index);
+        for backend in &pool.backends {
+            let (endpoint, checked) =
+                (backend.endpoint, check.and_then(|check| check.port_of(backend)));
             let services = cluster
                 .services
                 .iter()

@@ -157,7 +157,8 @@ impl Family {
             }
             None => Some(format!("returned {code}")),
         };
-        self.fault = fault.map(|fault| format!("name server {server} {fault}"));
+        let source = server.map_or("/etc/hosts".into(), |server| format!("name server {server}"));
+        self.fault = fault.map(|fault| format!("{source} {fault}"));
         self.valid_for = ttl.filter(|_| !valid.is_empty()).map(|ttl| ttl.clamp(MIN_TTL, MAX_TTL));
         // Keep the previous addresses if the response contains only unusable ones.
         if invalid.is_none() || !valid.is_empty() {

@@ -1,17 +1,17 @@
 //! Resolves backends that are configured by hostname. Re-resolves each name when its records expire and updates the
 //! shards. Every node resolves names so that it is ready to take over, but only the primary sends updates.
 //!
-//! [`resolver`] finds the name servers, [`query`] queries them, [`host`] caches the results for a name, and [`slots`]
-//! assigns the addresses to backends.
+//! [`resolver`] reads the system's files, [`search`] applies them to a name, [`query`] queries the name servers, [`host`]
+//! caches the results, and [`slots`] assigns the addresses to backends.
 
 mod host;
 mod query;
 mod resolver;
+mod search;
 mod slots;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -176,7 +176,7 @@ impl NameTable {
         for (name, kind) in due {
             let resolver = Arc::clone(&resolver);
             lookups.spawn(async move {
-                let result = query::lookup(&resolver, &name, kind).await;
+                let result = search::resolve(&resolver, &name, kind).await;
                 (name, kind, result)
             });
         }
@@ -188,13 +188,11 @@ impl NameTable {
         let Some(problem) = host.new_fault() else { return };
         let backends = self.groups.iter().filter(|group| group.host == name);
         let backends: Vec<String> = backends.map(NameGroup::label).collect();
-        let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
-        let advice = if host.is_unknown() { advice(&name, &hosts) } else { String::new() };
         warn!(
             event = "backend_unnamed",
             backend = backends.join(", "),
-            host = name,
-            "cannot resolve {name}: {problem}; keeping the previous address, if any{advice}"
+            host = name.trim_end_matches('.'),
+            "cannot resolve {name}: {problem}; keeping the previous address, if any"
         );
     }
 
@@ -232,7 +230,7 @@ impl NameTable {
 }
 
 fn log_address(group: &NameGroup, index: usize, address: Option<Addr>) {
-    let (backend, host) = (&group.labels[index], &group.host);
+    let (backend, host) = (&group.labels[index], group.host.trim_end_matches('.'));
     match address {
         Some(address) => {
             let address = address.to_string();
@@ -268,27 +266,6 @@ fn warn_unused_addresses(
     }
 }
 
-/// Returns a hint for a name that does not exist in DNS. `hosts` is the content of /etc/hosts.
-fn advice(name: &str, hosts: &str) -> String {
-    let lines = hosts.lines().map(|line| line.split('#').next().unwrap_or_default());
-    let mut lines = lines.map(str::split_whitespace);
-    let address = lines.find_map(|mut words| {
-        let address = words.next()?;
-        words.any(|word| word.eq_ignore_ascii_case(name)).then_some(address)
-    });
-    match address {
-        Some(address) => format!(
-            ". /etc/hosts maps the name to {address}, but only DNS is used: configure the address directly"
-        ),
-        None if !name.contains('.') => {
-            ". Use the fully qualified name, such as \"db.example.org\": search domains and \
-             /etc/hosts are not used"
-                .into()
-        }
-        None => String::new(),
-    }
-}
-
 fn query_worker<A>(
     worker: &WakingSender<Query>,
     query: impl FnOnce(Sender<A>) -> Query,
@@ -296,17 +273,4 @@ fn query_worker<A>(
     let (reply_tx, reply_rx) = bounded(1);
     worker.send_timeout(query(reply_tx), QUERY_TIMEOUT).ok()?;
     reply_rx.recv_timeout(QUERY_TIMEOUT).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn local_only_names_get_a_hint() {
-        let hosts = "127.0.0.1 localhost\n10.0.5.11\tdb.lan DB # the database\n#10.0.5.12 old\n";
-        assert!(advice("db", hosts).contains("/etc/hosts maps the name to 10.0.5.11"));
-        assert!(advice("old", hosts).contains("the fully qualified name"));
-        assert_eq!(advice("db.example.org", hosts), "");
-    }
 }

@@ -27,12 +27,20 @@ const MAX_UDP_PAYLOAD: u16 = 1232;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
-    pub server: IpAddr,
+    /// The name server, or `None` for `/etc/hosts`.
+    pub server: Option<IpAddr>,
     /// `NOERROR`, or `NXDOMAIN` if the name does not exist.
     pub code: Rcode,
     pub addresses: BTreeSet<IpAddr>,
     /// The TTL of the addresses. Meaningless if there are none.
     pub ttl: Option<Duration>,
+}
+
+#[derive(Debug)]
+pub struct Failure {
+    pub message: String,
+    /// Whether a name server has returned SERVFAIL, which may concern only this domain.
+    pub is_server_failure: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -50,14 +58,14 @@ enum Fault {
 ///
 /// # Errors
 /// Fails with the error of each name server if none of them gave a usable response.
-pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Response, String> {
+pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Response, Failure> {
     let mut remaining = Vec::new();
     for round in 0..resolver.rounds {
         // Only the first round uses EDNS, which some name servers and middleboxes reject (RFC 6891 6.2.2).
         remaining.extend(resolver.servers.iter().map(|&server| (server, round == 0)));
     }
     let (mut remaining, mut pending) = (remaining.into_iter(), JoinSet::new());
-    let mut faults = BTreeSet::new();
+    let (mut faults, mut is_server_failure) = (BTreeSet::new(), false);
     loop {
         if let Some((server, edns)) = remaining.next() {
             let (query, tcp, limit) =
@@ -71,9 +79,15 @@ pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Resp
         match timeout(delay, pending.join_next()).await {
             Ok(Some(Ok(Ok(response)))) => return Ok(response),
             Ok(Some(Ok(Err(fault)))) => {
+                is_server_failure |= matches!(fault, Fault::Code(_, Rcode::SERVFAIL));
                 faults.insert(fault.to_string());
             }
-            Ok(None) => return Err(Vec::from_iter(faults).join(", ")),
+            Ok(None) => {
+                return Err(Failure {
+                    message: Vec::from_iter(faults).join(", "),
+                    is_server_failure,
+                });
+            }
             _ => {}
         }
     }
@@ -119,7 +133,7 @@ async fn query_server(
         code @ (Rcode::NOERROR | Rcode::NXDOMAIN) => {
             let (addresses, ttl) = read(&response)
                 .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
-            Ok(Response { server: server.ip(), code, addresses, ttl })
+            Ok(Response { server: Some(server.ip()), code, addresses, ttl })
         }
         code => Err(Fault::Code(server.ip(), code)),
     }

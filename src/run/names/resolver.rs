@@ -14,7 +14,7 @@ const MAX_SERVERS: usize = 3;
 const MAX_TIMEOUT_S: u64 = 30;
 const MAX_ROUNDS: u64 = 5;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Resolver {
     /// The name servers, in the order in which they are queried.
     pub servers: Vec<SocketAddr>,
@@ -26,27 +26,43 @@ pub struct Resolver {
     pub rounds: u64,
     /// Whether to use only TCP.
     pub tcp: bool,
+    pub search: Vec<String>,
+    /// A name with fewer dots is tried in the search domains first.
+    pub ndots: u64,
+    /// The content of `/etc/hosts`.
+    pub hosts: String,
 }
 
 impl Resolver {
     pub fn from_system() -> Resolver {
-        Resolver::parse(&String::from_utf8_lossy(&fs::read(PATH).unwrap_or_default()))
+        let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        Resolver {
+            hosts: read("/etc/hosts"),
+            ..Resolver::parse(&read(PATH), read("/proc/sys/kernel/hostname").trim())
+        }
     }
 
     /// Parses resolv.conf, ignoring unrecognized lines and any text after a value.
-    fn parse(text: &str) -> Resolver {
+    pub fn parse(text: &str, hostname: &str) -> Resolver {
         let mut resolver = Resolver {
-            servers: Vec::new(),
-            is_fallback: false,
             timeout: Duration::from_secs(5),
             rounds: 2,
-            tcp: false,
+            search: Vec::from_iter(hostname.split_once('.').map(|(_, domain)| domain.into())),
+            ndots: 1,
+            ..Resolver::default()
         };
         for line in text.lines() {
             let (keyword, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
             let mut words = rest.split_ascii_whitespace();
             match keyword {
                 "nameserver" => resolver.servers.extend(words.next().and_then(server)),
+                "domain" => resolver.search = words.take(1).map(Into::into).collect(),
+                "search" => {
+                    resolver.search = words
+                        .take_while(|word| !word.starts_with(['#', ';']))
+                        .map(Into::into)
+                        .collect();
+                }
                 "options" => words.for_each(|word| resolver.set(word)),
                 _ => {}
             }
@@ -64,6 +80,7 @@ impl Resolver {
         match (name, value.parse::<u64>()) {
             ("timeout", Ok(s)) => self.timeout = Duration::from_secs(s.clamp(1, MAX_TIMEOUT_S)),
             ("attempts", Ok(rounds)) => self.rounds = rounds.clamp(2, MAX_ROUNDS),
+            ("ndots", Ok(ndots)) => self.ndots = ndots,
             ("use-vc", _) => self.tcp = true,
             _ => {}
         }
@@ -91,7 +108,7 @@ mod tests {
     use super::*;
 
     fn servers(text: &str) -> Vec<String> {
-        let resolver = Resolver::parse(text);
+        let resolver = Resolver::parse(text, "");
         assert_eq!(resolver.is_fallback, resolver.servers == ["127.0.0.1:53".parse().unwrap()]);
         resolver.servers.iter().map(ToString::to_string).collect()
     }
@@ -128,7 +145,7 @@ mod tests {
     #[test]
     fn options_are_clamped_to_glibc_limits() {
         let options = |text: &str| {
-            let resolver = Resolver::parse(&format!("options {text}"));
+            let resolver = Resolver::parse(&format!("options {text}"), "");
             (resolver.timeout.as_secs(), resolver.rounds, resolver.tcp)
         };
         assert_eq!(options("ndots:5 timeout:x"), (5, 2, false));

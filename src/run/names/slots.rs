@@ -30,7 +30,8 @@ pub fn groups(cluster: &Cluster) -> Vec<NameGroup> {
             match groups.last_mut().filter(|_| backend.place > 0) {
                 Some(group) => group.labels.push(label),
                 None => {
-                    let host = backend.host.clone();
+                    let dot = if cluster.absolute_names.contains(&backend.host) { "." } else { "" };
+                    let host = format!("{}{dot}", backend.host);
                     groups.push(NameGroup { pool, first, host, labels: vec![label] });
                 }
             }

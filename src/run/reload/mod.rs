@@ -15,13 +15,19 @@ use std::{
 
 use admin::{ReloadPreview, ReloadReport, RequestError, Unavailable};
 use controlplane::{Offer, Origin, manifest::difference};
+use crossbeam::channel::Sender;
 use engine::{content::Content, settings::PoolSettings};
 use tracing::{info, warn};
-use worker::{Revision, checks::Findings};
+use worker::{
+    Revision,
+    checks::{CommandJob, Findings},
+};
 
 use super::{
     api::Sources,
+    check_commands,
     history::{self, HistoryFile},
+    host_mode,
     logging::Logging,
     marks::MarkStore,
     register::witness_obstacle,
@@ -77,6 +83,7 @@ pub struct ConfigStore {
     started: NodeConfig,
     pub certificates: Certificates,
     pub marks: MarkStore,
+    check_queue: Sender<CommandJob>,
     pub history: HistoryFile,
     /// The loaded configurations, newest last.
     loaded: RwLock<Vec<Arc<LoadedConfig>>>,
@@ -98,6 +105,7 @@ impl ConfigStore {
         content: Arc<Content>,
         tls: TlsServices,
         marks: MarkStore,
+        check_queue: Sender<CommandJob>,
         log: &Arc<Logging>,
     ) -> Arc<Self> {
         let started = config.clone();
@@ -111,6 +119,7 @@ impl ConfigStore {
             started,
             certificates: Certificates::new(tls),
             marks,
+            check_queue,
             loaded: RwLock::new(vec![first]),
             current: AtomicU64::new(0),
             newest,
@@ -314,7 +323,10 @@ impl ConfigStore {
 
     fn read(&self, warnings: &mut Vec<String>) -> Result<NodeConfig, RequestError> {
         let file = config::load(&self.path, warnings);
-        file.map_err(|error| RequestError::Conflict(error.to_string()))
+        let file = file.map_err(|error| RequestError::Conflict(error.to_string()))?;
+        check_commands::verify(&file)
+            .map_err(|error| RequestError::Conflict(format!("{error:#}")))?;
+        Ok(file)
     }
 
     /// Loads the files that `file` names, and determines how it can take effect.
@@ -357,6 +369,15 @@ impl ConfigStore {
         Ok(Proposal { config, content, changes, offer, settings })
     }
 
+    /// Returns the initial state of a configuration's health checks.
+    pub fn findings(&self, config: &NodeConfig) -> Arc<Findings> {
+        let findings = Findings::new(&config.cluster.checks, &config.cluster.pools)
+            .with_marks(self.marks.marks_for(&config.cluster))
+            .with_commands(self.check_queue.clone())
+            .with_sources(|backend| host_mode::check_sources(config, backend));
+        Arc::new(findings)
+    }
+
     /// Returns each group's settings.
     pub fn revisions(
         &self,
@@ -364,8 +385,7 @@ impl ConfigStore {
         content: &Arc<Content>,
         number: u64,
     ) -> Vec<Arc<Revision>> {
-        let checks = Findings::new(&config.cluster.checks, &config.cluster.pools);
-        let checks = Arc::new(checks.with_marks(self.marks.marks_for(&config.cluster)));
+        let checks = self.findings(config);
         let revision = |group| {
             let (content, checks) = (Arc::clone(content), Arc::clone(&checks));
             Arc::new(Revision { number, config: config.settings(group), content, checks })

@@ -32,7 +32,8 @@ impl Connections<'_> {
             return Err(Rejected);
         }
         let Some(refusal) = refusal.or_else(|| {
-            self.group.claim_client(self.config, &mut self.shared.digest, service, client)
+            let source = self.shared.source_at_syn(self.config, service, client);
+            self.group.claim_client(self.config, &mut self.shared.digest, service, source)
         }) else {
             return Ok(());
         };
@@ -61,7 +62,9 @@ pub(crate) fn refusal(
     if limits.max_blocks.is_some_and(|limit| used >= limit - limit / 8) {
         return Some(Refusal::Memory);
     }
-    if let Some(refusal) = usage.source_refusal(config, client) {
+    if let Some(refusal) =
+        usage.source_refusal(config, shared.source_at_syn(config, service, client))
+    {
         return Some(refusal);
     }
     let free = config.max_connections as usize - slots.table().len();

@@ -30,6 +30,8 @@ pub struct ConnectionEnd {
     /// Time that the client waited for a backend, in milliseconds.
     pub waited_ms: u32,
     pub why: Why,
+    /// Whether the [limit](Why::Limit) that ended the connection is its idle timeout.
+    pub is_idle: bool,
     /// The connection's replay state, if its pool had replay enabled.
     pub coverage: Option<Coverage>,
     /// The reason why the connection lost replay coverage or diverged.
@@ -42,6 +44,12 @@ pub struct ConnectionEnd {
 }
 
 impl ConnectionEnd {
+    /// Returns the name of the reason in the connection log.
+    #[must_use]
+    pub fn reason(&self) -> &'static str {
+        if self.is_idle { "idle_timeout" } else { self.why.name() }
+    }
+
     pub(crate) fn new(flow: Flow, service: u16) -> ConnectionEnd {
         ConnectionEnd {
             flow,
@@ -53,6 +61,7 @@ impl ConnectionEnd {
             lasted_us: 0,
             waited_ms: 0,
             why: Why::Unknown,
+            is_idle: false,
             coverage: None,
             replay_cause: None,
             protection: None,
@@ -141,6 +150,7 @@ pub(crate) fn close_reason(tcb: &Tcb, now: Instant, config: &Settings) -> Why {
     let has_closed =
         tcb.has(TcbFlags::INPUT_ENDED) || tcb.has(TcbFlags::TLS) && tcb.has(TcbFlags::CLOSING);
     match end(tcb, now, config) {
+        _ if tcb.has(TcbFlags::IDLE) => Why::Limit,
         Some(End::Reset) if has_closed && tcb.send.is_empty() => Why::Closed,
         Some(End::Reset | End::Refused) => Why::ClientReset,
         Some(End::TimedOut) => Why::ClientSilent,

@@ -22,7 +22,7 @@ pub(crate) use usage::{Usage, source_id};
 use crate::addr::Flow;
 use crate::group::Group;
 use crate::retired::Files;
-use crate::service::relay::Relay;
+use crate::service::relay::{Relay, Why};
 use crate::service::{ByteStream, ServiceState};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError};
@@ -111,7 +111,7 @@ impl Connections<'_> {
         if let Some(tcb) = self.slots.tcb_mut(id).filter(|tcb| tcb.has(TcbFlags::COUNTED)) {
             self.usage.uncount(self.config, tcb);
             let service = self.files.current_version(tcb.service);
-            self.group.release_client(self.config, service, tcb.flow.remote.addr);
+            self.group.release_client(self.config, service, tcb.source());
         }
     }
 
@@ -153,6 +153,7 @@ impl Connections<'_> {
         if let Some(relay) = self.slots.relay(id) {
             describe(&mut end, relay);
         }
+        end.is_idle = tcb.has(TcbFlags::IDLE) && end.why == Why::Limit;
         self.end_log.record(self.config, tcb.service, end);
     }
 
@@ -179,12 +180,18 @@ impl Connections<'_> {
     #[inline(always)]
     pub fn fire_timers(&mut self) {
         while let Some(id) = self.scheduler.pop_expired(self.now) {
+            if self.shared.revision > 0 {
+                self.slots.share_progress(id, self.now);
+            }
             let mut context = context!(self);
             let Some(slot) = self.slots.get_mut(id) else { continue };
             context.charge_to(&slot.tcb);
             slot.tcb.deadlines.armed = timers::NEVER;
             timers::fire(&mut slot.tcb, &mut slot.service, &mut context);
             self.scheduler.push(id, &mut slot.tcb);
+            if slot.tcb.has(TcbFlags::IDLE) {
+                self.slots.record_idle(id);
+            }
             self.shared.work.charge(crate::work::CONNECTION);
             if self.shared.work.is_spent() {
                 return;

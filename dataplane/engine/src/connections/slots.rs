@@ -9,6 +9,7 @@ use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::table::FlowTable;
 use crate::tcp::isn;
 use crate::tcp::tcb::{Tcb, TcbFlags};
+use crate::time::Instant;
 use crate::wire::plain::Plain;
 use crate::wire::segment::Segment;
 
@@ -106,6 +107,23 @@ impl Slots {
 
     pub fn pool_of(&self, id: u32) -> Option<usize> {
         self.relay(id)?.pool()
+    }
+
+    /// Lets the progress of a relay's other leg count for a leg whose idle timer may be due.
+    pub fn share_progress(&mut self, id: u32, now: Instant) {
+        let other = self.relay(id).and_then(Relay::other);
+        if let Some((leg, other)) = other.and_then(|other| self.pair_mut(id, other))
+            && leg.deadlines.liveness <= now
+        {
+            leg.progress_at = leg.progress_at.max(other.progress_at);
+        }
+    }
+
+    /// Makes the idle timeout of either leg the reason why a relay ends, however its peers respond.
+    pub fn record_idle(&mut self, id: u32) {
+        let client = self.owner_of(id);
+        self.tcb_mut(client).into_iter().for_each(|tcb| tcb.set(TcbFlags::IDLE));
+        self.set_end_reason(client, Why::Limit);
     }
 
     /// Records the close reason for the client leg of a relay.

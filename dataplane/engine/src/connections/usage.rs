@@ -117,14 +117,14 @@ impl Usage {
     /// Starts counting a client connection against the limits.
     pub fn count(&mut self, config: &Settings, tcb: &mut Tcb) {
         tcb.set(TcbFlags::COUNTED);
-        self.add_connection(config, tcb.service, tcb.flow.remote.addr, false);
+        self.add_connection(config, tcb.service, tcb.source(), false);
     }
 
     /// Stops counting a connection against the limits. Does nothing if it was not counted.
     pub fn uncount(&mut self, config: &Settings, tcb: &mut Tcb) {
         if tcb.has(TcbFlags::COUNTED) {
             tcb.clear(TcbFlags::COUNTED);
-            self.remove_connection(config, tcb.service, tcb.flow.remote.addr, false);
+            self.remove_connection(config, tcb.service, tcb.source(), false);
         }
     }
 
@@ -134,7 +134,7 @@ impl Usage {
         &mut self,
         config: &Settings,
         service: u16,
-        client: Addr,
+        source: Option<Addr>,
         forwarded_half_open: bool,
     ) {
         if let Some(service) = self.services.get_mut(usize::from(service)) {
@@ -142,8 +142,20 @@ impl Usage {
             service.half_open += u32::from(forwarded_half_open);
             service.forwarded_half_open += u32::from(forwarded_half_open);
         }
-        if let Some(sources) = &mut self.sources {
-            sources.add(source_id(config, client));
+        self.add_source(config, source);
+    }
+
+    #[inline(always)]
+    pub fn add_source(&mut self, config: &Settings, source: Option<Addr>) {
+        if let Some((sources, source)) = self.sources.as_mut().zip(source) {
+            sources.add(source_id(config, source));
+        }
+    }
+
+    #[inline(always)]
+    pub fn remove_source(&mut self, config: &Settings, source: Option<Addr>) {
+        if let Some((sources, source)) = self.sources.as_mut().zip(source) {
+            sources.remove(source_id(config, source));
         }
     }
 
@@ -152,7 +164,7 @@ impl Usage {
         &mut self,
         config: &Settings,
         service: u16,
-        client: Addr,
+        source: Option<Addr>,
         forwarded_half_open: bool,
     ) {
         if forwarded_half_open {
@@ -161,9 +173,7 @@ impl Usage {
         if let Some(service) = self.services.get_mut(usize::from(service)) {
             service.connections -= 1;
         }
-        if let Some(sources) = &mut self.sources {
-            sources.remove(source_id(config, client));
-        }
+        self.remove_source(config, source);
     }
 
     /// Records that a forwarded connection is no longer half-open.
@@ -211,11 +221,11 @@ impl Usage {
         (used >= max).then_some(Refusal::Connections)
     }
 
-    /// Checks the per-source connection limit for `client`.
+    /// Checks the connection limit of a source.
     #[inline]
-    pub fn source_refusal(&self, config: &Settings, client: Addr) -> Option<Refusal> {
+    pub fn source_refusal(&self, config: &Settings, source: Option<Addr>) -> Option<Refusal> {
         let (sources, max) = (self.sources.as_ref()?, config.sources.max_connections?);
-        (sources.count(source_id(config, client)) >= max).then_some(Refusal::SourceConnections)
+        (sources.count(source_id(config, source?)) >= max).then_some(Refusal::SourceConnections)
     }
 
     /// Moves a connection to the end of the TIME-WAIT list and stops counting it against any limit.

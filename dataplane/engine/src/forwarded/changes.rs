@@ -119,13 +119,9 @@ impl ForwardContext<'_> {
             self.log_end(id, &old, change);
         }
         let service = self.base.files.current_version(old.service);
-        self.base.group.release_client(self.base.config, service, old.client.remote.addr);
-        self.base.usage.remove_connection(
-            self.base.config,
-            old.service,
-            old.client.remote.addr,
-            old.half_open,
-        );
+        let source = Some(old.client.remote.addr);
+        self.base.group.release_client(self.base.config, service, source);
+        self.base.usage.remove_connection(self.base.config, old.service, source, old.half_open);
     }
 
     fn remove(&mut self, id: u32, change: ForwardChange) {
@@ -155,6 +151,8 @@ impl ForwardContext<'_> {
             lasted_us,
             waited_ms,
             why: reason,
+            // No other limit ends a forwarded connection.
+            is_idle: reason == Why::Limit,
             ..ConnectionEnd::new(old.client, self.base.files.current_version(old.service))
         };
         self.base.end_log.record(self.base.config, old.service, ended);

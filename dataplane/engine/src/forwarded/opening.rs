@@ -41,7 +41,7 @@ impl ForwardContext<'_> {
             self.base.admit_client(service, client, refusal).map_err(|_| NotForwarded::Limit)?;
             let opened = self.insert(syn, service, pool);
             let connection = opened.inspect_err(|_| {
-                self.base.group.release_client(self.base.config, service, client)
+                self.base.group.release_client(self.base.config, service, Some(client))
             })?;
             *budget -= 1;
             self.send_syn(syn, &connection, egress);
@@ -122,7 +122,7 @@ impl ForwardContext<'_> {
             first_byte: syn.seq + 1,
         };
         let id = self.table.insert(connection, self.base.now).ok_or(NotForwarded::Limit)?;
-        self.base.usage.add_connection(config, service, client_addr, true);
+        self.base.usage.add_connection(config, service, Some(client_addr), true);
         self.record_backend(id, &connection);
         Ok(connection)
     }
@@ -178,7 +178,9 @@ impl ForwardContext<'_> {
             ForwardChange::NextRound => {
                 let choice =
                     self.relays().select_backend(pool_index, Priority::Immediate, |backends| {
-                        backends.choose(&config.pools[pool_index], &config.isn_key, client, now)
+                        backends.stay_with(Some(old.index)).unwrap_or_else(|| {
+                            backends.choose(&config.pools[pool_index], &config.isn_key, client, now)
+                        })
                     });
                 let backend_index = or_current(choice)?;
                 (backend_index, backend_index, 1)

@@ -92,7 +92,7 @@ impl ForwardTable {
     ) -> Option<Refusal> {
         usage
             .service_refusal(config, files, service)
-            .or_else(|| usage.source_refusal(config, client))
+            .or_else(|| usage.source_refusal(config, Some(client)))
             .or_else(|| (!self.has_capacity()).then_some(Refusal::Full))
     }
 
@@ -187,7 +187,7 @@ impl ForwardTable {
             usage.add_connection(
                 config,
                 connection.service,
-                connection.client.remote.addr,
+                Some(connection.client.remote.addr),
                 connection.half_open,
             );
         }

@@ -5,10 +5,17 @@ use crate::addr::Addr;
 use crate::connections::{Refusal, Usage, source_id};
 use crate::digest::Digest;
 use crate::group::{Group, View};
-use crate::settings::Settings;
+use crate::ledger::source_rate_key;
+use crate::settings::{Settings, SourceLimits};
+use crate::time::Instant;
 
 /// The decision to admit a client. Any other decision is a [`Refusal`].
 const ADMITTED: u16 = u16::MAX;
+
+fn refusal_of(decision: Option<u16>) -> Option<Refusal> {
+    decision
+        .map_or(Some(Refusal::Full), |decision| Refusal::ALL.get(usize::from(decision)).copied())
+}
 
 impl Member {
     fn release_service(&mut self, service: u16) {
@@ -26,11 +33,11 @@ impl Group {
         config: &Settings,
         digest: &mut Digest,
         service: u16,
-        client: Addr,
+        source: Option<Addr>,
     ) -> Option<Refusal> {
         let of_service = config.services[usize::from(service)].limits.max_connections;
-        let of_source = config.sources.max_connections;
-        if !self.is_enabled || of_service.or(of_source).is_none() {
+        let of_source = config.sources.max_connections.zip(source);
+        if !self.is_enabled || of_service.is_none() && of_source.is_none() {
             return None;
         }
         let decision = self.decide(digest, |member| {
@@ -39,36 +46,80 @@ impl Group {
                 return Refusal::Connections as u16;
             }
             let sources = &member.ledger.sources;
-            if of_source.is_some_and(|max| !sources.try_add(source_id(config, client), 1, max)) {
+            if of_source
+                .is_some_and(|(max, source)| !sources.try_add(source_id(config, source), 1, max))
+            {
                 member.release_service(service);
                 return Refusal::SourceConnections as u16;
             }
             ADMITTED
         });
-        decision.map_or(Some(Refusal::Full), |decision| {
-            Refusal::ALL.get(usize::from(decision)).copied()
-        })
+        refusal_of(decision)
+    }
+
+    /// Counts the client that a PROXY header names against the limits of its source, or returns the limit that it
+    /// would exceed. The guard cannot apply the rate limit, because it sees only the proxy.
+    pub(crate) fn claim_source(
+        &mut self,
+        config: &Settings,
+        digest: &mut Digest,
+        now: Instant,
+        client: Addr,
+    ) -> Option<Refusal> {
+        let SourceLimits { max_connections, rate, .. } = config.sources;
+        if !self.is_enabled || max_connections.is_none() && rate.is_none() {
+            return None;
+        }
+        let now = self.ledger_time(now);
+        refusal_of(self.decide(digest, |Member { ledger, .. }| {
+            let bucket = rate.map(|rate| (source_rate_key(config, client, rate), rate));
+            if bucket.is_some_and(|(key, rate)| ledger.rates.sources.is_empty(key, rate, now)) {
+                return Refusal::SourceRate as u16;
+            }
+            let source = source_id(config, client);
+            if max_connections.is_some_and(|max| !ledger.sources.try_add(source, 1, max)) {
+                return Refusal::SourceConnections as u16;
+            }
+            bucket.into_iter().for_each(|(key, rate)| ledger.rates.sources.take(key, rate, now));
+            ADMITTED
+        }))
+    }
+
+    /// Counts a connection against its source regardless of the limit, or stops counting it.
+    #[inline]
+    pub(crate) fn count_source(&self, config: &Settings, source: Option<Addr>, adds: bool) {
+        let limited = source.filter(|_| config.sources.max_connections.is_some());
+        let Some((ledger, source)) = self.ledger().zip(limited) else { return };
+        if adds {
+            ledger.sources.try_add(source_id(config, source), 1, u32::MAX);
+        } else {
+            ledger.sources.subtract(source_id(config, source), 1);
+        }
     }
 
     /// Reverses [`claim_client`](Self::claim_client). `service` must be the current version.
     #[inline]
-    pub(crate) fn release_client(&mut self, config: &Settings, service: u16, client: Addr) {
+    pub(crate) fn release_client(&mut self, config: &Settings, service: u16, source: Option<Addr>) {
         let Some(member) = &mut self.member else { return };
         member.release_service(service);
-        if config.sources.max_connections.is_some() {
-            member.ledger.sources.subtract(source_id(config, client), 1);
-        }
+        self.count_source(config, source, false);
     }
 
     /// Predicts the result of [`claim_client`](Self::claim_client). A step must not call this.
     #[inline]
-    pub(crate) fn refusal(&self, shard: &View<'_>, service: u16, client: Addr) -> Option<Refusal> {
+    pub(crate) fn refusal(
+        &self,
+        shard: &View<'_>,
+        service: u16,
+        source: Option<Addr>,
+    ) -> Option<Refusal> {
         let (ledger, config) = (self.ledger()?, shard.config);
         if self.service_usage(shard, service).is_some_and(|(used, max)| used >= max) {
             return Some(Refusal::Connections);
         }
         let max = config.sources.max_connections?;
-        (ledger.sources.get(source_id(config, client)) >= max).then_some(Refusal::SourceConnections)
+        (ledger.sources.get(source_id(config, source?)) >= max)
+            .then_some(Refusal::SourceConnections)
     }
 
     /// Returns the connections of a service and its limit, if it has one. A step must not call this.

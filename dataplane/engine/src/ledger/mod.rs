@@ -16,7 +16,8 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use siphasher::sip::SipHasher13;
 
-use crate::settings::Settings;
+use crate::addr::Addr;
+use crate::settings::{Rate, Settings};
 pub(crate) use counts::{Counts, Share};
 pub(crate) use names::{Binding, Name, Names};
 pub(crate) use rates::{Buckets, Rates};
@@ -65,4 +66,9 @@ pub(crate) fn key(config: &Settings, name: impl Hash) -> u64 {
     let mut hasher = SipHasher13::new_with_key(&config.isn_key);
     name.hash(&mut hasher);
     hasher.finish()
+}
+
+/// Returns the key of the token bucket of a client's source.
+pub(crate) fn source_rate_key(config: &Settings, client: Addr, rate: Rate) -> u64 {
+    key(config, (config.sources.source_of(client), rate))
 }

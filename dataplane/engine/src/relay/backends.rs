@@ -45,11 +45,10 @@ impl ServerOrder {
 impl RelayContext<'_> {
     pub fn backend_changed(&mut self, command: &ServerOrder) {
         let Some(pool) = self.pools.get_mut(usize::from(command.pool)) else { return };
-        match command.change {
-            ServerChange::Weight(weight) => pool.set_weight(command.server, weight),
-            ServerChange::Up => pool.set_health(command.server, true, self.now),
-            ServerChange::Down => pool.set_health(command.server, false, self.now),
-            ServerChange::Address(addr) => pool.move_to(command.server, addr),
+        let becomes_available = pool.makes_available(command.server, command.change);
+        pool.change(command.server, command.change, self.now);
+        if becomes_available && self.shared.revision > 0 {
+            pool.start_slowly(command.server, self.now);
         }
         self.wake_first(command.pool.into());
         if command.change == ServerChange::Down

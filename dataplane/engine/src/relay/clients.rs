@@ -21,8 +21,6 @@ pub(super) enum Routing {
     Pool(u16),
     /// No route matches, and the default pool must not be used.
     NoRoute,
-    /// A downstream proxy sent no valid PROXY header, or its header named a denied client.
-    BadProxy,
 }
 
 impl Routing {
@@ -132,11 +130,10 @@ impl RelayClients {
     }
 
     /// Selects a client's pool by the server name of its TLS session, or of a ClientHello that is passed through.
-    /// Consumes a PROXY header first.
     pub fn route(
         &mut self,
         slots: &mut Slots,
-        mut context: Context<'_>,
+        context: Context<'_>,
         client: u32,
         clients: &Clients,
         default_pool: u16,
@@ -144,12 +141,6 @@ impl RelayClients {
         let details = context.shared.tls.get(client).and_then(|session| session.details.as_ref());
         if let Some(details) = details {
             return Routing::by_name(clients, &details.server_name, default_pool);
-        }
-        match self.read_proxy_header(slots, context.reborrow(), client, clients) {
-            ProxyStatus::Wait => return Routing::Wait,
-            ProxyStatus::Invalid => return Routing::BadProxy,
-            ProxyStatus::Done if clients.routes.is_empty() => return Routing::Pool(default_pool),
-            ProxyStatus::Done => {}
         }
         let Some((tcb, relay)) = slots.leg(client) else { return Routing::Wait };
         let ended = has_ended(tcb, relay);

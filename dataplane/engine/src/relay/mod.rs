@@ -16,6 +16,7 @@ mod ports;
 mod reload;
 mod replay;
 mod save;
+mod sources;
 
 pub use backends::{ServerChange, ServerOrder};
 pub(crate) use clients::ProxyStatus;
@@ -31,7 +32,7 @@ use crate::group::Group;
 use crate::hash::Division;
 use crate::pool::Pool;
 use crate::retired::Files;
-use crate::service::relay::{Mode, Side};
+use crate::service::relay::{Mode, Side, Why};
 use crate::settings::Settings;
 use crate::tcp::tcb::TcbFlags;
 use crate::tcp::{Shared, State};
@@ -192,6 +193,7 @@ impl RelayContext<'_> {
     /// Logs the end of a connection that has entered TIME-WAIT, and releases its share of a pool.
     pub fn enter_time_wait(&mut self, id: u32) {
         self.log_end(id);
+        self.release_proxied(id);
         self.forget_protection(id);
         self.finish_draining(id);
     }
@@ -204,6 +206,7 @@ impl RelayContext<'_> {
             self.finish_draining(id);
             self.forget_protection(id);
             self.leave_queue(id);
+            self.release_proxied(id);
             self.clients.remove(id);
         }
         connections!(self).free(id);
@@ -224,7 +227,9 @@ impl RelayContext<'_> {
             end.behind = clients.behind(id, &end.flow);
             end.server = relay.pool().map(|pool| pool as u16).zip(relay.backend);
             end.waited_ms = replays.waited_ms(id).unwrap_or(relay.waited_ms);
-            end.why = relay.end_reason.or(end.why);
+            // A client that has given up in the queue is reset, although it was the one to close.
+            let has_left = relay.end_reason == Why::ClientClosed && relay.backend.is_none();
+            end.why = if has_left { relay.end_reason } else { relay.end_reason.or(end.why) };
             (end.coverage, end.replay_cause) = (replays.coverage(id), replays.cause(id));
             end.protection = replays.standbys.protection(id);
         });

@@ -11,7 +11,7 @@ use crate::relay::clients::Routing;
 use crate::relay::{ProxyStatus, RelayContext, ReplayCause};
 use crate::service::relay::{Phase, Relay, Side, Why};
 use crate::settings::{PoolSettings, ProxyHeader, ServiceKind, ServiceSettings, Settings};
-use crate::tcp::tcb::Tcb;
+use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::timers::NEVER;
 use crate::tcp::{State, context};
 use crate::time::Instant;
@@ -23,6 +23,18 @@ pub(crate) const MAX_TRIES: u8 = 3;
 const PAUSE_US: u64 = 250_000;
 /// Time limit for a client to send the bytes that select its pool.
 const FIRST_BYTES_TIMEOUT_US: u64 = 5_000_000;
+
+/// A client that sends its FIN this soon after it was queued has merely finished sending.
+const HALF_CLOSE_US: u64 = 250_000;
+
+/// Returns whether a queued client has given up. Its FIN does not reveal whether it still reads, so this applies only
+/// to a client that has sent no data and has waited before closing.
+fn has_given_up(client: &Tcb, relay: &Relay, queue_us: u64) -> bool {
+    relay.phase == Phase::Queued
+        && client.has(TcbFlags::INPUT_ENDED)
+        && client.recv.is_empty()
+        && client.progress_at.plus_us(queue_us) > client.deadlines.service.plus_us(HALF_CLOSE_US)
+}
 
 /// Returns the time since a client's SYN, in milliseconds.
 pub(super) fn age_ms(client: &Tcb, now: Instant) -> u32 {
@@ -46,8 +58,14 @@ impl RelayContext<'_> {
         }
         let pool = &config.pools[index];
         let queue_us = self.pool_settings(client).map_or(0, |kept| kept.queue_us);
-        let first_in_queue = self.clients.first(index).filter(|_| !failing_over);
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
+        // The clients in the queue may be waiting for other backends than a pinned one needs.
+        let bypasses_queue = failing_over || pool.pins_clients() && relay.phase != Phase::Queued;
+        let first_in_queue = self.clients.first(index).filter(|_| !bypasses_queue);
+        if has_given_up(tcb, relay, queue_us) && !failing_over && self.shared.revision > 0 {
+            self.leave_queue(client);
+            return self.reject(client, Why::ClientClosed);
+        }
         let paused = relay.phase == Phase::Pausing;
         if paused {
             if !relay.timer_fired {
@@ -62,14 +80,16 @@ impl RelayContext<'_> {
         let client_addr =
             self.clients.proxied(client).map_or(remote, |proxied| proxied.remote.addr);
         let is_stateful = self.is_stateful(index);
-        let priority = if failing_over { Priority::Immediate } else { Priority::InTurn };
+        let priority = if bypasses_queue { Priority::Immediate } else { Priority::InTurn };
         let choice = match first_in_queue {
             Some(first) if first != client => Choice::Full,
             _ => self.select_backend(index, priority, |backends| match tried.tries {
                 0 if is_stateful => backends.choose_active(),
                 // Both backends have been tried at once, and they must keep their roles.
                 _ if is_stateful => Choice::Unavailable,
-                0 => backends.choose(pool, &config.isn_key, client_addr, now),
+                0 => backends
+                    .stay_with(tried.backend)
+                    .unwrap_or_else(|| backends.choose(pool, &config.isn_key, client_addr, now)),
                 MAX_TRIES.. => Choice::Unavailable,
                 failed => backends.next_after(tried.first, failed),
             }),
@@ -181,7 +201,7 @@ impl RelayContext<'_> {
     }
 
     /// Resets a client that cannot be given a backend.
-    fn reject(&mut self, client: u32, reason: Why) {
+    pub(super) fn reject(&mut self, client: u32, reason: Why) {
         self.slots.set_end_reason(client, reason);
         self.abort_leg(client);
     }
@@ -213,10 +233,15 @@ impl RelayContext<'_> {
             return None;
         };
         let default_pool = *pool;
-        let routing = if clients.routes.is_empty() && !clients.is_proxy(remote) {
-            Routing::Pool(default_pool)
-        } else {
-            self.clients.route(self.slots, context!(self), client, clients, default_pool)
+        let awaits_header = clients.is_proxy(remote) && self.shared.tls.details(client).is_none();
+        let header = if awaits_header { self.read_proxy_header(client) } else { ProxyStatus::Done };
+        let routing = match header {
+            ProxyStatus::Invalid => return None,
+            ProxyStatus::Wait => Routing::Wait,
+            ProxyStatus::Done if clients.routes.is_empty() => Routing::Pool(default_pool),
+            ProxyStatus::Done => {
+                self.clients.route(self.slots, context!(self), client, clients, default_pool)
+            }
         };
         match routing {
             Routing::Pool(pool) => {
@@ -237,7 +262,6 @@ impl RelayContext<'_> {
                 }
             }
             Routing::NoRoute => self.reject_unrouted(client, Why::NoRoute),
-            Routing::BadProxy => self.reject_unrouted(client, Why::ProxyRefused),
         }
         None
     }
@@ -247,14 +271,17 @@ impl RelayContext<'_> {
         self.files.rules_of(self.slots.tcb(id)?.service).map(usize::from)
     }
 
-    /// Consumes the PROXY header that a downstream proxy sends before a TLS handshake, and resets the connection if
-    /// the header is invalid.
+    /// Consumes the PROXY header of a downstream proxy. Resets the connection if the header is invalid, or if its
+    /// client exceeds a limit.
     pub fn read_proxy_header(&mut self, id: u32) -> ProxyStatus {
         let Some(service) = self.routing_service(id) else { return ProxyStatus::Done };
         let clients = &self.config.services[service].clients;
+        let is_new = self.clients.proxied(id).is_none();
         let status = self.clients.read_proxy_header(self.slots, context!(self), id, clients);
         if status == ProxyStatus::Invalid {
             self.reject_unrouted(id, Why::ProxyRefused);
+        } else if is_new && !self.admit_proxied(id) {
+            return ProxyStatus::Invalid;
         }
         status
     }

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | receives a FIN | sends a FIN after all preceding data |
 //! | fails to connect | tries the next backend, repeats the attempts later, and is finally reset |
-//! | receives a RST or times out | [is opened](super::linger) if necessary, delivers all preceding data, then is reset |
+//! | receives a RST, times out or is idle | [is opened](super::linger) if necessary, delivers all preceding data, then is reset |
 //! | is terminated by a command or a limit | is reset immediately, and queued data is dropped |
 //! | ends after the peer's FIN | delivers all received data, however long that takes |
 
@@ -138,6 +138,7 @@ impl RelayContext<'_> {
             && !refused
             && !fin_received
             && (matches!(end, Some(End::Reset | End::TimedOut))
+                || self.slots.has(id, TcbFlags::IDLE) && self.shared.revision > 0
                 || self.shared.tls.has_client_fault(id));
         if fin_received || drain_then_reset {
             self.transfer(id, other);

@@ -15,6 +15,11 @@ pub struct PoolSettings {
     pub backends: Vec<BackendConfig>,
     pub mode: PoolMode,
     pub balance: Balance,
+    /// Whether [`Balance::Source`] identifies backends by name instead of by address and port.
+    pub hashes_names: bool,
+    /// Whether a client may be sent to another backend if the selected one refuses it, does not respond or, with
+    /// [`Balance::Source`], is full.
+    pub redispatch: bool,
     /// Additional source addresses for backend connections. They are used if the VIP that the client connected to has
     /// no free port or has the wrong IP version.
     pub sources: Vec<Addr>,
@@ -229,6 +234,11 @@ impl SettingsBuilder {
 }
 
 impl PoolSettings {
+    /// Returns whether a client must wait for the backend that its address selects.
+    pub(crate) fn pins_clients(&self) -> bool {
+        self.balance == Balance::Source && !self.redispatch
+    }
+
     /// Returns the result of applying `change`.
     #[must_use]
     pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
@@ -300,6 +310,8 @@ impl PoolSettings {
             name: name.to_owned(),
             backends: backends.iter().map(backend).collect(),
             balance: Balance::default(),
+            hashes_names: false,
+            redispatch: true,
             sources: Vec::new(),
             proxy_header: ProxyHeader::default(),
             proxy_tls: false,

@@ -33,6 +33,10 @@ pub(crate) struct Extension {
     failback: bool,
     #[serde(skip_serializing_if = "is_default")]
     source_only: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    hash_by_name: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    no_redispatch: bool,
 }
 
 impl Extension {
@@ -51,6 +55,8 @@ impl Extension {
             balance,
             proxy_tls,
             sources_only,
+            hashes_names,
+            redispatch,
         } = *pool;
         Extension {
             replay_validators: pool.replay_limits().compares_validators,
@@ -60,6 +66,8 @@ impl Extension {
             single_writer: pool.has_single_writer(),
             failback: balance == Balance::SingleWriter { failback: true },
             source_only: sources_only,
+            hash_by_name: hashes_names,
+            no_redispatch: !redispatch,
         }
     }
 
@@ -72,7 +80,10 @@ impl Extension {
             single_writer,
             failback,
             source_only,
+            hash_by_name,
+            no_redispatch,
         } = self;
+        (pool.hashes_names, pool.redispatch) = (hash_by_name, !no_redispatch);
         pool.sources_only = source_only;
         PoolOptions { replay_validators, replay_pause_us, standby, proxy_tls }.apply(pool);
         if single_writer {

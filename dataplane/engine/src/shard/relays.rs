@@ -26,6 +26,20 @@ impl Shard {
         self.pools.get(usize::from(pool)).into_iter().flat_map(Pool::backends)
     }
 
+    /// Returns whether a backend may receive new clients, given its health, weight, address and staleness.
+    #[must_use]
+    pub fn is_available(&self, pool: u16, backend: u16) -> bool {
+        self.pools.get(usize::from(pool)).is_some_and(|pool| pool.is_available(backend))
+    }
+
+    /// Returns whether a command would turn an unavailable backend into an [available](Self::is_available) one.
+    #[must_use]
+    pub fn makes_available(&self, command: &ServerOrder) -> bool {
+        self.pools
+            .get(usize::from(command.pool))
+            .is_some_and(|pool| pool.makes_available(command.server, command.change))
+    }
+
     /// Returns the backend leg of a relayed client, if it has one.
     #[must_use]
     pub fn server_leg(&self, client: ConnectionId) -> Option<ConnectionInfo> {

@@ -120,6 +120,7 @@ impl Shard {
         self.files = files;
         self.reserve();
         self.renumber(&old, &numbers);
+        self.relays().recount_proxied();
         if changes_sources {
             self.group.publish_sources(&self.usage, true);
         }

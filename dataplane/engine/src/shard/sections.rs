@@ -1,7 +1,7 @@
 //! Tagged sections at the end of a snapshot, which extend the format without a new version.
 //!
 //! A section is a 16-bit tag and a length-prefixed body. A reader skips sections with unknown tags, and uses defaults
-//! for missing ones. A section that affects which packets a shard sends therefore needs a new log version. Empty
+//! for missing ones. A section that affects which packets a shard sends therefore needs a new revision. Empty
 //! sections are omitted, because releases up to 0.3.0 reject all sections.
 //!
 //! For a rollback, the last release must accept a snapshot without its sections, and keep its open connections. State
@@ -13,6 +13,7 @@ use super::Shard;
 use crate::connections::{connections, save_deferred};
 use crate::group::{restore_writers, save_writers};
 use crate::snapshot::{Reader, SnapshotError, Writer};
+use crate::tcp::tcb::TcbFlags;
 
 /// The section that holds the nonzero counters that the base format lacks, by name.
 const COUNTERS: u16 = 1;
@@ -30,6 +31,12 @@ const DRAINING: u16 = 4;
 const SPENT_COOKIES: u16 = 5;
 /// The section that holds cached HTTP request lengths.
 const CACHES: u16 = 9;
+/// The section that holds the [revision](super::revision), unless it is 0.
+const REVISION: u16 = 10;
+/// The section that lists the connections whose idle timeout has expired.
+const IDLE: u16 = 11;
+/// The section that lists the connections that count toward the client in their PROXY header.
+const FROM_PROXY: u16 = 12;
 
 impl Shard {
     pub(super) fn save_sections(&self, out: &mut Writer<'_>) {
@@ -41,10 +48,18 @@ impl Shard {
         save_section(DRAINING, out, |out| self.slots.draining().for_each(|(id, _)| out.u32(id)));
         save_section(SPENT_COOKIES, out, |out| self.spent_cookies.save(self.now, out));
         save_section(CACHES, out, |out| self.slots.save_caches(out));
+        if self.revision() > 0 {
+            save_section(REVISION, out, |out| out.u8(self.revision()));
+        }
+        for (tag, flag) in [(IDLE, TcbFlags::IDLE), (FROM_PROXY, TcbFlags::FROM_PROXY)] {
+            let flagged = self.slots.live().filter(|(_, tcb)| tcb.has(flag));
+            save_section(tag, out, |out| flagged.for_each(|(id, _)| out.u32(id)));
+        }
     }
 
     /// Reads sections up to the end of `input`.
     pub(super) fn restore_sections(&mut self, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        self.shared.revision = 0;
         while input.remaining() > 0 {
             let (tag, body) = (input.u16("section tag")?, input.bytes("section")?);
             match tag {
@@ -58,7 +73,22 @@ impl Shard {
                 DRAINING => self.relays().restore_draining(&mut Reader::new(body))?,
                 SPENT_COOKIES => self.spent_cookies.restore(&mut Reader::new(body))?,
                 CACHES => self.slots.restore_caches(&mut Reader::new(body))?,
+                REVISION => self.shared.revision = Reader::new(body).u8("revision")?,
+                IDLE | FROM_PROXY => self.restore_flags(tag, &mut Reader::new(body))?,
                 _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_flags(&mut self, tag: u16, input: &mut Reader<'_>) -> Result<(), SnapshotError> {
+        while input.remaining() > 0 {
+            let id = input.u32("flagged connection")?;
+            let is_relay = self.slots.relay(id).is_some();
+            match self.slots.tcb_mut(id) {
+                Some(tcb) if tag == IDLE => tcb.set(TcbFlags::IDLE),
+                Some(_) if is_relay => self.relays().assign_source(id, true),
+                _ => return Err(input.invalid("flagged connection", id.into())),
             }
         }
         Ok(())

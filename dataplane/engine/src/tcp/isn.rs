@@ -67,6 +67,12 @@ pub(crate) fn rendezvous_hash(key: &[u8; 16], client: Addr, backend: Endpoint) -
     SipHasher24::new_with_key(key).hash(&bytes)
 }
 
+/// Returns the rendezvous hash of a client address and a backend's name. It has no key, so that all clusters agree on
+/// it, and a new secret moves no client.
+pub(crate) fn rendezvous_hash_of_name(client: Addr, name: &str) -> u64 {
+    SipHasher24::new_with_key(&client.octets()).hash(name.as_bytes())
+}
+
 /// Returns an unpredictable value for the given second of shard time.
 pub(crate) fn random_for_second(key: &[u8; 16], second: u64) -> u64 {
     let mut hasher = SipHasher24::new_with_key(key);

@@ -1,6 +1,6 @@
 //! The transmission control block (RFC 9293 3.3.1), which holds a connection's TCP state but not its service state.
 
-use crate::addr::Flow;
+use crate::addr::{Addr, Flow};
 use crate::buffer::{Assembler, Buffers, Chain, SendQueue};
 use crate::seq::SeqNumber;
 use crate::settings::{CommitRule, Ecn, ServiceSettings, Settings};
@@ -113,6 +113,10 @@ bitflags::bitflags! {
         const RESET_HELD = 1 << 35;
         /// Received data awaits processing because the work budget was spent. A snapshot stores this in a section.
         const DEFERRED = 1 << 40;
+        /// The idle timeout has expired. A snapshot stores this and the next flag in a section.
+        const IDLE = 1 << 41;
+        /// The peer is a proxy, so the limits per source apply to the client in its header.
+        const FROM_PROXY = 1 << 42;
         /// Either flag means that no further data will arrive.
         const INPUT_ENDED = Self::FIN_RECEIVED.bits() | Self::CLOSE_NOTIFIED.bits();
     }
@@ -200,6 +204,12 @@ pub(crate) struct Tcb {
 }
 
 impl Tcb {
+    /// Returns the peer's address, if the limits per source apply to it.
+    #[inline]
+    pub fn source(&self) -> Option<Addr> {
+        (!self.has(TcbFlags::FROM_PROXY)).then_some(self.flow.remote.addr)
+    }
+
     /// Creates the TCB for an active open, with its SYN not yet sent (RFC 9293 3.10.1).
     pub(crate) fn active(flow: Flow, now: Instant, config: &Settings, index: u16) -> Tcb {
         let mut tcb = Tcb::new(flow, now, config, index);

@@ -13,6 +13,8 @@ use crate::tls::TlsFailure;
 
 /// How long the peer has to respond to our FIN after an idle timeout.
 const IDLE_CLOSE_TIMEOUT_US: u64 = 10_000_000;
+/// How long a backend may leave acknowledged data unread, if that exceeds the idle timeout.
+const DELIVERY_TIMEOUT_US: u64 = 600_000_000;
 /// The deadline of a timer that is not running.
 pub(crate) const NEVER: Instant = Instant::from_micros(u64::MAX);
 
@@ -247,7 +249,17 @@ pub(crate) fn arm_liveness_timer(tcb: &mut Tcb, cx: &Context<'_>) {
 /// reuse the connection.
 fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let service = cx.service(tcb);
-    if service.idle_timeout_us.is_some_and(|idle_us| tcb.progress_at.plus_us(idle_us) <= cx.now) {
+    let idle_us = cx.now.since_us(tcb.progress_at);
+    if let Some(timeout_us) = service.idle_timeout_us.filter(|timeout_us| idle_us >= *timeout_us) {
+        // A slow reader reopens its window in large steps, and the client may already be gone.
+        let is_delivering = matches!(service.kind, ServiceKind::Relay { .. })
+            && tcb.has(TcbFlags::ACTIVE)
+            && !tcb.send.is_empty();
+        if is_delivering && idle_us < DELIVERY_TIMEOUT_US && cx.shared.revision > 0 {
+            tcb.deadlines.liveness = cx.now.plus_us(timeout_us);
+            return;
+        }
+        tcb.set(TcbFlags::IDLE);
         if tcb.has(TcbFlags::CLOSING) || tcb.flight() > 0 || tcb.unsent() > 0 {
             cx.shared.counters.idle_timeouts += u64::from(!tcb.has(TcbFlags::CLOSING));
             return tcb.reset();

@@ -1,5 +1,8 @@
 //! Health check settings for the backends of a pool.
 
+use std::collections::BTreeMap;
+
+use engine::settings::BackendConfig;
 use serde::{Serialize, Serializer};
 
 use super::authorities::Authorities;
@@ -16,9 +19,15 @@ pub struct PoolCheck {
     pub kind: CheckKind,
     /// The port to check. Defaults to the port that client traffic is sent to.
     pub port: Option<u16>,
+    /// The ports of the backends that override `port`, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub backend_ports: BTreeMap<String, u16>,
     /// Interval between the starts of consecutive checks, in microseconds.
     pub every_us: u64,
-    /// Timeout of a check in microseconds. Must not exceed `every_us`.
+    /// The pause after a result that contradicts the backend's state, in microseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fast_us: Option<u64>,
+    /// Timeout of a check in microseconds. A slow check delays the next one.
     pub timeout_us: u64,
     /// Number of consecutive successful checks after which a backend is marked up.
     pub rise: u8,
@@ -26,7 +35,7 @@ pub struct PoolCheck {
     pub fall: u8,
     /// Whether a backend's connections are reset when it goes down.
     pub resets: bool,
-    /// Whether connections to backup backends are reset when a regular backend comes up.
+    /// Whether connections to backup backends are reset when a regular backend becomes available.
     #[serde(skip_serializing_if = "is_false")]
     pub resets_backups: bool,
 }
@@ -34,12 +43,20 @@ pub struct PoolCheck {
 impl PoolCheck {
     /// Returns the time within which a node detects that a backend has failed or recovered.
     pub(crate) fn detection_time_us(&self) -> u64 {
-        (u64::from(self.fall.max(self.rise)) + 1) * self.every_us + self.timeout_us
+        (u64::from(self.fall.max(self.rise)) + 1) * self.every_us.max(self.timeout_us)
+            + self.timeout_us
     }
 
-    /// Returns whether a state change resets connections: the backend's own if down, those to backups if up.
-    pub(crate) fn resets_connections(&self, is_up: bool, is_backup: bool) -> bool {
-        if is_up { self.resets_backups && !is_backup } else { self.resets }
+    /// Returns the time limit for the handshake. A timeout that allows for a slow application must not delay the
+    /// detection of a dead host.
+    pub(super) fn connect_timeout_us(&self) -> u64 {
+        self.timeout_us.min(self.every_us.max(1_000_000))
+    }
+
+    /// Returns the check port that is configured for a backend.
+    #[must_use]
+    pub fn port_of(&self, backend: &BackendConfig) -> Option<u16> {
+        self.backend_ports.get(&backend.name).copied().or(self.port)
     }
 }
 
@@ -86,6 +103,8 @@ pub enum CheckKind {
     Smtp,
     /// An LDAP server must accept an anonymous bind.
     Ldap,
+    /// A program in the node's directory of checks must exit with 0.
+    Command { program: String },
 }
 
 /// The policy for verifying a backend's certificate.
@@ -113,29 +132,5 @@ impl Serialize for Bytes {
             Ok(text) => serializer.serialize_str(text),
             Err(_) => serializer.collect_seq(&self.0),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::tests::check;
-    use super::*;
-
-    #[test]
-    fn only_a_regular_backend_coming_up_resets_backups() {
-        let base = check(CheckKind::Connect);
-        let resets_backups = PoolCheck { resets_backups: true, ..base.clone() };
-        assert!(!base.resets_connections(true, false) && !base.resets_connections(false, false));
-        assert!(
-            resets_backups.resets_connections(true, false)
-                && !resets_backups.resets_connections(true, true)
-                && !resets_backups.resets_connections(false, false)
-        );
-        let resets = PoolCheck { resets: true, ..base };
-        assert!(
-            resets.resets_connections(false, false)
-                && resets.resets_connections(false, true)
-                && !resets.resets_connections(true, false)
-        );
     }
 }

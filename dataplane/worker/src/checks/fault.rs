@@ -32,6 +32,9 @@ pub enum Fault {
     /// The backend sent an unexpected response that starts with these bytes.
     #[error("unexpected response \"{0}\"")]
     Unexpected(Excerpt),
+    /// The command failed or could not be started. The text has the cause, and the start of any output.
+    #[error("{0}")]
+    Command(Excerpt),
 }
 
 /// The start of a backend's response. It has a fixed size because it is passed between threads.

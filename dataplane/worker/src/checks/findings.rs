@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
+use crossbeam::channel::Sender;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
 use replication::Outcomes;
 
+use super::command::CommandJob;
 use super::config::{CheckKind, PoolCheck};
 use super::health::Health;
 use super::https::TlsThread;
@@ -41,6 +43,7 @@ pub struct Findings {
     flows: Box<[AtomicU32]>,
     /// The thread that performs TLS for `https` checks, if there are any.
     pub(super) tls_thread: Option<TlsThread>,
+    pub(super) commands: Option<Sender<CommandJob>>,
     marks: Marks,
 }
 
@@ -50,8 +53,10 @@ pub(super) struct Remote {
     /// The backend's host name or address, followed by the port that is checked.
     pub host: String,
     /// The backend's configuration, with the endpoint used for client traffic.
-    backend: BackendConfig,
+    pub backend: BackendConfig,
     proxy_header: ProxyHeader,
+    /// The addresses to which the host translates the checks, by preference.
+    sources: Vec<Addr>,
     port: u16,
     /// The high and low halves of the address. It can change if the backend is configured by host name.
     addr: [AtomicU64; 2],
@@ -59,16 +64,16 @@ pub(super) struct Remote {
 
 impl Remote {
     fn new(backend: &BackendConfig, check: &PoolCheck, pool: &PoolSettings) -> Remote {
-        let port = check.port.unwrap_or(backend.endpoint.port);
+        let port = check.port_of(backend).unwrap_or(backend.endpoint.port);
         let host = match backend.host.as_str() {
             "" => Endpoint { port, ..backend.endpoint }.to_string(),
             host => format!("{host}:{port}"),
         };
         // A separate check port expects no PROXY header.
-        let proxied = check.port.is_none() && check.kind != CheckKind::Connect;
+        let proxied = check.port_of(backend).is_none() && check.kind != CheckKind::Connect;
         let proxy_header = if proxied { pool.proxy_header } else { ProxyHeader::None };
         let (backend, addr) = (backend.clone(), [AtomicU64::new(0), AtomicU64::new(0)]);
-        let remote = Remote { host, backend, proxy_header, port, addr };
+        let remote = Remote { host, backend, proxy_header, sources: Vec::new(), port, addr };
         remote.set_addr(remote.backend.endpoint.addr);
         remote
     }
@@ -76,6 +81,8 @@ impl Remote {
     /// Returns the PROXY header for a check from `own` (HAProxy's `proxy-protocol.txt` 2.1 and 2.2). Version 1 includes
     /// the addresses, because some servers reject a text header without them.
     pub fn proxy_header(&self, own: Endpoint) -> ArrayVec<u8, { proxy::MAX_LEN }> {
+        let source = self.sources.iter().find(|source| source.is_same_version(&own.addr));
+        let own = Endpoint { addr: source.copied().unwrap_or(own.addr), ..own };
         match self.proxy_header {
             ProxyHeader::V2 => proxy::OWN.into_iter().collect(),
             version => proxy::header(version, &Flow { local: self.endpoint(), remote: own }),
@@ -121,6 +128,7 @@ impl Findings {
         });
         Findings {
             ranges: ranges.collect(),
+            commands: None,
             tls_thread: TlsThread::new(&checks, remotes.len()),
             backends: checked().map(|(_, pool)| backends(pool)).collect(),
             remotes,
@@ -140,6 +148,24 @@ impl Findings {
     #[must_use]
     pub fn with_marks(self, marks: Marks) -> Findings {
         Findings { marks, ..self }
+    }
+
+    /// Sets the queue for checks by a command.
+    #[must_use]
+    pub fn with_commands(self, queue: Sender<CommandJob>) -> Findings {
+        Findings { commands: Some(queue), ..self }
+    }
+
+    /// Replaces the node's own addresses in PROXY headers, because its host translates them. `sources` returns the
+    /// candidates for a backend, of which the first with the right IP version is used.
+    #[must_use]
+    pub fn with_sources(mut self, sources: impl Fn(Endpoint) -> Vec<Addr>) -> Findings {
+        for remote in
+            self.remotes.iter_mut().filter(|remote| remote.proxy_header == ProxyHeader::V1)
+        {
+            remote.sources = sources(remote.endpoint());
+        }
+        self
     }
 
     pub(crate) fn mark(&self, address: Endpoint) -> Option<&Mark> {

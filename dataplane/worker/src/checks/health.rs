@@ -35,6 +35,11 @@ impl Health {
         }
     }
 
+    /// Returns whether the last result contradicts the state.
+    pub fn is_changing(&self) -> bool {
+        self.is_up == Some(!self.last_passed)
+    }
+
     /// Returns whether the shards should treat the backend as up, or `None` if they should keep their state.
     pub fn verdict(&self) -> Option<bool> {
         self.is_up.filter(|_| self.is_confirmed || !self.needs_confirmation)

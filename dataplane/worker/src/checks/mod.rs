@@ -3,6 +3,7 @@
 
 mod authorities;
 pub(crate) mod bitmap;
+mod command;
 mod config;
 mod dialog;
 mod fault;
@@ -16,6 +17,7 @@ mod prober;
 mod tests;
 
 pub use authorities::Authorities;
+pub use command::CommandJob;
 pub use config::{Bytes, CheckKind, PoolCheck, Trust};
 pub use fault::{Excerpt, Fault};
 pub use findings::Findings;

@@ -13,6 +13,7 @@ use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
 
+use super::command::CommandJobs;
 use super::config::{CheckKind, PoolCheck};
 use super::dialog::{self, MAX_RESPONSE_LEN, Verdict};
 use super::fault::{Excerpt, Fault};
@@ -34,6 +35,8 @@ const TLS_POLL_INTERVAL_US: u64 = 200;
 const MAX_PORT_ATTEMPTS: u16 = 16;
 /// Maximum number of response bytes to read and discard after the verdict, so the backend can close cleanly.
 const MAX_DISCARDED: usize = 64 << 10;
+/// How long a backend may take to close after its response, even if the next check is due.
+const CLOSE_US: u64 = 100_000;
 const NO_OWNER: u32 = u32::MAX;
 
 /// Schedules and performs the health checks of all backends.
@@ -53,6 +56,7 @@ pub(crate) struct Prober {
     tls_jobs: TlsJobs,
     /// When to poll `tls_jobs` next, or `u64::MAX` while no session is pending.
     tls_poll_us: u64,
+    commands: CommandJobs,
 }
 
 /// The check state of one backend.
@@ -67,8 +71,10 @@ struct Target {
     uses_tls: bool,
     /// The TLS session, unless the TLS thread is currently processing it.
     session: Option<Box<Session>>,
-    /// When the next check starts, or when the running check times out.
+    /// When the next check starts, or when the running check times out. It is `u64::MAX` while a command runs.
     due_us: u64,
+    /// When the check after the running one starts.
+    next_us: u64,
     running: Option<Running>,
     health: Health,
     /// A reload has added the backend, and its first result has not been reported yet.
@@ -81,8 +87,8 @@ struct Running {
     own: Endpoint,
     /// How the connection ended, if it has. The TLS thread may still be processing its data.
     end: Option<End>,
-    /// When the next check starts.
-    next_us: u64,
+    /// The time limit of the current stage.
+    timeout_us: u64,
     /// Index of the message whose response is awaited.
     message_index: usize,
     has_result: bool,
@@ -127,6 +133,7 @@ impl Prober {
                 uses_tls: session.is_some(),
                 session: session.map(Box::new),
                 due_us: 0,
+                next_us: 0,
                 running: None,
                 health: Health::default(),
                 is_new: false,
@@ -144,6 +151,7 @@ impl Prober {
             findings,
             tls_jobs: TlsJobs::new(targets.len()),
             tls_poll_us: u64::MAX,
+            commands: CommandJobs::new(targets.len()),
             targets,
             own: own.into_iter().collect(),
             next_port: (seed % u64::from(PORTS)) as u16,
@@ -160,13 +168,18 @@ impl Prober {
         let Some(other) = other else { return };
         self.next_port = other.next_port;
         let indices = self.findings.indices_in(&other.findings);
-        for (target, index) in self.targets.iter_mut().zip(indices) {
-            let Some(earlier) = index.map(|index| &other.targets[index]) else { continue };
+        for ((target, remote), index) in
+            self.targets.iter_mut().zip(&self.findings.remotes).zip(indices)
+        {
+            let Some(index) = index else { continue };
+            let earlier = &other.targets[index];
             target.is_new = earlier.is_new;
-            let new = &self.findings.checks[target.check];
-            let old = &other.findings.checks[earlier.check];
-            if earlier.health.is_up == Some(true) || (&new.kind, new.port) == (&old.kind, old.port)
-            {
+            let new = (&self.findings.checks[target.check].kind, remote.endpoint().port);
+            let old = (
+                &other.findings.checks[earlier.check].kind,
+                other.findings.remotes[index].endpoint().port,
+            );
+            if earlier.health.is_up == Some(true) || new == old {
                 (target.health, target.addr) = (earlier.health, earlier.addr);
                 self.findings.set_state(target.check, target.backend, &target.health);
             }
@@ -197,7 +210,8 @@ impl Prober {
     pub fn check_new_addresses(&mut self, now_us: u64) {
         for (target, remote) in self.targets.iter_mut().zip(&self.findings.remotes) {
             let addr = remote.endpoint().addr;
-            if target.running.is_none() && target.addr != addr && addr.is_host() {
+            let is_idle = target.running.is_none() && target.due_us != u64::MAX;
+            if is_idle && target.addr != addr && addr.is_host() {
                 (target.due_us, self.due_us) = (now_us, now_us);
             }
         }
@@ -229,6 +243,9 @@ impl Prober {
         if self.tls_poll_us <= now_us {
             self.collect_tls_sessions(now_us);
         }
+        while let Some((index, result)) = self.commands.next_result(now_us) {
+            self.record_result(now_us, index, result);
+        }
         if self.due_us <= now_us {
             for index in 0..self.targets.len() {
                 if self.targets[index].due_us <= now_us {
@@ -248,7 +265,7 @@ impl Prober {
     pub fn next_deadline_us(&self) -> u64 {
         let shard = self.shard.next_deadline();
         let shard_us = shard.map_or(u64::MAX, |at| at.as_micros().saturating_sub(ORIGIN_US));
-        self.due_us.min(shard_us).min(self.tls_poll_us)
+        self.due_us.min(shard_us).min(self.tls_poll_us).min(self.commands.poll_us)
     }
 
     /// Abandons the running checks. Used while the node must not send, since their results would be meaningless.
@@ -324,8 +341,9 @@ impl Prober {
 
     /// Restarts the timeouts of running checks after a stall.
     fn restart_timeouts(&mut self, now_us: u64) {
-        for target in self.targets.iter_mut().filter(|target| target.running.is_some()) {
-            target.due_us = now_us + self.findings.checks[target.check].timeout_us;
+        for target in &mut self.targets {
+            target.due_us =
+                target.running.map_or(target.due_us, |running| now_us + running.timeout_us);
         }
     }
 
@@ -352,7 +370,7 @@ impl Prober {
         let target = &self.targets[index];
         let tls_busy = target.uses_tls && target.session.is_none();
         let remote = self.findings.remotes[index].endpoint();
-        let timeout_us = self.check(index).timeout_us;
+        let timeout_us = self.check(index).connect_timeout_us();
         self.targets[index].due_us = self.next_start_us(now_us, index);
         // The host name may not be resolved yet.
         if tls_busy || !remote.addr.is_host() {
@@ -361,6 +379,13 @@ impl Prober {
         let target = &mut self.targets[index];
         target.move_to(remote.addr);
         self.findings.set_state(target.check, target.backend, &target.health);
+        target.next_us = target.due_us;
+        if matches!(self.findings.checks[target.check].kind, CheckKind::Command { .. }) {
+            if self.commands.submit(now_us, &self.findings, target.check, index) {
+                target.due_us = u64::MAX;
+            }
+            return;
+        }
         let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
             return;
         };
@@ -372,13 +397,13 @@ impl Prober {
                     self.findings.register_flow(local.port, index);
                     self.owners[id.0 as usize] = index as u32;
                     let target = &mut self.targets[index];
-                    let next_us = std::mem::replace(&mut target.due_us, now_us + timeout_us);
+                    target.due_us = now_us + timeout_us;
                     target.session.iter_mut().for_each(|session| session.clear());
                     target.running = Some(Running {
                         id,
                         own: local,
                         end: None,
-                        next_us,
+                        timeout_us,
                         message_index: 0,
                         has_result: false,
                         discarded: 0,
@@ -395,7 +420,7 @@ impl Prober {
     fn end(&mut self, now_us: u64, index: usize) {
         let target = &mut self.targets[index];
         let Some(running) = target.running.take() else { return };
-        target.due_us = running.next_us;
+        target.due_us = target.next_us;
         let mut excerpt = match &target.session {
             Some(session) => Excerpt::new(&session.response),
             None => Excerpt::default(),
@@ -419,11 +444,22 @@ impl Prober {
 
     fn record_result(&mut self, now_us: u64, index: usize, result: Result<(), Fault>) {
         let target = &mut self.targets[index];
-        if let Some(running) = &mut target.running {
-            running.has_result = true;
-        }
-        target.health.record(now_us, result, &self.findings.checks[target.check]);
+        let check = &self.findings.checks[target.check];
+        target.health.record(now_us, result, check);
         self.findings.set_state(target.check, target.backend, &target.health);
+        if let Some(fast_us) = check.fast_us.filter(|_| target.health.is_changing()) {
+            target.next_us = target.next_us.min(now_us + fast_us);
+        }
+        // A deadline in the past would look like a stall.
+        target.next_us = target.next_us.max(now_us);
+        target.due_us = match &mut target.running {
+            Some(running) => {
+                (running.has_result, running.timeout_us) = (true, CLOSE_US);
+                target.due_us.min(target.next_us.max(now_us + CLOSE_US))
+            }
+            None => target.next_us,
+        };
+        self.due_us = self.due_us.min(target.due_us);
     }
 
     fn handle_ready(&mut self, now_us: u64, ready: Ready) {
@@ -449,7 +485,10 @@ impl Prober {
     fn handle_connected(&mut self, now_us: u64, index: usize) {
         let target = &mut self.targets[index];
         let Some(running) = &mut target.running else { return };
-        if self.findings.checks[target.check].kind == CheckKind::Connect {
+        let check = &self.findings.checks[target.check];
+        target.due_us +=
+            check.timeout_us - std::mem::replace(&mut running.timeout_us, check.timeout_us);
+        if check.kind == CheckKind::Connect {
             // Send a RST instead of the final ACK, so the backend application never wakes up or logs the check.
             if running.end.is_none()
                 && let Some(mut stream) = self.shard.stream(running.id)
@@ -478,9 +517,9 @@ impl Prober {
         while self.evaluate_response(now_us, index) {}
         self.drain_and_close(index);
         let target = &mut self.targets[index];
-        if let Some(Running { next_us, end: Some(_), .. }) = target.running {
-            (target.running, target.due_us) = (None, next_us);
-            self.due_us = self.due_us.min(next_us);
+        if let Some(Running { end: Some(_), .. }) = target.running {
+            (target.running, target.due_us) = (None, target.next_us.max(now_us));
+            self.due_us = self.due_us.min(target.due_us);
         }
     }
 

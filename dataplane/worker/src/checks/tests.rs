@@ -34,6 +34,8 @@ pub(super) fn check(kind: CheckKind) -> PoolCheck {
         fall: 3,
         resets: false,
         resets_backups: false,
+        backend_ports: Default::default(),
+        fast_us: None,
     }
 }
 
@@ -629,4 +631,28 @@ fn stopping_the_prober_resets_running_checks() {
     world.prober.stop(world.now_us, &mut wire);
     let flags: Vec<_> = parse(&wire.0).iter().map(|segment| segment.flags.rst()).collect();
     assert_eq!(flags, [true]);
+}
+
+#[test]
+fn long_timeout_allows_for_a_slow_response_but_not_for_a_dead_host() {
+    let slow = PoolCheck { timeout_us: 15_000_000, ..check(CheckKind::Redis) };
+    let after_ten_seconds = |script| {
+        let mut world = World::new(slow.clone(), PORT, script);
+        world.run_for(9_900_000);
+        (world.status().0, world.accepted)
+    };
+    assert_eq!(after_ten_seconds(Script::default()), (None, 1));
+    assert_eq!(after_ten_seconds(Script { is_dead: true, ..Script::default() }), (Some(false), 0));
+    let lingering = Script { response: b"+PONG\r\n", stays_open: true, ..Script::default() };
+    assert_eq!(after_ten_seconds(lingering), (Some(true), 10));
+}
+
+#[test]
+fn fast_interval_applies_only_while_the_state_is_changing() {
+    let fast = PoolCheck { fast_us: Some(100_000), ..check(CheckKind::Redis) };
+    let mut world = World::new(fast, PORT, Script { response: b"+PONG\r\n", ..Script::default() });
+    world.run_for(900_000);
+    world.script.response = b"-LOADING\r\n";
+    world.run_for(1_000_000);
+    assert_eq!((world.status().0, world.accepted), (Some(false), 4));
 }

@@ -1,7 +1,5 @@
 //! Backend commands from operators and health checks. They are logged, so their effects survive a takeover.
 
-use std::sync::Arc;
-
 use engine::shard::{ServerChange, ServerOrder, Shard};
 
 use crate::checks::Findings;
@@ -9,6 +7,7 @@ use crate::io::Io;
 use crate::nic::Nic;
 
 use super::Replica;
+use super::backup_backends::reset_for;
 use super::input::Input;
 use super::step::Now;
 
@@ -37,26 +36,26 @@ impl<N: Nic> Replica<N> {
         if !self.ownership.serves() || self.is_quiescing() || self.settings_due {
             return true;
         }
-        let (mut all_queued, config) = (true, Arc::clone(&self.config.shard));
+        let mut all_queued = true;
         for slot in &mut self.shards.slots {
             if !slot.commands.is_empty() {
                 all_queued = false;
                 continue;
             }
-            let pools = config.pools.iter().zip(slot.shard.backends());
             let mut checked = findings.pools().enumerate().peekable();
-            for (pool, (config, backends)) in (0..).zip(pools) {
+            for (pool, backends) in
+                (0..self.config.shard.pools.len() as u16).zip(slot.shard.backends())
+            {
                 let (index, results) =
                     checked.next_if(|(_, (check, _))| check.pool == pool).unzip();
                 let (check, mut found) = results.unzip();
-                for ((backend, known), config) in (0..).zip(backends).zip(&config.backends) {
+                for (backend, known) in (0..).zip(backends) {
                     // If a pool no longer has a health check, all its backends count as up.
                     let is_up = found.as_mut().map_or(Some(true), |found| found.next().flatten());
                     let Some(is_up) = is_up.filter(|&is_up| is_up == known.down) else { continue };
                     let change = if is_up { ServerChange::Up } else { ServerChange::Down };
-                    let terminate =
-                        check.is_some_and(|check| check.resets_connections(is_up, config.backup));
-                    let command = ServerOrder { pool, server: backend, change, ends: terminate };
+                    let ends = !is_up && check.is_some_and(|check| check.resets);
+                    let command = ServerOrder { pool, server: backend, change, ends };
                     if slot.commands.try_push(command).is_err() {
                         all_queued = false;
                     } else if slot.index == 0 {
@@ -79,10 +78,16 @@ impl<N: Nic> Replica<N> {
     pub(super) fn execute_commands(&mut self, now: Now, io: &mut Io<N>) -> bool {
         for index in 0..self.shards.slots.len() {
             while let Some(command) = self.shards.slots[index].commands.first().copied() {
+                let mut reset = reset_for(&command, &self.shards.slots[index].shard, &self.config);
+                // A reset also marks its backend as up, so one record suffices for a recovery.
+                let command =
+                    reset.take_if(|_| command.change == ServerChange::Up).unwrap_or(command);
                 if !self.execute_command(index, now, &command, io) {
                     return true;
                 }
-                self.shards.slots[index].commands.remove(0);
+                let commands = &mut self.shards.slots[index].commands;
+                commands.remove(0);
+                reset.into_iter().for_each(|reset| commands.insert(0, reset));
             }
         }
         false

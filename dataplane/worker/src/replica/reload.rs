@@ -19,6 +19,7 @@ use crate::nic::Nic;
 use crate::revision::Revision;
 
 use super::Replica;
+use super::backup_backends::pools_on_backups;
 use super::early::LastSent;
 use super::input::Input;
 use super::shards::{FOREIGN_SETTINGS, Shards, Slot};
@@ -112,8 +113,9 @@ impl<N: Nic> Replica<N> {
         self.shards.known = known;
     }
 
-    /// Switches all shards of a primary to the current settings, and aborts downloads whose files are missing. Returns
-    /// false if some shards are blocked by back-pressure. They must not be stepped until this succeeds.
+    /// Switches all shards of a primary to the current settings and step revision, and aborts downloads whose files are
+    /// missing. Returns false if some shards are blocked by back-pressure. They must not be stepped until this
+    /// succeeds.
     pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
         let known = &self.shards.known;
         // The initial settings have no number that a backup would know, but a converted shard has no backup yet.
@@ -123,11 +125,17 @@ impl<N: Nic> Replica<N> {
         };
         let is_converted = self.shards.slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
         let settings = known.find(known.current).cloned().or_else(|| is_converted.then(initial));
-        let is_understood = self.directive.logs.iter().flatten().all(|log| log.revision >= 1);
-        let unchecked = settings.as_ref().filter(|_| is_understood);
+        let revision = self.directive.log_revision();
+        let unchecked = settings.as_ref().filter(|_| revision >= 1);
         let unchecked =
             unchecked.map_or(Vec::new(), |new| bitmap::of_unchecked(&new.config, &new.checks));
         for index in 0..self.shards.slots.len() {
+            // A node of an older release does not get this record, because its state transfer begins afterward.
+            if self.shards.slots[index].shard.revision() != revision
+                && !self.log_and_step(index, now, Input::StepRevision(revision), io)
+            {
+                return false;
+            }
             loop {
                 let shard = &self.shards.slots[index].shard;
                 let Some(service) = shard.services_without_files().next() else { break };
@@ -139,10 +147,12 @@ impl<N: Nic> Replica<N> {
             if self.shards.slots[index].settings == settings.number {
                 continue;
             }
+            let on_backups = pools_on_backups(&self.shards.slots[index].shard);
             if !self.log_and_step(index, now, Input::Settings(settings, &unchecked), io) {
                 return false;
             }
             self.shards.slots[index].apply_settings(now.shard, settings);
+            self.shards.slots[index].leave_backups(&on_backups, settings);
         }
         self.settings_due = false;
         // A pool that the reload has added must get its marks before its first client.

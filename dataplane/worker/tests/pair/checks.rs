@@ -35,6 +35,8 @@ pub fn for_config(shard: &SettingsBuilder) -> Vec<PoolCheck> {
         fall: 3,
         resets: false,
         resets_backups: false,
+        backend_ports: Default::default(),
+        fast_us: None,
     };
     let pools = shard.pools.iter().enumerate();
     pools.filter(|(_, pool)| pool.name.starts_with(CHECKED)).map(check).collect()

@@ -39,7 +39,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ),
     (
         "pool.check_method pool.check_path pool.check_host pool.check_status pool.check_send pool.check_expect \
-         pool.check_user pool.check_ca_file",
+         pool.check_user pool.check_ca_file pool.check_command",
         "A check's protocol runs outside the log, and a shard sees only its result.",
     ),
     ("backend.servers", "Worlds have no name server."),
@@ -152,6 +152,8 @@ impl Values {
                 ("source", &pool.sources),
                 ("source_only", &pool.sources_only),
                 ("balance", &pool.balance),
+                ("hash_by", &pool.hashes_names),
+                ("redispatch", &pool.redispatch),
                 ("failback", &(pool.balance == Balance::SingleWriter { failback: true })),
                 ("proxy_header", &pool.proxy_header),
                 ("forward", &pool.forwards()),
@@ -194,11 +196,13 @@ impl Values {
     fn add_check(&mut self, check: Option<&PoolCheck>) {
         self.add("pool", &[("check", &check.map(|check| &check.kind))]);
         let Some(check) = check else { return };
+        self.add("backend", &[("check_port", &check.backend_ports)]);
         self.add(
             "pool",
             &[
                 ("check_port", &check.port),
                 ("check_every_ms", &check.every_us),
+                ("check_fast_ms", &check.fast_us),
                 ("check_timeout_ms", &check.timeout_us),
                 ("check_rise", &check.rise),
                 ("check_fall", &check.fall),

@@ -79,7 +79,8 @@ impl World {
     /// Returns the lowest number of connections that can fill the first pool, or `None` if it is unlimited.
     fn capacity(&self) -> Option<u32> {
         let backends = self.plan.machines[0].shard.pools[0].backends.iter();
-        if self.may_change_health(0) || backends.clone().all(|it| it.backup) {
+        if self.pins_clients(0) || self.may_change_health(0) || backends.clone().all(|it| it.backup)
+        {
             return backends.filter_map(|it| it.max_connections).min();
         }
         backends.filter(|it| !it.backup).map(|it| it.max_connections).sum()

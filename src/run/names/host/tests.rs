@@ -8,7 +8,7 @@ const AAAA: Rtype = Rtype::AAAA;
 
 fn response(addresses: &[&str], code: Rcode) -> Result<Response, String> {
     Ok(Response {
-        server: SERVER.parse().unwrap(),
+        server: SERVER.parse().ok(),
         code,
         addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),
         ttl: (!addresses.is_empty()).then_some(Duration::from_secs(60)),

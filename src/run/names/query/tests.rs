@@ -81,6 +81,10 @@ fn with_addresses(query: &Query, last: &[u8]) -> Option<Vec<u8>> {
 
 /// Looks up a name's IPv4 addresses on mock servers. Also returns the number of queries that each received.
 fn lookup_with(replies: &[Reply]) -> (Result<Response, String>, Vec<u32>) {
+    resolve_with("db.example.org.", replies)
+}
+
+fn resolve_with(name: &str, replies: &[Reply]) -> (Result<Response, String>, Vec<u32>) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut servers = Vec::new();
@@ -89,12 +93,14 @@ fn lookup_with(replies: &[Reply]) -> (Result<Response, String>, Vec<u32>) {
         }
         let resolver = Resolver {
             servers: servers.iter().map(|server| server.address).collect(),
-            is_fallback: false,
+
             timeout: Duration::from_secs(2),
             rounds: 2,
-            tcp: false,
+            search: vec!["one".into(), "two".into()],
+            ndots: 1,
+            ..Resolver::default()
         };
-        let response = lookup(&resolver, "db.example.org", Rtype::A).await;
+        let response = crate::run::names::search::resolve(&resolver, name, Rtype::A).await;
         let queries = servers.iter().map(|server| server.queries.load(Ordering::Relaxed)).collect();
         (response, queries)
     })
@@ -205,4 +211,20 @@ fn error_lists_each_name_server() {
         lookup_with(&[|_, query, _| with_rcode(query, Rcode::SERVFAIL), |_, _, _| None]);
     let expected = "name server 127.0.0.1 did not respond, name server 127.0.0.1 returned SERVFAIL";
     assert_eq!((response.unwrap_err().as_str(), queries), (expected, vec![2, 2]));
+}
+
+#[test]
+fn search_continues_only_past_a_domain_that_lacks_the_name_or_is_broken() {
+    fn reply(query: &Query, in_first: Rcode) -> Option<Vec<u8>> {
+        match &*query.sole_question().unwrap().qname().to_string() {
+            "db.one" => with_rcode(query, in_first),
+            "db.two" => with_addresses(query, &[2]),
+            _ => with_rcode(query, Rcode::NXDOMAIN),
+        }
+    }
+    let found = |reply| resolve_with("db", &[reply]).0.ok().as_ref().map(last_bytes);
+    assert_eq!(found(|_, query, _| reply(query, Rcode::NXDOMAIN)), Some(vec![2]));
+    assert_eq!(found(|_, query, _| reply(query, Rcode::NOERROR)), Some(vec![2]));
+    assert_eq!(found(|_, query, _| reply(query, Rcode::SERVFAIL)), Some(vec![2]));
+    assert_eq!(found(|_, query, _| reply(query, Rcode::REFUSED)), None);
 }

@@ -2,12 +2,14 @@
 
 mod anything;
 mod commands;
+mod idle;
 mod linger;
 pub mod net;
 mod reload;
 mod replay;
 mod selection;
 mod snapshots;
+mod sources;
 mod teardown;
 
 use engine::hash::{Division, flow_hash};

@@ -38,7 +38,7 @@ impl Verdict {
 /// Returns the messages to send to the backend at `address`. The first is sent as soon as the connection opens.
 pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
     match kind {
-        CheckKind::Connect => vec![],
+        CheckKind::Connect | CheckKind::Command { .. } => vec![],
         CheckKind::Http { method, path, host, .. } => {
             vec![http::request(method, path, host.as_deref().unwrap_or(address))]
         }
@@ -55,8 +55,8 @@ pub(super) fn lines(kind: &CheckKind, address: &str) -> Vec<Vec<u8>> {
 /// Evaluates `bytes`, the response received so far to the message with index `message_index`.
 pub(super) fn validate(kind: &CheckKind, message_index: usize, bytes: &[u8]) -> Verdict {
     let verdict = match kind {
-        // A connect check exchanges no data.
-        CheckKind::Connect => Verdict::Wait,
+        // These checks exchange no data.
+        CheckKind::Connect | CheckKind::Command { .. } => Verdict::Wait,
         CheckKind::Http { status, .. } => http::validate(bytes, status),
         CheckKind::Tls { .. } => tls::validate(bytes),
         CheckKind::Expect { expect, .. } => {

@@ -1,0 +1,30 @@
+//! Revisions of the step function. A node must take the same steps as an older release for as long as they share a log,
+//! so a correction applies only from the revision that introduced it. The primary logs each change of the revision.
+//!
+//! Revision 1 corrects the following:
+//!
+//! - The idle timeout applies to a relay as a whole, and spares the data that a backend is still reading.
+//! - A client that gives up leaves the queue.
+//! - The limits per source apply to the client in a PROXY header, instead of the proxy.
+//! - Slow start begins whenever a backend becomes available.
+
+use super::Shard;
+use crate::time::Instant;
+
+/// The latest revision, which a new shard has. A snapshot of an earlier release has revision 0.
+pub const REVISION: u8 = 1;
+
+impl Shard {
+    #[inline]
+    #[must_use]
+    pub fn revision(&self) -> u8 {
+        self.shared.revision
+    }
+
+    /// Raises or lowers the revision, up to [`REVISION`]. Replicated like a step, but sends no packets.
+    pub fn set_revision(&mut self, now: Instant, revision: u8) {
+        self.now = self.now.max(now);
+        self.shared.revision = revision.min(REVISION);
+        self.relays().reassign_sources();
+    }
+}

@@ -1,0 +1,59 @@
+//! `when_up = "reset_backups"`: the connections to backup backends end when a regular backend becomes available, whether
+//! through its health, an operator's command, DNS or a reload.
+
+use std::collections::BTreeSet;
+
+use engine::settings::PoolSettings;
+use engine::shard::{ServerChange, ServerOrder, Shard};
+
+use super::shards::Slot;
+use crate::config::GroupConfig;
+use crate::revision::Revision;
+
+/// Returns the command that resets the backups in favor of an available backend.
+fn reset(pool: u16, server: u16) -> ServerOrder {
+    ServerOrder { pool, server, change: ServerChange::Up, ends: true }
+}
+
+/// Returns the reset that must accompany `command`, if any.
+pub(super) fn reset_for(
+    command: &ServerOrder,
+    shard: &Shard,
+    config: &GroupConfig,
+) -> Option<ServerOrder> {
+    let ServerOrder { pool, server, .. } = *command;
+    let check = config.checks.checks.iter().find(|check| check.pool == pool)?;
+    let backend = config.shard.pools[usize::from(pool)].backends.get(usize::from(server))?;
+    (check.resets_backups && !backend.backup && shard.makes_available(command))
+        .then(|| reset(pool, server))
+}
+
+fn available_regular(shard: &Shard, index: u16, pool: &PoolSettings) -> Option<u16> {
+    let regular = (0..).zip(&pool.backends).filter(|(_, backend)| !backend.backup);
+    regular.map(|(backend, _)| backend).find(|backend| shard.is_available(index, *backend))
+}
+
+/// Returns the names of the pools in which no regular backend is available.
+pub(super) fn pools_on_backups(shard: &Shard) -> BTreeSet<String> {
+    let (settings, _) = shard.current_settings();
+    let pools = (0..)
+        .zip(&settings.pools)
+        .filter(|(index, pool)| available_regular(shard, *index, pool).is_none());
+    pools.map(|(_, pool)| pool.name.clone()).collect()
+}
+
+impl<F> Slot<F> {
+    /// Queues a reset for each of the named pools to which a reload has given a regular backend.
+    pub(super) fn leave_backups(&mut self, names: &BTreeSet<String>, new: &Revision) {
+        let checks = new
+            .checks
+            .checks
+            .iter()
+            .filter(|check| check.resets_backups && names.contains(&check.name));
+        let resets = checks.filter_map(|check| {
+            let pool = &new.config.pools[usize::from(check.pool)];
+            Some(reset(check.pool, available_regular(&self.shard, check.pool, pool)?))
+        });
+        self.commands.extend(resets.take(self.commands.remaining_capacity()));
+    }
+}

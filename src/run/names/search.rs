@@ -1,0 +1,104 @@
+//! Resolves a name as glibc does with `hosts: files dns`: from `/etc/hosts`, or else through the search domains.
+
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+use domain::base::{Name, Rtype, iana::Rcode};
+
+use super::query::{self, Response};
+use super::resolver::Resolver;
+
+/// Returns the addresses of one IP version. `name` ends with a dot if no search domain applies.
+pub async fn resolve(resolver: &Resolver, name: &str, kind: Rtype) -> Result<Response, String> {
+    let bare = name.trim_end_matches('.');
+    if let Some(response) = from_hosts(&resolver.hosts, bare, kind) {
+        return Ok(response);
+    }
+    let (candidates, other) =
+        (candidates(resolver, name), if kind == Rtype::A { Rtype::AAAA } else { Rtype::A });
+    let (mut failure, mut empty, mut searches) = (None, None, true);
+    for candidate in &candidates {
+        if !searches && candidate != bare {
+            continue;
+        }
+        match query::lookup(resolver, candidate, kind).await {
+            Ok(response) if !response.addresses.is_empty() => return Ok(response),
+            // Both IP versions must settle on the same domain.
+            Ok(response)
+                if response.code == Rcode::NOERROR && Some(candidate) != candidates.last() =>
+            {
+                if !query::lookup(resolver, candidate, other)
+                    .await
+                    .is_ok_and(|other| other.addresses.is_empty())
+                {
+                    return Ok(response);
+                }
+            }
+            Ok(response) => empty = Some(response),
+            // An outage must not move the backend to a host of the same name in a later domain.
+            Err(error) => {
+                searches &= error.is_server_failure && candidate != bare;
+                failure.get_or_insert(error.message);
+            }
+        }
+    }
+    empty.filter(|_| failure.is_none()).ok_or(failure.unwrap_or_default())
+}
+
+/// Returns the names to query, in order.
+fn candidates(resolver: &Resolver, name: &str) -> Vec<String> {
+    if let Some(absolute) = name.strip_suffix('.') {
+        return vec![absolute.into()];
+    }
+    let searched = resolver.search.iter().map(|domain| format!("{name}.{domain}"));
+    let mut names: Vec<_> = searched.filter(|name| name.parse::<Name<Vec<u8>>>().is_ok()).collect();
+    let is_first = name.matches('.').count() as u64 >= resolver.ndots;
+    names.insert(if is_first { 0 } else { names.len() }, name.into());
+    names
+}
+
+/// Ignores loopback addresses, since Debian maps the machine's own name to one, and a backend cannot use it.
+fn from_hosts(hosts: &str, name: &str, kind: Rtype) -> Option<Response> {
+    let listed = hosts.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_ascii_whitespace();
+        let address: IpAddr = words.next()?.parse().ok()?;
+        (!address.is_loopback() && words.any(|word| word.eq_ignore_ascii_case(name)))
+            .then_some(address)
+    });
+    let mut addresses: BTreeSet<_> = listed.collect();
+    addresses.first()?;
+    addresses.retain(|address| address.is_ipv4() == (kind == Rtype::A));
+    Some(Response { server: None, code: Rcode::NOERROR, addresses, ttl: Some(Duration::ZERO) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_domains_follow_resolv_conf() {
+        for (file, name, expected) in [
+            ("search a b", "db", "db.a db.b db"),
+            ("search a b", "db.x", "db.x db.x.a db.x.b"),
+            ("search a b", "db.", "db"),
+            ("search a\noptions ndots:2", "db.x", "db.x.a db.x"),
+            ("search a\ndomain b c", "db", "db.b db"),
+            ("search . a..b c # comment", "db", "db.c db"),
+            ("", "db", "db.lan db"),
+        ] {
+            assert_eq!(
+                candidates(&Resolver::parse(file, "left.lan"), name).join(" "),
+                expected,
+                "{file}"
+            );
+        }
+    }
+
+    #[test]
+    fn hosts_file_answers_for_both_ip_versions() {
+        let hosts =
+            "127.0.1.1 left\n10.0.5.11\tdb.lan DB # old\r\n10.0.5.12 db\r\n#10.0.5.13 db\nx db";
+        let count = |name, kind| from_hosts(hosts, name, kind).map(|found| found.addresses.len());
+        assert_eq!([count("db", Rtype::A), count("db", Rtype::AAAA)], [Some(2), Some(0)]);
+        assert_eq!([count("old", Rtype::A), count("left", Rtype::A)], [None, None]);
+    }
+}
