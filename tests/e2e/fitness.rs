@@ -39,7 +39,13 @@ const FIREWALLS: [Breakage; 10] = [
     ("the voter's port", "rule input udp dport 7500 drop", UNDO_RULES, Unprotected("register")),
     ("flushed ruleset", "nft flush ruleset", "true", Harmless),
 ];
-const ROUTES: [Breakage; 7] = [
+const ROUTES: [Breakage; 8] = [
+    (
+        "DNAT of a backend",
+        "nft 'table ip site { chain in { type nat hook prerouting priority -100; ip daddr 10.77.0.20 dnat to 10.77.0.99; }; }'",
+        "nft delete table ip site",
+        Harmless,
+    ),
     (
         "assigned VIP",
         "sysctl -w net.ipv4.conf.all.arp_ignore=1; ip address add $VIP dev lo",
@@ -83,7 +89,13 @@ const ROUTES: [Breakage; 7] = [
         Harmless,
     ),
 ];
-const SETTINGS: [Breakage; 7] = [
+const SETTINGS: [Breakage; 8] = [
+    (
+        "switch port's MTU",
+        "ip -n hf-client link set lan-$NODE mtu 1450",
+        "ip -n hf-client link set lan-$NODE mtu 1500",
+        Unfit("mtu"),
+    ),
     (
         "forwarding off",
         "sysctl -w net.ipv4.conf.{lan0,holdfast7400}.forwarding=0",
@@ -112,6 +124,7 @@ const SETTINGS: [Breakage; 7] = [
     ),
     ("disk", "chattr +i $STATE", "chattr -i $STATE", Unprotected("disk")),
 ];
+
 struct Site {
     clients: Vec<Client>,
     _backend: Backend,
@@ -270,6 +283,29 @@ fn one_node_and_the_witness_recover_from_a_power_cut_and_from_a_stop() {
     assert!(lab.log("b").contains("holder_timeout") || !lab.log("b").contains("awaits_holder"));
     lab.terminate("b");
     start_alone("a", 25);
+}
+
+#[test]
+#[ignore = "takes 15 s"]
+fn backup_that_diverts_the_replies_to_a_client_is_reported() {
+    let vpn = "ip link add vpn0 up type veth peer name vpn1; ip link set vpn1 up
+        ip route add 10.77.0.10 dev vpn0 table 52; ip rule add from $VIP table 52";
+    Site::start().try_breakage(("VPN", vpn, "ip link del vpn0", Unfit("clients")), false);
+}
+
+#[test]
+fn cold_start_waits_for_a_host_with_the_vip_but_not_for_a_bridges_cache() {
+    let lab = up(&[]).set("LAB_NO_WAIT", "1");
+    lab.sh_on("backend", "ip address add $VIP/24 dev lan0");
+    lab.sh("mac=$(ip netns exec hf-backend cat /sys/class/net/lan0/address)
+        bridge link set dev lan-backend neigh_suppress on; bridge fdb replace $mac dev lan-backend master static
+        ip neigh replace $VIP lladdr $mac dev lan nud noarp extern_learn");
+    lab.run(&["start"]);
+    wait_for("the conflict", 20, || lab.log("a").contains("address_conflict"));
+    elapse(3_000);
+    assert!(!lab.node("a").serving);
+    lab.sh_on("backend", "ip address del $VIP/24 dev lan0");
+    wait_for("a node to serve", 20, || lab.node("a").serving);
 }
 
 /// Set `HOLDFAST_SOAK_S` for a longer run.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use contract::ArpBudget;
+use engine::wire::ethernet::Mac;
 use rustix::event::{PollFd, PollFlags, poll};
 use socket2::Socket;
 
@@ -25,6 +26,8 @@ const ACTIVE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const RECENT_NEIGHBORS: usize = 2;
 /// Three rounds of the connectivity test must fit the budget.
 const MAX_WITNESSES: usize = 4;
+/// The part of the budget that is left for the kernel, which resolves many neighbors after a start or a takeover.
+const KERNEL_FRAMES: usize = 4;
 
 /// Runs the agent until the node, which is connected to its standard input, has ended. `plan` is a [`Plan`] as JSON.
 ///
@@ -58,6 +61,9 @@ struct Agent {
     /// Present while the routes are installed.
     holding: Option<Holding>,
     test: Option<ConnectivityTest>,
+    /// The host that has replied for each VIP, and whether it has also replied to the last unicast probe. Only that
+    /// proves a conflict, because a bridge that suppresses ARP and NDP replies to broadcasts from its cache (RFC 9161 3.3).
+    responders: BTreeMap<IpAddr, (Mac, bool)>,
     conflict: Option<(IpAddr, [u8; 6])>,
     saw_announcement: bool,
     next_period: Instant,
@@ -92,6 +98,7 @@ impl Agent {
             request: Request::default(),
             holding: None,
             test: None,
+            responders: BTreeMap::new(),
             conflict: None,
             next_period: now,
             next_probe: now,
@@ -248,8 +255,17 @@ impl Agent {
             // The previous primary's last announcement may arrive just after a takeover.
             let is_unexpected =
                 self.request.probes_vips || self.holding.is_some_and(|it| now - it.since > PERIOD);
-            if is_unexpected && on.mac() != Some(message.mac.0) {
+            if !is_unexpected || on.mac() == Some(message.mac.0) {
+                return;
+            }
+            let is_proven =
+                message.target.is_some() || self.responders.contains_key(&message.sender);
+            self.responders.insert(message.sender, (message.mac, is_proven));
+            if is_proven {
                 self.conflict = Some((message.sender, message.mac.0));
+            } else {
+                self.neighbors.probe(on, message.sender, Some(message.mac));
+                self.charge([message.sender].into_iter());
             }
         } else if let Some(vip) = message.target.filter(is_vip) {
             if self.holding.is_some() && self.request.lease == Lease::Renew {
@@ -290,9 +306,9 @@ impl Agent {
         }
     }
 
-    fn charge(&mut self, now: Instant, addresses: impl Iterator<Item = IpAddr>) {
+    fn charge(&mut self, addresses: impl Iterator<Item = IpAddr>) {
         self.budget.record(
-            (now - self.started).as_micros() as u64,
+            self.started.elapsed().as_micros() as u64,
             addresses.filter(IpAddr::is_ipv4).count(),
         );
     }
@@ -305,7 +321,7 @@ impl Agent {
             if self.holding.is_some() { 0 } else { vips().filter(IpAddr::is_ipv4).count() };
         let announcement = |holding: Holding| match holding.next_announcement == holding.since {
             true => holding.since,
-            false => self.paced(holding.next_announcement, vips(), 0),
+            false => self.paced(holding.next_announcement, vips(), KERNEL_FRAMES),
         };
         let round = |test: &ConnectivityTest| {
             let targets = test.targets(self.witnesses()).into_iter().map(|(_, address)| address);
@@ -313,7 +329,8 @@ impl Agent {
         };
         [
             self.holding.map(announcement),
-            self.probe_interval().map(|_| self.paced(self.next_probe, vips(), reserve)),
+            self.probe_interval()
+                .map(|_| self.paced(self.next_probe, vips(), reserve + KERNEL_FRAMES)),
             self.test.as_ref().map(round),
         ]
     }
@@ -345,7 +362,7 @@ impl Agent {
                     .into_iter()
                     .for_each(|on| self.neighbors.solicit(on, *address));
             }
-            self.charge(now, targets.iter().map(|(_, address)| *address));
+            self.charge(targets.iter().map(|(_, address)| *address));
             self.test = Some(test);
         }
         if is_due(self, 0)
@@ -355,17 +372,20 @@ impl Agent {
                 now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
             if self.request.lease == Lease::Renew {
                 self.vips().for_each(|(vip, on)| self.neighbors.advertise(on, vip, None));
-                self.charge(now, self.plan.vips.clone().into_iter());
+                self.charge(self.plan.vips.clone().into_iter());
             }
         }
         if is_due(self, 1)
             && let Some(interval) = self.probe_interval()
         {
             self.next_probe = now + interval;
+            self.responders.retain(|_, (_, has_replied)| std::mem::take(has_replied));
             // A router with proxy ARP would respond for a VIP outside the subnet.
             let on_link = self.vips().filter(|(vip, on)| on.subnet_of(*vip).is_some());
-            on_link.for_each(|(vip, on)| self.neighbors.probe(on, vip));
-            self.charge(now, self.plan.vips.clone().into_iter());
+            on_link.for_each(|(vip, on)| {
+                self.neighbors.probe(on, vip, self.responders.get(&vip).map(|(mac, _)| *mac))
+            });
+            self.charge(self.plan.vips.clone().into_iter());
             self.find_local_conflict();
         }
     }

@@ -85,24 +85,23 @@ impl Neighbors {
 
     /// Requests the MAC address of `target`.
     pub fn solicit(&self, on: &Interface, target: IpAddr) {
-        self.request(on, on.source_for(target), target);
+        self.request(on, on.source_for(target), target, None);
     }
 
-    /// Finds out whether another host uses `target`. Without a source address, a bridge that suppresses ARP and NDP does
-    /// not reply from its cache (RFC 5227 2.1.1, RFC 4862 5.4.2).
-    pub fn probe(&self, on: &Interface, target: IpAddr) {
+    /// Finds out whether any host, or the one at `to`, uses `target` (RFC 5227 2.1.1, RFC 4862 5.4.2).
+    pub fn probe(&self, on: &Interface, target: IpAddr, to: Option<Mac>) {
         let unspecified =
             if target.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-        self.request(on, Some(unspecified), target);
+        self.request(on, Some(unspecified), target, to);
     }
 
-    fn request(&self, on: &Interface, source: Option<IpAddr>, target: IpAddr) {
+    fn request(&self, on: &Interface, source: Option<IpAddr>, target: IpAddr, to: Option<Mac>) {
         let Some(mac) = on.mac().map(Mac) else { return };
         match (source, target) {
             (Some(IpAddr::V4(source)), IpAddr::V4(target)) => {
                 self.send(
                     on,
-                    Mac::BROADCAST,
+                    to.unwrap_or(Mac::BROADCAST),
                     ETHERTYPE_ARP,
                     &arp::Packet::request(mac, source, target).to_bytes(),
                 );
@@ -116,7 +115,12 @@ impl Neighbors {
                     },
                     ipv6::solicited_node(target.into()),
                 );
-                self.send(on, Mac::of_group(group), ETHERTYPE_IPV6, &request.to_bytes(group));
+                self.send(
+                    on,
+                    to.unwrap_or(Mac::of_group(group)),
+                    ETHERTYPE_IPV6,
+                    &request.to_bytes(group),
+                );
             }
             _ => {}
         }

@@ -5,9 +5,13 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use engine::wire::ethernet::Mac;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::forwarding::Changes;
 use crate::{Plan, Topology};
@@ -16,6 +20,7 @@ use crate::{Plan, Topology};
 const DELETE: &str = "add table inet holdfast\ndelete table inet holdfast\n";
 /// The hop limit of a late packet that a host has passed on. No client's packet arrives with one just below it.
 const PASSED_HOPS: u8 = 200;
+const NFT_TIMEOUT: Duration = Duration::from_secs(30);
 const MARKER: &str = "digest of these rules: ";
 
 /// Returns the chains of the table. With `restricts_ipv6`, the host forwards IPv6 only for the nodes.
@@ -25,8 +30,8 @@ pub fn build(
     changes: &Changes,
     restricts_ipv6: bool,
 ) -> String {
-    let [mut raw, mut forward, mut remote, mut local, mut resets, mut probes] =
-        [const { String::new() }; 6];
+    let [mut raw, mut forward, mut remote, mut local, mut direct, mut resets, mut probes] =
+        [const { String::new() }; 7];
     let bridges = topology.interfaces.iter().filter(|bridge| bridge.is_container_bridge());
     let containers = interface_sets(topology, bridges.map(|bridge| bridge.index));
     for plan @ Plan { device, vips, internal, address, .. } in plans {
@@ -74,6 +79,12 @@ pub fn build(
         }
         for source in internal {
             let ip = family(source);
+            // The host's DNAT skips the clients' untracked packets, so it must not make their backend's checks pass.
+            for (key, uplinks) in &uplinks {
+                direct += &format!(
+                    "{ip} saddr {source} iifname {device} fib daddr o{key} {uplinks} dnat {ip} to {ip} daddr\n"
+                );
+            }
             remote += &format!("{ip} saddr {source} iifname {device} masquerade\n");
             local += &format!("{ip} saddr {source} iifname {device} snat {ip} to {ip} daddr\n");
         }
@@ -96,6 +107,7 @@ pub fn build(
         "chain untracked {{ type filter hook prerouting priority raw;\n{raw}}}\n\
          chain only_vips {{ type filter hook forward priority filter;\n{forward}{drops}}}\n\
          chain resets {{ type filter hook output priority raw;\n{resets}}}\n\
+         chain destinations {{ type nat hook prerouting priority -199;\n{direct}}}\n\
          chain sources {{ type nat hook postrouting priority 99;\n{remote}}}\n\
          chain local_sources {{ type nat hook input priority 99;\n{local}}}\n{probes}"
     )
@@ -109,6 +121,12 @@ fn probe_chains(plan: &Plan) -> String {
     // The host's own rules must not see the mark. Only the confirmation of a tracked connection comes later than `last`.
     let (first, last) = (i32::MIN + 1, i32::MAX - 1);
     let chains = [
+        (
+            "confirm",
+            "prerouting",
+            first,
+            format!("tcp dport 0 log group {port} queue-threshold 1 drop"),
+        ),
         ("mark", "prerouting", last, format!("meta mark set {mark}")),
         ("unmark", "forward", first, "meta mark set 0".into()),
         ("capture", "postrouting", last, format!("log group {port} queue-threshold 1 drop")),
@@ -175,9 +193,19 @@ fn nft(script: &str) -> anyhow::Result<String> {
     let mut child = command
         .spawn()
         .context("cannot run nft, which host mode needs; install the package nftables")?;
+    let (pid, (_running, ended)) = (Pid::from_child(&child), mpsc::channel::<()>());
+    thread::Builder::new().spawn(move || {
+        if ended.recv_timeout(NFT_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
+            let _gone = kill_process(pid, Signal::KILL);
+        }
+    })?;
     // If nft exits early, its own message is the more useful one.
     let _closed = child.stdin.take().map(|mut input| input.write_all(script.as_bytes()));
     let output = child.wait_with_output()?;
+    anyhow::ensure!(
+        output.status.code().is_some(),
+        "nft has crashed, or did not finish within {NFT_TIMEOUT:?}"
+    );
     anyhow::ensure!(
         output.status.success(),
         "cannot load the nftables rules: {}",

@@ -17,7 +17,8 @@ use super::{Activity, Member, Partner, Partners, Phase, Serving};
 const PROBES_PER_LONE_START: u64 = 4;
 const PROBES_PER_COLD_START: u64 = 3;
 /// How long another host must have stopped responding for a VIP before a cold start.
-const CONFLICT_HOLD_US: u64 = 1_000_000;
+/// With many VIPs, the ARP budget allows only one round of probes per second.
+const CONFLICT_HOLD_US: u64 = 1_500_000;
 
 impl<R: Register> Member<R> {
     pub(super) fn poll_starting(

@@ -3,6 +3,7 @@
 //! Each flow is tested with one packet in each direction (`wire.rs`). The results feed the node's
 //! [fitness](controlplane::fitness), which compares them with those of the other nodes.
 
+mod echo;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -105,9 +106,16 @@ impl PathProber {
         let topology = Topology::read()?;
         let flows = self.flows(targets, &topology);
         let probes = Vec::from_iter(flows.iter().flat_map(|flow| self.probes(flow, &topology)));
+        // Without the node's table, the probes would reach the network. This one cannot leave the host.
+        let own = SocketAddr::new(self.plan.internal[0], 0);
+        let test = Probe { source: own, destination: own, is_syn: false, ingress: None };
+        if self.wire.send(&[test], &topology)? == [None] {
+            return Ok(PathResults { is_blocked: true, ..PathResults::default() });
+        }
         let exits = self.wire.send(&probes, &topology)?;
         let mut gateways = BTreeMap::new();
-        let mut results = PathResults { mtu: self.mtu_scale(&topology), ..PathResults::default() };
+        let mut results =
+            PathResults { mtu: self.mtu_scale(targets, &topology), ..PathResults::default() };
         for (flow, &[inbound, outbound]) in flows.iter().zip(exits.as_chunks().0) {
             let uplink =
                 outbound.filter(|index| *index != self.device).and_then(|index| topology.at(index));
@@ -126,6 +134,12 @@ impl PathProber {
                 Item::Service(index) => results.services.add(index, passes),
                 Item::Backend(index) => results.backends.add(index, passes),
                 Item::Client => results.clients.add(0, passes),
+            }
+            // A reply that leaves through another network, such as a VPN, is suspect unless the peers' replies do too.
+            if let Some(expected) =
+                topology.facing(flow.vip.ip()).filter(|_| passes && flow.item == Item::Client)
+            {
+                results.clients.add(1, outbound == Some(expected.index));
             }
         }
         let PathResults { services, backends, clients, .. } = results;
@@ -228,8 +242,9 @@ impl PathProber {
         ]
     }
 
-    /// Tests 32 packet sizes, up to the cluster's MTU, against the routes to the stand-ins.
-    fn mtu_scale(&self, topology: &Topology) -> Outcomes {
+    /// Tests 32 packet sizes, up to the cluster's MTU, against the routes to the stand-ins. A switch port can have a
+    /// smaller MTU than the host, so the largest size must also reach a neighbor.
+    fn mtu_scale(&self, targets: &Targets, topology: &Topology) -> Outcomes {
         let all = self.plan.vips.iter().flat_map(|vip| self.stand_ins(*vip, topology)).flatten();
         let mut outcomes = Outcomes::default();
         if let Some(mtu) = all.filter_map(path_mtu).min() {
@@ -237,6 +252,20 @@ impl PathProber {
             (0..32).for_each(|step| {
                 outcomes.add(step as usize, mtu >= u32::from(self.plan.mtu) - span * step / 31)
             });
+        }
+        let gateways = topology
+            .gateways(&self.plan.vips, self.plan.address)
+            .into_iter()
+            .map(|(_, gateway)| gateway);
+        let mut neighbors = gateways
+            .chain(targets.backends.iter().map(SocketAddr::ip))
+            .filter(|address| topology.facing(*address).is_some());
+        if let Some((neighbor, mtu)) =
+            neighbors.find_map(|address| Some((address, path_mtu(address)?)))
+            && echo::drops_only_large(neighbor, mtu.min(self.plan.mtu.into()) as usize)
+                .unwrap_or(false)
+        {
+            outcomes.add(0, false);
         }
         outcomes
     }

@@ -65,8 +65,13 @@ fn conflict_delays_a_cold_start_but_not_a_takeover() {
         pair.run_ms(100);
         pair.reports[0].conflict_us = Some(pair.now_us);
     }
-    assert_eq!(pair.roles(), (Role::Spare, Role::Spare));
-    pair.run_ms(1_000);
+    pair.run_ms(1_200);
+    assert_eq!(
+        pair.roles(),
+        (Role::Spare, Role::Spare),
+        "the next probe may have to wait for a second"
+    );
+    pair.run_ms(300);
     let mut pair = pair.form();
     (pair.members[0], pair.reports[1].conflict_us) = (None, Some(pair.now_us));
     pair.run_ms(60);
