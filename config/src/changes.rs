@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, fmt, net::IpAddr};
 
 use controlplane::Manifest;
 use hw_profiles::Attach;
-use toml::Table;
 
 use super::{IngressSettings, NodeConfig, Raft, Rule, error::printable};
 use Effect::{Reload, Restart, Stop, Switchover};
@@ -284,7 +283,8 @@ pub fn declaration(key: &str) -> Option<&'static (&'static str, Effect, Differs)
 
 /// Returns the keys in which `new` differs from `old`.
 pub fn between(old: &NodeConfig, new: &NodeConfig) -> Vec<Change> {
-    let edited = edited_keys(&old.source.table(), &new.source.table());
+    let edited: BTreeSet<_> =
+        lines(old).symmetric_difference(&lines(new)).map(|line| key_of(line)).collect();
     let mut changes = Vec::new();
     for (path, effect, _) in KEYS.iter().filter(|(.., differs)| differs(old, new)) {
         let is_own =
@@ -308,17 +308,33 @@ fn is_table(path: &str) -> bool {
     !path.contains('.') || path.strip_prefix("cluster.").is_some_and(|it| tables.contains(&it))
 }
 
-/// Returns the paths of the values that differ between two files.
-fn edited_keys(old: &Table, new: &Table) -> BTreeSet<String> {
-    let [old, new] = [old, new]
-        .map(|table| Manifest::from_settings(table).expect("a TOML table has only string keys"));
-    let [old, new] = [&old, &new].map(|manifest| BTreeSet::from_iter(manifest.text().lines()));
-    let key_of = |line: &&str| {
-        let key = line.split(" = ").next().unwrap_or(line);
-        // The elements of a list of values are one key.
-        printable(key.strip_suffix(']').and_then(|it| it.rsplit_once('[')).map_or(key, |it| it.0))
-    };
-    old.symmetric_difference(&new).map(key_of).collect()
+/// Returns a diff of the lines under `[cluster]` that cause `changes`.
+pub fn edits(old: &NodeConfig, new: &NodeConfig, changes: &[Change]) -> String {
+    let keys: BTreeSet<_> = changes
+        .iter()
+        .map(|change| &change.key)
+        .filter(|key| key.starts_with("cluster.") && *key != "cluster.secret")
+        .collect();
+    let [old, new] = [old, new].map(|config| {
+        Vec::from_iter(lines(config).into_iter().filter(|line| keys.contains(&key_of(line))))
+            .join("\n")
+    });
+    controlplane::manifest::difference(&old, &new)
+}
+
+/// Returns a line of the form `path = value` for each value in the file.
+fn lines(config: &NodeConfig) -> BTreeSet<String> {
+    let manifest =
+        Manifest::from_settings(&config.source.table()).expect("a TOML table has only string keys");
+    manifest.text().lines().map(Into::into).collect()
+}
+
+fn key_of(line: &str) -> String {
+    let key = line.split(" = ").next().unwrap_or(line);
+    // The elements of a list of values are one key.
+    printable(
+        key.strip_suffix(']').and_then(|key| key.rsplit_once('[')).map_or(key, |(list, _)| list),
+    )
 }
 
 fn without_indices(key: &str) -> String {

@@ -301,8 +301,8 @@ table! {
          if the peer is permanently lost, restart this node to serve with an empty state",
         Ms(*stalled_us);
     Refused { what, diff } => "refused", Error,
-        "this node and its peer differ in their {what}; fix the mismatch, then run `holdfast reload` or restart the \
-         node whose files you changed (- this node only, + peer only):\n{}", diff.trim_end();
+        "this node and its peer differ in their {what}; fix the mismatch, then restart the node \
+         whose files you changed (- this node only, + peer only):\n{}", diff.trim_end();
     OtherRelease { peer, ours, theirs } => "other_release", Info,
         "{peer} runs another release (log version {theirs}, local {ours}): the nodes can switch over, but are not in \
          sync until both run the same release; continue to restart one node at a time";

@@ -11,8 +11,8 @@ use contract::Outcomes;
 /// How long a node must fail an item that a peer passes. The nodes run their tests at different times.
 const SETTLE_US: u64 = 2_000_000;
 /// The tests whose items are compared with the peers', in the order of [`Fitness::outcomes`].
-const COMPARED: [Test; 5] =
-    [Test::Services, Test::BackendPaths, Test::Mtu, Test::Clients, Test::Checks];
+const COMPARED: [Test; 6] =
+    [Test::Services, Test::BackendPaths, Test::Mtu, Test::Clients, Test::Checks, Test::Register];
 
 /// The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +25,7 @@ pub enum Test {
     Checks = 5,
     Clients = 6,
     Disk = 7,
+    Register = 8,
 }
 
 /// How much of the service a node could not provide.
@@ -36,9 +37,9 @@ pub enum Impairment {
 }
 
 impl Test {
-    pub const ALL: [Test; 8] = {
+    pub const ALL: [Test; 9] = {
         use Test::*;
-        [Lan, Forwarding, Services, BackendPaths, Mtu, Checks, Clients, Disk]
+        [Lan, Forwarding, Services, BackendPaths, Mtu, Checks, Clients, Disk, Register]
     };
 
     /// Returns the name in the status and the metrics.
@@ -53,6 +54,7 @@ impl Test {
             Test::Checks => "checks",
             Test::Clients => "clients",
             Test::Disk => "disk",
+            Test::Register => "register",
         }
     }
 
@@ -66,7 +68,7 @@ impl Test {
             Test::Lan | Test::Forwarding => Impairment::Total,
             Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks => Impairment::Partial,
             // A client that gets itself banned must not be able to move the service.
-            Test::Clients | Test::Disk => Impairment::None,
+            Test::Clients | Test::Disk | Test::Register => Impairment::None,
         }
     }
 }
@@ -86,12 +88,17 @@ impl fmt::Display for Test {
             Test::BackendPaths => {
                 "its host blocks the traffic with a backend, unlike a peer's host; compare their firewalls and routes"
             }
-            Test::Mtu => "its host has a smaller MTU than a peer's host; give both the same MTU",
+            Test::Mtu => {
+                "its host or switch port has a smaller MTU than a peer's; give both the same MTU"
+            }
             Test::Checks => {
                 "it cannot reach a backend that a peer reaches; `holdfast backends` there shows the cause"
             }
             Test::Clients => {
-                "its host blocks a connected client, unlike a peer's host; compare their firewalls and routes"
+                "its host blocks or diverts a connected client, unlike a peer's host; compare their firewalls and routes"
+            }
+            Test::Register => {
+                "it cannot reach the register, unlike a peer; see the register line of its status, and check its firewall"
             }
             Test::Disk => {
                 "its voter cannot write register.state; repair the disk, and the voter resumes"
@@ -141,7 +148,7 @@ pub struct PathResults {
     pub backends: Outcomes,
     /// A scale of packet sizes.
     pub mtu: Outcomes,
-    /// A sample of the open connections, as a single item.
+    /// A sample of the open connections: whether they pass, and whether the replies leave on the VIP's network.
     pub clients: Outcomes,
 }
 
@@ -152,11 +159,22 @@ pub struct Fitness {
     pub(crate) outcomes: [Outcomes; COMPARED.len()],
 }
 
+impl Fitness {
+    /// Returns whether the node is cut off from the register right now. Its faults show that only after a delay.
+    pub(crate) fn lacks_register(&self) -> bool {
+        COMPARED
+            .iter()
+            .zip(self.outcomes)
+            .any(|(test, outcomes)| *test == Test::Register && outcomes.failed != 0)
+    }
+}
+
 /// What a node knows about itself, apart from its paths.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Evidence {
     pub has_lost_lan: bool,
     pub has_failed_disk: bool,
+    pub lacks_register: bool,
     pub checks: Outcomes,
     /// See [`Report::check_skew_us`](contract::Report::check_skew_us).
     pub check_skew_us: u64,
@@ -179,7 +197,9 @@ impl Assessor {
         peers: impl Iterator<Item = Fitness>,
     ) {
         let PathResults { is_blocked, services, backends, mtu, clients } = self.paths;
-        let outcomes = [services, backends, mtu, clients, evidence.checks];
+        let mut register = Outcomes::default();
+        register.add(0, !evidence.lacks_register);
+        let outcomes = [services, backends, mtu, clients, evidence.checks, register];
         let mut passed_elsewhere = [0; COMPARED.len()];
         for peer in peers {
             for (passed, theirs) in passed_elsewhere.iter_mut().zip(peer.outcomes) {

@@ -662,7 +662,7 @@ mod tests {
             (generation, is_edit, reload_failed, log_revision) in any::<(u64, bool, bool, u8)>(),
             file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
             restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
-            (faults, masks) in any::<(u16, [(u32, u32); 5])>(),
+            (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
         ) -> Fields {
             let outcomes = masks.map(|(failed, passed)| contract::Outcomes { failed, passed });
             let fitness = crate::fitness::Fitness { faults: crate::fitness::Faults(faults), outcomes };

@@ -54,6 +54,8 @@ pub enum RoleCommandError {
     PeerNotInSync { peer: NodeName },
     #[error("cannot switch over to {peer}, which {}", crate::fitness::Test::Forwarding)]
     PeerUnfit { peer: NodeName },
+    #[error("cannot switch over to {peer}, which {}", crate::fitness::Test::Register)]
+    PeerLacksRegister { peer: NodeName },
     #[error("{peer} is drained; run `holdfast undrain` on that node first")]
     PeerDrained { peer: NodeName },
     #[error(
@@ -99,7 +101,9 @@ impl RoleCommandError {
             PeerUnreachable { peer } | PeerUnfit { peer } => {
                 (ErrorCode::PeerUnreachable, Some(peer))
             }
-            PeerNotInSync { peer } => (ErrorCode::PeerNotInSync, Some(peer)),
+            PeerNotInSync { peer } | PeerLacksRegister { peer } => {
+                (ErrorCode::PeerNotInSync, Some(peer))
+            }
             PeerDrained { peer } => (ErrorCode::PeerDrained, Some(peer)),
             PeerIncompatible { peer, .. } => (ErrorCode::PeerIncompatible, Some(peer)),
         }

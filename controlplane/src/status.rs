@@ -57,6 +57,9 @@ pub struct MemberStatus {
     /// The time until this node stops waiting for a node that may hold the connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder_timeout_in_us: Option<u64>,
+    /// Whether this node cannot reach etcd or a majority of the voters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_register: bool,
     pub epoch: u64,
     pub primary: Option<String>,
     /// The nodes in the in-sync set, starting with the primary.

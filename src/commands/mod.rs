@@ -10,7 +10,7 @@ pub mod events;
 pub mod init;
 pub mod keys;
 pub mod lab;
-mod node_socket;
+pub mod node_socket;
 pub mod profiles;
 pub mod reload;
 pub mod roles;

@@ -15,6 +15,7 @@ use crate::{
 };
 
 const DIRECTORY: &str = "/run/holdfast";
+const LINKS: &str = "/run/holdfast/by-file";
 
 /// Returns the socket given on the command line or in `HOLDFAST_SOCKET`, or else the only socket that exists.
 ///
@@ -76,10 +77,25 @@ fn sockets_in(directory: &Path) -> Vec<PathBuf> {
     Vec::from_iter(BTreeSet::from_iter(entries.filter_map(|entry| socket(entry.path()))))
 }
 
+/// Lets [`for_node`] find a socket outside the default directory, even after `file` has been edited.
+pub fn remember(file: &Path, socket: &Path) -> std::io::Result<()> {
+    let link = link_for(&std::path::absolute(file)?);
+    let _absent = fs::remove_file(&link);
+    if socket.parent() == Some(Path::new(DIRECTORY)) {
+        return Ok(());
+    }
+    fs::create_dir_all(LINKS)?;
+    std::os::unix::fs::symlink(std::path::absolute(socket)?, link)
+}
+
+fn link_for(file: &Path) -> PathBuf {
+    Path::new(LINKS).join(blake3::hash(file.as_os_str().as_encoded_bytes()).to_string())
+}
+
 /// Returns the socket of the node whose command line has `file` as an absolute path.
 fn started_with(file: &Path, directory: &Path) -> Option<PathBuf> {
     let file = std::path::absolute(file).ok()?;
-    sockets_in(directory).into_iter().find(|socket| {
+    sockets_in(directory).into_iter().chain(fs::read_link(link_for(&file))).find(|socket| {
         let line = AdminClient::new(socket)
             .process_id()
             .and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());

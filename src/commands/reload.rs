@@ -174,12 +174,15 @@ fn local_parts(report: &ReloadReport) -> String {
 
 /// Describes the changes that were loaded and whether they are in effect.
 pub fn describe(report: &ReloadReport) -> String {
-    let ReloadReport { holds, changes, waits_for, differs, outdated, .. } = report;
+    let ReloadReport { holds, changes, edits, waits_for, differs, outdated, .. } = report;
     let mut text = local_parts(report);
     text += &match changes.is_empty() {
         true if !text.is_empty() => String::new(),
         true => "no changes: this configuration is already in effect\n".to_owned(),
-        false => format!("changes (- before, + new):\n{changes}"),
+        false => format!(
+            "changes (- before, + new):\n{}",
+            if edits.is_empty() { changes } else { edits }
+        ),
     };
     for refusal in differs {
         text += &format!(

@@ -103,6 +103,10 @@ impl HistoryFile {
         Ok(())
     }
 
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub fn has_failed(&self) -> bool {
         matches!(*self.written.lock().unwrap_or_else(PoisonError::into_inner), Written::Failed)
     }

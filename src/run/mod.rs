@@ -124,6 +124,10 @@ fn serve(args: &RunArgs, resumed: Option<&Start>, signals: &mut Signals) -> anyh
     // Bind the socket first, so that a second instance of this node exits before it touches a device. Requests queue up
     // until the node is ready to respond.
     let socket = AdminSocket::bind(&config.admin_socket)?;
+    if supervisor::is_present() {
+        crate::commands::node_socket::remember(&args.config, &config.admin_socket)
+.unwrap_or_else(|error| warn!(%error, "cannot record the admin socket; drain this node before you change admin.socket"));
+    }
     let content =
         Arc::new(content_loader::load(&config.content_roots, |skipped| warn!("{skipped}"))?);
     info!(files = content.len(), bytes = content.size(), "content loaded");

@@ -106,9 +106,10 @@ impl Executor {
     fn check_fit(&self, target: &Target) -> Result<Result<(), String>, RequestError> {
         let newest = self.configs.lock();
         let settings = match target {
+            // This node will need the files too, once it has switched over.
             Target::Offer(number) => self
-                .configs
-                .find(*number)
+                .load(&newest, target)
+                .and_then(|_| self.configs.find(*number))
                 .map(|offer| self.configs.revisions(&offer.config, &offer.content, *number)),
             Target::Peer(peer) => following(&newest.file, &self.configs.current().config, peer)
                 .map(|(next, content)| {

@@ -56,6 +56,10 @@ impl Notifier {
     }
 }
 
+pub fn is_present() -> bool {
+    env::var_os("NOTIFY_SOCKET").is_some()
+}
+
 pub fn has_reported_ready() -> bool {
     HAS_REPORTED_READY.load(Ordering::Relaxed)
 }
@@ -80,7 +84,7 @@ pub fn watch<S: AdminSource>(
     mut startup: Startup,
     main: Interrupter,
 ) -> anyhow::Result<Option<Notifier>> {
-    if env::var_os("NOTIFY_SOCKET").is_none() {
+    if !is_present() {
         return Ok(None);
     }
     HAS_REPORTED_READY.store(startup.was_ready, Ordering::Relaxed);
@@ -268,12 +272,19 @@ fn least_settled(status: &Status) -> &MemberStatus {
 fn is_settled(member: &MemberStatus) -> bool {
     let is_enough =
         member.state.holds_service() || member.drained || member.standby || member.awaits_upgrade;
-    is_enough && !member.restarting
+    is_enough && !member.restarting && !cannot_take_over(member)
+}
+
+fn cannot_take_over(member: &MemberStatus) -> bool {
+    member.state == NodeState::Backup && member.lacks_register
 }
 
 fn status_line(member: &MemberStatus) -> String {
     let state = format!("{:?}", member.state).to_lowercase();
     match (&member.reason, member.state) {
+        _ if cannot_take_over(member) => {
+            format!("{state}: cannot reach the register; check the voters and the firewall")
+        }
         _ if member.pair_in_sync => format!("{state}, in sync"),
         (Some(reason), _) => format!("{state}: {}", reason.replace('\n', " ")),
         (None, NodeState::Primary) => format!("{state}, no backup"),
@@ -326,6 +337,13 @@ pub mod tests {
             Some((startup.update(now, member.map(status).as_ref())?, second))
         };
         (0..1_000).find_map(outcome).expect("startup should always end")
+    }
+
+    #[test]
+    fn backup_is_not_ready_without_the_register() {
+        let isolated = MemberStatus { lacks_register: true, ..member("backup", None) };
+        assert_eq!(start(&[isolated.clone(), member("backup", None)], false), (Outcome::Ready, 1));
+        assert_eq!(start(&[isolated], false).0, Outcome::Failed);
     }
 
     #[test]

@@ -189,3 +189,22 @@ fn commands_wait_for_a_node_that_restarts_itself() {
     await_change(&lab);
     verify(&lab, &clients);
 }
+
+#[test]
+fn drain_finds_a_socket_that_was_deleted_and_renamed_in_the_file() {
+    let lab = Lab::with_pair();
+    restart_like_systemd(&lab, "b", &[]);
+    std::fs::remove_file(lab.file("b.sock")).unwrap();
+    wait_for("the socket to return", 10, || lab.file("b.sock").exists());
+    edit(&lab, "b", "s/b.sock/other.sock/");
+    restart_like_systemd(&lab, "b", &[]);
+}
+
+#[test]
+fn primary_does_not_switch_over_to_a_backup_without_the_register() {
+    let lab = crate::host::up(&["--register", "raft"]);
+    lab.run(&["start"]);
+    lab.sh_on("b", "nft 'table inet site { chain in { type filter hook input priority 0; udp dport 7500 drop; }; }'");
+    wait_for("the test to fail", 20, || status(&lab, "a").contains("fails the register test"));
+    assert!(!lab.try_holdfast("switchover", "a", &[]).status.success());
+}

@@ -45,8 +45,8 @@ pub struct ServiceSection {
     pub congestion: Option<String>,
     /// Idle time before keepalive probes start, 1 to 86400 s. Default: 300 for `relay`, otherwise off.
     pub keepalive_s: Option<u32>,
-    /// Time without progress before a connection is closed, 0 (never) to 2592000 s. Default: 75 for `http`, otherwise
-    /// 0.
+    /// Time without progress in either direction before a connection is closed, 0 (never) to 2592000 s. Default: 75 for
+    /// `http`, otherwise 0.
     pub idle_timeout_s: Option<u32>,
     /// Send buffer per connection, excluding served files, 4 to 1048576 KiB. Default: 256.
     pub send_buffer_kib: Option<u32>,

@@ -24,7 +24,7 @@ use super::capture::{CaptureRequest, CaptureStream};
 use super::error::ApiError;
 use super::filter::Filter;
 use super::latency::LatencyReport;
-use super::socket::AdminSocket;
+use super::socket::{AdminSocket, Listener};
 use super::types::{
     BackendCommand, ConnPage, EventRecord, KeyNames, ReloadPreview, ReloadReport, Status,
 };
@@ -177,7 +177,7 @@ pub async fn serve<S: AdminSource>(
     source: Arc<S>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
-    let listener = tokio::net::UnixListener::from_std(socket.listener()?)?;
+    let listener = Listener::new(socket)?;
     let (stopping, stopped) = oneshot::channel();
     let stop = async {
         stop.await;

@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::Mode;
 use rustix::io::Errno;
@@ -73,6 +74,45 @@ impl Drop for AdminSocket {
     fn drop(&mut self) {
         // The file may already have been removed.
         let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Accepts connections, and creates the socket file again if it is deleted. A node without it could not be drained.
+pub(crate) struct Listener {
+    socket: AdminSocket,
+    inner: tokio::net::UnixListener,
+}
+
+impl Listener {
+    pub fn new(socket: AdminSocket) -> io::Result<Listener> {
+        Ok(Listener { inner: tokio::net::UnixListener::from_std(socket.listener()?)?, socket })
+    }
+
+    fn restore(&mut self) -> Option<()> {
+        self.socket.listener = listen(&self.socket.path).ok()?;
+        self.inner = self.socket.listener().and_then(tokio::net::UnixListener::from_std).ok()?;
+        Some(())
+    }
+}
+
+impl axum::serve::Listener for Listener {
+    type Io = tokio::net::UnixStream;
+    type Addr = tokio::net::unix::SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        loop {
+            let accept = axum::serve::Listener::accept(&mut self.inner);
+            if let Ok(accepted) = tokio::time::timeout(Duration::from_secs(1), accept).await {
+                return accepted;
+            }
+            if !self.socket.path.exists() {
+                self.restore();
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Self::Addr> {
+        self.inner.local_addr()
     }
 }
 

@@ -592,6 +592,9 @@ pub struct ReloadReport {
     pub holds: bool,
     /// A diff in which `- ` marks lines of the old configuration and `+ ` marks lines of the new one.
     pub changes: String,
+    /// The same diff with the keys and units of the file, and without defaults.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub edits: String,
     /// The nodes that have yet to load the same configuration.
     pub waits_for: Vec<String>,
     /// Nodes that have loaded a different configuration.

@@ -71,6 +71,7 @@ impl<R: Register> Member<R> {
         let evidence = Evidence {
             has_lost_lan: self.lan.state == LanState::Silent || self.isolation.is_cut_off(),
             has_failed_disk: self.register.health().has_failed_disk,
+            lacks_register: self.register.is_binding() && !self.register.health().has_majority,
             checks: report.checks,
             check_skew_us: report.check_skew_us,
         };
@@ -112,7 +113,11 @@ impl<R: Register> Member<R> {
                 .is_some_and(|beat| beat.state == NodeState::Backup && !beat.silent);
             let (link_up, lan_up) = self.peers.two_way_paths(backup.index, now_us);
             let lan_works = lan_up && !has_lost_lan || self.peer_lan_works(backup.index);
-            is_eligible && link_up && lan_works && peer.faults().impairment() < impairment
+            is_eligible
+                && !peer.lacks_register()
+                && link_up
+                && lan_works
+                && peer.faults().impairment() < impairment
         };
         let candidates = serving.backups.iter().filter(is_better);
         let best = candidates.min_by_key(|backup| self.peers[backup.index].faults().impairment());

@@ -45,6 +45,7 @@ impl<R: Register> Member<R> {
             lan: self.lan.state,
             failed_tests: self.fitness.own.faults.names(),
             holder_timeout_in_us: self.holders.left_us(now_us),
+            lacks_register: self.fitness.own.lacks_register(),
             epoch: view.epoch.0,
             primary: view.primary.map(|node| node.to_string()),
             in_sync: in_sync.iter().map(ToString::to_string).collect(),

@@ -212,6 +212,13 @@ impl<R: Register> Member<R> {
         if self.quarantine.is_some() || !link_up || !lan {
             return Err(RoleCommandError::PeerUnreachable { peer });
         }
+        // The peer would not learn that it has become the primary.
+        if self.register.is_binding()
+            && self.peers[index].lacks_register()
+            && !self.fitness.own.lacks_register()
+        {
+            return Err(RoleCommandError::PeerLacksRegister { peer });
+        }
         let can_forward = |faults: Faults| !faults.has(Test::Forwarding);
         if can_forward(self.fitness.own.faults) && !can_forward(self.peers[index].faults()) {
             return Err(RoleCommandError::PeerUnfit { peer });

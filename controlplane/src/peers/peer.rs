@@ -243,6 +243,12 @@ impl Peer {
         self.current.as_ref()?.heartbeat.as_ref()
     }
 
+    pub fn lacks_register(&self) -> bool {
+        self.heartbeat()
+            .and_then(|beat| beat.fields)
+            .is_some_and(|fields| fields.fitness.lacks_register())
+    }
+
     /// Returns the fitness tests that the peer failed when it was last seen. Older releases report only their LAN.
     pub fn faults(&self) -> Faults {
         let Some(beat) = self.heartbeat() else { return Faults::default() };

@@ -159,7 +159,14 @@ fn crash_of_both_nodes() {
 /// cannot reach the register for a while after it thaws.
 fn absent_holder(register: Register, at_ms: u64, frozen_ms: u64) -> Option<Excuse> {
     let mut plan = Plan { faults_end_ns: 14 * S, ..pair(register, [1, 1]) };
-    plan.machines.iter_mut().for_each(|node| node.member.holder_timeout_us = Some(6_000_000));
+    for machine in &mut plan.machines {
+        machine.member.holder_timeout_us = Some(6_000_000);
+        // The partition outlasts the keepalive probes.
+        std::sync::Arc::make_mut(&mut machine.shard)
+            .services
+            .iter_mut()
+            .for_each(|service| service.keepalive = None);
+    }
     let for_ns = plan.faults_end_ns;
     let lose =
         |direction| Fault::Loss { line: (Station::Lan(0), direction), permille: 1000, for_ns };

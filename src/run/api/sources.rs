@@ -174,8 +174,15 @@ impl Sources {
 impl AdminSource for Sources {
     fn status(&self) -> Result<Status, Unavailable> {
         let mut members = self.members()?;
-        for reload in members.iter_mut().filter_map(|member| member.reload.as_mut()) {
+        for member in &mut members {
+            let Some(reload) = &mut member.reload else { continue };
             reload.keys = self.configs.pending_keys();
+            if member.file == controlplane::fields::FileState::Outdated
+                && reload.keys.iter().any(|key| key == "register.kind")
+            {
+                let obstacle = "the witness in this node's file is not in use; give all nodes the same [register] table, and reload them";
+                member.takeover_obstacle.get_or_insert(obstacle.into());
+            }
         }
         let summaries = self.summaries()?;
         let loaded = self.active_config(&summaries);

@@ -216,6 +216,11 @@ impl ConfigStore {
             info!(services = parts.renewed.join(","), "TLS files renewed");
         }
         self.store_history(node)?;
+        if self.history.has_failed()
+            && report.as_ref().is_some_and(|report| !report.changes.is_empty())
+        {
+            parts.failed.push(format!("cannot write {}, so an outdated file could undo this change after a power cut; repair the disk, and reload again", self.history.path().display()));
+        }
         Ok(report)
     }
 
@@ -237,8 +242,9 @@ impl ConfigStore {
         parts.renewed = self.offer_certificates(&proposal.config, &mut parts.warnings)?;
         let (offer, keys) = (&proposal.offer, key_changes(&proposal.changes));
         let active = [current.config.manifest(), content_manifest(&current.content)];
-        let changes = difference(active[0].text(), offer.config.text())
-            + &difference(active[1].text(), offer.content.text());
+        let files = difference(active[1].text(), offer.content.text());
+        let changes = difference(active[0].text(), offer.config.text()) + &files;
+        let edits = changes::edits(&current.config, &proposal.config, &proposal.changes) + &files;
         let (number, needs_switchover) = (offer.number(), offer.needs_switchover);
         (newest.file, newest.failure) = (proposal.config.clone(), None);
         self.offer(proposal, current, node, origin)?;
@@ -247,7 +253,13 @@ impl ConfigStore {
             false => wait(node, number, needs_switchover)?,
         };
         self.sweep_later();
-        Ok(ReloadReport { changes, keys, configuration: Some(format!("{number:016x}")), ..report })
+        Ok(ReloadReport {
+            changes,
+            edits,
+            keys,
+            configuration: Some(format!("{number:016x}")),
+            ..report
+        })
     }
 
     /// Reports what a reload would do.

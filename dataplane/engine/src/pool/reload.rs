@@ -1,6 +1,6 @@
 //! Carries a pool's state over to its next configuration.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::{Backend, BackendCounts, Pool};
 use crate::renumbering::PoolMatch;
@@ -32,7 +32,7 @@ impl Pool {
         }
     }
 
-    /// Completes [`inherit`](Self::inherit) with the position in the rotation and the operator's drains.
+    /// Completes [`inherit`](Self::inherit) with the position in the rotation and the operator's commands.
     pub fn continue_from(
         &mut self,
         config: &PoolSettings,
@@ -40,18 +40,21 @@ impl Pool {
         old: &Pool,
         matched: &PoolMatch,
     ) {
-        let is_drained = |index: &usize| {
-            old.backends[*index].counts.weight == 0 && old_config.backends[*index].weight > 0
+        let is_overridden = |index: &usize| {
+            old.backends[*index].counts.weight != old_config.backends[*index].weight
         };
-        let drained = (0..old.backends.len()).filter(is_drained);
-        let drained_names: BTreeSet<_> =
-            drained.map(|index| &old_config.backends[index].name).collect();
+        let overridden = (0..old.backends.len()).filter(is_overridden);
+        let by_name: BTreeMap<_, _> =
+            overridden.map(|index| (&old_config.backends[index].name, index)).collect();
         let (mut credit_sum, mut share_sum, mut kept) = (0, 0, 0);
         for ((index, backend), config) in (0..).zip(&mut self.backends).zip(&config.backends) {
             let before = matched.backend(index).map(usize::from);
             // A backend that only moves to another address remains the same one for the operator.
-            if before.map_or(drained_names.contains(&config.name), |before| is_drained(&before)) {
-                backend.counts.weight = 0;
+            if let Some(index) = before.or(by_name.get(&config.name).copied()).filter(is_overridden)
+                && let weight = old.backends[index].counts.weight
+                && (weight == 0 || config.weight == old_config.backends[index].weight)
+            {
+                backend.counts.weight = weight;
             }
             backend.credit = before.map_or(0, |before| old.backends[before].credit);
             credit_sum += i64::from(backend.credit);

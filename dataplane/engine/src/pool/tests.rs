@@ -221,6 +221,8 @@ fn drain_survives_a_new_weight_and_a_new_address() {
     let mut old = new(&before);
     (0..2).for_each(|backend| old.change(backend, ServerChange::Weight(0), Instant::ZERO));
     assert_eq!(choices(&mut reloaded(&old, &before, &after, 9), &after, 2, 0), [2, 2]);
+    old.change(1, ServerChange::Weight(5), Instant::ZERO);
+    assert_eq!(reloaded(&old, &before, &after, 9).backend(1).unwrap().weight, 5);
 }
 
 #[test]

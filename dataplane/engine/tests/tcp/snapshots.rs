@@ -90,9 +90,10 @@ proptest! {
 
 #[test]
 fn timer_of_missing_connection_is_rejected() {
-    let peer = Peer::established(small(), ECHO);
+    let mut peer = Peer::established(small(), ECHO);
+    peer.shard.set_revision(peer.shard.now(), 0);
     let mut bytes = saved(&peer.shard);
-    // A snapshot ends with the timers, each stored as an ID and a tick.
+    // A snapshot without sections ends with the timers, each stored as an ID and a tick.
     let last = bytes.len() - 12;
     let id = &mut bytes[last..last + 4];
     assert_eq!(id, 0_u32.to_le_bytes(), "the only timer must belong to the only connection");

@@ -50,7 +50,9 @@ pub(super) struct Crl {
 
 impl Crl {
     pub fn parse(der: &[u8]) -> Result<Crl, CrlError> {
-        let [signed, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der)?[..] else { return Err(CrlError::Malformed(der::ErrorKind::Failed.into())) };
+        let [signed, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der)?[..] else {
+            return Err(CrlError::Malformed(der::ErrorKind::Failed.into()));
+        };
         // x509-cert requires the version field, which a list of version 1 omits (RFC 5280 5.1.2.1).
         let version: &[u8] =
             if signed.value().first() == VERSION_1.first() { &[] } else { &VERSION_1 };
