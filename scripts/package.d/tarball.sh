@@ -67,7 +67,7 @@ build_tarball() {
     rm "$tree"/share/man/man1/holdfast-perf*
     install -Dm 644 -t "$tree/share/bash-completion/completions" "$made/bash/holdfast"
     install -Dm 644 -t "$doc" LICENSE CHANGELOG.md docs/*.md
-    cp -r docs/examples docs/monitoring "$doc"
+    cp -r docs/examples docs/monitoring docs/recipes "$doc"
     cp scripts/package.d/node.toml "$doc/examples"
     library_notices "$doc/licenses"
     crate_notices "$doc/licenses/crates"
