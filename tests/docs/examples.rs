@@ -3,6 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use crate::markdown::{code_blocks, manual};
+use crate::page::read;
+use crate::source::files;
 
 const SECRET_PLACEHOLDER: &str = "REPLACE-WITH-64-HEX-DIGITS";
 const TEST_DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dataplane/handshake/testdata");
@@ -73,6 +75,7 @@ fn with_test_files(line: &str, directory: &Path) -> String {
         "tls_crl_file" => data(&["crl.pem"]),
         "key_file" | "password_file" => vec![directory.join("secret")],
         "root" => vec![directory.join("www")],
+        "check_directory" => vec![directory.join("checks")],
         _ => return line.into(),
     };
     let mut paths = paths.iter().cycle();
@@ -105,6 +108,18 @@ fn check(text: &str) -> String {
     write("secret", &secret);
     fs::create_dir(directory.path().join("www")).unwrap();
     write("www/index.html", "");
+    // Check commands do not run as root.
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    fs::create_dir(directory.path().join("checks")).unwrap();
+    for name in values(text, "check_command") {
+        let program = write(&format!("checks/{name}"), "#!/bin/sh\n");
+        fs::set_permissions(program, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let text = if text.contains("\ncheck_directory = ") {
+        text.to_owned()
+    } else {
+        text.replace("\n[node]", "\n[node]\ncheck_directory = \"checks\"\n")
+    };
     let lines: Vec<_> = text.lines().map(|line| with_test_files(line, directory.path())).collect();
     let path = write("example.toml", &lines.join("\n").replace(SECRET_PLACEHOLDER, &secret));
     if text.contains("[witness]") {
@@ -130,4 +145,21 @@ fn toml_examples_pass_holdfast_check() {
     let failures: Vec<_> =
         failed.map(|(location, problems)| format!("{location}: {problems}")).collect();
     assert!(failures.is_empty(), "invalid examples:\n{}", failures.join("\n"));
+}
+
+#[test]
+fn recipes_are_valid_and_have_their_pages_and_scripts() {
+    let (recipes, scripts) = (files("docs/recipes", ".toml"), files("docs/recipes/checks", ""));
+    assert!(recipes.len() >= 5, "found only {} recipes", recipes.len());
+    for path in recipes {
+        let (recipe, page) = (read(&path), path.replace(".toml", ".md"));
+        assert_eq!(check(&recipe), "", "{path} is invalid");
+        assert!(read("README.md").contains(&page), "README.md has no link to {page}");
+        let link = format!("]({})", path.trim_start_matches("docs/recipes/"));
+        assert!(read(&page).contains(&link), "{page} has no link to {path}");
+        for name in values(&recipe, "check_command") {
+            let script = format!("docs/recipes/checks/{name}");
+            assert!(scripts.contains(&script), "{path} needs {script}");
+        }
+    }
 }
