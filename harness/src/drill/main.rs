@@ -4,6 +4,7 @@
 
 mod failover;
 mod interop;
+mod recipe;
 mod relay;
 mod replay;
 mod report;
@@ -31,6 +32,8 @@ enum Drill {
     Tls(tls::Args),
     #[command(name = "stall-drill")]
     Stall(stall::Args),
+    #[command(name = "recipe-drill")]
+    Recipe(recipe::Args),
     Interop(interop::Args),
 }
 
@@ -61,6 +64,7 @@ fn main() -> ExitCode {
         Drill::Standby(args) => standby::run(args),
         Drill::Tls(args) => tls::run(args),
         Drill::Stall(args) => stall::run(args),
+        Drill::Recipe(args) => recipe::run(args),
         Drill::Interop(args) => interop::run(args),
     });
     if has_passed.unwrap_or(false) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
