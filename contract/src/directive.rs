@@ -240,8 +240,8 @@ pub struct Report {
     pub conflict_us: Option<u64>,
     /// The results of this node's own health checks.
     pub checks: Outcomes,
-    /// For how long two nodes' results may differ after a backend has failed or recovered.
-    pub check_skew_us: u64,
+    /// A cold start should wait, because a backend without a result would get clients.
+    pub awaits_checks: bool,
 }
 
 /// The items that have failed and passed a test, in a form that fits a heartbeat. Item `n` has bit `n % 32`.

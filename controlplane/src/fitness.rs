@@ -176,8 +176,6 @@ pub(crate) struct Evidence {
     pub has_failed_disk: bool,
     pub lacks_register: bool,
     pub checks: Outcomes,
-    /// See [`Report::check_skew_us`](contract::Report::check_skew_us).
-    pub check_skew_us: u64,
 }
 
 #[derive(Debug, Default)]
@@ -221,9 +219,8 @@ impl Assessor {
                 Some((0, _)) | None => Some((items, now_us)),
                 lasting => lasting,
             };
-            let wait_us = SETTLE_US + if test == Test::Checks { evidence.check_skew_us } else { 0 };
             let is_due =
-                self.behind[index].is_some_and(|(_, since_us)| now_us >= since_us + wait_us);
+                self.behind[index].is_some_and(|(_, since_us)| now_us >= since_us + SETTLE_US);
             // A host that passes nothing fails all of these tests.
             faults = faults.with(test, is_due && !is_blocked);
         }
@@ -235,8 +232,6 @@ impl Assessor {
 mod tests {
     use super::*;
 
-    const SKEW_US: u64 = 3_000_000;
-
     /// Returns the faults after a series of pairs of own and peer's failed checks, each of which lasts for a second.
     fn faults(series: impl IntoIterator<Item = (u32, u32)>) -> Faults {
         let mut assessor = Assessor::default();
@@ -244,7 +239,7 @@ mod tests {
             let [checks, theirs] = [own, theirs].map(|failed| Outcomes { failed, passed: !failed });
             let mut peer = Fitness::default();
             peer.outcomes[4] = theirs;
-            let evidence = Evidence { checks, check_skew_us: SKEW_US, ..Evidence::default() };
+            let evidence = Evidence { checks, ..Evidence::default() };
             assessor.assess(second * 1_000_000, evidence, [peer].into_iter());
         }
         assessor.own.faults
@@ -252,8 +247,8 @@ mod tests {
 
     #[test]
     fn only_a_lasting_difference_from_a_peer_makes_a_node_unfit() {
-        assert!(faults([(0b01, 0b10); 6]).has(Test::Checks));
-        assert_eq!(faults([(0b01, 0b10); 5]), Faults::default(), "the peer may still notice");
+        assert!(faults([(0b01, 0b10); 3]).has(Test::Checks));
+        assert_eq!(faults([(0b01, 0b10); 2]), Faults::default(), "the peer may still notice");
         assert_eq!(faults([(0b11, 0b11); 60]), Faults::default(), "the backends are down");
         let rolling_restart = (0..30).map(|second| (1 << (second / 2), 0));
         assert_eq!(faults(rolling_restart), Faults::default());

@@ -39,6 +39,7 @@ case_host() {
         say "power loss and reboot of $node: the session still has PID $pid"
     done
 
+    check_by_command
     automate_restarts "$pid"
 
     # This kills the agent too.
@@ -80,6 +81,38 @@ automate_restarts() { # automate_restarts SESSION_PID
 
     query_pid
     [ "$REPLY" = "$1" ] || die "the session did not survive the restarts"
+}
+
+# The unit's capabilities must allow the node to run a check as another user, and to kill it.
+check_by_command() {
+    cat >"$WORK/pool.toml" <<'END'
+[[cluster.service]]
+name = "scripted"
+kind = "relay"
+port = 5433
+pool = "scripted"
+
+[[cluster.pool]]
+name = "scripted"
+check = "command"
+check_command = "probe"
+backend = [{ name = "fails", address = "192.0.2.21:1" }, { name = "hangs", address = "192.0.2.21:2" }]
+END
+    cat >"$WORK/probe" <<'END'
+#!/bin/sh
+[ "$4" = 1 ] || exec sleep 600
+echo "$(id -un) $(nice)"
+exit 1
+END
+    local node
+    for node in "${NODES[@]}"; do put "$node" "$WORK/pool.toml" "$WORK/probe" /root/; done
+    both 'install -D /root/probe /usr/local/libexec/holdfast/probe && cp /etc/holdfast/node.toml /root/plain.toml'
+    both 'cat /root/pool.toml >>/etc/holdfast/node.toml && systemctl reload holdfast'
+    until_true 60 "the failing check" remote left 'holdfast backends | grep "exit code 1: nobody 0"'
+    until_true 60 "the hanging check" remote left 'holdfast backends | grep "timed out"'
+    both 'cp /root/plain.toml /etc/holdfast/node.toml && systemctl reload holdfast'
+    until_true 60 "the commands to be killed" remote left '! grep -sx sleep /proc/*/comm | grep .'
+    say "check commands ran without privileges"
 }
 
 runs_own_files() {

@@ -19,6 +19,7 @@ use worker::checks::{CheckKind, CommandJob, Excerpt, Fault, PoolCheck};
 
 use super::command::POLL_INTERVAL;
 
+/// Each pool may run one program even beyond this limit, so that the hanging checks of others cannot stop its own.
 const MAX_RUNNING: usize = 32;
 /// Each backend has at most one job. A check is skipped if the queue is full.
 const MAX_QUEUED: usize = 4096;
@@ -138,18 +139,27 @@ pub fn start(node: &Node) -> anyhow::Result<(CheckThread, Sender<CommandJob>)> {
 }
 
 fn run(programs: &Programs, jobs: &Receiver<CommandJob>, stopped: &Receiver<()>) {
-    let (mut running, no_jobs) = (Vec::new(), never());
+    let (mut running, mut waiting, no_jobs) = (Vec::new(), Vec::new(), never());
     loop {
         let tick = if running.is_empty() { never() } else { after(POLL_INTERVAL) };
         select! {
-            recv(if running.len() < MAX_RUNNING { jobs } else { &no_jobs }) -> job => match job {
-                Ok(job) => running.extend(Running::start(programs, job)),
+            recv(if waiting.len() < MAX_QUEUED { jobs } else { &no_jobs }) -> job => match job {
+                Ok(job) => waiting.push(job),
                 Err(_) => break,
             },
             recv(stopped) -> _ => break,
             recv(tick) -> _ => {}
         }
         running.retain_mut(Running::poll);
+        for job in std::mem::take(&mut waiting) {
+            if running.len() < MAX_RUNNING
+                || running.iter().all(|program| program.pool != job.check().pool)
+            {
+                running.extend(Running::start(programs, job));
+            } else {
+                waiting.push(job);
+            }
+        }
     }
     // A node that restarts itself would keep them as zombies.
     let deadline = Instant::now() + Duration::from_secs(1);
@@ -164,6 +174,7 @@ fn run(programs: &Programs, jobs: &Receiver<CommandJob>, stopped: &Receiver<()>)
 struct Running {
     /// This is `None` once the result has been reported.
     job: Option<CommandJob>,
+    pool: u16,
     child: Child,
     pipe: PipeReader,
     output: Vec<u8>,
@@ -175,7 +186,14 @@ impl Running {
         match programs.spawn(&job) {
             Ok((child, pipe)) => {
                 let deadline = Instant::now() + Duration::from_micros(job.check().timeout_us);
-                Some(Running { job: Some(job), child, pipe, output: Vec::new(), deadline })
+                Some(Running {
+                    pool: job.check().pool,
+                    job: Some(job),
+                    child,
+                    pipe,
+                    output: Vec::new(),
+                    deadline,
+                })
             }
             Err(error) => {
                 job.finish(Err(Fault::Command(Excerpt::new(format!("{error:#}").as_bytes()))));
@@ -199,8 +217,14 @@ impl Running {
                     let cause = status
                         .code()
                         .map_or(status.to_string(), |code| format!("exit code {code}"));
-                    let separator = if self.output.is_empty() { "" } else { ": " };
-                    let text = [cause.as_bytes(), separator.as_bytes(), &self.output].concat();
+                    let line = self
+                        .output
+                        .trim_ascii()
+                        .split(|byte| *byte == b'\n')
+                        .next()
+                        .unwrap_or_default();
+                    let separator = if line.is_empty() { "" } else { ": " };
+                    let text = [cause.as_bytes(), separator.as_bytes(), line].concat();
                     Err(Fault::Command(Excerpt::new(&text)))
                 }
             });

@@ -22,13 +22,17 @@ fn command_runs_without_privileges_and_decides_the_health() {
     };
     install(
         &lab,
-        "echo $(id -un) $HAPROXY_SERVER_NAME $3 $4 $HOME $(ls /proc/self/fd) >/dev/stderr; exit 3",
+        "sleep 2; echo $(id -un) $HAPROXY_SERVER_NAME $3 $4 $HOME $(ls /proc/self/fd) >/dev/stderr; exit 3",
     );
     let _backend = Backend::echo(&lab, "backend", 9000);
     let lab = lab.serving(
         "[[cluster.service]]\nname = 'db'\nkind = 'relay'\nport = 1000\npool = 'db'\n\
          [[cluster.pool]]\nname = 'db'\ncheck = 'command'\ncheck_command = 'probe'\ncheck_every_ms = 200\n\
-         check_timeout_ms = 1500\ncheck_fall = 1\nbackend = [{ name = 'x', address = '10.77.0.20:9000', check_port = 8008 }]\n",
+         check_timeout_ms = 4000\ncheck_fall = 1\nbackend = [{ name = 'x', address = '10.77.0.20:9000', check_port = 8008 }]\n",
+    );
+    assert!(
+        !lab.succeeds("echo x | socat -t 2 - TCP:$VIP:1000 | grep -q x"),
+        "the first result should precede the start"
     );
     await_backends_with(&lab, "down: exit code 3: nobody x 10.77.0.20 8008 0 1 2 3  ");
     install(&lab, "sleep 0.4; head -c 200000 /dev/zero");

@@ -73,7 +73,6 @@ impl<R: Register> Member<R> {
             has_failed_disk: self.register.health().has_failed_disk,
             lacks_register: self.register.is_binding() && !self.register.health().has_majority,
             checks: report.checks,
-            check_skew_us: report.check_skew_us,
         };
         let (before, own) = (self.fitness.own.faults, self.peers.identity().config.digest());
         let comparable =

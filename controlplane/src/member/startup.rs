@@ -50,14 +50,14 @@ impl<R: Register> Member<R> {
             return;
         }
         if self.peers.reachable(now_us).next().is_none() {
-            if self.lone_start_elapsed(now_us) && self.probe_vips(now_us, probe_since_us) {
+            if self.lone_start_elapsed(now_us) && self.may_cold_start(now_us, probe_since_us) {
                 self.propose(now_us, &[], Intent::StartAlone { unpaired_peer: None });
             }
             return;
         }
         let (partners, first) = self.ready_peers(now_us);
         if !partners.is_empty() {
-            if self.probe_vips(now_us, probe_since_us) && first {
+            if self.may_cold_start(now_us, probe_since_us) && first {
                 self.propose(now_us, &partners.ids(), Intent::Form(partners));
             }
             return;
@@ -72,11 +72,13 @@ impl<R: Register> Member<R> {
         self.start_unpaired(now_us, unpaired_since_us, probe_since_us);
     }
 
-    /// Continues to probe the VIPs (RFC 5227 2.1), and returns whether they are unused. Only a cold start waits for this.
-    fn probe_vips(&mut self, now_us: u64, since_us: u64) -> bool {
-        let Some(probe_us) = self.config.vip_probe_us else { return true };
+    /// Continues to probe the VIPs (RFC 5227 2.1), and returns whether they are unused and the backends have been checked.
+    fn may_cold_start(&mut self, now_us: u64, since_us: u64) -> bool {
+        let is_checked = !self.last_poll.report.awaits_checks;
+        let Some(probe_us) = self.config.vip_probe_us else { return is_checked };
         self.vip_probe_since_us = Some(since_us);
-        now_us >= since_us.max(self.peers.stall_end_us()) + probe_us
+        is_checked
+            && now_us >= since_us.max(self.peers.stall_end_us()) + probe_us
             && self
                 .last_poll
                 .report
@@ -142,7 +144,7 @@ impl<R: Register> Member<R> {
             self.peers.reachable(now_us).all(|(index, beat)| has_precedence(index, beat));
         if !has_precedence
             || now_us.saturating_sub(since_us) <= self.config.lone_start_us
-            || !self.probe_vips(now_us, probe_since_us)
+            || !self.may_cold_start(now_us, probe_since_us)
         {
             return;
         }

@@ -23,6 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 pub struct Host {
     /// IPv4 is preferred if a name has both families, because a backend may listen only on IPv4 despite its records.
     families: Vec<Family>,
+    /// The full name under which an address was last found.
+    pub found_as: String,
     /// The errors logged since the name last resolved without errors.
     logged_faults: BTreeSet<String>,
 }
@@ -52,7 +54,11 @@ impl Host {
             addresses: None,
             fault: None,
         };
-        Host { families: kinds.iter().map(family).collect(), logged_faults: BTreeSet::new() }
+        Host {
+            found_as: String::new(),
+            families: kinds.iter().map(family).collect(),
+            logged_faults: BTreeSet::new(),
+        }
     }
 
     /// Returns the record types to query now if any family is due, and marks them as pending.
@@ -95,6 +101,11 @@ impl Host {
             return;
         };
         (family.is_pending, family.completed_at) = (false, Some(now));
+        if let Ok(response) = &result
+            && !response.addresses.is_empty()
+        {
+            self.found_as.clone_from(&response.name);
+        }
         match result {
             Ok(response) => family.learn(response, misplaced),
             Err(fault) => (family.valid_for, family.fault) = (Some(RETRY_DELAY), Some(fault)),
@@ -145,7 +156,7 @@ impl Family {
     }
 
     fn learn(&mut self, response: Response, misplaced: impl Fn(IpAddr) -> Option<InvalidBackend>) {
-        let Response { server, code, addresses, ttl } = response;
+        let Response { server, code, addresses, ttl, .. } = response;
         let invalid = addresses.iter().find_map(|&ip| Some((ip, misplaced(ip)?)));
         let valid: BTreeSet<IpAddr> =
             addresses.into_iter().filter(|&ip| misplaced(ip).is_none()).collect();

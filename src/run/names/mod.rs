@@ -174,9 +174,9 @@ impl NameTable {
         }
         self.is_fallback_logged = resolver.is_fallback;
         for (name, kind) in due {
-            let resolver = Arc::clone(&resolver);
+            let (resolver, previous) = (Arc::clone(&resolver), self.hosts[&name].found_as.clone());
             lookups.spawn(async move {
-                let result = search::resolve(&resolver, &name, kind).await;
+                let result = search::resolve(&resolver, &name, &previous, kind).await;
                 (name, kind, result)
             });
         }

@@ -27,6 +27,8 @@ const MAX_UDP_PAYLOAD: u16 = 1232;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
+    /// The full name that was looked up.
+    pub name: String,
     /// The name server, or `None` for `/etc/hosts`.
     pub server: Option<IpAddr>,
     /// `NOERROR`, or `NXDOMAIN` if the name does not exist.
@@ -77,7 +79,7 @@ pub async fn lookup(resolver: &Resolver, host: &str, kind: Rtype) -> Result<Resp
         }
         let delay = if remaining.len() > 0 { NEXT_SERVER_DELAY } else { Duration::MAX };
         match timeout(delay, pending.join_next()).await {
-            Ok(Some(Ok(Ok(response)))) => return Ok(response),
+            Ok(Some(Ok(Ok(response)))) => return Ok(Response { name: host.into(), ..response }),
             Ok(Some(Ok(Err(fault)))) => {
                 is_server_failure |= matches!(fault, Fault::Code(_, Rcode::SERVFAIL));
                 faults.insert(fault.to_string());
@@ -133,7 +135,7 @@ async fn query_server(
         code @ (Rcode::NOERROR | Rcode::NXDOMAIN) => {
             let (addresses, ttl) = read(&response)
                 .map_err(|error| failed(io::Error::new(io::ErrorKind::InvalidData, error)))?;
-            Ok(Response { server: Some(server.ip()), code, addresses, ttl })
+            Ok(Response { name: String::new(), server: Some(server.ip()), code, addresses, ttl })
         }
         code => Err(Fault::Code(server.ip(), code)),
     }

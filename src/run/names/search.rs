@@ -7,8 +7,14 @@ use domain::base::{Name, Rtype, iana::Rcode};
 use super::query::{self, Response};
 use super::resolver::Resolver;
 
-/// Returns the addresses of one IP version. `name` ends with a dot if no search domain applies.
-pub async fn resolve(resolver: &Resolver, name: &str, kind: Rtype) -> Result<Response, String> {
+/// Returns the addresses of one IP version. `name` ends with a dot if no search domain applies. `previous` is the full
+/// name under which it was last found.
+pub async fn resolve(
+    resolver: &Resolver,
+    name: &str,
+    previous: &str,
+    kind: Rtype,
+) -> Result<Response, String> {
     let bare = name.trim_end_matches('.');
     if let Some(response) = from_hosts(&resolver.hosts, bare, kind) {
         return Ok(response);
@@ -35,8 +41,9 @@ pub async fn resolve(resolver: &Resolver, name: &str, kind: Rtype) -> Result<Res
             }
             Ok(response) => empty = Some(response),
             // An outage must not move the backend to a host of the same name in a later domain.
+            Err(error) if candidate == previous => return Err(error.message),
             Err(error) => {
-                searches &= error.is_server_failure && candidate != bare;
+                searches &= error.is_server_failure || candidate == bare;
                 failure.get_or_insert(error.message);
             }
         }
@@ -67,7 +74,13 @@ fn from_hosts(hosts: &str, name: &str, kind: Rtype) -> Option<Response> {
     let mut addresses: BTreeSet<_> = listed.collect();
     addresses.first()?;
     addresses.retain(|address| address.is_ipv4() == (kind == Rtype::A));
-    Some(Response { server: None, code: Rcode::NOERROR, addresses, ttl: Some(Duration::ZERO) })
+    Some(Response {
+        name: name.into(),
+        server: None,
+        code: Rcode::NOERROR,
+        addresses,
+        ttl: Some(Duration::ZERO),
+    })
 }
 
 #[cfg(test)]

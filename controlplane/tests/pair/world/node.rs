@@ -60,7 +60,7 @@ impl Node {
         Report {
             stalled_for_us: now_us - self.last_poll_us,
             checks: contract::Outcomes::default(),
-            check_skew_us: 0,
+            awaits_checks: false,
             unconfirmed_since_us: [self.unconfirmed_since_us, None, None],
             session_open: self.directive.logs[0].is_some(),
             digest_mismatch: self.diverged.then_some(Mismatch {

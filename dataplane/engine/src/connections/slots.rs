@@ -3,7 +3,7 @@
 use crate::addr::Flow;
 use crate::hash::flow_hash;
 use crate::service::ServiceState;
-use crate::service::relay::{Relay, Side, Why};
+use crate::service::relay::{Mode, Phase, Relay, Side, Why};
 use crate::settings::Settings;
 use crate::snapshot::{Reader, SnapshotError, Writer, ensure};
 use crate::table::FlowTable;
@@ -109,9 +109,21 @@ impl Slots {
         self.relay(id)?.pool()
     }
 
-    /// Lets the progress of a relay's other leg count for a leg whose idle timer may be due.
+    /// Lets the progress of a relay's other leg count for a leg whose idle timer may be due. A client that waits for a
+    /// backend is not idle, and has the timeouts of the queue and the connection attempts instead.
     pub fn share_progress(&mut self, id: u32, now: Instant) {
         let other = self.relay(id).and_then(Relay::other);
+        let is_connecting = other.is_some_and(|other| !self.has(other, TcbFlags::ACCEPTED));
+        if let Some((leg, relay)) = self.leg(id)
+            && leg.deadlines.liveness <= now
+            && leg.state.can_send()
+            && !leg.has(TcbFlags::CLOSING)
+            && (is_connecting
+                || relay.phase == Phase::Queued
+                || relay.phase == Phase::Pausing && relay.mode == Mode::Plain)
+        {
+            leg.deadlines.liveness = now.plus_us(1_000_000);
+        }
         if let Some((leg, other)) = other.and_then(|other| self.pair_mut(id, other))
             && leg.deadlines.liveness <= now
         {

@@ -40,6 +40,8 @@ pub(crate) enum ProxyStatus {
     Done,
     /// The header is invalid, or names a denied client.
     Invalid,
+    /// The client in the header exceeds a limit per source.
+    OverLimit,
 }
 
 /// The clients that are waiting for a backend, and the addresses received in PROXY headers.

@@ -236,7 +236,7 @@ impl RelayContext<'_> {
         let awaits_header = clients.is_proxy(remote) && self.shared.tls.details(client).is_none();
         let header = if awaits_header { self.read_proxy_header(client) } else { ProxyStatus::Done };
         let routing = match header {
-            ProxyStatus::Invalid => return None,
+            ProxyStatus::Invalid | ProxyStatus::OverLimit => return None,
             ProxyStatus::Wait => Routing::Wait,
             ProxyStatus::Done if clients.routes.is_empty() => Routing::Pool(default_pool),
             ProxyStatus::Done => {
@@ -281,7 +281,7 @@ impl RelayContext<'_> {
         if status == ProxyStatus::Invalid {
             self.reject_unrouted(id, Why::ProxyRefused);
         } else if is_new && !self.admit_proxied(id) {
-            return ProxyStatus::Invalid;
+            return ProxyStatus::OverLimit;
         }
         status
     }

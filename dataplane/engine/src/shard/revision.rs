@@ -3,7 +3,8 @@
 //!
 //! Revision 1 corrects the following:
 //!
-//! - The idle timeout applies to a relay as a whole, and spares the data that a backend is still reading.
+//! - The idle timeout applies to a relay as a whole, and spares the data that a backend is still reading. It does
+//!   not apply while the client waits for a backend.
 //! - A client that gives up leaves the queue.
 //! - The limits per source apply to the client in a PROXY header, instead of the proxy.
 //! - Slow start begins whenever a backend becomes available.

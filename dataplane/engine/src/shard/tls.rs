@@ -24,6 +24,7 @@ impl Shard {
             match self.relays().read_proxy_header(id) {
                 ProxyStatus::Done => self.handshakes().await_record(id),
                 ProxyStatus::Invalid => self.handshakes().end_handshake(id, TlsFailure::Protocol),
+                ProxyStatus::OverLimit => self.handshakes().discard_handshake(id),
                 ProxyStatus::Wait => {}
             }
         }

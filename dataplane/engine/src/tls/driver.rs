@@ -168,12 +168,21 @@ impl Handshakes<'_> {
 
     /// Ends a handshake. A client that closes without sending anything, such as a port monitor, is not a failure.
     pub fn end_handshake(&mut self, id: u32, failure: TlsFailure) {
+        if self
+            .slots
+            .tcb(id)
+            .is_some_and(|tcb| failure != TlsFailure::Closed || !tcb.recv.is_empty())
+        {
+            self.shared.tls.record_failure(id, failure);
+        }
+        self.discard_handshake(id);
+    }
+
+    /// Ends a handshake without counting a failure.
+    pub fn discard_handshake(&mut self, id: u32) {
         let mut context = context!(self);
         let Some(tcb) = self.slots.tcb_mut(id) else { return };
         context.charge_to(tcb);
-        if failure != TlsFailure::Closed || !tcb.recv.is_empty() {
-            context.shared.tls.record_failure(id, failure);
-        }
         tcb.recv.clear(&mut context.shared.buffers.blocks);
         tls::release(tcb, &mut context);
         if tcb.has(TcbFlags::RESET_HELD) {

@@ -11,18 +11,21 @@ use crossbeam::channel::Sender;
 use engine::addr::{Addr, Endpoint, Flow};
 use engine::settings::{BackendConfig, PoolSettings, ProxyHeader};
 use engine::wire::proxy;
-use replication::Outcomes;
 
 use super::command::CommandJob;
 use super::config::{CheckKind, PoolCheck};
 use super::health::Health;
 use super::https::TlsThread;
 use super::marks::{Mark, Marks};
+use super::prober::FIRST_ROUND_US;
 
 /// The first local port used for checks: the start of the dynamic port range (RFC 6335 6).
 pub(super) const FIRST_PORT: u16 = 49_152;
 /// Number of local ports used for checks.
 pub(super) const PORTS: u16 = u16::MAX - FIRST_PORT;
+
+/// The longest delay of a start or a reload by slow checks.
+const MAX_WAIT_US: u64 = 10_000_000;
 
 const UP: u8 = 1;
 const DOWN: u8 = 2;
@@ -196,13 +199,19 @@ impl Findings {
         self.checks.iter().zip(self.backends.iter().map(move |backends| backends.iter().map(is_up)))
     }
 
-    /// Summarizes the health of all backends, for comparison with the other nodes.
-    pub(crate) fn outcomes(&self) -> Outcomes {
-        let mut outcomes = Outcomes::default();
-        for (index, is_up) in self.pools().flat_map(|(_, backends)| backends).enumerate() {
-            is_up.into_iter().for_each(|is_up| outcomes.add(index, is_up));
-        }
-        outcomes
+    /// Returns how long clients should wait for the first results. A `connect` check needs no wait, because a client
+    /// that its backend does not accept is retried.
+    pub(crate) fn first_results_us(&self) -> u64 {
+        let checks = self.checks.iter().filter(|check| check.kind != CheckKind::Connect);
+        checks.map(|check| FIRST_ROUND_US + check.timeout_us).max().unwrap_or(0).min(MAX_WAIT_US)
+    }
+
+    /// Returns whether a backend with an address has no result yet.
+    pub(crate) fn lacks_results(&self) -> bool {
+        let mut backends = self.backends.iter().flatten().zip(&self.remotes);
+        backends.any(|(state, remote)| {
+            state.load(Ordering::Relaxed) == 0 && remote.endpoint().addr.is_host()
+        })
     }
 
     /// Returns whether a backend is known to be up, or has no check.

@@ -12,6 +12,7 @@ use engine::settings::{ServiceKind, ServiceSettings, SettingsBuilder, TcpConfig}
 use engine::shard::{ConnectError, ConnectionId, End, Ready, Shard};
 use engine::time::Instant;
 use engine::wire::segment::Segment;
+use replication::Outcomes;
 
 use super::command::CommandJobs;
 use super::config::{CheckKind, PoolCheck};
@@ -24,7 +25,7 @@ use super::https::{Session, TlsJobs};
 /// Initial shard time. The offset ensures that a timestamp of zero is well in the past.
 const ORIGIN_US: u64 = 1_000_000;
 /// The first round of checks is spread over this period, or over the check interval if that is shorter.
-const FIRST_ROUND_US: u64 = 1_000_000;
+pub(super) const FIRST_ROUND_US: u64 = 1_000_000;
 /// Backends without a result are checked at this interval instead, unless there are too many, because clients may wait.
 const URGENT_INTERVAL_US: u64 = 5_000;
 /// A step that is late by more than this is treated as a stall of the poll loop.
@@ -77,7 +78,7 @@ struct Target {
     next_us: u64,
     running: Option<Running>,
     health: Health,
-    /// A reload has added the backend, and its first result has not been reported yet.
+    /// A reload or DNS has added the backend, and its first result has not been reported yet.
     is_new: bool,
 }
 
@@ -308,6 +309,19 @@ impl Prober {
                 fault: target.health.fault,
             }
         })
+    }
+
+    /// Summarizes the states that the other nodes have had enough time to detect too.
+    pub fn settled_outcomes(&self, now_us: u64) -> Outcomes {
+        let mut outcomes = Outcomes::default();
+        for (index, Target { health, .. }) in self.targets.iter().enumerate() {
+            if let Some(is_up) = health.verdict()
+                && now_us >= health.since_us + self.check(index).detection_time_us()
+            {
+                outcomes.add(index, is_up);
+            }
+        }
+        outcomes
     }
 
     /// Returns the most recent failure of a backend. `check` is the index of its pool's check.
@@ -631,6 +645,7 @@ impl Prober {
 impl Target {
     /// Discards the results if they are for another address.
     fn move_to(&mut self, addr: Addr) {
+        self.is_new |= !self.addr.is_host();
         if std::mem::replace(&mut self.addr, addr) != addr {
             self.health = Health::default();
         }

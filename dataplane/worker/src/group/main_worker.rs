@@ -23,7 +23,7 @@ impl MainWorker {
         &mut self,
         now_us: u64,
         gap_us: u64,
-        (checks, check_skew_us): (Outcomes, u64),
+        (checks, awaits_checks): (Outcomes, bool),
         control_plane: &mut impl ControlPlane,
         replica: &mut Replica<N>,
         io: &mut Io<N>,
@@ -59,7 +59,7 @@ impl MainWorker {
                 .as_ref()
                 .and_then(|conflict| conflict.served_elsewhere_us),
             checks,
-            check_skew_us,
+            awaits_checks,
         };
         let Io { ports, counters, node, .. } = io;
         let directive =

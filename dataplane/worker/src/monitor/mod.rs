@@ -16,7 +16,7 @@ use engine::wire::ethernet;
 use engine::wire::segment::Segment;
 use replication::{Outcomes, Path};
 
-use crate::checks::{Finding, Findings, PoolCheck, Prober};
+use crate::checks::{Finding, Findings, Prober};
 use crate::config::WorkerConfig;
 use crate::events::Event;
 use crate::io::{Io, MAIN_WORKER};
@@ -39,7 +39,8 @@ pub(crate) struct Monitor<F> {
     /// A state transfer to this node has been in progress since the shards were last compared with the results.
     was_joining: bool,
     /// The values for [`Report::checks`](replication::Report::checks) and the field after it.
-    pub summary: (Outcomes, u64),
+    pub summary: (Outcomes, bool),
+    first_results_deadline_us: Option<u64>,
 }
 
 struct Checker<F> {
@@ -62,9 +63,16 @@ impl<F: Frame> Monitor<F> {
             received: ArrayVec::new(),
         };
         let checker = (runs_checks && !findings.checks.is_empty()).then(checker);
-        let skew_us = findings.checks.iter().map(PoolCheck::detection_time_us).max().unwrap_or(0);
-        let summary = (Outcomes::default(), skew_us);
-        Monitor { findings, runs_checks, checker, next_sync_us: 0, was_joining: false, summary }
+        let summary = (Outcomes::default(), findings.first_results_us() > 0);
+        Monitor {
+            findings,
+            runs_checks,
+            checker,
+            next_sync_us: 0,
+            was_joining: false,
+            summary,
+            first_results_deadline_us: None,
+        }
     }
 
     /// Switches to a new configuration, keeping the results for the backends that remain.
@@ -143,6 +151,12 @@ impl<F: Frame> Monitor<F> {
         if !replica.switch_when_checked(now_us, false) || now_us < self.next_sync_us {
             return;
         }
+        if self.summary.1 {
+            let deadline_us = self
+                .first_results_deadline_us
+                .get_or_insert(now_us + self.findings.first_results_us());
+            self.summary.1 = now_us < *deadline_us && self.findings.lacks_results();
+        }
         let Monitor { findings, checker, next_sync_us, was_joining, summary, .. } = self;
         let Shards { slots, known, .. } = &replica.shards;
         // Skip a shard that has not applied the current configuration yet, since its pool indices may differ.
@@ -180,12 +194,12 @@ impl<F: Frame> Monitor<F> {
             }
         });
         *next_sync_us = if all_applied { now_us + SYNC_INTERVAL_US } else { now_us };
-        if let Some(Checker { watch, .. }) = checker {
+        if let Some(Checker { watch, prober, .. }) = checker {
             watch.poll(now_us, findings, replica, io);
             // The indices of an upcoming configuration would mean nothing to the peers.
             summary.0 = replica
                 .upcoming_checks()
-                .map_or_else(|| findings.outcomes(), |_| Outcomes::default());
+                .map_or_else(|| prober.settled_outcomes(now_us), |_| Outcomes::default());
         }
     }
 

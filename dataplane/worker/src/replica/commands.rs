@@ -16,9 +16,19 @@ impl<N: Nic> Replica<N> {
     pub fn queue_command(&mut self, command: ServerOrder) -> bool {
         let serves = self.ownership.serves() && !self.is_quiescing();
         let slots = &mut self.shards.slots;
-        let accepted = serves && slots.iter().all(|slot| !slot.commands.is_full());
-        if accepted {
-            slots.iter_mut().for_each(|slot| slot.commands.push(command));
+        let accepted = serves && slots.iter().all(|slot| slot.commands.remaining_capacity() >= 2);
+        let needs_check = matches!(command.change, ServerChange::Address(_))
+            && self.config.checks.checks.iter().any(|check| check.pool == command.pool);
+        for slot in slots.iter_mut().filter(|_| accepted) {
+            // A backend whose name has just been resolved is new, so it gets no client until it has passed its check.
+            if needs_check && slot.shard.makes_available(&command) {
+                slot.commands.push(ServerOrder {
+                    change: ServerChange::Down,
+                    ends: false,
+                    ..command
+                });
+            }
+            slot.commands.push(command);
         }
         accepted
     }

@@ -25,19 +25,19 @@ use super::input::Input;
 use super::shards::{FOREIGN_SETTINGS, Shards, Slot};
 use super::step::Now;
 
-/// How long a reload may wait for the first results of its health checks.
+/// How long a reload may wait for the first results of its health checks, unless they are allowed to be slower.
 const FIRST_RESULTS_US: u64 = 2_000_000;
 
 /// The directive's settings, until the worker has switched to them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Upcoming {
     number: u64,
-    deadline_us: u64,
+    since_us: u64,
 }
 
 impl Upcoming {
     pub fn new(now_us: u64, number: u64) -> Upcoming {
-        Upcoming { number, deadline_us: now_us + FIRST_RESULTS_US }
+        Upcoming { number, since_us: now_us }
     }
 }
 
@@ -77,11 +77,12 @@ impl<N: Nic> Replica<N> {
     /// Switches to the upcoming settings, unless they still wait for their checks and that is not `urgent`. Returns
     /// whether the worker now has the directive's settings.
     pub fn switch_when_checked(&mut self, now_us: u64, urgent: bool) -> bool {
-        let Some(Upcoming { number, deadline_us }) = self.upcoming else { return true };
-        if urgent
-            || now_us >= deadline_us
-            || !self.upcoming_checks().is_some_and(|checks| checks.awaits_first_results())
-        {
+        let Some(Upcoming { number, since_us }) = self.upcoming else { return true };
+        let waits = |checks: &Arc<Findings>| {
+            now_us < since_us + checks.first_results_us().max(FIRST_RESULTS_US)
+                && checks.awaits_first_results()
+        };
+        if urgent || !self.upcoming_checks().is_some_and(waits) {
             self.upcoming = None;
             self.change_settings(number);
         }

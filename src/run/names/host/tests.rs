@@ -8,6 +8,7 @@ const AAAA: Rtype = Rtype::AAAA;
 
 fn response(addresses: &[&str], code: Rcode) -> Result<Response, String> {
     Ok(Response {
+        name: String::new(),
         server: SERVER.parse().ok(),
         code,
         addresses: addresses.iter().map(|it| it.parse().unwrap()).collect(),

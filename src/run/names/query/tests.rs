@@ -81,10 +81,14 @@ fn with_addresses(query: &Query, last: &[u8]) -> Option<Vec<u8>> {
 
 /// Looks up a name's IPv4 addresses on mock servers. Also returns the number of queries that each received.
 fn lookup_with(replies: &[Reply]) -> (Result<Response, String>, Vec<u32>) {
-    resolve_with("db.example.org.", replies)
+    resolve_with("db.example.org.", "", replies)
 }
 
-fn resolve_with(name: &str, replies: &[Reply]) -> (Result<Response, String>, Vec<u32>) {
+fn resolve_with(
+    name: &str,
+    previous: &str,
+    replies: &[Reply],
+) -> (Result<Response, String>, Vec<u32>) {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut servers = Vec::new();
@@ -100,7 +104,8 @@ fn resolve_with(name: &str, replies: &[Reply]) -> (Result<Response, String>, Vec
             ndots: 1,
             ..Resolver::default()
         };
-        let response = crate::run::names::search::resolve(&resolver, name, Rtype::A).await;
+        let response =
+            crate::run::names::search::resolve(&resolver, name, previous, Rtype::A).await;
         let queries = servers.iter().map(|server| server.queries.load(Ordering::Relaxed)).collect();
         (response, queries)
     })
@@ -217,14 +222,20 @@ fn error_lists_each_name_server() {
 fn search_continues_only_past_a_domain_that_lacks_the_name_or_is_broken() {
     fn reply(query: &Query, in_first: Rcode) -> Option<Vec<u8>> {
         match &*query.sole_question().unwrap().qname().to_string() {
-            "db.one" => with_rcode(query, in_first),
-            "db.two" => with_addresses(query, &[2]),
+            "db.one" | "db.ns" => with_rcode(query, in_first),
+            "db.two" | "db.ns.two" => with_addresses(query, &[2]),
             _ => with_rcode(query, Rcode::NXDOMAIN),
         }
     }
-    let found = |reply| resolve_with("db", &[reply]).0.ok().as_ref().map(last_bytes);
+    let found = |reply| resolve_with("db", "", &[reply]).0.ok().as_ref().map(last_bytes);
     assert_eq!(found(|_, query, _| reply(query, Rcode::NXDOMAIN)), Some(vec![2]));
     assert_eq!(found(|_, query, _| reply(query, Rcode::NOERROR)), Some(vec![2]));
     assert_eq!(found(|_, query, _| reply(query, Rcode::SERVFAIL)), Some(vec![2]));
     assert_eq!(found(|_, query, _| reply(query, Rcode::REFUSED)), None);
+    let refusing: [Reply; 1] = [|_, query, _| reply(query, Rcode::REFUSED)];
+    assert!(resolve_with("db.ns", "", &refusing).0.is_ok());
+    assert!(
+        resolve_with("db.ns", "db.ns", &refusing).0.is_err(),
+        "an outage must not move the backend"
+    );
 }

@@ -95,3 +95,14 @@ fn only_a_client_that_has_waited_in_silence_leaves_the_queue() {
         assert_eq!(net.backends[0].sides.len(), 2 - usize::from(leaves));
     }
 }
+
+#[test]
+fn queued_client_is_not_idle() {
+    let mut net = with_timeout(PoolMode::Relay);
+    net.reload(net.relay_config.clone().with(|config| {
+        config.pools[0].backends.iter_mut().for_each(|backend| backend.max_connections = Some(1))
+    }));
+    net.begin_many(8, staying(10, 10));
+    net.run(9 * SECOND);
+    assert!(net.clients.iter().all(|client| client.received == 10));
+}
