@@ -317,7 +317,8 @@ fn mixed_load_without_faults_causes_no_switchover() {
     let short = "while :; do for port in 1000 1001; do echo x | socat -t 5 - TCP:$VIP:$port; done; sleep 0.2; done";
     let load = [
         lab.spawn("connections", short),
-        Client::throttled("download", lab.shell("client", "socat -u TCP:$VIP:19 -"), 5),
+        // The harness keeps a client's output, which would fill the memory in a long run.
+lab.spawn("download", "socat -u TCP:$VIP:19 - | while head -c 1000000 | wc -c | grep -x 1000000; do sleep 0.5; done"),
     ];
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(seconds) {
