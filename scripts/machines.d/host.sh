@@ -96,6 +96,9 @@ pool = "scripted"
 name = "scripted"
 check = "command"
 check_command = "probe"
+# An emulated machine needs several seconds for a script.
+check_every_ms = 15000
+check_timeout_ms = 15000
 backend = [{ name = "fails", address = "192.0.2.21:1" }, { name = "hangs", address = "192.0.2.21:2" }]
 END
     cat >"$WORK/probe" <<'END'
