@@ -154,8 +154,8 @@ impl<F: Frame> Slot<F> {
     fn reset_endpoints<N: Nic>(&self, id: u32, now_us: u64, from: Mac, io: &mut Io<N>) {
         let Some(connection) = self.shard.forwarded(id) else { return };
         let mut sender = Sender { now_us, from, connection, io };
-        for (side, (seq, probe)) in self.tracker.abort(id, connection).into_iter().enumerate() {
-            seq.into_iter().for_each(|seq| sender.reset(side, seq));
+        for (side, (seqs, probe)) in self.tracker.abort(id, connection).into_iter().enumerate() {
+            seqs.into_iter().flatten().for_each(|seq| sender.reset(side, seq));
             probe.into_iter().for_each(|probe| sender.probe(side, probe));
         }
     }

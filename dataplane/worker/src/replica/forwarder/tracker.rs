@@ -32,7 +32,7 @@ pub(super) use probes::{Notice, Probe};
 use probes::{PLACEHOLDER, QUICK_INTERVAL_US, QUICK_PROBES};
 use state::{Action, Event, State};
 pub(super) use track::{BACKEND, CLIENT, Observed, between};
-use track::{Confidence, Tick, Track};
+use track::{Confidence, Tick, Track, UNKNOWN};
 
 /// How long a closed connection is retained, in case the last ACK is lost.
 const LINGER_US: u64 = 1_000_000;
@@ -514,27 +514,31 @@ impl Tracker {
         track.probe(now_us, notice, connection, &shard.forwarded_patience(id).1)
     }
 
-    /// Returns a RST sequence number and a probe for each endpoint of a connection that is about to be removed. If the
-    /// number is stale, the endpoint replies to the probe, and the reply gets an exact RST like any unmatched segment.
+    /// Returns RST sequence numbers and a probe for each endpoint of a connection that is about to be removed. If no
+    /// number is exact, the endpoint replies to the probe, and the reply gets an exact RST like any unmatched segment.
     pub(super) fn abort(
         &self,
         id: u32,
         connection: &Forwarded,
-    ) -> [(Option<SeqNumber>, Option<Probe>); 2] {
+    ) -> [([Option<SeqNumber>; 2], Option<Probe>); 2] {
         let Some(track) =
             self.tracks.get(id as usize).filter(|track| !track.state.awaits_backend())
         else {
-            return [(None, None); 2];
+            return [([None; 2], None); 2];
         };
         [CLIENT, BACKEND].map(|side| {
             // A client that has not received the SYN-ACK retransmits its SYN and is assigned another backend.
             let is_known = side == BACKEND || !track.state.is_handshake();
             let replies_here = side == CLIENT || !connection.is_direct();
             let probe = Probe { also_with_timestamps: false, ..track.probe_for(side, connection) };
-            (
-                track.expected_by(side, connection).filter(|_| is_known),
-                replies_here.then_some(probe),
-            )
+            let acked = track.expected_by(side, connection).filter(|_| is_known);
+            // An endpoint that is delaying its ACK accepts a RST only after the data (RFC 5961, section 3.2).
+            let sent = Some(track.endpoints[1 - side].sent).filter(|&sent| {
+                !connection.is_direct()
+                    && sent != UNKNOWN
+                    && acked.is_some_and(|acked| sent.gt(acked))
+            });
+            ([acked, sent], replies_here.then_some(probe))
         })
     }
 

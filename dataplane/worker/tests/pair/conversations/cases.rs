@@ -167,6 +167,30 @@ fn backend_port_in_time_wait_does_not_delay_connect() {
     }
 }
 
+fn disable_backend(rig: &mut Rig) {
+    let command = ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
+    let (sender, _receiver) = crossbeam::channel::bounded(1);
+    rig.world.nodes[rig.primary()].queries[0].try_send(Query::Backend(command, sender)).unwrap();
+    rig.run_ms(500);
+}
+
+#[test]
+fn disable_resets_a_client_at_both_ends_of_unacknowledged_data() {
+    let mut rig = connected(&config(PoolMode::Forward, &[BACKEND]));
+    let (sender, resets) = crossbeam::channel::unbounded();
+    rig.filter = Box::new(move |segment| {
+        if segment.flags.rst() && segment.flow.local.addr == TEST_HOST.into() {
+            sender.send(segment.seq).unwrap();
+        }
+        Some(Vec::new())
+    });
+    let (_, acked) = rig.client.numbers();
+    rig.backend.unsent = b"late".to_vec();
+    rig.run_ms(100);
+    disable_backend(&mut rig);
+    assert_eq!(resets.try_iter().collect::<Vec<_>>(), [acked, acked + 4]);
+}
+
 #[test]
 fn disable_resets_both_endpoints_after_a_failover() {
     for mode in [PoolMode::Forward, PoolMode::Direct] {
@@ -174,11 +198,7 @@ fn disable_resets_both_endpoints_after_a_failover() {
             let mut rig = connected(&config(mode, &[BACKEND]));
             fail_over(&mut rig, is_planned);
             rig.run_ms(100);
-            let command =
-                ServerOrder { pool: 0, server: 0, change: ServerChange::Weight(0), ends: true };
-            let (sender, _receiver) = crossbeam::channel::bounded(1);
-            rig.world.nodes[1].queries[0].try_send(Query::Backend(command, sender)).unwrap();
-            rig.run_ms(500);
+            disable_backend(&mut rig);
             assert_eq!(
                 [rig.client.end, rig.backend.end],
                 [Some(End::Reset); 2],
