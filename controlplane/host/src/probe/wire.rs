@@ -149,7 +149,7 @@ impl Wire {
         };
         let ports = [probe.source, probe.destination].map(|end| end.port().to_be_bytes());
         let flags = [(TCP_HEADER_LEN as u8 / 4) << 4, if probe.is_syn { SYN } else { ACK }];
-        // The window tells the probes apart.
+        // The window field identifies the probe.
         let mut packet =
             [&ip, ports.as_flattened(), &self.tag, &flags, &self.next_id.to_be_bytes(), &[0; 4]]
                 .concat();
