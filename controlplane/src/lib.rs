@@ -7,7 +7,7 @@
 //! This crate must never let two members of a cluster serve at the same time while any path between them works, let a
 //! node serve without holding the state, or trust the contents of a datagram.
 //!
-//! Start reading at `member/mod.rs`, then `register/mod.rs`, `peers/mod.rs` and `rollout/mod.rs`. `message.rs` defines
+//! Start reading at `member/mod.rs`, then `register/mod.rs`, `peers/mod.rs` and `rollout/mod.rs`. `message/` defines
 //! the messages between nodes, and `status.rs` defines the status shown to operators.
 
 mod backoff;
