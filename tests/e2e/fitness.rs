@@ -149,7 +149,7 @@ impl Site {
             "socat TCP6-LISTEN:9000,fork,reuseaddr,backlog=99 PIPE",
         );
         let service = |port, forward| {
-            let keys = format!("check = 'connect'\ncheck_every_ms = 500\nforward = {forward}");
+            let keys = format!("check = 'connect'\nforward = {forward}");
             Service::relay(&format!("s{port}"), port)
                 .backend("x", "10.77.0.20:9000")
                 .pool_keys(&keys)

@@ -17,6 +17,8 @@ pub(super) struct Health {
     last_passed: bool,
     /// Number of consecutive results that equal the last one.
     streak: u8,
+    /// When the backend began to behave that way, at the latest.
+    streak_since_us: u64,
 }
 
 impl Health {
@@ -24,8 +26,10 @@ impl Health {
     pub fn record(&mut self, now_us: u64, result: Result<(), Fault>, check: &PoolCheck) {
         let passed = result.is_ok();
         self.fault = result.err().or(self.fault);
-        if std::mem::replace(&mut self.last_passed, passed) != passed {
-            self.streak = 0;
+        if std::mem::replace(&mut self.last_passed, passed) != passed || self.streak == 0 {
+            let waited_us =
+                if result == Err(Fault::NoResponse) { check.connect_timeout_us() } else { 0 };
+            (self.streak, self.streak_since_us) = (0, now_us.saturating_sub(waited_us));
         }
         self.streak = self.streak.saturating_add(1);
         let is_decisive = self.streak >= if passed { check.rise } else { check.fall };
@@ -33,6 +37,14 @@ impl Health {
         if self.is_up.is_none_or(|is_up| is_decisive && is_up != passed) {
             (self.is_up, self.since_us) = (Some(passed), now_us);
         }
+    }
+
+    /// Returns the last result if it has lasted for so long that every other node must have seen it too. The comparison
+    /// of the nodes adds its own delay, so this does not wait for the last of `fall` results.
+    pub fn settled(&self, now_us: u64, check: &PoolCheck) -> Option<bool> {
+        let lag_us = check.every_us.max(check.timeout_us) + check.timeout_us;
+        let is_repeated = self.streak >= check.fall.saturating_sub(1).max(2);
+        (is_repeated && now_us >= self.streak_since_us + lag_us).then_some(self.last_passed)
     }
 
     /// Returns whether the last result contradicts the state.
@@ -50,6 +62,23 @@ impl Health {
 mod tests {
     use super::super::tests::check;
     use super::*;
+
+    #[test]
+    fn result_settles_once_it_has_outlasted_a_peers_next_check() {
+        let mut check = check(super::super::CheckKind::Connect);
+        (check.every_us, check.timeout_us) = (2_000_000, 2_000_000);
+        let (ok, refused, silent) = (Ok(()), Err(Fault::Refused), Err(Fault::NoResponse));
+        let (mut health, mut now_us) = (Health::default(), 0);
+        let settled = [ok, ok, ok, silent, silent, ok, refused, refused, refused].map(|result| {
+            now_us += check.every_us;
+            health.record(now_us, result, &check);
+            health.settled(now_us, &check)
+        });
+        assert_eq!(
+            settled,
+            [None, None, Some(true), None, Some(false), None, None, None, Some(false)]
+        );
+    }
 
     #[test]
     fn first_check_sets_state_then_rise_and_fall_apply() {

@@ -311,14 +311,12 @@ impl Prober {
         })
     }
 
-    /// Summarizes the states that the other nodes have had enough time to detect too.
+    /// Summarizes the results that the other nodes have had enough time to detect too.
     pub fn settled_outcomes(&self, now_us: u64) -> Outcomes {
         let mut outcomes = Outcomes::default();
         for (index, Target { health, .. }) in self.targets.iter().enumerate() {
-            if let Some(is_up) = health.verdict()
-                && now_us >= health.since_us + self.check(index).detection_time_us()
-            {
-                outcomes.add(index, is_up);
+            if let Some(passed) = health.settled(now_us, self.check(index)) {
+                outcomes.add(index, passed);
             }
         }
         outcomes
