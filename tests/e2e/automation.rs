@@ -1,8 +1,9 @@
 //! Restarts and reloads as playbooks and hooks run them: all at once, for unrelated reasons, and trusting exit codes.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use harness::{Lab, VIP, elapse, holdfast_path, text, wait_for};
+use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
 
 use crate::changes::{MORE_CONNECTIONS, await_change, connect, edit, reload, services, start};
 use crate::host::verify;
@@ -173,21 +174,23 @@ fn wait_fails_if_the_change_is_undone() {
 #[test]
 fn commands_wait_for_a_node_that_restarts_itself() {
     let (lab, clients) = start(&[]);
-    let incarnation = |node| text(&lab.node(node).details["member"]["incarnation"]);
-    let before = ["a", "b"].map(incarnation);
-    for node in ["a", "b"] {
-        edit(&lab, node, MORE_CONNECTIONS);
-        assert!(reload(&lab, node, &[]).0);
-    }
-    wait_for("both nodes to restart", 60, || {
-        // These panic if they fail.
-        lab.nodes().for_each(|node| {
-            drop([lab.holdfast("backends", node, &[]), lab.holdfast("reload", node, &[])])
-        });
-        incarnation("a") != before[0] && incarnation("b") != before[1]
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let lab = &lab;
+    lab.nodes().for_each(|node| edit(lab, node, MORE_CONNECTIONS));
+    std::thread::scope(|scope| {
+        for (node, command) in lab.nodes().flat_map(|node| [(node, "backends"), (node, "reload")]) {
+            // A node lacks its socket only briefly, so the commands follow each other without a pause.
+            scope.spawn(move || {
+                while lab.log(node).matches("node started").count() < 2 {
+                    assert!(Instant::now() < deadline, "{node} did not restart");
+                    let output = lab.try_holdfast(command, node, &[]);
+                    assert!(output.status.success(), "{command} on {node}: {output:?}");
+                }
+            });
+        }
     });
-    await_change(&lab);
-    verify(&lab, &clients);
+    await_change(lab);
+    verify(lab, &clients);
 }
 
 #[test]
