@@ -126,6 +126,13 @@ pub fn pools(
         pool.mode = mode(section, &key, check);
         check_single_writer(section, &key, check);
         read_affinity(section, &key, &mut pool, check);
+        if let Some(retries) = section.retries {
+            let key = format!("{key}.retries");
+            pool.retries = Some(check.range(&key, retries, 0, 100) as u8);
+            let is_allowed = matches!(pool.mode, PoolMode::Relay | PoolMode::Forward);
+            let message = "cannot be used with replay, a standby or direct server return";
+            check.require(is_allowed, &key, message, "remove it, and set connect_timeout_ms");
+        }
         if let Some(ms) = section.connect_timeout_ms {
             let ms = check.range(&format!("{key}.connect_timeout_ms"), ms, 100, 600_000);
             pool.connect_timeout_us = u64::from(ms) * 1000;

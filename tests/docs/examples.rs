@@ -163,3 +163,12 @@ fn recipes_are_valid_and_have_their_pages_and_scripts() {
         }
     }
 }
+
+#[test]
+fn translations_of_public_configurations_are_valid() {
+    let translations = files("tests/translations", ".toml");
+    assert_eq!(translations.len(), 15);
+    for path in translations {
+        assert_eq!(check(&complete(&read(&path), HOST_MODE)), "", "{path} is invalid");
+    }
+}

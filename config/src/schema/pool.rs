@@ -29,6 +29,9 @@ pub struct PoolSection {
     pub hash_by: Option<String>,
     /// Whether a client may be sent to another backend if the selected one fails to accept it. Default: true.
     pub redispatch: Option<bool>,
+    /// Number of [retries](load-balancing.md#retries) after a failed connection to a backend, 0 to 100. Default: until
+    /// `connect_timeout_ms` expires.
+    pub retries: Option<u32>,
     /// Whether a single writer is replaced as soon as an earlier backend is available again. Default: false.
     pub failback: Option<bool>,
     /// PROXY protocol header for backends that expect one: `none`, `v1`, `v2`, or `v2-tls` to add the [details of

@@ -142,6 +142,16 @@ fn backend_limit_overrides_that_of_the_pool() {
 }
 
 #[test]
+fn retries_are_limited_and_need_a_mode_that_counts_them() {
+    let pool = |keys: &str| {
+        with_relay("", &format!("{keys}\n{}", backend_table("pg1", "10.0.5.11:5432", "")))
+    };
+    assert_eq!(pool("retries = 0").unwrap().cluster.pools[0].retries, Some(0));
+    assert_rejected(pool("retries = 256"), &["retries", "100"]);
+    assert_rejected(pool("retries = 2\nreplay = true"), &["retries", "set connect_timeout_ms"]);
+}
+
+#[test]
 fn single_writer_needs_a_check_and_excludes_other_policies() {
     let backends =
         backend_table("pg1", "10.0.5.11:5432", "") + &backend_table("pg2", "10.0.5.12:5432", "");

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use controlplane::{Identity, Manifest, MemberConfig, NodeName};
+use crossbeam::channel::Sender;
 use engine::settings::{Settings, TlsSettings};
 use engine::shard::SNAPSHOT_VERSION;
 use handshake::{Acceptor, Service, ServiceSettings};
 use replication::{Incarnation, KeyRing, Protection, frame};
-use worker::checks::Findings;
+use worker::checks::{CommandJob, Findings};
 use worker::{AddressConfig, Ingress, LOG_VERSION, NetworkConfig, WorkerConfig};
 
 use super::NAMES;
@@ -51,6 +52,7 @@ pub(super) fn config(
     incarnation: Incarnation,
     misconfig: Option<Misconfig>,
     acceptor: &Arc<Acceptor>,
+    check_queue: &Sender<CommandJob>,
 ) -> WorkerConfig {
     install_certificates(machine, acceptor);
     let address_of = |version: Version, net: u8, node: usize| version.address(net, 1 + node as u8);
@@ -69,7 +71,9 @@ pub(super) fn config(
                 .collect(),
         }
     };
-    let checks = Arc::new(Findings::new(&machine.checks, &machine.shard.pools));
+    let checks = Arc::new(
+        Findings::new(&machine.checks, &machine.shard.pools).with_commands(check_queue.clone()),
+    );
     let group = |group| worker::GroupConfig {
         shard: settings(machine, group),
         content: Arc::clone(&machine.content),

@@ -17,11 +17,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use controlplane::{AnyRegister, History, Node, View};
-use crossbeam::channel::{Receiver, TryRecvError, bounded};
+use crossbeam::channel::{Receiver, Sender, TryRecvError, bounded, unbounded};
 use engine::shard::{ServerOrder, ServiceUse, Shard};
 use engine::wire::ethernet::Mac;
 use handshake::Acceptor;
 use replication::{Directive, Incarnation, Link, MAX_GROUPS, Role};
+use worker::checks::CommandJob;
 use worker::query::{ListCursor, Summary};
 use worker::{Clock, Event, Group, Query, Shares, WakingSender, Worker, build};
 
@@ -63,6 +64,9 @@ pub struct Process {
     loaded: Vec<(u64, Machine)>,
     pub sizing: Option<u8>,
     acceptor: Arc<Acceptor>,
+    check_queue: Sender<CommandJob>,
+    /// The check commands that the node has started.
+    pub check_commands: Receiver<CommandJob>,
     kernel: Option<Kernel>,
     /// For each group, whether the node was its primary when the latest iteration began.
     pub was_primary: arrayvec::ArrayVec<bool, MAX_GROUPS>,
@@ -170,7 +174,8 @@ impl Process {
         }
         let (plane, control) = Control::new(node, agent, Rc::clone(&trigger));
         let acceptor = Arc::new(Acceptor::new(crate::crypto::environment()));
-        let mut config = config(machine, incarnation, misconfig, &acceptor);
+        let (check_queue, check_commands) = unbounded();
+        let mut config = config(machine, incarnation, misconfig, &acceptor, &check_queue);
         let records = machine.offloaded_per_shard * usize::from(config.groups[0].shard.shards);
         let kernel =
             (records > 0).then(|| Kernel::new(records, config.detection_timeout_us * US, id));
@@ -190,6 +195,8 @@ impl Process {
             loaded: vec![(0, machine.clone())],
             sizing: machine.sizing,
             acceptor,
+            check_queue,
+            check_commands,
             kernel,
             was_primary: Default::default(),
             lan: lan_end,

@@ -31,7 +31,8 @@ impl Process {
         misconfig: Option<Misconfig>,
         number: u64,
     ) -> Vec<Receiver<()>> {
-        let groups = config(machine, self.incarnation, misconfig, &self.acceptor).groups;
+        let groups =
+            config(machine, self.incarnation, misconfig, &self.acceptor, &self.check_queue).groups;
         let mut receipts = Vec::new();
         for (group, workers) in groups.into_iter().zip(self.queries.chunks(self.workers.len())) {
             let worker::GroupConfig { shard: config, content, checks } = group;

@@ -1,8 +1,9 @@
-//! Varies how clients stay with their backends, the timing of health checks, and the limits per source.
+//! Varies how clients stay with their backends, retries, the kind and timing of health checks, and the limits per source.
 
 use std::sync::Arc;
 
 use engine::settings::Balance;
+use worker::checks::CheckKind;
 
 use super::{Fault, Level, OutageKind, Plan};
 use crate::host::exchange::BACKEND_PORT;
@@ -19,11 +20,18 @@ pub(super) fn plan(seed: u64) -> Plan {
     }
     let (factor, is_fast, has_port) =
         (random.pick(&[1, 3]), random.permille(500), random.permille(500));
+    let (retries, has_command) =
+        (random.pick(&[None, None, Some(0), Some(1), Some(6)]), random.permille(500));
+    let retries = retries.filter(|_| !plan.is_direct());
+    plan.edit_pool(0, |pool| pool.retries = retries);
     // No source reaches this limit, so a refusal reveals a count that has leaked.
     let connections = plan.hosts.iter().map(|host| host.jobs.len() as u32).sum::<u32>();
     for machine in &mut plan.machines {
         Arc::make_mut(&mut machine.shard).sources.max_connections = Some(2 * connections);
         let Some(check) = machine.checks.first_mut() else { continue };
+        if has_command {
+            check.kind = CheckKind::Command { program: "probe".into() };
+        }
         check.timeout_us *= factor;
         check.fast_us = is_fast.then_some(check.every_us / 2);
         let name = machine.shard.pools[0].backends[0].name.clone();

@@ -2,6 +2,7 @@
 
 mod access;
 mod affinity;
+mod commands;
 mod limits;
 mod replay;
 mod standby;
@@ -33,6 +34,7 @@ pub(super) struct Backends {
     /// Whether an operator has changed a backend's weight.
     is_reweighted: bool,
     writer: Option<writer::Writer>,
+    commands: commands::Running,
 }
 
 /// Time after which a relay may give up on an unreachable backend.
@@ -61,6 +63,7 @@ impl Backends {
             unreachable_until_ns: 0,
             is_reweighted: false,
             writer: None,
+            commands: BTreeMap::new(),
         }
     }
 
@@ -122,7 +125,7 @@ impl Backends {
     pub fn next_ns(&self, now_ns: u64) -> Option<u64> {
         let ends = self.outages.iter().map(|outage| outage.until_ns);
         let ends = ends.filter(|at_ns| *at_ns > now_ns);
-        self.due_ns.iter().copied().chain(ends).min()
+        self.due_ns.iter().copied().chain(ends).chain(self.commands.keys().next().copied()).min()
     }
 
     /// Returns all connections that the backends of a pool have accepted.
@@ -202,6 +205,7 @@ impl World {
 
     /// Polls the backends that are due.
     pub(super) fn poll_backends(&mut self) -> CheckResult {
+        self.run_check_commands();
         if self.backends.outages.iter().any(|outage| outage.until_ns == self.now_ns) {
             self.erase_restarted();
             self.backends.apply_outages(self.now_ns);
@@ -300,7 +304,9 @@ impl World {
         if self.resets_on_health(pool) && self.may_change_health(pool) {
             return true;
         }
-        let is_pinned = self.pins_clients(pool);
+        let retries =
+            self.plan.machines[0].shard.pools[pool].retries.map_or(usize::MAX, usize::from);
+        let alternatives = if self.pins_clients(pool) { 0 } else { retries };
         let (backends, pool) = (&self.backends, self.plan.backends_of(pool));
         let (start_ns, checked_ns) = self.times_of(job);
         let is_fatal = |kind| matches!(kind, OutageKind::Crash | OutageKind::Disconnect);
@@ -309,8 +315,8 @@ impl World {
             backends.had_outage(backend, checked_ns, |kind| kind != OutageKind::Stall)
                 || self.is_still_drained(backend)
         };
-        let is_refused =
-            if is_pinned { pool.clone().any(refuses) } else { pool.clone().all(refuses) };
+        let refusing = pool.clone().filter(|backend| refuses(*backend)).count();
+        let is_refused = refusing == pool.len() || refusing > alternatives;
         if let Some((backend, _)) = self.served_for(job).next() {
             // After a client is refused with a RST, its next segment in flight can redeem the SYN cookie again.
             let may_be_reopened = self.plan.is_stateless() && job.has_received_nothing();

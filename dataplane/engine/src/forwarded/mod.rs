@@ -38,7 +38,7 @@ use arrayvec::ArrayVec;
 use crate::addr::Flow;
 use crate::group::PoolUpdate;
 use crate::pool::Pool;
-use crate::relay::{MAX_TRIES, ServerOrder};
+use crate::relay::ServerOrder;
 use crate::seq::SeqNumber;
 use crate::service::relay::Why;
 use crate::settings::{ProxyHeader, Settings};
@@ -172,9 +172,9 @@ impl Forwarded {
     }
 
     /// Returns the backend to try if the current one refuses the connection.
-    pub(crate) fn next_backend(&self, pools: &[Pool]) -> Option<u16> {
+    pub(crate) fn next_backend(&self, pools: &[Pool], retries: Option<u8>) -> Option<u16> {
         let pool = pools.get(usize::from(self.pool)).filter(|it| it.writer.is_none())?;
-        pool.next_after(self.first, self.tries).backend().filter(|_| self.tries < MAX_TRIES)
+        pool.next_in_round(retries, self.first, self.tries).backend()
     }
 
     pub(crate) fn is_ended_by(&self, command: &ServerOrder, pools: &[Pool]) -> bool {

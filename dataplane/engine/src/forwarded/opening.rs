@@ -164,14 +164,16 @@ impl ForwardContext<'_> {
         let old = *self.table.get(id).filter(|entry| !entry.closed)?;
         let (config, pool_index) = (self.base.config, usize::from(old.pool));
         let (client, now) = (old.client.remote.addr, self.base.now);
+        let retries = config.pools.get(pool_index).and_then(|pool| pool.counted_retries());
         // If all backends are full, the connection can stay on its current one, where it is still counted.
         let or_current = |choice: Choice| {
             if choice == Choice::Full { Some(old.index) } else { choice.backend() }
         };
         let (backend_index, first, tries) = match change {
             ForwardChange::Refused => {
-                old.next_backend(self.pools)?;
-                let next = |backends: &mut Pool| backends.next_after(old.first, old.tries);
+                old.next_backend(self.pools, retries)?;
+                let next =
+                    |backends: &mut Pool| backends.next_in_round(retries, old.first, old.tries);
                 let choice = self.relays().select_backend(pool_index, Priority::Immediate, next);
                 (or_current(choice)?, old.first, old.tries + 1)
             }
@@ -183,7 +185,7 @@ impl ForwardContext<'_> {
                         })
                     });
                 let backend_index = or_current(choice)?;
-                (backend_index, backend_index, 1)
+                (backend_index, backend_index, retries.map_or(1, |_| old.tries.saturating_add(1)))
             }
             _ => (old.index, old.first, old.tries),
         };

@@ -20,7 +20,6 @@ mod sources;
 
 pub use backends::{ServerChange, ServerOrder};
 pub(crate) use clients::ProxyStatus;
-pub(crate) use opening::MAX_TRIES;
 pub(crate) use ports::port_stride;
 pub(crate) use replay::marks_in;
 pub use replay::{BackendMark, Coverage, Protection, ReplayCause, Staleness, StandbyCounts};

@@ -2,11 +2,11 @@
 //!
 //! The PROXY header or TLS server name is read first. If nothing arrives within [`FIRST_BYTES_TIMEOUT_US`], a client
 //! gets the default pool and a downstream proxy is reset. While all backends are full, clients wait in the pool's
-//! queue. If all backends refuse the connection, one may be restarting, so the relay retries until the connect timeout.
+//! queue. `pool/retries.rs` decides what follows a failed connection.
 //! A client that is failing over to another backend bypasses the queue if a backend has capacity.
 
 use crate::group::Priority;
-use crate::pool::{Choice, Pool};
+use crate::pool::{Choice, MAX_TRIES, Pool};
 use crate::relay::clients::Routing;
 use crate::relay::{ProxyStatus, RelayContext, ReplayCause};
 use crate::service::relay::{Phase, Relay, Side, Why};
@@ -17,10 +17,6 @@ use crate::tcp::{State, context};
 use crate::time::Instant;
 use crate::wire::proxy;
 
-/// Maximum number of backends tried for a client in one round.
-pub(crate) const MAX_TRIES: u8 = 3;
-/// Delay between two rounds of connection attempts.
-const PAUSE_US: u64 = 250_000;
 /// Time limit for a client to send the bytes that select its pool.
 const FIRST_BYTES_TIMEOUT_US: u64 = 5_000_000;
 
@@ -57,7 +53,9 @@ impl RelayContext<'_> {
             return;
         }
         let pool = &config.pools[index];
-        let queue_us = self.pool_settings(client).map_or(0, |kept| kept.queue_us);
+        let (queue_us, retries) = self
+            .pool_settings(client)
+            .map_or((0, None), |kept| (kept.queue_us, kept.counted_retries()));
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
         // The clients in the queue may be waiting for other backends than a pinned one needs.
         let bypasses_queue = failing_over || pool.pins_clients() && relay.phase != Phase::Queued;
@@ -71,11 +69,14 @@ impl RelayContext<'_> {
             if !relay.timer_fired {
                 return;
             }
-            (relay.phase, relay.timer_fired, relay.tries) = (Phase::Attached, false, 0);
+            (relay.phase, relay.timer_fired) = (Phase::Attached, false);
+            relay.tries = retries.map_or(0, |_| relay.tries);
         } else if relay.tries == 0 {
             relay.waited_ms = age_ms(tcb, now);
         }
         let mut tried = *relay;
+        let starts_round =
+            paused || tried.tries == 0 || retries.is_some() && tried.phase == Phase::Queued;
         let remote = tcb.flow.remote.addr;
         let client_addr =
             self.clients.proxied(client).map_or(remote, |proxied| proxied.remote.addr);
@@ -83,21 +84,26 @@ impl RelayContext<'_> {
         let priority = if bypasses_queue { Priority::Immediate } else { Priority::InTurn };
         let choice = match first_in_queue {
             Some(first) if first != client => Choice::Full,
-            _ => self.select_backend(index, priority, |backends| match tried.tries {
-                0 if is_stateful => backends.choose_active(),
+            _ => self.select_backend(index, priority, |backends| match starts_round {
+                true if is_stateful => backends.choose_active(),
                 // Both backends have been tried at once, and they must keep their roles.
-                _ if is_stateful => Choice::Unavailable,
-                0 => backends
+                false if is_stateful => Choice::Unavailable,
+                true => backends
                     .stay_with(tried.backend)
                     .unwrap_or_else(|| backends.choose(pool, &config.isn_key, client_addr, now)),
-                MAX_TRIES.. => Choice::Unavailable,
-                failed => backends.next_after(tried.first, failed),
+                false => backends.next_in_round(retries, tried.first, tried.tries),
             }),
         };
         if choice == Choice::Full && (!failing_over || queue_us > 0) {
             return self.wait_for_capacity(client, index, queue_us);
         }
         self.leave_queue(client);
+        // A round without any available backend uses up a retry too.
+        if let (true, Some(_), Choice::Unavailable, Some((_, relay))) =
+            (paused, retries, choice, self.slots.leg(client))
+        {
+            relay.tries = relay.tries.saturating_add(1);
+        }
         let first_again =
             |backends: &mut Pool| Choice::from(Some(tried.first).filter(|it| backends.takes(*it)));
         let backend = match choice {
@@ -117,10 +123,10 @@ impl RelayContext<'_> {
         let counts = &mut self.pools[index].counts;
         counts.opened += 1;
         counts.retried += u64::from(paused || tried.tries > 0);
-        if tried.tries == 0 {
+        if starts_round {
             tried.first = backend;
         }
-        tried.tries += 1;
+        tried.tries = tried.tries.saturating_add(1);
         tried.backend = Some(backend);
         let Some(opened) = self.connect_leg(client, index, backend) else {
             return self.fail_to_open(client, index, Why::NoPort);
@@ -206,16 +212,17 @@ impl RelayContext<'_> {
         self.abort_leg(client);
     }
 
-    /// Schedules a retry for a client that no backend accepted. Returns false if that would exceed the connect timeout.
+    /// Schedules another round for a client that no backend accepted. Returns false if the pool allows no more.
     fn pause(&mut self, client: u32) -> bool {
-        let timeout_us = self.pool_settings(client).map_or(0, |pool| pool.connect_timeout_us);
-        let next = self.now.plus_us(PAUSE_US);
         let Some((tcb, relay)) = self.slots.leg(client) else { return false };
         let first_attempt_at = tcb.opened_at.plus_us(u64::from(relay.waited_ms) * 1000);
-        if next > first_attempt_at.plus_us(timeout_us) {
+        let (failed, elapsed_us) = (relay.tries, self.now.since_us(first_attempt_at));
+        let pause_us =
+            self.pool_settings(client).and_then(|pool| pool.retry_pause_us(failed, elapsed_us));
+        let Some((pause_us, (tcb, relay))) = pause_us.zip(self.slots.leg(client)) else {
             return false;
-        }
-        (relay.phase, tcb.deadlines.service) = (Phase::Pausing, next);
+        };
+        (relay.phase, tcb.deadlines.service) = (Phase::Pausing, self.now.plus_us(pause_us));
         true
     }
 

@@ -20,6 +20,9 @@ pub struct PoolSettings {
     /// Whether a client may be sent to another backend if the selected one refuses it, does not respond or, with
     /// [`Balance::Source`], is full.
     pub redispatch: bool,
+    /// How many further attempts follow a failed connection to a backend, at most 100. Without a count, attempts
+    /// continue until `connect_timeout_us` has passed. Only [`PoolMode::Relay`] and [`PoolMode::Forward`] use it.
+    pub retries: Option<u8>,
     /// Additional source addresses for backend connections. They are used if the VIP that the client connected to has
     /// no free port or has the wrong IP version.
     pub sources: Vec<Addr>,
@@ -312,6 +315,7 @@ impl PoolSettings {
             balance: Balance::default(),
             hashes_names: false,
             redispatch: true,
+            retries: None,
             sources: Vec::new(),
             proxy_header: ProxyHeader::default(),
             proxy_tls: false,
@@ -336,6 +340,8 @@ impl PoolSettings {
             )?;
         }
         check_range(&field("replay_kib"), self.replay_limits().max_kib, bounds::REPLAY_KIB)?;
+
+        check_range(&field("retries"), self.retries, between!(0, 100))?;
         check_range(&field("queue_us"), self.queue_us, between!(0, 2 ^ 40))?;
         check_range(&field("slow_start_us"), self.slow_start_us, between!(0, 2 ^ 40))?;
         check_range(&field("connect_timeout_us"), self.connect_timeout_us, between!(1000, 2 ^ 40))

@@ -37,6 +37,8 @@ pub(crate) struct Extension {
     hash_by_name: bool,
     #[serde(skip_serializing_if = "is_default")]
     no_redispatch: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    retries: Option<u8>,
 }
 
 impl Extension {
@@ -57,6 +59,7 @@ impl Extension {
             sources_only,
             hashes_names,
             redispatch,
+            retries,
         } = *pool;
         Extension {
             replay_validators: pool.replay_limits().compares_validators,
@@ -68,6 +71,7 @@ impl Extension {
             source_only: sources_only,
             hash_by_name: hashes_names,
             no_redispatch: !redispatch,
+            retries,
         }
     }
 
@@ -82,9 +86,10 @@ impl Extension {
             source_only,
             hash_by_name,
             no_redispatch,
+            retries,
         } = self;
         (pool.hashes_names, pool.redispatch) = (hash_by_name, !no_redispatch);
-        pool.sources_only = source_only;
+        (pool.sources_only, pool.retries) = (source_only, retries);
         PoolOptions { replay_validators, replay_pause_us, standby, proxy_tls }.apply(pool);
         if single_writer {
             pool.balance = Balance::SingleWriter { failback };

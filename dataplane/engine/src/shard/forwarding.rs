@@ -47,8 +47,19 @@ impl Shard {
     pub fn prospects(&self, id: u32) -> Option<(u64, bool)> {
         let connection = self.forwarded(id)?;
         let config = self.config.pools.get(usize::from(connection.pool))?;
-        let next = connection.next_backend(&self.pools);
+        let next = connection.next_backend(&self.pools, config.counted_retries());
         Some((config.connect_timeout_us, next.is_some()))
+    }
+
+    /// Returns the pause in microseconds before a connection tries the backends again, or `None` if it must be reset.
+    /// `elapsed_us` is the time since its first attempt.
+    #[must_use]
+    pub fn retry_pause_us(&self, id: u32, elapsed_us: u64) -> Option<u64> {
+        let connection = self.forwarded(id)?;
+        self.config
+            .pools
+            .get(usize::from(connection.pool))?
+            .retry_pause_us(connection.tries, elapsed_us)
     }
 
     /// Applies events observed by the primary. Replicated like a step, but sends no packets.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use engine::settings::{Balance, PoolSettings, ServiceKind, ServiceSettings};
-use worker::checks::PoolCheck;
+use worker::checks::{CheckKind, PoolCheck};
 
 use super::*;
 use crate::plan::{Level, Plan};
@@ -39,7 +39,7 @@ const EXEMPT: &[(&str, &str)] = &[
     ),
     (
         "pool.check_method pool.check_path pool.check_host pool.check_status pool.check_send pool.check_expect \
-         pool.check_user pool.check_ca_file pool.check_command",
+         pool.check_user pool.check_ca_file",
         "A check's protocol runs outside the log, and a shard sees only its result.",
     ),
     ("backend.servers", "Worlds have no name server."),
@@ -72,7 +72,8 @@ impl Values {
     fn add_plan(&mut self, plan: &Plan) {
         let (machine, acceptor) =
             (&plan.machines[0], Arc::new(Acceptor::new(crypto::environment())));
-        let group = &config(machine, Incarnation(1), None, &acceptor).groups[0];
+        let (check_queue, _) = crossbeam::channel::unbounded();
+        let group = &config(machine, Incarnation(1), None, &acceptor, &check_queue).groups[0];
         for service in &group.shard.services {
             if !plan.hosts.iter().flat_map(|it| &it.jobs).any(|it| it.work.port() == service.port) {
                 continue;
@@ -154,6 +155,7 @@ impl Values {
                 ("balance", &pool.balance),
                 ("hash_by", &pool.hashes_names),
                 ("redispatch", &pool.redispatch),
+                ("retries", &pool.retries),
                 ("failback", &(pool.balance == Balance::SingleWriter { failback: true })),
                 ("proxy_header", &pool.proxy_header),
                 ("forward", &pool.forwards()),
@@ -201,6 +203,7 @@ impl Values {
             "pool",
             &[
                 ("check_port", &check.port),
+                ("check_command", &matches!(check.kind, CheckKind::Command { .. })),
                 ("check_every_ms", &check.every_us),
                 ("check_fast_ms", &check.fast_us),
                 ("check_timeout_ms", &check.timeout_us),

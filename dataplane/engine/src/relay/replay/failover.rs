@@ -15,7 +15,7 @@ use super::{Coverage, ReplayCause};
 use crate::connections::NONE;
 use crate::pool::Choice;
 use crate::relay::RelayContext;
-use crate::relay::opening::{MAX_TRIES, age_ms};
+use crate::relay::opening::age_ms;
 use crate::service::relay::{Phase, Relay, Side, Why};
 use crate::settings::Replay;
 use crate::tcp::tcb::TcbFlags;
@@ -88,8 +88,7 @@ impl RelayContext<'_> {
         };
         let pool = self.slots.backend_of(client, backend).map(|(pool, _)| &self.pools[pool]);
         let has_next = |(first, tries): &(u16, u8)| {
-            *tries < MAX_TRIES
-                && pool.is_some_and(|pool| pool.next_after(*first, *tries) != Choice::Unavailable)
+            pool.is_some_and(|pool| pool.next_in_round(None, *first, *tries) != Choice::Unavailable)
         };
         let tried = tried.filter(has_next);
         if differs && tried.is_none() {

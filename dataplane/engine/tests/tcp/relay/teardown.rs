@@ -5,7 +5,7 @@ use engine::settings::Keepalive;
 use engine::shard::End;
 use engine::tcp::State;
 
-use super::net::{self, Exchange, Net, relay_config};
+use super::net::{self, BACK, Exchange, Net, relay_config};
 use super::{MB, bad_link, finish};
 use crate::support::CLIENT;
 use crate::support::link::{Link, Quality};
@@ -232,6 +232,22 @@ fn client_is_reset_when_all_backends_refuse() {
         assert_eq!((counts.retried, counts.no_backend), (counts.opened - 1, 1));
         net.assert_empty();
     }
+}
+
+#[test]
+fn counted_retries_end_after_a_takeover_and_without_an_available_backend() {
+    let mut config = relay_config(1);
+    (config.pools[0].retries, config.pools[0].backends[0].endpoint.port) = (Some(7), BACK + 1);
+    let mut net = Net::perfect(config.clone());
+    net.begin(Exchange::new(1000, 1000));
+    net.run(1_500_000);
+    net.kill(55_000);
+    net.run(1_000_000);
+    net.reload(config.with(|config| config.pools[0].backends[0].weight = 0));
+    assert!(!net.run_until(4_000_000, |net| net.clients[0].end.is_some()));
+    assert!(net.run_until(1_000_000, |net| net.clients[0].end == Some(End::Reset)));
+    assert_eq!(net.counts().opened, 3);
+    net.assert_empty();
 }
 
 /// Keepalive also detects a dead peer on a half-closed leg.

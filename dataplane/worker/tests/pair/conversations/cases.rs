@@ -146,6 +146,38 @@ fn backend_failure_has_the_same_outcome_as_when_relayed() {
     }
 }
 
+#[test]
+fn retries_are_counted_alike_for_relayed_and_forwarded_clients() {
+    for (mode, is_silent) in [PoolMode::Relay, PoolMode::Forward]
+        .into_iter()
+        .flat_map(|mode| [(mode, false), (mode, true)])
+    {
+        // The count, `redispatch`, and the expected attempts on the regular backend and on the backup.
+        for (retries, redispatch, expected) in
+            [(0, true, [1, 0]), (4, true, [3, 2]), (2, false, [3, 0])]
+        {
+            let mut config = config(mode, &[FAULTY, BACKEND]);
+            let pool = &mut config.pools[0];
+            (pool.retries, pool.redispatch, pool.connect_timeout_us) =
+                (Some(retries), redispatch, 100_000);
+            pool.backends[1].backup = true;
+            let mut rig = Rig::new(1, &config);
+            rig.filter = Box::new(move |segment| {
+                let reply = (segment.flags.syn() && !is_silent).then(|| refused(segment));
+                (segment.flow.local.addr != TEST_HOST.into()).then(|| reply.into_iter().collect())
+            });
+            rig.connect();
+            let case = format!("{mode:?} with {retries} retries, silent: {is_silent}");
+            assert!(rig.run_until(3_000, |rig| rig.client.end.is_some()), "{case}");
+            let shards = rig.world.shards(0);
+            let attempts = [0, 1].map(|index| {
+                shards.iter().map(|shard| shard.pools[0].1[index].opened).sum::<u64>()
+            });
+            assert_eq!(attempts, expected, "{case}");
+        }
+    }
+}
+
 /// Linux frees a port in TIME-WAIT when it receives a RST. A backend that follows RFC 1337 does not.
 #[test]
 fn backend_port_in_time_wait_does_not_delay_connect() {

@@ -20,8 +20,6 @@ const MAX_CHALLENGED: usize = 64;
 const COPY_BYTES: usize = ipv6::HEADER_LEN + 60;
 /// The SYN retransmission interval (RFC 6298 2.1).
 const RETRANSMIT_US: u64 = 1_000_000;
-/// The pause between two rounds through the backends. Relays use the same value.
-const PAUSE_US: u64 = 250_000;
 /// How long a challenged SYN waits for the older connection to end.
 const CHALLENGE_US: u64 = 2_000_000;
 /// After this many replies from older connections, a SYN is retransmitted only by its timer.
@@ -156,16 +154,21 @@ impl Tracker {
         now_us + remaining_us.min(RETRANSMIT_US)
     }
 
-    /// Handles a rejected SYN. A backend may be restarting, so all backends are retried until the connect timeout.
+    /// Handles a rejected SYN.
     pub(super) fn on_refusal(&mut self, now_us: u64, id: u32, shard: &Shard) {
-        let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
+        self.retry(now_us, id, self.tracks[id as usize].used.age_us(now_us), shard);
+    }
+
+    /// Tries the next backend, waits for another round, or gives up.
+    fn retry(&mut self, now_us: u64, id: u32, elapsed_us: u64, shard: &Shard) {
+        let (_, has_next) = shard.prospects(id).unwrap_or_default();
         let track = &mut self.tracks[id as usize];
         (track.confidence, track.quick_left) = (Confidence::Complete, 0);
-        if has_next || track.used.age_us(now_us) + PAUSE_US > timeout_us {
+        let Some(pause_us) = shard.retry_pause_us(id, elapsed_us).filter(|_| !has_next) else {
             return self.abandon_backend(now_us, id, has_next);
-        }
+        };
         track.state = State::Refused;
-        self.copies.schedule(id, shard, now_us + PAUSE_US);
+        self.copies.schedule(id, shard, now_us + pause_us);
     }
 
     fn abandon_backend(&mut self, now_us: u64, id: u32, has_next: bool) {
@@ -253,7 +256,7 @@ impl Tracker {
     }
 
     fn time_out_syn(&mut self, now_us: u64, id: u32, shard: &Shard) {
-        let (timeout_us, has_next) = shard.prospects(id).unwrap_or_default();
+        let (timeout_us, _) = shard.prospects(id).unwrap_or_default();
         if self.changes.iter().any(|(other, _)| *other == id) {
             return;
         }
@@ -262,9 +265,8 @@ impl Tracker {
             (track.state, track.probed) = (State::SynSent, Tick::at(now_us));
             self.queue_change(id, ForwardChange::NextRound);
         } else if track.probed.age_us(now_us) >= timeout_us {
-            (track.state, track.confidence, track.quick_left) =
-                (State::SynSent, Confidence::Complete, 0);
-            self.abandon_backend(now_us, id, has_next);
+            track.state = State::SynSent;
+            self.retry(now_us, id, timeout_us, shard);
         } else {
             self.queue_notice(id, Notice::Syn);
         }

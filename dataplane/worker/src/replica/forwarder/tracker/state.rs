@@ -23,7 +23,7 @@ pub(super) enum State {
     Vacant,
     /// The client's SYN has been sent to a backend.
     SynSent,
-    /// All backends have refused the SYN, and the next round of attempts is pending.
+    /// No backend has accepted the SYN, and the next round of attempts is pending.
     Refused,
     /// The backend has sent its SYN-ACK. Direct connections start in this state, because the SYN-ACK bypasses the node.
     SynReceived,
