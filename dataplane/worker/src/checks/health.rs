@@ -3,6 +3,11 @@
 use super::config::PoolCheck;
 use super::fault::Fault;
 
+/// A backend is erratic if a new result lasts for no more than this number of checks.
+const BRIEF_STREAK: u8 = 2;
+/// The number of equal results after which a backend no longer counts as erratic.
+const STEADY_STREAK: u8 = 10;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {
     /// Whether the backend is up, or `None` before the first result.
@@ -19,6 +24,10 @@ pub(super) struct Health {
     streak: u8,
     /// When the backend began to behave that way, at the latest.
     streak_since_us: u64,
+    /// The result has changed at least once.
+    has_changed: bool,
+    /// The result has recently changed back and forth, so the nodes may disagree by chance.
+    is_erratic: bool,
 }
 
 impl Health {
@@ -27,11 +36,14 @@ impl Health {
         let passed = result.is_ok();
         self.fault = result.err().or(self.fault);
         if std::mem::replace(&mut self.last_passed, passed) != passed || self.streak == 0 {
+            self.is_erratic |= self.has_changed && self.streak <= BRIEF_STREAK;
+            self.has_changed = self.streak > 0;
             let waited_us =
                 if result == Err(Fault::NoResponse) { check.connect_timeout_us() } else { 0 };
             (self.streak, self.streak_since_us) = (0, now_us.saturating_sub(waited_us));
         }
         self.streak = self.streak.saturating_add(1);
+        self.is_erratic &= self.streak < STEADY_STREAK;
         let is_decisive = self.streak >= if passed { check.rise } else { check.fall };
         self.is_confirmed |= is_decisive;
         if self.is_up.is_none_or(|is_up| is_decisive && is_up != passed) {
@@ -43,7 +55,7 @@ impl Health {
     /// of the nodes adds its own delay, so this does not wait for the last of `fall` results.
     pub fn settled(&self, now_us: u64, check: &PoolCheck) -> Option<bool> {
         let lag_us = check.every_us.max(check.timeout_us) + check.timeout_us;
-        let is_repeated = self.streak >= check.fall.saturating_sub(1).max(2);
+        let is_repeated = !self.is_erratic && self.streak >= check.fall.saturating_sub(1).max(2);
         (is_repeated && now_us >= self.streak_since_us + lag_us).then_some(self.last_passed)
     }
 
@@ -64,20 +76,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn erratic_backend_settles_only_after_a_long_streak() {
+        let check = check(super::super::CheckKind::Connect);
+        let after = |results: &str| {
+            let mut health = Health::default();
+            for result in results.chars() {
+                health.record(0, if result == '+' { Ok(()) } else { Err(Fault::Refused) }, &check);
+            }
+            health.settled(u64::MAX, &check)
+        };
+        assert_eq!(after("-+++---+++"), Some(true));
+        assert_eq!(after("+++--+++++"), None);
+        assert_eq!(after("+++-+++-----"), None);
+        assert_eq!(after("+++-++++++++++--"), Some(false));
+    }
+
+    #[test]
     fn result_settles_once_it_has_outlasted_a_peers_next_check() {
         let mut check = check(super::super::CheckKind::Connect);
         (check.every_us, check.timeout_us) = (2_000_000, 2_000_000);
         let (ok, refused, silent) = (Ok(()), Err(Fault::Refused), Err(Fault::NoResponse));
         let (mut health, mut now_us) = (Health::default(), 0);
-        let settled = [ok, ok, ok, silent, silent, ok, refused, refused, refused].map(|result| {
+        let settled = [refused, refused, refused, ok, ok, ok, silent, silent].map(|result| {
             now_us += check.every_us;
             health.record(now_us, result, &check);
             health.settled(now_us, &check)
         });
-        assert_eq!(
-            settled,
-            [None, None, Some(true), None, Some(false), None, None, None, Some(false)]
-        );
+        assert_eq!(settled, [None, None, Some(false), None, None, Some(true), None, Some(false)]);
     }
 
     #[test]
