@@ -10,6 +10,8 @@ use contract::Outcomes;
 
 /// How long a node must fail an item that a peer passes. The nodes run their tests at different times.
 const SETTLE_US: u64 = 2_000_000;
+/// How long a difference is remembered while the nodes have nothing to compare, as during a reload.
+const GAP_US: u64 = 10_000_000;
 /// The tests whose items are compared with the peers', in the order of [`Fitness::outcomes`].
 const COMPARED: [Test; 6] =
     [Test::Services, Test::BackendPaths, Test::Mtu, Test::Clients, Test::Checks, Test::Register];
@@ -182,8 +184,40 @@ pub(crate) struct Evidence {
 pub(crate) struct Assessor {
     pub paths: PathResults,
     pub own: Fitness,
-    /// For each compared test, the items on which a peer has done better without interruption, and since when.
-    behind: [Option<(u32, u64)>; COMPARED.len()],
+    comparisons: [Comparison; COMPARED.len()],
+}
+
+/// Compares the items of one test with the peers'.
+#[derive(Debug, Default)]
+struct Comparison {
+    /// The items on which a peer has done better since `since_us`.
+    behind: u32,
+    since_us: u64,
+    compared_us: u64,
+    is_failed: bool,
+}
+
+impl Comparison {
+    /// Returns whether the node fails the test.
+    fn update(&mut self, now_us: u64, own: Outcomes, peers: Outcomes) -> bool {
+        let is_repaired = self.behind & own.passed & !own.failed == self.behind;
+        if [own, peers].contains(&Outcomes::default())
+            && !is_repaired
+            && now_us < self.compared_us + GAP_US
+        {
+            return self.is_failed;
+        }
+        let items = own.failed & peers.passed;
+        // Backends that fail one after the other must not add up to a lasting difference.
+        (self.behind, self.since_us) = match self.behind & items {
+            _ if self.is_failed => (items, self.since_us),
+            0 => (items, now_us),
+            lasting => (lasting, self.since_us),
+        };
+        self.compared_us = now_us;
+        self.is_failed = items != 0 && now_us >= self.since_us + SETTLE_US;
+        self.is_failed
+    }
 }
 
 impl Assessor {
@@ -198,10 +232,11 @@ impl Assessor {
         let mut register = Outcomes::default();
         register.add(0, !evidence.lacks_register);
         let outcomes = [services, backends, mtu, clients, evidence.checks, register];
-        let mut passed_elsewhere = [0; COMPARED.len()];
+        let mut elsewhere = [Outcomes::default(); COMPARED.len()];
         for peer in peers {
-            for (passed, theirs) in passed_elsewhere.iter_mut().zip(peer.outcomes) {
-                *passed |= theirs.passed & !theirs.failed;
+            for (all, theirs) in elsewhere.iter_mut().zip(peer.outcomes) {
+                all.passed |= theirs.passed & !theirs.failed;
+                all.failed |= theirs.failed;
             }
         }
         let mut faults = Faults::default()
@@ -209,20 +244,10 @@ impl Assessor {
             .with(Test::Forwarding, is_blocked)
             .with(Test::Disk, evidence.has_failed_disk);
         for (index, test) in COMPARED.into_iter().enumerate() {
-            let items = outcomes[index].failed & passed_elsewhere[index];
-            let lasting = self.behind[index].map(|(earlier, since_us)| (earlier & items, since_us));
-            let is_known = self.own.faults.has(test);
-            self.behind[index] = match lasting {
-                _ if items == 0 => None,
-                Some((_, since_us)) if is_known => Some((items, since_us)),
-                // Backends that fail one after the other must not add up to a lasting difference.
-                Some((0, _)) | None => Some((items, now_us)),
-                lasting => lasting,
-            };
-            let is_due =
-                self.behind[index].is_some_and(|(_, since_us)| now_us >= since_us + SETTLE_US);
+            let is_failed =
+                self.comparisons[index].update(now_us, outcomes[index], elsewhere[index]);
             // A host that passes nothing fails all of these tests.
-            faults = faults.with(test, is_due && !is_blocked);
+            faults = faults.with(test, is_failed && !is_blocked);
         }
         self.own = Fitness { faults, outcomes };
     }
@@ -243,6 +268,29 @@ mod tests {
             assessor.assess(second * 1_000_000, evidence, [peer].into_iter());
         }
         assessor.own.faults
+    }
+
+    #[test]
+    fn difference_outlasts_a_reload_but_not_a_repair() {
+        let [none, fails, passes] =
+            [(0, 0), (1, 0), (0, 1)].map(|(failed, passed)| Outcomes { failed, passed });
+        let mut comparison = Comparison::default();
+        for (second, own, peers, is_failed) in [
+            (0, fails, passes, false),
+            (1, none, passes, false),
+            (2, fails, passes, true),
+            (3, fails, none, true),
+            (4, passes, none, false),
+            (5, fails, passes, false),
+            (7, fails, passes, true),
+            (17, none, none, false),
+        ] {
+            assert_eq!(
+                comparison.update(second * 1_000_000, own, peers),
+                is_failed,
+                "at {second} s"
+            );
+        }
     }
 
     #[test]
