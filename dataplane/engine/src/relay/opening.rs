@@ -20,16 +20,22 @@ use crate::wire::proxy;
 /// Time limit for a client to send the bytes that select its pool.
 const FIRST_BYTES_TIMEOUT_US: u64 = 5_000_000;
 
-/// A client that sends its FIN this soon after it was queued has merely finished sending.
+/// A client that sends its FIN this soon after it began to wait has merely finished sending.
 const HALF_CLOSE_US: u64 = 250_000;
 
-/// Returns whether a queued client has given up. Its FIN does not reveal whether it still reads, so this applies only
+/// Returns whether a waiting client has given up. Its FIN does not reveal whether it still reads, so this applies only
 /// to a client that has sent no data and has waited before closing.
 fn has_given_up(client: &Tcb, relay: &Relay, queue_us: u64) -> bool {
-    relay.phase == Phase::Queued
-        && client.has(TcbFlags::INPUT_ENDED)
-        && client.recv.is_empty()
-        && client.progress_at.plus_us(queue_us) > client.deadlines.service.plus_us(HALF_CLOSE_US)
+    let closed_after_us = match relay.phase {
+        Phase::Queued => client.progress_at.plus_us(queue_us).since_us(client.deadlines.service),
+        Phase::Pausing => client.progress_at.since_us(first_attempt_at(client, relay)),
+        _ => return false,
+    };
+    client.has(TcbFlags::INPUT_ENDED) && client.recv.is_empty() && closed_after_us > HALF_CLOSE_US
+}
+
+fn first_attempt_at(client: &Tcb, relay: &Relay) -> Instant {
+    client.opened_at.plus_us(u64::from(relay.waited_ms) * 1000)
 }
 
 /// Returns the time since a client's SYN, in milliseconds.
@@ -215,8 +221,7 @@ impl RelayContext<'_> {
     /// Schedules another round for a client that no backend accepted. Returns false if the pool allows no more.
     fn pause(&mut self, client: u32) -> bool {
         let Some((tcb, relay)) = self.slots.leg(client) else { return false };
-        let first_attempt_at = tcb.opened_at.plus_us(u64::from(relay.waited_ms) * 1000);
-        let (failed, elapsed_us) = (relay.tries, self.now.since_us(first_attempt_at));
+        let (failed, elapsed_us) = (relay.tries, self.now.since_us(first_attempt_at(tcb, relay)));
         let pause_us =
             self.pool_settings(client).and_then(|pool| pool.retry_pause_us(failed, elapsed_us));
         let Some((pause_us, (tcb, relay))) = pause_us.zip(self.slots.leg(client)) else {

@@ -5,7 +5,7 @@
 //!
 //! - The idle timeout applies to a relay as a whole, and spares the data that a backend is still reading. It does
 //!   not apply while the client waits for a backend.
-//! - A client that gives up leaves the queue.
+//! - A client that gives up leaves the queue, and is not retried.
 //! - The limits per source apply to the client in a PROXY header, instead of the proxy.
 //! - Slow start begins whenever a backend becomes available.
 

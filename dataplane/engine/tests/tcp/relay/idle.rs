@@ -73,6 +73,25 @@ fn acknowledged_data_reaches_a_backend_that_pauses() {
 }
 
 #[test]
+fn only_a_client_that_has_waited_in_silence_ends_its_retries() {
+    for (waits_us, sends, leaves) in
+        [(SECOND, false, true), (10_000, false, false), (SECOND, true, false)]
+    {
+        let mut net = Net::perfect(
+            relay_config(1).with(|config| config.pools[0].backends[0].endpoint.port += 1),
+        );
+        net.begin(staying(0, 0));
+        net.clients[0].sent = if sends { 0 } else { 8 };
+        net.run(waits_us);
+        net.client.stream(net.clients[0].id.unwrap()).unwrap().close();
+        net.run(SECOND);
+        net.reload(relay_config(1));
+        net.run(SECOND);
+        assert_eq!(net.backends[0].sides.is_empty(), leaves);
+    }
+}
+
+#[test]
 fn only_a_client_that_has_waited_in_silence_leaves_the_queue() {
     for (waits_us, sends, leaves) in
         [(SECOND, false, true), (10_000, false, false), (SECOND, true, false)]
