@@ -318,7 +318,7 @@ fn mixed_load_without_faults_causes_no_switchover() {
     let load = [
         lab.spawn("connections", short),
         // The harness keeps a client's output, which would fill the memory in a long run.
-lab.spawn("download", "socat -u TCP:$VIP:19 - | while head -c 1000000 | wc -c | grep -x 1000000; do sleep 0.5; done"),
+        lab.spawn("download", "socat -u TCP:$VIP:19 - | while head -c 1000000 | wc -c | grep -x 1000000; do sleep 0.5; done"),
     ];
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(seconds) {

@@ -27,9 +27,9 @@ pub fn check(config: &NodeConfig, host: &Host, report: &mut Report) {
     };
     match reason {
         None => {
-report.ok(AREA, "the kernel can forward established connections");
-note_other_interfaces(config, host, report);
-}
+            report.ok(AREA, "the kernel can forward established connections");
+            note_other_interfaces(config, host, report);
+        }
         Some(reason) => report.warn(
             AREA,
             format!("the kernel fast path is off: {reason}"),
