@@ -88,7 +88,11 @@ impl World {
 
     /// Returns whether `primary` may serve alone while `other` is running and has not dropped the state.
     pub(super) fn may_serve_alone(&self, primary: usize, other: usize) -> bool {
-        let is_isolated = self.plan.machines[primary].member.shared_path
+        let member = &self.plan.machines[primary].member;
+        // A node tests its network halfway through the detection timeout, and cannot know of a later cut.
+        let tested_ns = self.now_ns.saturating_sub(member.detection_timeout_us * US / 2);
+        let is_isolated = member.shared_path
+            && self.record.is_lan_impaired(primary, tested_ns)
             && self.nodes[primary].process.as_ref().is_some_and(|it| it.is_unplugged());
         match self.plan.register {
             Register::Pair => !is_isolated && self.is_silenced(other, primary, self.now_ns),

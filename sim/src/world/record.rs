@@ -138,6 +138,10 @@ impl FaultRecord {
         self.has(&during, |impact| matches!(impact, Impact::Line((Station::Lan(_), _))))
     }
 
+    pub fn is_lan_impaired(&self, node: usize, at_ns: u64) -> bool {
+        self.is_impaired(Station::Lan(node), Station::Lan(node), &(at_ns..at_ns))
+    }
+
     /// Returns the time of the latest crash, if there was one.
     pub fn last_crash_ns(&self) -> Option<u64> {
         let crash = self.entries.iter().rfind(|(impact, _)| matches!(impact, Impact::Dead { .. }));
