@@ -18,6 +18,24 @@ impl World {
         }
     }
 
+    /// Checks that a node takes over only if a binding register has named it.
+    pub(super) fn check_takeover(&self, index: usize, decision: &Decision) -> CheckResult {
+        let (Decision::TookOver { epoch, .. }, Some(process)) =
+            (decision, &self.nodes[index].process)
+        else {
+            return Ok(());
+        };
+        let may_have_won = |group| {
+            let view = process.view(group);
+            let primary = view.primary.map(|primary| primary.incarnation);
+            view.epoch > *epoch || view.epoch == *epoch && primary == Some(process.incarnation)
+        };
+        match self.plan.register.is_binding() && !self.plan.groups().any(may_have_won) {
+            true => Err(format!("node {index} took over in epoch {epoch}, which another node won")),
+            false => Ok(()),
+        }
+    }
+
     pub(super) fn record_crash(&mut self, group: usize, process: &Process) {
         let role = match process.role(group) {
             Role::Spare => "crash of a spare",
