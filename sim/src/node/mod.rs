@@ -293,7 +293,10 @@ impl Process {
     /// Returns a description of the first violation.
     pub fn check_host(&self) -> Result<(), String> {
         self.control.agent.iter().try_for_each(|agent| agent.borrow().check())?;
-        let Some(kernel) = &self.kernel else { return Ok(()) };
+        // A crashed node finishes its iteration, but nothing that it does after the crash takes effect.
+        let Some(kernel) = self.kernel.as_ref().filter(|_| !self.trigger.is_dead()) else {
+            return Ok(());
+        };
         let lease_end_ns =
             self.last_local_ns + if self.serves(0) { kernel.max_lease_ns } else { 0 };
         let is_primary = matches!(self.role(0), Role::Primary(_));
