@@ -81,37 +81,44 @@ pub enum Command {
 /// Write the configuration of a new pair in host mode
 ///
 /// Detects this machine's address and network, generates a secret, and prints what to run on the other machines.
-/// Never overwrites a file.
+/// Only --add changes an existing file.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   holdfast init --vip 192.0.2.100 --peer 192.0.2.12 --port 5432 --backend 192.0.2.21 --start
-  holdfast init --join node.toml --start     on the peer or the witness, with the first node's file")]
+  holdfast init --join node.toml --start     on the peer or the witness, with the first node's file
+  holdfast init --add 192.0.2.13             on each node, before a further one joins")]
 pub struct InitArgs {
     /// Unused address to which clients connect; repeat it for IPv4 and IPv6
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "join")]
+    #[arg(long, value_name = "ADDRESS", required_unless_present_any = ["join", "add"])]
     pub vip: Vec<String>,
     /// Address of this machine; the default is a stable one that reaches the peer
     #[arg(long, value_name = "ADDRESS")]
     pub address: Option<IpAddr>,
     /// Address of the second machine
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "join")]
+    #[arg(long, value_name = "ADDRESS", required_unless_present_any = ["join", "add"])]
     pub peer: Option<IpAddr>,
     /// TCP port of the service
-    #[arg(long, required_unless_present = "join", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, required_unless_present_any = ["join", "add"], value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// Address or host name of each backend; its port defaults to --port
-    #[arg(long, value_name = "HOST[:PORT]", required_unless_present = "join", num_args = 1.., value_delimiter = ',')]
+    #[arg(long, value_name = "HOST[:PORT]", required_unless_present_any = ["join", "add"], num_args = 1.., value_delimiter = ',')]
     pub backend: Vec<String>,
     /// Relay connections instead of forwarding them in the kernel; TLS and backend failover need this
     #[arg(long)]
     pub relay: bool,
+    /// Let every node announce the VIP to a router, and forward
+    #[arg(long)]
+    pub routed: bool,
     /// Address of a third machine, whose vote prevents split brain
     #[arg(long, value_name = "ADDRESS")]
     pub witness: Option<IpAddr>,
-    /// A node's file, or - for standard input, from which the file of its peer or its witness is derived
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "relay", "witness"])]
+    /// A node's file, or - for standard input, from which the file of a peer or the witness is derived
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "relay", "routed", "witness"])]
     pub join: Option<PathBuf>,
+    /// Address of a third or fourth node, which is added to this node's file
+    #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["vip", "address", "peer", "port", "backend", "relay", "routed", "witness", "join", "start"])]
+    pub add: Option<IpAddr>,
     /// Directory for the new file, instead of /etc/holdfast; without --join, voters also keep their state there
     #[arg(long, conflicts_with = "start")]
     pub directory: Option<PathBuf>,

@@ -80,7 +80,7 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("cluster.encryption", Stop, by!(cluster.encryption)),
     ("cluster.vip", Switchover, by!(cluster.vips)),
     ("cluster.vmac", Switchover, by!(cluster.vmac)),
-    ("cluster.ingress", Switchover, by!(|it| flood(it).is_some())),
+    ("cluster.ingress", Switchover, by!(|config| std::mem::discriminant(&config.cluster.ingress))),
     ("cluster.flood_keep_ms", Switchover, |old, new| floods_differ(old, new, 0)),
     ("cluster.flood_keep_frames", Switchover, |old, new| floods_differ(old, new, 1)),
     ("cluster.groups", Stop, by!(cluster.groups)),
@@ -110,7 +110,7 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("node.link.mtu", Stop, |old, new| {
         old.node.links.iter().zip(&new.node.links).any(|(old, new)| old.mtu != new.mtu)
     }),
-    ("peer.name", Stop, by!(|it| Vec::from_iter(it.peers.iter().map(|peer| &peer.name)))),
+    ("peer.name", Restart, by!(|it| Vec::from_iter(it.peers.iter().map(|peer| &peer.name)))),
     ("peer.address", Reload, |old, new| host_addresses(old, new).any(is_moved)),
     ("peer.lan", Reload, |old, new| lan_addresses(old, new).any(is_moved)),
     ("peer.link", Reload, |old, new| link_addresses(old, new).any(is_moved)),
@@ -189,6 +189,12 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
             old.node.links.len() != new.node.links.len() && link_payload(old) != link_payload(new)
         },
     ),
+    ("peer.name", Stop, "a peer is renamed, or the groups would get other nodes", |old, new| {
+        let has_groups = old.cluster.groups > 1;
+        let [old, new] = [old, new]
+            .map(|config| BTreeSet::from_iter(config.peers.iter().map(|peer| &peer.name)));
+        old != new && (has_groups || !old.is_subset(&new) && !new.is_subset(&old))
+    }),
     ("peer.link", Restart, "a link is added or removed", by!(|it| it.node.links.len())),
     ("peer.address", Stop, OTHER_VERSION, |old, new| host_addresses(old, new).any(versions_differ)),
     ("peer.lan", Stop, OTHER_VERSION, |old, new| lan_addresses(old, new).any(versions_differ)),
@@ -204,7 +210,8 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
         voters(old, new).is_some_and(|(old, new)| old.address != new.address)
     }),
     ("register.voters", Stop, "a voter is added, removed or renamed", |old, new| {
-        voters(old, new).is_some() && old.register.common().voters != new.register.common().voters
+        let [old, new] = [old, new].map(|config| config.register.common());
+        old.kind == new.kind && old.voters != new.voters
     }),
 ];
 
@@ -247,7 +254,7 @@ fn link_payload(config: &NodeConfig) -> Option<u16> {
 
 fn flood(config: &NodeConfig) -> Option<[u32; 2]> {
     match config.cluster.ingress {
-        IngressSettings::Switch => None,
+        IngressSettings::Switch | IngressSettings::Routed => None,
         IngressSettings::Flood { keep_ms, keep_frames } => Some([keep_ms, keep_frames]),
     }
 }

@@ -143,7 +143,7 @@ pub fn cross_check(host: &Host, cluster: &Cluster, check: &mut Checker) {
         );
     };
     reject(
-        cluster.ingress != IngressSettings::Switch,
+        matches!(cluster.ingress, IngressSettings::Flood { .. }),
         "cluster.ingress",
         "flooding needs a virtual MAC address",
     );

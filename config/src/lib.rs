@@ -27,6 +27,7 @@ mod profiles;
 mod reachable;
 mod register;
 mod replay;
+mod routed;
 mod schema;
 mod services;
 mod source;
@@ -184,6 +185,8 @@ pub enum Rule {
 pub enum IngressSettings {
     /// The switch learns the port of the virtual MAC address.
     Switch,
+    /// A router spreads the packets over all nodes.
+    Routed,
     /// The switch floods frames for the virtual MAC address to all nodes.
     Flood {
         /// How long a backup keeps client frames in its flood buffer, in milliseconds.

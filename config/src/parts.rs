@@ -22,6 +22,8 @@ use super::{
 /// The factor by which the failure detector may extend its timeout when heartbeats arrive irregularly.
 const DETECTION_CEILING: u64 = 2;
 const VIP_PROBE_US: u64 = 300_000;
+/// How long a drain waits for the routers to stop using the withdrawn route.
+const WITHDRAWAL_US: u64 = 1_000_000;
 
 /// The settings that must be identical on all nodes.
 #[derive(Serialize)]
@@ -129,6 +131,8 @@ impl NodeConfig {
             forward_secrecy: self.has_forward_secrecy(),
             vip_probe_us: self.probes_vips().then_some(VIP_PROBE_US),
             shared_path: self.node.host.is_some(),
+            withdrawal_us: (self.cluster.ingress == IngressSettings::Routed)
+                .then_some(WITHDRAWAL_US),
             holder_timeout_us: self.node.holder_timeout_s.map(|seconds| us(seconds) * 1000),
         }
     }
@@ -278,6 +282,7 @@ impl From<IngressSettings> for worker::Ingress {
     fn from(ingress: IngressSettings) -> Self {
         match ingress {
             IngressSettings::Switch => Self::Switch,
+            IngressSettings::Routed => Self::Routed,
             IngressSettings::Flood { keep_ms, keep_frames } => Self::Flood(worker::FloodLimits {
                 max_age_us: u64::from(keep_ms) * 1000,
                 frames: keep_frames as usize,

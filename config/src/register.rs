@@ -21,8 +21,10 @@ const DIRECTORY: &str = "/var/lib/holdfast";
 pub enum Register {
     /// Two nodes without a third vote, optionally with fencing.
     Pair(Option<Fence>),
-    /// A majority vote among all nodes, plus a witness if the number of nodes is even.
+    /// A majority vote among three or five voters, of which at most one is a witness.
     Raft(Raft),
+    /// The same register on a node that is not among the voters, which have these names.
+    Learner(Vec<String>),
     Etcd(Etcd),
 }
 
@@ -52,7 +54,7 @@ pub struct Fence {
 #[derive(Debug, Clone, Serialize)]
 pub struct Common {
     pub(super) kind: &'static str,
-    pub(super) voters: Vec<String>,
+    pub voters: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key: Option<String>,
 }
@@ -91,6 +93,7 @@ impl Register {
                 voters.sort();
                 Common { kind: "raft", voters, key: None }
             }
+            Self::Learner(voters) => Common { kind: "raft", voters: voters.clone(), key: None },
             // Endpoints are not compared, because nodes may reach the same etcd cluster at different addresses.
             Self::Etcd(etcd) => {
                 Common { kind: "etcd", voters: Vec::new(), key: Some(etcd.key.clone()) }
@@ -141,7 +144,10 @@ pub fn for_node(
             let hint = "remove it; Raft does not need fencing";
             check.require(!has_fence || others.len() == 1, "register.fence", "is set", hint);
             let nodes = || others.iter().copied().chain([me]);
-            for name in nodes() {
+            // Only the nodes beyond a pair can be learners.
+            let has_voting_pair =
+                nodes().filter(|name| section.voters.contains_key(*name)).count() >= 2;
+            for name in nodes().filter(|_| !has_voting_pair) {
                 let role = if name == me { "this node" } else { "its peer" };
                 let message = format!("does not include {role}, \"{name}\"");
                 let hint = "list every node with its address";
@@ -154,6 +160,11 @@ pub fn for_node(
             let message = "lists more than one voter that is not a node";
             let hint = "expected at most one witness";
             check.require(another.is_none(), "register.voters", message, hint);
+            if has_voting_pair && !section.voters.contains_key(me) {
+                return Some(Register::Learner(
+                    voters(section, check)?.into_iter().map(|(name, _)| name).collect(),
+                ));
+            }
             raft(section, me, witness, base, check).map(Register::Raft)
         }
     }
@@ -183,23 +194,9 @@ pub fn raft(
     base: &Path,
     check: &mut Checker,
 ) -> Option<Raft> {
-    let message = format!("has {} voters", section.voters.len());
-    let hint = "expected three or five: all nodes, plus a witness if there are two or four nodes, e.g. \
-                voters = { a = \"192.0.2.1:7500\", b = \"192.0.2.2:7500\", \
-                witness = \"192.0.2.3:7500\" }";
-    check.require(matches!(section.voters.len(), 3 | 5), "register.voters", message, hint);
-    let mut others = Vec::new();
-    let mut address = None;
-    for (name, text) in &section.voters {
-        let name = check.name("register.voters", name);
-        let expected = "an address and a port, e.g. \"192.0.2.1:7500\"";
-        let parsed: SocketAddr = check.parse("register.voters", text, expected)?;
-        if name == me {
-            address = Some(parsed);
-        } else {
-            others.push((name, parsed));
-        }
-    }
+    let (own, others): (Vec<_>, _) =
+        voters(section, check)?.into_iter().partition(|(name, _)| name == me);
+    let address = own.first().map(|(_, address)| *address);
     if address.is_none() {
         let message = format!("does not include this voter, \"{me}\"");
         check.fail("register.voters", message, "add its name and address");
@@ -208,6 +205,20 @@ pub fn raft(
         section.folder.as_deref().map_or_else(|| Path::new(DIRECTORY).join(me), Into::into);
     let (name, directory) = (me.to_owned(), base.join(directory));
     Some(Raft { name, address: address?, others, witness, directory })
+}
+
+/// Returns the voters, sorted by name.
+fn voters(section: &RegisterSection, check: &mut Checker) -> Option<Vec<(String, SocketAddr)>> {
+    let message = format!("has {} voters", section.voters.len());
+    let hint = "expected three or five: all nodes, plus a witness if there are two or four nodes, e.g. \
+                voters = { a = \"192.0.2.1:7500\", b = \"192.0.2.2:7500\", \
+                witness = \"192.0.2.3:7500\" }";
+    check.require(matches!(section.voters.len(), 3 | 5), "register.voters", message, hint);
+    let expected = "an address and a port, e.g. \"192.0.2.1:7500\"";
+    let voters = section.voters.iter().map(|(name, text)| {
+        Some((check.name("register.voters", name), check.parse("register.voters", text, expected)?))
+    });
+    voters.collect()
 }
 
 #[cfg(test)]

@@ -52,8 +52,8 @@ pub struct ClusterSection {
     pub vip: Vec<String>,
     /// Virtual MAC address of the VIPs. Default: derived from `name` and `vip`.
     pub vmac: Option<String>,
-    /// Ingress mode: `switch` (the switch learns the virtual MAC) or [`flood`](high-availability.md#flood-mode).
-    /// Default: `switch`.
+    /// Ingress mode: `switch` (the switch learns the virtual MAC), [`flood`](high-availability.md#flood-mode) or
+    /// [`routed`](scale-out.md). Default: `switch`.
     #[serde(default = "default::ingress")]
     pub ingress: String,
     /// How long a backup buffers flooded frames, from two detection timeouts to 240000 ms. Default: four detection
@@ -302,7 +302,7 @@ pub struct RegisterSection {
     #[serde(default = "default::register")]
     pub kind: String,
     /// Table of three or five voter names, each with a UDP `address:port`. List every node, plus a witness if the
-    /// number of nodes is even. Required for `raft`.
+    /// number of nodes is even. A node that is [added later](scale-out.md#add-a-third-node) needs no entry. Required for `raft`.
     #[serde(default)]
     pub voters: BTreeMap<String, String>,
     /// Directory for the Raft voter's state. Default: `/var/lib/holdfast/<name>`.

@@ -62,7 +62,7 @@ impl NodeConfig {
     #[must_use]
     pub fn succeeding(mut self, running: &NodeConfig) -> NodeConfig {
         let (old, new) = (&running.cluster, &mut self.cluster);
-        let floods = |ingress| ingress != IngressSettings::Switch;
+        let floods = |ingress| matches!(ingress, IngressSettings::Flood { .. });
         let needs_other = match floods(new.ingress) {
             true => !floods(old.ingress),
             false => old.vmac.is_multicast(),
@@ -109,7 +109,7 @@ impl NodeConfig {
         let text = Manifest::new(format!(
             "{}\n{:?}",
             cluster.unwrap_or_default(),
-            self.register.raft().is_some()
+            self.register.common().kind == "raft"
         ));
         u64::from_le_bytes(std::array::from_fn(|index| text.digest()[index]))
     }

@@ -75,6 +75,7 @@ pub fn validate(
     check.require(long_enough, "node.lone_start_ms", message, hint);
     workers(&cluster, &node, &mut check);
     groups::cross_check(&cluster, &node, &mut check);
+    super::routed::cross_check(&cluster, &node, &register, &mut check);
     backup_timeout(&cluster, &node, &register, &mut check);
     check_mtu("cluster.mtu", cluster.mtu, &profiles.lan, &mut check);
     for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
@@ -248,17 +249,21 @@ fn ingress(
     lan: &Profile,
     check: &mut Checker,
 ) -> Option<IngressSettings> {
-    let floods =
-        check.choice("cluster.ingress", &section.ingress, &[("switch", false), ("flood", true)])?;
+    let modes = [
+        ("switch", Some(IngressSettings::Switch)),
+        ("flood", None),
+        ("routed", Some(IngressSettings::Routed)),
+    ];
+    let without_flooding = check.choice("cluster.ingress", &section.ingress, &modes)?;
     let (keep_ms, keep_frames) = (section.flood_keep_ms, section.flood_keep_frames);
-    if !floods {
+    if without_flooding.is_some() {
         let hint = "remove it, or set ingress = \"flood\"";
         for (key, value) in
             [("cluster.flood_keep_ms", keep_ms), ("cluster.flood_keep_frames", keep_frames)]
         {
             check.require(value.is_none(), key, "has no effect without flooding", hint);
         }
-        return Some(IngressSettings::Switch);
+        return without_flooding;
     }
     let message = format!("profile \"{}\" is for networks that never flood", lan.name);
     let hint =

@@ -90,6 +90,19 @@ impl Majority {
     pub const NONE: Majority = Majority { removal: 0, frozen: false, tails: [None; MAX_PEERS] };
 }
 
+/// The part of the directive that applies only in routed mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Routed {
+    /// The host delivers the VIPs' packets to this node.
+    pub accepts: bool,
+    /// The host has the routes that its routing daemon exports.
+    pub announces: bool,
+    /// The primary, if it is a reachable peer. It gets the packets that this node cannot forward.
+    pub passes_to: Option<PeerIndex>,
+    /// A node that no longer follows the log may still be forwarding, so no SYN may be sent to a backend.
+    pub holds_syns: bool,
+}
+
 impl PeerLog {
     /// Returns whether both values identify the same log, regardless of how it is used.
     #[must_use]
@@ -127,6 +140,7 @@ pub struct Directive {
     pub converts_to: u64,
     /// The peer that serves this group. Set only if there are several groups.
     pub primary: Option<PeerIndex>,
+    pub routed: Option<Routed>,
 }
 
 impl Directive {
@@ -150,6 +164,7 @@ impl Directive {
         settings: 0,
         converts_to: 0,
         primary: None,
+        routed: None,
     };
 }
 
@@ -242,6 +257,8 @@ pub struct Report {
     pub checks: Outcomes,
     /// A cold start should wait, because a backend without a result would get clients.
     pub awaits_checks: bool,
+    /// In routed mode, whether the kernel's fast path has a lease.
+    pub forwards: bool,
 }
 
 /// The items that have failed and passed a test, in a form that fits a heartbeat. Item `n` has bit `n % 32`.

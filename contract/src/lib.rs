@@ -11,7 +11,7 @@ pub mod secret;
 pub use arp_budget::ArpBudget;
 pub use directive::{
     Directive, GateMode, LOG_REVISION, LanResponses, Majority, Mismatch, Outcomes, PeerLog, Report,
-    Role, Transfer, Votes,
+    Role, Routed, Transfer, Votes,
 };
 pub use ids::{
     Address, BatchNumber, Epoch, Incarnation, Link, MAX_GROUPS, MAX_LINKS, MAX_PEERS, Path,

@@ -51,6 +51,8 @@ pub struct MemberConfig {
     /// How long a node without state waits for an unresponsive node that may hold the connections, before it starts
     /// without them. `None` is unlimited. This applies only with a binding register.
     pub holder_timeout_us: Option<u64>,
+    /// In routed mode, how long a router may take to stop using a withdrawn route. `None` in the other modes.
+    pub withdrawal_us: Option<u64>,
 }
 
 impl Default for MemberConfig {
@@ -73,6 +75,7 @@ impl Default for MemberConfig {
             vip_probe_us: None,
             shared_path: false,
             holder_timeout_us: None,
+            withdrawal_us: None,
         }
     }
 }
@@ -143,6 +146,12 @@ impl MemberConfig {
     #[must_use]
     pub fn lease_us(&self) -> u64 {
         self.holder_timeout_us.unwrap_or(u64::MAX).min(MIN_HOLDER_TIMEOUT_US) * 5 / 6
+    }
+
+    /// Returns how long a node in routed mode forwards without contact. This covers detection and the change of the view.
+    #[must_use]
+    pub fn forwarding_lease_us(&self) -> u64 {
+        self.detection_ceiling_us + self.detection_timeout_us / 2
     }
 
     /// Returns how long this node may stall before it enters quarantine, in microseconds.

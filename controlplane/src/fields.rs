@@ -3,16 +3,22 @@
 //! Each field is a tag (u8), a length (u16) and a value. A reader skips unknown tags and any bytes at the end of a value,
 //! and uses the default for a missing field or an unknown variant.
 
-use contract::Outcomes;
+use contract::{Epoch, Outcomes};
 use serde::{Deserialize, Serialize};
 
 use crate::fitness::{Faults, Fitness};
+use crate::identity::NodeId;
+use crate::message::codec::{Reader, Writer};
+use crate::register::{MAX_IN_SYNC, View};
 
 const VERSION: u8 = 1;
 const FILE: u8 = 2;
 const RESTART: u8 = 3;
 const LOG_REVISION: u8 = 4;
 const FITNESS: u8 = 5;
+const ROUTING: u8 = 6;
+const RELAYS: u8 = 7;
+const PROPOSAL: u8 = 8;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Fields {
@@ -24,6 +30,50 @@ pub struct Fields {
     /// See [`PeerLog::revision`](contract::PeerLog::revision).
     pub log_revision: u8,
     pub fitness: Fitness,
+    /// Present in routed mode.
+    pub routing: Option<RoutingState>,
+    /// The sender can pass a learner's proposal to the register.
+    pub relays: bool,
+    /// The view that the sender, which is a learner, is waiting for.
+    pub proposal: Option<ProposedView>,
+}
+
+/// The sender's part in routed mode. `member/routing.rs` has the rules.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RoutingState {
+    /// The heartbeat renews the receiver's lease, counted from the timestamp that it echoes.
+    pub grants: bool,
+    /// The sender or its kernel has a lease.
+    pub forwards: bool,
+    pub announces: bool,
+    /// A router may still send packets to the sender.
+    pub attracts: bool,
+    /// A node outside the sender's view may still have a lease.
+    pub awaits_lease: bool,
+}
+
+/// A [`View`] that can be copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProposedView {
+    epoch: Epoch,
+    /// The primary, followed by the in-sync set.
+    nodes: [Option<NodeId>; 1 + MAX_IN_SYNC],
+}
+
+impl From<&View> for ProposedView {
+    fn from(view: &View) -> ProposedView {
+        let node = |index| match index {
+            0 => view.primary,
+            _ => view.in_sync.get(index - 1).copied(),
+        };
+        ProposedView { epoch: view.epoch, nodes: std::array::from_fn(node) }
+    }
+}
+
+impl From<ProposedView> for View {
+    fn from(ProposedView { epoch, nodes: [primary, in_sync @ ..] }: ProposedView) -> View {
+        View { epoch, primary, in_sync: in_sync.into_iter().flatten().collect() }
+    }
 }
 
 /// The position of the sender's configuration in the cluster's [history](crate::History).
@@ -99,6 +149,19 @@ impl Fields {
             FITNESS,
             &[&self.fitness.faults.0.to_le_bytes(), masks.as_flattened().as_flattened()],
         );
+        if let Some(RoutingState { grants, forwards, announces, attracts, awaits_lease }) =
+            self.routing
+        {
+            field(ROUTING, &[&[grants, forwards, announces, attracts, awaits_lease].map(u8::from)]);
+        }
+        if self.relays {
+            field(RELAYS, &[]);
+        }
+        if let Some(ProposedView { epoch, nodes }) = self.proposal {
+            let mut out = Writer(Default::default());
+            nodes.into_iter().for_each(|node| out.node(node));
+            field(PROPOSAL, &[&epoch.0.to_le_bytes(), &out.0]);
+        }
     }
 
     /// Returns `None` if a field is truncated.
@@ -137,6 +200,21 @@ impl Fields {
                         let [failed, passed] = pair.map(u32::from_le_bytes);
                         *outcomes = Outcomes { failed, passed };
                     }
+                }
+                ROUTING => {
+                    let [grants, forwards, announces, attracts, awaits_lease] =
+                        value.first_chunk()?.map(|flag| flag != 0);
+                    fields.routing =
+                        Some(RoutingState { grants, forwards, announces, attracts, awaits_lease });
+                }
+                RELAYS => fields.relays = true,
+                PROPOSAL => {
+                    let mut reader = Reader(value);
+                    let (epoch, mut nodes) = (Epoch(reader.u64()?), [None; 1 + MAX_IN_SYNC]);
+                    for node in &mut nodes {
+                        *node = reader.node()?;
+                    }
+                    fields.proposal = Some(ProposedView { epoch, nodes });
                 }
                 _ => {}
             }

@@ -107,6 +107,12 @@ impl<R: Register> Node<R> {
         self.members[group].directive()
     }
 
+    /// Returns the end of the lease under which a node in routed mode forwards, or 0 if it has none.
+    #[must_use]
+    pub fn forwards_until_us(&self) -> u64 {
+        self.members[0].routing.as_ref().map_or(0, |routing| routing.forwards_until_us())
+    }
+
     /// Returns the time of the next timer-driven action, in microseconds. A datagram or a new report may require an
     /// earlier poll.
     #[must_use]

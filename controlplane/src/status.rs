@@ -60,6 +60,12 @@ pub struct MemberStatus {
     /// Whether this node cannot reach etcd or a majority of the voters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_register: bool,
+    /// Whether this node uses the Raft register without being one of its voters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub learner: bool,
+    /// In routed mode, the nodes that announce the VIPs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub announcers: Option<Vec<String>>,
     pub epoch: u64,
     pub primary: Option<String>,
     /// The nodes in the in-sync set, starting with the primary.

@@ -157,6 +157,10 @@ impl ControlPlane for Control {
         directive
     }
 
+    fn forwards_until_us(&self) -> u64 {
+        self.node.forwards_until_us()
+    }
+
     fn link_secrets(&self, group: usize) -> &LinkSecrets {
         self.node.link_secrets(group)
     }

@@ -158,6 +158,7 @@ fn register(register: &Register) -> String {
                 others.join(", ")
             )
         }
+        Register::Learner(voters) => format!("Raft learner; the voters are {}", voters.join(", ")),
         Register::Etcd(etcd) => {
             let endpoints: Vec<String> = etcd.endpoints.iter().map(ToString::to_string).collect();
             let user = etcd.login.as_ref().map(|login| format!(" as {}", login.user));
@@ -290,6 +291,7 @@ fn certificates(tls: &TlsServices) -> String {
 fn ingress(ingress: IngressSettings) -> String {
     match ingress {
         IngressSettings::Switch => "switch: only the primary receives client frames".into(),
+        IngressSettings::Routed => "routed: every node announces the VIPs and forwards".into(),
         IngressSettings::Flood { keep_ms, keep_frames } => format!(
             "flood: a backup buffers the last {keep_ms} ms of client frames, up to {} per worker",
             text::count(keep_frames.into())

@@ -19,7 +19,7 @@ use signal_hook::{
 use crate::cli::LabArgs;
 
 /// The embedded scripts and the files that they source.
-const SCRIPTS: [(&str, &str); 13] = [
+const SCRIPTS: [(&str, &str); 14] = [
     ("lab", include_str!("../../scripts/lab")),
     ("demo", include_str!("../../scripts/demo")),
     ("lib.sh", include_str!("../../scripts/lib.sh")),
@@ -27,6 +27,7 @@ const SCRIPTS: [(&str, &str); 13] = [
     ("servers.sh", include_str!("../../scripts/servers.sh")),
     ("lab.d/host.sh", include_str!("../../scripts/lab.d/host.sh")),
     ("lab.d/renumber.sh", include_str!("../../scripts/lab.d/renumber.sh")),
+    ("lab.d/routed.sh", include_str!("../../scripts/lab.d/routed.sh")),
     ("lab.d/tls.sh", include_str!("../../scripts/lab.d/tls.sh")),
     ("lab.d/trouble.sh", include_str!("../../scripts/lab.d/trouble.sh")),
     ("lab.d/trunk.sh", include_str!("../../scripts/lab.d/trunk.sh")),

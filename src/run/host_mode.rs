@@ -9,7 +9,7 @@ use std::{
 
 use admin::FastPathStatus;
 use anyhow::Context;
-use config::{Host, NodeConfig};
+use config::{Host, IngressSettings, NodeConfig};
 use dpdk::Mbuf;
 use engine::addr::{Addr, Endpoint};
 use fastpath::{FastPath, OffReason, Program};
@@ -19,6 +19,7 @@ use worker::{
     Clock, MonotonicClock, WakingSender, WorkerConfig,
     flow_cache::{FlowCache, HashKeys},
     nic::tunnel::{self, Tunnel},
+    nic::tunnels::Tunnels,
 };
 
 use super::{Signals, random_bytes};
@@ -37,8 +38,8 @@ pub fn agent(plan: Option<&str>) -> anyhow::Result<ExitCode> {
 /// The poll loops' ends of the connections to the peers and the agent.
 pub struct Sockets {
     pub plane: HostPlane,
-    /// One tunnel per worker.
-    pub tunnels: Vec<Tunnel<Mbuf>>,
+    /// The tunnels of each worker.
+    pub tunnels: Vec<Tunnels<Mbuf>>,
 }
 
 /// Opens the sockets, and then prepares the host.
@@ -52,17 +53,22 @@ pub fn attach(config: &NodeConfig, host: &Host) -> anyhow::Result<(Attachment, S
         )
     };
     let heartbeats = UdpSocket::bind((host.address, port)).with_context(|| cannot_listen(port))?;
-    let sockets = tunnel::bind((host.address, port + 1).into(), node.cores.len() as u16)
+    let is_routed = config.cluster.ingress == IngressSettings::Routed;
+    let streams = node.cores.len() as u16 * (1 + u16::from(is_routed));
+    let sockets = tunnel::bind((host.address, port + 1).into(), streams)
         .with_context(|| cannot_listen(port + 1))?;
     host::tune(&heartbeats, true)?;
     sockets.iter().try_for_each(|socket| host::tune(socket, false))?;
     let inner =
         |address: IpAddr| Addr::from(address).as_ipv4().expect("the internal link uses IPv4");
     let ends = || config.peers.iter().map(|peer| inner(peer.links[0])).zip(host.peers_at(port + 1));
-    let tunnel = |(worker, socket)| {
-        Tunnel::new(worker, socket, inner(node.links[0].address.address), ends())
+    let tunnel = |(stream, socket)| {
+        Tunnel::new(stream, socket, inner(node.links[0].address.address), ends())
     };
-    let tunnels = (0..).zip(sockets).map(tunnel).collect();
+    let (mut all, mut tunnels) = ((0..).zip(sockets).map(tunnel), Vec::new());
+    while let Some(log) = all.next() {
+        tunnels.push(Tunnels::new(log, if is_routed { all.next() } else { None })?);
+    }
     let tag = u64::from_le_bytes(*random_bytes()?);
     let probe_tag = (host.path_probe && host::PathProber::is_supported(port)).then_some(tag);
     let attachment = Attachment::new(&Plan { probe_tag, ..plan(config, host) }, "host-agent")?;

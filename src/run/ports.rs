@@ -10,7 +10,7 @@ use engine::hash::RSS_KEY;
 use hw_profiles::{Attach, IdleStrategy, Profile};
 use replication::MAX_LINKS;
 use tracing::{info, warn};
-use worker::{DpdkNic, nic::tunnel::Tunnel};
+use worker::{DpdkNic, nic::tunnels::Tunnels};
 
 use crate::{machine::nic::is_cloud_nic, machine::system::System};
 
@@ -130,7 +130,7 @@ pub fn open(eal: &Eal, config: &NodeConfig) -> anyhow::Result<Ports> {
 pub fn tunnel_shares(
     eal: &Eal,
     config: &NodeConfig,
-    tunnels: Vec<Tunnel<Mbuf>>,
+    tunnels: Vec<Tunnels<Mbuf>>,
 ) -> anyhow::Result<Vec<DpdkNic>> {
     let spec = port_specs(config).nth(1).context("the node has no link")?;
     let sized = |per_worker: u32, data_room| MempoolConfig {
@@ -140,7 +140,13 @@ pub fn tunnel_shares(
     };
     let pool =
         Mempool::new(eal, "link", &sized(TUNNEL_FRAMES, spec.pool(&spec.port()?)?.data_room))?;
-    let bundles = Mempool::new(eal, "bundles", &sized(TUNNEL_BUNDLES, u16::MAX))?;
+    // A passed packet of full size needs a large buffer too.
+    let bundles = if config.cluster.ingress == IngressSettings::Routed {
+        3 * TUNNEL_BUNDLES
+    } else {
+        TUNNEL_BUNDLES
+    };
+    let bundles = Mempool::new(eal, "bundles", &sized(bundles, u16::MAX))?;
     Ok(tunnels
         .into_iter()
         .map(|tunnel| DpdkNic::for_tunnel(tunnel, spec.mtu, pool, Some(bundles)))
@@ -174,7 +180,7 @@ fn port_specs(config: &NodeConfig) -> impl Iterator<Item = PortSpec<'_>> {
     let (node, profiles) = (&config.node, &config.profiles);
     let workers = u16::try_from(node.cores.len()).unwrap_or(u16::MAX);
     let flood_frames = match config.cluster.ingress {
-        IngressSettings::Switch => 0,
+        IngressSettings::Switch | IngressSettings::Routed => 0,
         IngressSettings::Flood { keep_frames, .. } => keep_frames,
     };
     // The profile already accounts for the frames of one gate.

@@ -70,6 +70,7 @@ pub fn open(
             let thread = RegisterThread::Raft(voter.start(channels)?, addresses);
             Ok((registers.into_iter().map(AnyRegister::Quorum).collect(), Some(thread)))
         }
+        Register::Learner(_) => Ok((vec![AnyRegister::Quorum(QuorumRegister::learner())], None)),
         Register::Etcd(etcd) => {
             let (registers, threads) =
                 open_etcd(etcd, groups, init).context("cannot open the etcd register")?;

@@ -1,5 +1,6 @@
 //! The agent: a process that attracts the VIPs' traffic only while its node renews a lease.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
 use std::net::IpAddr;
@@ -16,7 +17,9 @@ use socket2::Socket;
 
 use crate::connectivity::{ConnectivityTest, Neighbor};
 use crate::neighbors::{self, Message, Neighbors};
-use crate::{Interface, Lease, LeaseServer, Plan, Request, Status, Topology, forwarding, netlink};
+use crate::{
+    Interface, Lease, LeaseServer, Plan, Request, Routes, Status, Topology, forwarding, netlink,
+};
 
 /// The interval for rereading the topology and restoring deleted routes, and the longest one between announcements.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -58,7 +61,8 @@ struct Agent {
     request: Request,
     started: Instant,
     lease: LeaseServer,
-    /// Present while the routes are installed.
+    routes: Routes,
+    /// Present while this host responds for the VIPs.
     holding: Option<Holding>,
     test: Option<ConnectivityTest>,
     /// The host that has replied for each VIP, and whether it has also replied to the last unicast probe. Only that
@@ -96,6 +100,7 @@ impl Agent {
             saw_announcement: false,
             recent: VecDeque::new(),
             request: Request::default(),
+            routes: Routes::None,
             holding: None,
             test: None,
             responders: BTreeMap::new(),
@@ -125,10 +130,7 @@ impl Agent {
                     _ => return Ok(()),
                 };
             request.into_iter().for_each(|request| self.apply(now, request));
-            self.lease.poll(
-                (now - self.started).as_micros() as u64,
-                request.map(|request| request.lease),
-            );
+            self.lease.poll((now - self.started).as_micros() as u64, request);
             self.follow_lease(now)?;
             self.neighbors.receive().iter().for_each(|message| self.handle(now, message));
             self.send_due(now);
@@ -204,19 +206,26 @@ impl Agent {
             (true, None) => {
                 self.holding = Some(Holding { since: now, next_announcement: now });
                 self.next_probe = now + ACTIVE_PROBE_INTERVAL;
-                self.add_routes()
             }
-            (false, Some(_)) => self.release(),
-            _ => Ok(()),
+            (false, Some(_)) => self.holding = None,
+            _ => {}
+        }
+        match std::mem::replace(&mut self.routes, self.lease.routes()).cmp(&self.routes) {
+            Ordering::Less => self.add_routes(),
+            Ordering::Equal => Ok(()),
+            Ordering::Greater => self.delete_routes(),
         }
     }
 
     fn add_routes(&self) -> anyhow::Result<()> {
         let (plan, device) = (&self.plan, self.device);
-        for &address in plan.vips.iter().filter(|_| self.holding.is_some()).chain(&plan.internal) {
+        let vips = plan.vips.iter().map(|vip| (*vip, self.routes));
+        for (address, routes) in
+            vips.chain(plan.internal.iter().map(|own| (*own, Routes::Exported)))
+        {
             // A local client needs a source address that the peer's host can reach after a failover.
             let source = self.interface_of(address).and_then(|on| on.source_for(address));
-            for table in self.tables() {
+            for &table in &self.tables()[..routes as usize] {
                 netlink::add_route(table, device, address, source)
                     .with_context(|| format!("cannot route {address} to {}", plan.device))?;
             }
@@ -228,19 +237,19 @@ impl Agent {
         Ok(())
     }
 
-    /// The node's own table takes precedence over the host's routing rules. Routing daemons read the main table.
+    /// Returns the table that each level of [`Routes`] adds. The node's own takes precedence over the host's routing rules.
     fn tables(&self) -> [u32; 2] {
         [self.plan.table(), netlink::MAIN_TABLE]
     }
 
-    fn release(&mut self) -> anyhow::Result<()> {
-        self.holding = None;
-        let mut routes =
-            self.plan.vips.iter().flat_map(|vip| self.tables().map(|table| (table, *vip)));
-        routes.try_for_each(|(table, vip)| {
-            netlink::delete_route(table, self.device, vip)
-                .with_context(|| format!("cannot withdraw the route to {vip}"))
-        })
+    fn delete_routes(&self) -> anyhow::Result<()> {
+        for &table in self.tables()[self.routes as usize..].iter().rev() {
+            for &vip in &self.plan.vips {
+                netlink::delete_route(table, self.device, vip)
+                    .with_context(|| format!("cannot withdraw the route to {vip}"))?;
+            }
+        }
+        Ok(())
     }
 
     fn handle(&mut self, now: Instant, message: &Message) {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use contract::{Directive, Path, PeerIndex, Report, Role};
 use controlplane::{Node, Register};
 
-use crate::{Lease, Peers, Request, Status};
+use crate::{Lease, Peers, Request, Routes, Status};
 
 const RENEWALS_PER_LEASE: u64 = 5;
 /// How long a switchover waits for the successor's announcement, which never arrives from another subnet.
@@ -75,11 +75,16 @@ impl LeaseClient {
             _ => Lease::Release,
         };
         let (tests_connectivity, probes_vips) = (node.tests_connectivity(), node.probes_vips());
-        self.change(Request { lease, tests_connectivity, probes_vips, ..self.request });
+        let routes = directive.routed.map(|routed| match (routed.announces, routed.accepts) {
+            (true, _) => Routes::Exported,
+            (false, true) => Routes::Private,
+            (false, false) => Routes::None,
+        });
+        self.change(Request { lease, routes, tests_connectivity, probes_vips, ..self.request });
         self.status.holds_vips &= lease != Lease::Release;
         self.status.can_redirect &= lease == Lease::Release;
         directive.silent |= lease == Lease::Renew && !self.status.holds_vips;
-        directive.forward_to.take_if(|_| !self.status.can_redirect);
+        directive.forward_to.take_if(|_| routes.is_none() && !self.status.can_redirect);
         directive
     }
 
@@ -105,16 +110,23 @@ pub struct LeaseServer {
     lease_us: u64,
     expires_us: Option<u64>,
     successor_due_us: Option<u64>,
+    /// In routed mode, the requested routes and the time at which they expire.
+    routes: Option<(Routes, u64)>,
 }
 
 impl LeaseServer {
     #[must_use]
     pub fn new(lease_us: u64) -> LeaseServer {
-        LeaseServer { lease_us, expires_us: None, successor_due_us: None }
+        LeaseServer { lease_us, expires_us: None, successor_due_us: None, routes: None }
     }
 
-    /// Applies the request that has just arrived, if any, and the timers. The routes must then match [`Self::is_held`].
-    pub fn poll(&mut self, now_us: u64, request: Option<Lease>) {
+    /// Applies the request that has just arrived, if any, and the timers. The routes must then match [`Self::routes`].
+    pub fn poll(&mut self, now_us: u64, request: Option<Request>) {
+        if let Some(request) = request {
+            self.routes = request.routes.zip(Some(now_us + self.lease_us));
+        }
+        self.routes.take_if(|(_, expires_us)| now_us >= *expires_us);
+        let request = request.map(|request| request.lease);
         if request == Some(Lease::Renew) {
             self.expires_us = Some(now_us + self.lease_us);
         }
@@ -135,6 +147,12 @@ impl LeaseServer {
         self.expires_us.is_some()
     }
 
+    #[must_use]
+    pub fn routes(&self) -> Routes {
+        let by_lease = if self.is_held() { Routes::Exported } else { Routes::None };
+        self.routes.map_or(by_lease, |(routes, _)| routes)
+    }
+
     /// See [`Status::can_redirect`].
     #[must_use]
     pub fn can_redirect(&self) -> bool {
@@ -143,6 +161,7 @@ impl LeaseServer {
 
     #[must_use]
     pub fn next_deadline_us(&self) -> Option<u64> {
-        self.expires_us.into_iter().chain(self.successor_due_us).min()
+        let routes_us = self.routes.map(|(_, expires_us)| expires_us);
+        [self.expires_us, self.successor_due_us, routes_us].into_iter().flatten().min()
     }
 }

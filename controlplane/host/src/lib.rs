@@ -33,7 +33,7 @@ pub use lease::{LeaseClient, LeaseServer};
 pub use netlink::policies::{PolicyEvents, ensure_plain_routing};
 pub use netlink::{Blackhole, GSO_MAX_SIZE};
 pub use probe::{PathProber, Targets};
-pub use protocol::{Lease, Peers, Plan, Request, Status};
+pub use protocol::{Lease, Peers, Plan, Request, Routes, Status};
 pub use topology::{Interface, Topology};
 
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;

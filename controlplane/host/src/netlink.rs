@@ -34,9 +34,9 @@ const CREATE: u16 = NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
 const METRIC: u32 = 1;
 /// The last priority before the main table.
 const RULE_PRIORITY: u32 = 32_765;
-/// The kernel's default exceeds the node's buffers. It segments longer frames in software, so this must admit 45 full
-/// Ethernet segments.
-pub const GSO_MAX_SIZE: u32 = 65_400;
+/// The kernel's default exceeds the node's buffers, which must also hold the headers of a passed packet. It segments
+/// longer frames in software, so this must admit 45 full Ethernet segments.
+pub const GSO_MAX_SIZE: u32 = 65_300;
 
 /// Opens a socket in the calling thread's network namespace.
 fn open(protocol: Option<Protocol>) -> io::Result<OwnedFd> {

@@ -37,6 +37,17 @@ pub enum Lease {
     Lapse,
 }
 
+/// The routes from the VIPs to the node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Routes {
+    #[default]
+    None,
+    /// Only the node's own table has them, so packets that still arrive are delivered.
+    Private,
+    /// The main table has them too, where routing daemons find them.
+    Exported,
+}
+
 /// The addresses of the peers' hosts, in file order.
 pub type Peers = [Option<IpAddr>; MAX_PEERS];
 
@@ -46,19 +57,22 @@ pub struct Request {
     /// Changes whenever another field does.
     pub serial: u8,
     pub lease: Lease,
+    /// In routed mode, the routes do not follow from `lease`, which then only selects the host that responds to ARP.
+    pub routes: Option<Routes>,
     pub tests_connectivity: bool,
     pub probes_vips: bool,
     pub peers: Peers,
 }
 
 impl Request {
-    pub(crate) const LEN: usize = 4 + 16 * MAX_PEERS;
+    pub(crate) const LEN: usize = 5 + 16 * MAX_PEERS;
 
     #[must_use]
     pub fn to_bytes(self) -> [u8; Request::LEN] {
         let header = [
             self.serial,
             self.lease as u8,
+            self.routes.map_or(u8::MAX, |routes| routes as u8),
             self.tests_connectivity.into(),
             self.probes_vips.into(),
         ];
@@ -74,7 +88,7 @@ impl Request {
     }
 
     pub(crate) fn from_bytes(
-        [serial, lease, tests, probes, peers @ ..]: [u8; Request::LEN],
+        [serial, lease, routes, tests, probes, peers @ ..]: [u8; Request::LEN],
     ) -> Request {
         let peers = std::array::from_fn(|index| {
             let peer = IpAddr::from(peers.as_chunks::<16>().0[index]).to_canonical();
@@ -84,7 +98,16 @@ impl Request {
             .into_iter()
             .find(|it| *it as u8 == lease)
             .unwrap_or_default();
-        Request { serial, lease, tests_connectivity: tests != 0, probes_vips: probes != 0, peers }
+        let routes =
+            [Routes::None, Routes::Private, Routes::Exported].get(usize::from(routes)).copied();
+        Request {
+            serial,
+            lease,
+            routes,
+            tests_connectivity: tests != 0,
+            probes_vips: probes != 0,
+            peers,
+        }
     }
 }
 

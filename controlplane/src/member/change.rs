@@ -18,7 +18,7 @@ use super::{Activity, Member, Partner, Partners, Phase, Serving};
 /// A proposed change whose outcome is not yet known.
 #[derive(Debug)]
 pub(super) struct PendingChange {
-    next: View,
+    pub next: View,
     pub intent: Intent,
     pub since_us: u64,
     /// Whether the delay has been logged.
@@ -108,6 +108,9 @@ impl<R: Register> Member<R> {
         self.pending_change =
             Some(PendingChange { next, intent, since_us: now_us, reported: false, fence_cleared });
         self.poll_change(now_us);
+        if self.register.is_learner() {
+            self.peers.expedite_heartbeat(now_us);
+        }
     }
 
     /// Checks whether the pending change has been decided, and acts on the outcome.

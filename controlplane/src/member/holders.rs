@@ -51,6 +51,13 @@ impl<R: Register> Member<R> {
             self.holders.view_epoch = epoch;
             self.holders.view_since_us = now_us;
             self.dirty = true;
+            if self
+                .peers
+                .reachable(now_us)
+                .any(|(_, beat)| beat.fields.is_some_and(|fields| fields.proposal.is_some()))
+            {
+                self.peers.expedite_heartbeat(now_us);
+            }
         }
     }
 

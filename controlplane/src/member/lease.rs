@@ -72,6 +72,7 @@ impl<R: Register> Member<R> {
             .as_ref()
             .is_none_or(|change| matches!(change.intent, Intent::Renew));
         if self.register.kind() != RegisterKind::Binding
+            || self.register.is_learner()
             || !is_settled
             || view.in_sync[..] != [self.me]
         {

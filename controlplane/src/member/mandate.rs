@@ -13,7 +13,7 @@ use crate::register::{Register, RegisterKind};
 use crate::rollout::Offer;
 use crate::status::SwitchoverBy;
 
-use super::{Activity, Member, Phase, Serving};
+use super::{Activity, Member, Phase, Routing, Serving};
 
 /// How long a peer with a different configuration is expected to be restarting with this node's.
 const RESTART_US: u64 = 10_000_000;
@@ -130,8 +130,9 @@ impl<R: Register> Member<R> {
                 ready.filter(|(_, by)| *by == SwitchoverBy::Snapshot || !successor.restarts)
             },
         );
-        let any =
-            || self.mandate.drained.then(|| self.successor(now_us, serving, None).ok()).flatten();
+        let may_leave =
+            self.mandate.drained && self.routing.as_ref().is_none_or(Routing::may_leave);
+        let any = || may_leave.then(|| self.successor(now_us, serving, None).ok()).flatten();
         named
             .or_else(any)
             .map(|(partner, by)| self.start_switchover(now_us, serving, partner, by))

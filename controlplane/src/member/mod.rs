@@ -24,8 +24,8 @@
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
 //! `isolation.rs` loss of the only network, `fitness.rs` the role changes for nodes that cannot serve, `partners.rs`
 //! the nodes that share a log, and `holders.rs` and `lease.rs` the incarnations that may still hold connections.
-//! `new_register.rs` moves a pair to Raft, and `mandate.rs` follows the
-//! node's rollout.
+//! `new_register.rs` moves a pair to Raft, `mandate.rs` follows the node's rollout, and `routing.rs` decides who
+//! announces and forwards in routed mode.
 
 mod admission;
 mod backup;
@@ -45,6 +45,7 @@ mod protection;
 mod quarantine;
 #[cfg(test)]
 mod quorum_tests;
+mod routing;
 mod startup;
 mod status;
 mod switchover;
@@ -53,6 +54,7 @@ pub mod tests;
 
 use std::mem::discriminant;
 
+use arrayvec::ArrayVec;
 use contract::{
     Directive, Epoch, GateMode, MAX_PEERS, Majority, Path, PeerIndex, PeerLog, Report, Role, Votes,
 };
@@ -60,7 +62,7 @@ use contract::{
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::{Event, EventQueue, SpareReason};
 use crate::fields::Fields;
-use crate::fitness::Assessor;
+use crate::fitness::{Assessor, Impairment};
 use crate::identity::{Identity, NodeId};
 use crate::message::{Body, Heartbeat, MessageError};
 use crate::node_state::NodeState;
@@ -81,6 +83,7 @@ pub(crate) use mandate::{Mandate, Standing, Successor};
 use partners::{Partner, Partners};
 use placement::Placement;
 use quarantine::Quarantine;
+use routing::{Routing, Situation};
 use switchover::{ActiveSwitchover, Switchovers};
 
 /// Interval at which the register is polled while a change is pending, in µs.
@@ -108,6 +111,7 @@ pub(crate) struct Member<R> {
     quarantine: Option<Quarantine>,
     holders: Holders,
     lease: Lease,
+    pub routing: Option<Routing>,
     fitness: Assessor,
     damping: Damping,
     joins: Joins,
@@ -207,6 +211,7 @@ impl<R: Register> Member<R> {
             me: identity.id(),
             placement: Placement::new(&identity, &config),
             peers: Peers::new(identity, &config, now_us),
+            routing: Routing::new(&config),
             config,
             register,
             phase: Phase::Starting { unpaired_since_us: None },
@@ -268,6 +273,8 @@ impl<R: Register> Member<R> {
         self.note_restored(now_us, report);
         self.note_lan(now_us, report);
         self.note_view(now_us);
+        let beats = self.peers.reachable(now_us).map(|(_, beat)| beat);
+        self.register.consult(&ArrayVec::<_, MAX_PEERS>::from_iter(beats));
         self.poll_quarantine(now_us);
         self.poll_change(now_us);
         self.reconcile(now_us);
@@ -307,9 +314,20 @@ impl<R: Register> Member<R> {
     ) {
         self.peers.note_paths(now_us, &mut self.events);
         self.peers.choose_links(now_us, report);
-        self.send(now_us, emit);
         self.last_poll.directive = self.build_directive(now_us);
-        let others_us = self.register_deadline_us().min(self.carrier_deadline_us());
+        let mut others_us = self.register_deadline_us().min(self.carrier_deadline_us());
+        if let Some(routing) = &mut self.routing {
+            let situation = Situation {
+                view: self.register.view(),
+                proposed: self.pending_change.as_ref().map(|change| &change.next),
+                is_drained: self.mandate.drained,
+                is_fit: self.fitness.own.faults.impairment() == Impairment::None,
+                kernel_forwards: report.forwards,
+            };
+            routing.update(now_us, &situation, &mut self.peers, &mut self.last_poll.directive);
+            others_us = others_us.min(routing.next_deadline_us(now_us));
+        }
+        self.send(now_us, emit);
         self.last_poll.wake_us = self.peers.deadline_us(now_us).min(others_us);
     }
 
@@ -430,6 +448,7 @@ impl<R: Register> Member<R> {
             settings: self.settings,
             converts_to,
             primary: self.serving_peer(now_us),
+            routed: None,
         }
     }
 
@@ -512,6 +531,7 @@ impl<R: Register> Member<R> {
         let (peer, identity) = (&self.peers[to], self.peers.identity());
         let (log, admitting, switching_over) = self.log_for(to);
         let [config, content] = identity.manifests_for(peer.log_version());
+        let is_learner = self.register.is_learner();
         Heartbeat {
             priority: self.config.priority,
             state: self.state(),
@@ -545,7 +565,19 @@ impl<R: Register> Member<R> {
                 .conversion_target(to)
                 .or(self.mandate.offered.filter(|_| self.peers.reads_offers(to))),
             client_trust: self.peers.client_trust.filter(|_| peer.reads_extensions()),
-            fields: Some(Fields { fitness: self.fitness.own, ..self.mandate.fields }),
+            fields: Some(Fields {
+                fitness: self.fitness.own,
+                routing: self.routing.as_ref().map(|routing| routing.state_for(to)),
+                relays: identity.peers.len() > 1
+                    && !is_learner
+                    && self.register.health().has_majority,
+                proposal: self
+                    .pending_change
+                    .as_ref()
+                    .filter(|_| is_learner)
+                    .map(|change| (&change.next).into()),
+                ..self.mandate.fields
+            }),
         }
     }
 

@@ -34,6 +34,7 @@ impl<R: Register> Member<R> {
             // The peer's view may be left over from an earlier cluster.
             (Pair, Some(New | Binding)) => beat.state.holds_service(),
             (Pair, _) => true,
+            (_, kind) if self.register.is_learner() => kind == Some(Binding),
             // A peer with a different configuration may use a different register, unless it is in our view and merely
             // reloaded.
             _ => {

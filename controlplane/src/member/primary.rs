@@ -116,7 +116,7 @@ impl<R: Register> Member<R> {
             NodeState::Primary => is_recent && older,
             _ => false,
         };
-        let wants_to_leave = beat.frozen || beat.drained;
+        let wants_to_leave = beat.frozen || beat.drained && !peer.routing().attracts;
         let stays = beat.state == NodeState::Backup && !wants_to_leave;
         if !stays && !unaware {
             return Some(Removal::Left);

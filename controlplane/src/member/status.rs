@@ -46,6 +46,11 @@ impl<R: Register> Member<R> {
             failed_tests: self.fitness.own.faults.names(),
             holder_timeout_in_us: self.holders.left_us(now_us),
             lacks_register: self.fitness.own.lacks_register(),
+            learner: self.register.is_learner(),
+            announcers: self
+                .routing
+                .as_ref()
+                .map(|routing| routing.announcers(now_us, &self.peers)),
             epoch: view.epoch.0,
             primary: view.primary.map(|node| node.to_string()),
             in_sync: in_sync.iter().map(ToString::to_string).collect(),

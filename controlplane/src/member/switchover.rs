@@ -206,7 +206,8 @@ impl<R: Register> Member<R> {
         let is_returning = backup.is_none()
             && self.awaits_restart_of(now_us, index)
             && !(link_up && lan && self.conversion_target(index).is_some());
-        if is_leaving || is_returning {
+        let is_withdrawing = self.peers[index].is_drained() && self.peers[index].routing().attracts;
+        if is_leaving || is_returning || is_withdrawing {
             return Err(RoleCommandError::PeerNotInSync { peer });
         }
         if self.quarantine.is_some() || !link_up || !lan {

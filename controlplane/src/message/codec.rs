@@ -6,7 +6,7 @@ use super::{Datagram, ManifestKind};
 use crate::identity::{MAX_NAME_BYTES, NodeId, NodeName};
 
 /// Appends fields to a datagram. Every field has a bounded size, so an encoded message always fits.
-pub(super) struct Writer(pub Datagram);
+pub(crate) struct Writer(pub Datagram);
 
 impl Writer {
     pub fn put(&mut self, bytes: &[u8]) {
@@ -34,7 +34,7 @@ impl Writer {
 }
 
 /// Reads fields from a datagram. Methods return `None` if the input is truncated or invalid.
-pub(super) struct Reader<'a>(pub &'a [u8]);
+pub(crate) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub fn take(&mut self, count: usize) -> Option<&'a [u8]> {

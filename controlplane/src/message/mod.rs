@@ -25,7 +25,7 @@
 //! the receiver; its earlier messages are not acted on. Log sessions are opened only between two incarnations that have
 //! verified each other in this way.
 
-mod codec;
+pub(crate) mod codec;
 mod heartbeat;
 #[cfg(test)]
 mod tests;

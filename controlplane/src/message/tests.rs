@@ -90,10 +90,16 @@ prop_compose! {
         file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
         restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
         (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
+        (routing, relays) in any::<(Option<[bool; 5]>, bool)>(),
+        proposal in prop::option::of(any_heartbeat().prop_map(|beat| (&beat.view).into())),
     ) -> Fields {
         let outcomes = masks.map(|(failed, passed)| contract::Outcomes { failed, passed });
         let fitness = crate::fitness::Fitness { faults: crate::fitness::Faults(faults), outcomes };
-        Fields { version: Version { generation, is_edit }, file, reload_failed, restart, log_revision, fitness }
+        let routing = routing.map(|[grants, forwards, announces, attracts, awaits_lease]| {
+            crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease }
+        });
+        let version = Version { generation, is_edit };
+        Fields { version, file, reload_failed, restart, log_revision, fitness, routing, relays, proposal }
     }
 }
 

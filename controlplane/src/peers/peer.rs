@@ -4,7 +4,7 @@ use arrayvec::ArrayVec;
 use contract::{Incarnation, Link, MAX_LINKS, Path};
 
 use crate::config::MemberConfig;
-use crate::fields::RestartStage;
+use crate::fields::{RestartStage, RoutingState};
 use crate::fitness::{Faults, Test};
 use crate::identity::{NodeId, NodeName};
 use crate::message::{Body, Heartbeat, Message, MessageError};
@@ -241,6 +241,11 @@ impl Peer {
     /// Returns the last heartbeat of the current incarnation.
     pub fn heartbeat(&self) -> Option<&Heartbeat> {
         self.current.as_ref()?.heartbeat.as_ref()
+    }
+
+    /// Returns the default if the peer does not use routed mode.
+    pub fn routing(&self) -> RoutingState {
+        self.heartbeat().and_then(|beat| beat.fields?.routing).unwrap_or_default()
     }
 
     pub fn lacks_register(&self) -> bool {

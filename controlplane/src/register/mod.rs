@@ -14,6 +14,7 @@ mod view;
 
 use contract::Epoch;
 
+use crate::message::Heartbeat;
 pub use fenced::{FenceChannels, FencePriority, FenceRequest, FencedRegister};
 pub use pair::PairRegister;
 pub use quorum::{Change, QuorumChannels, QuorumRegister};
@@ -155,6 +156,14 @@ pub trait Register {
     fn health(&self) -> Health {
         Health::of_external(true)
     }
+
+    /// Returns whether this node is a [learner](QuorumRegister::learner).
+    fn is_learner(&self) -> bool {
+        false
+    }
+
+    /// Processes the reachable peers' heartbeats, which connect the learners to the voters.
+    fn consult(&mut self, _: &[&Heartbeat]) {}
 }
 
 /// The register selected by the node's configuration.
@@ -235,6 +244,14 @@ impl Register for AnyRegister {
 
     fn health(&self) -> Health {
         self.inner().health()
+    }
+
+    fn is_learner(&self) -> bool {
+        self.inner().is_learner()
+    }
+
+    fn consult(&mut self, beats: &[&Heartbeat]) {
+        self.inner_mut().consult(beats);
     }
 
     fn inherit(&mut self, view: &View) {

@@ -10,6 +10,7 @@ use contract::Epoch;
 use tokio::sync::{mpsc, watch};
 
 use super::{Health, Observation, Proposal, Register, RegisterKind, View};
+use crate::message::Heartbeat;
 
 /// Capacity of the channel for proposed changes. A member proposes only one change at a time.
 const CHANGE_CAPACITY: usize = 4;
@@ -33,6 +34,8 @@ pub struct QuorumRegister {
     is_declared_new: bool,
     /// Whether `view` is that of a pair, which any decided view replaces.
     is_inherited: bool,
+    /// On a learner, the health that follows from its peers' heartbeats.
+    learner: Option<Health>,
 }
 
 /// The channels through which the register thread serves a [`QuorumRegister`].
@@ -71,8 +74,20 @@ impl QuorumRegister {
             kind: RegisterKind::Binding,
             is_declared_new: false,
             is_inherited: false,
+            learner: None,
         };
         (register, QuorumChannels { views, changes: changes_rx, health })
+    }
+
+    /// Creates the register of a *learner*: a node that is not a Raft voter, and so can be added or removed without
+    /// changing the voters. Its heartbeats carry its proposals to the voting nodes, and theirs carry the decided views.
+    /// That is enough, because there is at most one witness, so every majority includes a node.
+    #[must_use]
+    pub fn learner() -> QuorumRegister {
+        QuorumRegister {
+            learner: Some(Health::default()),
+            ..QuorumRegister::new(View::default()).0
+        }
     }
 
     /// Marks the register as [new](RegisterKind::New) until its first view is decided.
@@ -156,7 +171,30 @@ impl Register for QuorumRegister {
         self.is_declared_new
     }
 
+    fn is_learner(&self) -> bool {
+        self.learner.is_some()
+    }
+
+    fn consult(&mut self, beats: &[&Heartbeat]) {
+        if let Some(health) = &mut self.learner {
+            let voters =
+                || beats.iter().filter(|beat| beat.fields.is_some_and(|fields| fields.relays));
+            health.has_majority = voters().next().is_some();
+            health.is_redundant = voters().filter(|beat| !beat.lacks_voters).count() > 1;
+            return;
+        }
+        for next in beats.iter().filter_map(|beat| beat.fields?.proposal).map(View::from) {
+            // Any decision for an epoch settles all of its proposals.
+            if self.sent.as_ref().is_none_or(|sent| sent.epoch < next.epoch) {
+                let _outcome = self.compare_and_set(next.epoch.previous(), &next);
+            }
+        }
+    }
+
     fn health(&self) -> Health {
+        if let Some(health) = self.learner {
+            return health;
+        }
         // The thread closes its channels if it fails.
         let bits = if self.changes.is_closed() { 0 } else { self.health.load(Ordering::Relaxed) };
         let [has_majority, is_redundant, has_failed_disk] = [1, 2, 4].map(|bit| bits & bit != 0);

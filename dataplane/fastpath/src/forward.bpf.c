@@ -38,6 +38,14 @@
 #define LIVE 1
 #define USER 2
 
+// The marks of a mirrored record. UNREAD and CLOSING are shifted by the side.
+#define UNREAD 0x01ULL
+#define CLOSING 0x14ULL
+#define MIRRORED 0x40ULL
+// No PROXY header is longer than this.
+#define HEADER_SPACE 256
+#define QUADRANTS 0xc0000000c0000000ULL
+
 #define READ_ONCE(field) (*(volatile typeof(field) *)&(field))
 
 // A flow as it appears in a packet. IPv4 addresses are mapped to IPv6.
@@ -67,6 +75,8 @@ struct record {
     __u64 packets, bytes;
     // The flows of the packets from the client and from the backend.
     union flow flows[2];
+    // The upper half is the sequence number of the client's first byte.
+    __u64 marks;
 };
 
 struct packet {
@@ -219,8 +229,9 @@ static __always_inline void reverse(const union flow *flow, union flow *reversed
 
 // Routes a packet with the given flow as if the node had sent it. The lookup fails for a local destination, for an
 // unresolved neighbor, and for a packet that exceeds the MTU, so the normal path sends any ARP request or ICMP error.
+// A mirrored connection must resolve its neighbors here, because its normal path may lead through another host.
 static __always_inline bool route(struct __sk_buff *skb, const struct packet *packet, const union flow *flow,
-                                  struct bpf_fib_lookup *next)
+                                  struct bpf_fib_lookup *next, bool resolves)
 {
     next->l4_protocol = IPPROTO_TCP;
     next->sport = flow->source_port;
@@ -238,7 +249,12 @@ static __always_inline bool route(struct __sk_buff *skb, const struct packet *pa
         __builtin_memcpy(next->ipv6_src, flow->source, sizeof(flow->source));
         __builtin_memcpy(next->ipv6_dst, flow->destination, sizeof(flow->source));
     }
-    if (packet->wire_len > device_mtu || bpf_fib_lookup(skb, next, sizeof(*next), 0) != BPF_FIB_LKUP_RET_SUCCESS)
+    if (packet->wire_len > device_mtu)
+        return false;
+
+    long result = bpf_fib_lookup(skb, next, sizeof(*next), 0);
+
+    if (result != BPF_FIB_LKUP_RET_SUCCESS && !(resolves && result == BPF_FIB_LKUP_RET_NO_NEIGH))
         return false;
 
     const __u32 *mtu = bpf_map_lookup_elem(&uplinks, &next->ifindex);
@@ -322,6 +338,23 @@ static __always_inline bool advance(struct record *record, const int side, const
            __sync_val_compare_and_swap(&record->progress[side].word, sender.word, advanced.word) == sender.word;
 }
 
+// Replaces `advance` in routed mode, where a node sees only some packets and cannot validate their numbers. It leaves
+// the latest ones for the tracker, which must itself see a close, a forged PROXY header, and one packet in each GiB.
+static __always_inline bool sample(struct record *record, const int side, const struct packet *packet)
+{
+    __u32 seq = bpf_ntohl(packet->tcp.seq), first_byte = READ_ONCE(record->marks) >> 32;
+    union progress latest = {.acked = bpf_ntohl(packet->tcp.ack_seq), .sent = seq + packet->payload_len};
+
+    if (packet->tcp.fin)
+        __sync_fetch_and_or(&record->marks, CLOSING << side);
+    if (packet->tcp.fin || READ_ONCE(record->marks) & CLOSING << side ||
+        (!side && packet->payload_len && first_byte - 1 - seq < HEADER_SPACE))
+        return false;
+    __u64 previous = __sync_lock_test_and_set(&record->progress[side].word, latest.word);
+    __sync_fetch_and_or(&record->marks, UNREAD << side);
+    return !((previous ^ latest.word) & QUADRANTS);
+}
+
 // Decides whether to forward a packet from one side of a record, and finds its new flow and its route.
 static __always_inline bool accept(struct __sk_buff *skb, const struct packet *packet, struct record *record,
                                    const int side, union flow *flow, struct bpf_fib_lookup *next)
@@ -332,7 +365,10 @@ static __always_inline bool accept(struct __sk_buff *skb, const struct packet *p
     for (int i = 0; i < FLOW_WORDS; i++)
         difference |= record->flows[side].words[i] ^ packet->flow.words[i];
     reverse(&record->flows[!side], flow);
-    if (difference || !route(skb, packet, flow, next) || !advance(record, side, packet))
+    bool is_mirrored = record->marks & MIRRORED;
+    if (difference || (packet->tcp.fin && !is_mirrored) || !route(skb, packet, flow, next, is_mirrored))
+        return false;
+    if (is_mirrored ? !sample(record, side, packet) : !advance(record, side, packet))
         return false;
     __sync_fetch_and_add(&record->packets, 1);
     __sync_fetch_and_add(&record->bytes, skb->len);
@@ -347,7 +383,7 @@ static __always_inline int forward(struct __sk_buff *skb, struct packet *packet,
     union flow flow = {};
     bool is_accepted = false;
 
-    if (!record || !packet->tcp.ack || packet->tcp.fin || packet->tcp.rst || packet->hop_limit <= FORWARDING_HOPS)
+    if (!record || !packet->tcp.ack || packet->tcp.rst || packet->hop_limit <= FORWARDING_HOPS)
         return NORMAL_PATH;
     if (__sync_fetch_and_add(&record->state, USER) & LIVE)
         is_accepted = position % 2 ? accept(skb, packet, record, 1, &flow, &next)
@@ -411,7 +447,7 @@ int from_node(struct __sk_buff *skb)
 
     if (admission && packet.tcp.rst == (*admission == hash))
         *admission = packet.tcp.rst ? 0 : hash;
-    if (packet.tcp.syn || packet.tcp.rst || packet.hop_limit <= 1 || !route(skb, &packet, &packet.flow, &next))
+    if (packet.tcp.syn || packet.tcp.rst || packet.hop_limit <= 1 || !route(skb, &packet, &packet.flow, &next, false))
         return NORMAL_PATH;
     return write_ip(skb, &packet, &packet.flow, 1) ? TC_ACT_SHOT : send(&next);
 }

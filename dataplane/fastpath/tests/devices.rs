@@ -186,12 +186,16 @@ fn program_agrees_with_the_model() {
             let inserts = !random.one_in(5);
             for record in records {
                 assert!(!record.is_live() || record.remove());
-                if inserts {
+                if inserts && id < RECORDS / 2 {
                     record.insert(flows.each_ref(), progress);
+                } else if inserts {
+                    record.mirror(flows.each_ref(), progress, second + 100);
                 }
             }
         } else if random.one_in(20) {
             records.iter().for_each(|record| record.publish(record.progress()));
+        } else if random.one_in(3) {
+            assert_eq!(records[0].take_samples(), records[1].take_samples(), "round {round}");
         }
         let (side, progress) = (random.index(2), records[1].progress());
         let segment = Segment {

@@ -169,6 +169,8 @@ pub enum Ingress {
     /// The switch floods client frames, because the virtual MAC address is multicast or never used as a source. Both
     /// nodes receive the frames, and the backup stores them in its flood buffer.
     Flood(FloodLimits),
+    /// A router sends each packet to any node. This requires a single group, and a link that fragments.
+    Routed,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +185,7 @@ impl Ingress {
     #[must_use]
     pub fn flood_limits(self) -> Option<FloodLimits> {
         match self {
-            Ingress::Switch => None,
+            Ingress::Switch | Ingress::Routed => None,
             Ingress::Flood(limits) => Some(limits),
         }
     }

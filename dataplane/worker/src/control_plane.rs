@@ -30,6 +30,11 @@ pub trait ControlPlane {
         None
     }
 
+    /// Returns the end of the lease under which a node in routed mode forwards, or 0 if it has none.
+    fn forwards_until_us(&self) -> u64 {
+        0
+    }
+
     /// Returns the latest time at which `poll` must be called next.
     fn next_deadline_us(&self) -> Option<u64>;
 }

@@ -38,7 +38,13 @@ impl Address {
     #[must_use]
     pub fn of(host: usize, version: Version) -> Address {
         let last = 10 + host as u8;
-        Address { mac: Mac([2, 0, 0, 0, 9, last]), ip: version.address(LAN, last) }
+        Address { mac: Address::mac_of(last), ip: version.address(LAN, last) }
+    }
+
+    /// Returns the MAC address of the host whose IP address ends in `last`.
+    #[must_use]
+    pub fn mac_of(last: u8) -> Mac {
+        Mac([2, 0, 0, 0, 9, last])
     }
 
     /// Returns the addresses of the backend with this index.

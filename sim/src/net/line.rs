@@ -46,6 +46,8 @@ pub struct Conditions {
     pub router: Router,
     /// Whether the line drops all frames.
     pub cut: bool,
+    /// Whether a cut affects only the nodes' own messages, like a firewall rule.
+    pub cuts_only_udp: bool,
 }
 
 /// Correlated loss (Gilbert-Elliott model). All frames are lost during a burst.
@@ -74,6 +76,7 @@ impl Conditions {
         mtu: 9216,
         router: Router::Silent,
         cut: false,
+        cuts_only_udp: false,
     };
 }
 
@@ -115,7 +118,7 @@ impl Line {
 
     #[must_use]
     pub fn is_cut(&self) -> bool {
-        self.conditions.cut
+        self.conditions.cut && !self.conditions.cuts_only_udp
     }
 
     /// Restores the normal conditions.
@@ -137,7 +140,8 @@ impl Line {
             return delivery;
         };
         let conditions = self.conditions;
-        let lost = if conditions.cut {
+        let is_udp = || matches!(wire::Packet::parse(&frame.bytes), Ok(Some(packet)) if packet.protocol == wire::UDP);
+        let lost = if self.is_cut() || conditions.cut && is_udp() {
             Some("cut")
         } else if frame.bytes.len() > usize::from(conditions.mtu) + LINK_HEADER {
             Some(TOO_LONG)

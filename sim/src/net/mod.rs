@@ -1,10 +1,12 @@
 //! The simulated network: a learning switch with a line to each station, and replication links between the nodes.
 
+mod ecmp;
 mod line;
 mod router;
 
 use std::collections::{BTreeMap, HashMap};
 
+pub use ecmp::Ecmp;
 pub use line::{Burst, Conditions, Delivery, Line};
 pub use router::Router;
 
@@ -150,6 +152,7 @@ pub struct Network {
     blocked: Vec<(usize, usize, u64)>,
     /// The station at which the switch last saw each MAC address.
     mac_table: HashMap<[u8; 6], Station>,
+    pub ecmp: Option<Ecmp>,
 }
 
 impl Network {
@@ -169,6 +172,7 @@ impl Network {
             nodes,
             blocked: Vec::new(),
             mac_table: HashMap::new(),
+            ecmp: None,
         }
     }
 
@@ -259,10 +263,9 @@ impl Network {
         let mac = |at: usize| -> Option<[u8; 6]> { frame.bytes.get(at..at + 6)?.try_into().ok() };
         let (Some(destination), Some(source)) = (mac(0), mac(6)) else { return };
         self.mac_table.insert(source, from);
-        let to: Vec<Station> = match self.mac_table.get(&destination) {
-            Some(station) => vec![*station],
-            None => self.flooded(),
-        };
+        let routed = self.ecmp.as_ref().and_then(|ecmp| ecmp.route(now_ns, &frame));
+        let learned = || self.mac_table.get(&destination).map(|station| vec![*station]);
+        let to = routed.or_else(learned).unwrap_or_else(|| self.flooded());
         for station in to.into_iter().filter(|station| *station != from) {
             self.pass(now_ns, (station, Direction::In), frame.clone(), coverage);
         }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use host::{LeaseServer, Request, Status};
+use host::{LeaseServer, Request, Routes, Status};
 use replication::{Directive, Role};
 
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Agent {
                 .pop_front_if(|(due_us, _)| *due_us == at_us)
                 .map(|(_, request)| request);
             self.request = request.unwrap_or(self.request);
-            self.server.poll(at_us, request.map(|request| request.lease));
+            self.server.poll(at_us, request);
             self.has_routed |= self.server.is_held();
             let status = Status {
                 serial: self.request.serial,
@@ -99,10 +99,9 @@ impl Agent {
         Some(self.statuses.pop_front_if(|(at_us, _)| *at_us <= now_us)?.1)
     }
 
-    /// Returns whether the host routes the VIPs to the node.
-    pub fn has_routes(&mut self, now_us: u64, is_unplugged: bool) -> bool {
+    pub fn routes(&mut self, now_us: u64, is_unplugged: bool) -> Routes {
         self.advance(now_us, is_unplugged);
-        self.server.is_held()
+        self.server.routes()
     }
 
     /// Checks the directive that the workers get, given the one that the control plane has `decided` on.
@@ -113,7 +112,8 @@ impl Agent {
         self.has_routed &= self.server.is_held() || matches!(applied.role, Role::Primary(_));
         if serves(applied) && !self.has_routed {
             self.violation = Some("the node serves before its host has the routes");
-        } else if applied.forward_to.is_some() && self.server.is_held() {
+        } else if applied.forward_to.is_some() && applied.routed.is_none() && self.server.is_held()
+        {
             self.violation = Some("the host routes segments for the successor back to the node");
         }
     }

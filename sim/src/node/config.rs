@@ -81,7 +81,10 @@ pub(super) fn config(
     };
     WorkerConfig {
         incarnation,
-        ingress: machine.flood_buffer.map_or(Ingress::Switch, Ingress::Flood),
+        ingress: match machine.member.withdrawal_us {
+            Some(_) => Ingress::Routed,
+            None => machine.flood_buffer.map_or(Ingress::Switch, Ingress::Flood),
+        },
         lan: port(&machine.lan, LAN),
         links: LINKS.iter().take(machine.links()).map(|net| port(&[machine.link], *net)).collect(),
         control_port: 7400,

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use engine::seq::SeqNumber;
 use engine::shard::Shard;
+use engine::wire::ethernet::Mac;
 use worker::flow_cache::FlowCache;
 
+use crate::host::Address;
 use crate::plan::VMAC;
 use crate::wire::Header;
 
@@ -18,14 +20,16 @@ pub struct Kernel {
     pub max_lease_ns: u64,
     /// The destination and source MAC addresses with which the node has last sent to each host.
     neighbors: BTreeMap<IpAddr, [u8; 12]>,
+    /// The host's MAC address in routed mode, where it also forwards to hosts to which its node has never sent.
+    routed_from: Option<Mac>,
 }
 
 impl Kernel {
     #[must_use]
-    pub fn new(records: usize, max_lease_ns: u64, seed: u64) -> Kernel {
+    pub fn new(records: usize, max_lease_ns: u64, seed: u64, routed_from: Option<Mac>) -> Kernel {
         let mut random = random::Random(seed);
         let cache = FlowCache::private(records, std::array::from_fn(|_| random.bits()));
-        Kernel { cache: Arc::new(cache), max_lease_ns, neighbors: BTreeMap::new() }
+        Kernel { cache: Arc::new(cache), max_lease_ns, neighbors: BTreeMap::new(), routed_from }
     }
 
     pub fn learn(&mut self, sent: &[u8]) {
@@ -40,7 +44,12 @@ impl Kernel {
         let mut frame = frame.starts_with(&VMAC.0).then(|| frame.to_vec())?;
         // The simulation has no host that routes before and after the node.
         let destination = self.cache.translate(local_ns, &mut frame, 1)?;
-        frame[..12].copy_from_slice(self.neighbors.get(&destination.to_ip())?);
+        match self.routed_from {
+            Some(own) => frame[..12].copy_from_slice(
+                [Address::mac_of(destination.octets()[15]).0, own.0].as_flattened(),
+            ),
+            None => frame[..12].copy_from_slice(self.neighbors.get(&destination.to_ip())?),
+        }
         Some(frame)
     }
 

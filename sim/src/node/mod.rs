@@ -29,7 +29,7 @@ use worker::{Clock, Event, Group, Query, Shares, WakingSender, Worker, build};
 use crate::net;
 use crate::plan::misconfig::Misconfig;
 use crate::plan::{MAX_NODES, Machine};
-use crate::time::{DriftingClock, MS, US};
+use crate::time::{DriftingClock, MS, S, US};
 use agent::Agent;
 pub use config::member_config;
 use config::{config, identity};
@@ -177,8 +177,14 @@ impl Process {
         let (check_queue, check_commands) = unbounded();
         let mut config = config(machine, incarnation, misconfig, &acceptor, &check_queue);
         let records = machine.offloaded_per_shard * usize::from(config.groups[0].shard.shards);
-        let kernel =
-            (records > 0).then(|| Kernel::new(records, config.detection_timeout_us * US, id));
+        let kernel = (records > 0).then(|| {
+            Kernel::new(
+                records,
+                config.detection_timeout_us * US,
+                id,
+                machine.member.withdrawal_us.map(|_| mac(index, 1)),
+            )
+        });
         config.flow_cache = kernel.as_ref().map(|kernel| Arc::clone(&kernel.cache));
         let built =
             build(config, shares, plane).expect("the plan's node configuration should be valid");
@@ -249,14 +255,13 @@ impl Process {
         self.control.is_unplugged.get()
     }
 
-    /// Returns whether the VIPs' traffic reaches the node. In host mode, that depends on its lease.
+    /// Returns how the VIPs' traffic reaches the node. In host mode, that depends on its lease.
     #[must_use]
-    pub fn has_routes(&self, now_ns: u64) -> bool {
+    pub fn routes(&self, now_ns: u64) -> host::Routes {
         let now_us = clock_us(self.clock, now_ns);
-        self.control
-            .agent
-            .as_ref()
-            .is_none_or(|agent| agent.borrow_mut().has_routes(now_us, self.is_unplugged()))
+        self.control.agent.as_ref().map_or(host::Routes::Exported, |agent| {
+            agent.borrow_mut().routes(now_us, self.is_unplugged())
+        })
     }
 
     /// Sends an operator's backend command to all workers.
@@ -287,6 +292,14 @@ impl Process {
         self.kernel.as_ref()?.forward(self.clock.local_ns(now_ns), frame)
     }
 
+    /// Returns whether the kernel has a lease, and any connection to forward.
+    #[must_use]
+    pub fn forwards(&self, now_ns: u64) -> bool {
+        self.kernel.as_ref().is_some_and(|Kernel { cache, .. }| {
+            cache.has_lease(self.clock.local_ns(now_ns)) && cache.entries() > 0
+        })
+    }
+
     /// Checks host mode's lease and the fast path's table after an iteration.
     ///
     /// # Errors
@@ -297,6 +310,14 @@ impl Process {
         let Some(kernel) = self.kernel.as_ref().filter(|_| !self.trigger.is_dead()) else {
             return Ok(());
         };
+        if self.directive(0).routed.is_some() {
+            // The world checks the leases against the primary's packets.
+            let is_spare = self.role(0) == Role::Spare;
+            return kernel.check(
+                if is_spare { self.last_local_ns } else { self.last_local_ns + S },
+                self.shards(),
+            );
+        }
         let lease_end_ns =
             self.last_local_ns + if self.serves(0) { kernel.max_lease_ns } else { 0 };
         let is_primary = matches!(self.role(0), Role::Primary(_));

@@ -7,7 +7,7 @@ use crate::wire::{LINK_HEADER, Packet, TCP, be32, fix_tcp, sum};
 
 const PSH: u8 = 8;
 /// Maximum length of a coalesced frame in bytes.
-pub const MAX_GSO_FRAME: usize = 65_400;
+pub const MAX_GSO_FRAME: usize = 65_300;
 /// Size of the buffer for an outgoing GSO frame in bytes.
 pub const GSO_BUFFER: usize = 65_407;
 

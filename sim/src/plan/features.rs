@@ -40,6 +40,8 @@ pub const FEATURES: &[Feature] = &[
     ("a relay", |plan| !plan.backends.is_empty()),
     ("forwarding", Plan::forwards),
     ("the kernel's fast path", |plan| plan.machines.iter().any(|it| it.offloaded_per_shard > 0)),
+    ("routed mode", |plan| plan.routed.is_some()),
+    ("Raft learners", |plan| plan.routed.is_some_and(|routed| routed.has_learners)),
     ("direct forwarding", Plan::is_direct),
     ("replay", |plan| plan.replay_pool().is_some()),
     ("a standby", |plan| plan.machines[0].standby().is_some()),

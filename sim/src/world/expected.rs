@@ -33,12 +33,15 @@ const EFFECTS: &[(&str, &[&str])] = &[
     ),
     ("status checks", &["failed", "passed, and the cluster survived"]),
     ("backends", &["found down"]),
-    ("service", &["forwarded segment", "segment dispatched to its group"]),
+    (
+        "service",
+        &["forwarded segment", "segment dispatched to its group", "segment forwarded by a backup"],
+    ),
     (
         "session counters",
         &["bundles_sent", "bundles_lost", "tap_hit_bytes", "tap_miss_bytes", "tap_mismatches"],
     ),
-    ("worker counters", &["segments_gathered"]),
+    ("worker counters", &["segments_gathered", "passed_in", "samples_in"]),
     ("replay", &["replayed", "diverged", "ranges"]),
     (
         "TLS",

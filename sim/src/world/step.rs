@@ -43,6 +43,7 @@ impl World {
             self.check_group(group)?;
             self.record_decided_view(group);
         }
+        self.update_routes();
         self.deliver()?;
         for index in 0..self.nodes.len() {
             let due = |run: &Process| run.next_ns() <= self.now_ns;
@@ -115,7 +116,10 @@ impl World {
     }
 
     fn lacks_route(&self, index: usize, frame: &Frame) -> bool {
-        self.nodes[index].process.as_ref().is_some_and(|process| !process.has_routes(self.now_ns))
+        self.nodes[index]
+            .process
+            .as_ref()
+            .is_some_and(|process| process.routes(self.now_ns) == host::Routes::None)
             && Header::read(&frame.bytes).is_some_and(|header| is_vip(header.destination.0))
     }
 
@@ -151,12 +155,20 @@ impl World {
         let (now_ns, location) = (self.now_ns, Station::Lan(index));
         let Some(run) = &self.nodes[index].process else { return Ok(false) };
         let Some(sent) = run.forward_in_kernel(now_ns, &frame.bytes) else { return Ok(false) };
+        let is_primary = self.plan.routed.is_none() || matches!(run.role(0), Role::Primary(_));
         self.coverage.count("service", "segment forwarded by the kernel");
         self.trace.frame(now_ns, location, Direction::In, &frame.bytes, "  (fast path)");
         self.trace.frame(now_ns, location, Direction::Out, &sent, "  (fast path)");
         self.record_received(index, frame);
-        self.check_sent(index, now_ns, &sent)
-            .map_err(|error| format!("fast path of node {index}: {error}"))?;
+        let checked = match is_primary {
+            true => self.check_sent(index, now_ns, &sent),
+            false if self.is_lost(0) => Ok(()),
+            false => {
+                self.coverage.count("service", "segment forwarded by a backup");
+                self.check_writer(&sent).and_then(|()| self.checker.backup_forwarded(&sent))
+            }
+        };
+        checked.map_err(|error| format!("fast path of node {index}: {error}"))?;
         self.network.send(now_ns, location, Frame::new(sent), &mut self.coverage);
         Ok(true)
     }
@@ -303,6 +315,7 @@ impl World {
         let (group, mtu) = (self.plan.group_of(frame), self.plan.machines[index].mtu);
         self.check_ciphertext(group, frame)?;
         self.check_writer(frame)?;
+        self.check_leases(index, at_ns, frame)?;
         let Some(run) = self.nodes[index].process.as_ref().filter(|_| !self.is_lost(group)) else {
             return Ok(());
         };

@@ -18,6 +18,7 @@ mod offloads;
 mod process;
 mod propose;
 mod register;
+mod routed;
 
 use std::{
     io::{self, Write},
@@ -83,6 +84,7 @@ fn run_checks(config: Option<&NodeConfig>, system: &System, report: &mut Report)
         if let Some(host) = &config.node.host {
             host_mode::network(config, host, system, report);
             fast_path::check(config, host, report);
+            routed::check(config, host, system, report);
         } else {
             devices::ports(config, system, report);
             offloads::lan(config, system, report);

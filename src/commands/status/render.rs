@@ -47,6 +47,11 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
             line("", format!("ADDRESS CONFLICT with {mac}; remove the address from that host"));
         }
     }
+    match member.announcers.as_deref() {
+        None => {}
+        Some([]) => line("routes", "NOT ANNOUNCED by any node".into()),
+        Some(nodes) => line("routes", format!("announced by {}", nodes.join(", "))),
+    }
     for (index, text) in ports::lines(&status.ports).into_iter().enumerate() {
         line(if index == 0 { "ports" } else { "" }, text);
     }
@@ -65,6 +70,9 @@ pub fn render(status: &Status, previous: Option<&Status>) -> String {
     }
     if let Some(register) = &status.register {
         line("register", self::register(register));
+    } else if member.learner {
+        let state = if member.lacks_register { "; ROLE CHANGES BLOCKED" } else { "" };
+        line("register", format!("Raft learner{state}; the voting nodes show the details"));
     }
     let counts = &status.connections;
     let limit = text::count(counts.limit);

@@ -275,6 +275,10 @@ fn peers(status: &Status, metrics: &mut Metrics) {
             metrics.gauge("unfit", help, &labels, number(failed.iter().any(|name| name == test)));
         }
     }
+    if let Some(announcers) = &member.announcers {
+        let help = "In routed mode, whether this node has the routes that announce the VIPs.";
+        metrics.gauge("route_announced", help, &[], number(announcers.contains(&member.node)));
+    }
     let files = member.peers.iter().map(|peer| (&peer.name, peer.file, peer.reload_failed));
     for (node, file, failed) in
         files.chain([(&member.node, member.file, member.reload_error.is_some())])

@@ -21,6 +21,7 @@ fn named<'a>(prefix: &str, counters: impl IntoIterator<Item = (&'a str, u64)>) -
 pub fn all_metrics() -> String {
     let mut status = testing::two_groups();
     status.register = Some(RegisterStatus::Etcd(Default::default()));
+    status.member.announcers = Some(Default::default());
     status.fast_path = Some(admin::FastPathStatus { off_reason: None, connections: 0 });
     status.services[0].counters = GuardCounters::default().iter().collect();
     let pool = PoolCounts::default();

@@ -61,6 +61,7 @@ impl Node {
             stalled_for_us: now_us - self.last_poll_us,
             checks: contract::Outcomes::default(),
             awaits_checks: false,
+            forwards: false,
             unconfirmed_since_us: [self.unconfirmed_since_us, None, None],
             session_open: self.directive.logs[0].is_some(),
             digest_mismatch: self.diverged.then_some(Mismatch {

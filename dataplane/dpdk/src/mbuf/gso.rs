@@ -55,6 +55,12 @@ impl Mbuf {
         self.set_segment_size(segment_size);
     }
 
+    /// Marks a copy of a received frame as [unfinished](Self::is_unfinished), with the original's segment size.
+    #[inline]
+    pub fn set_unfinished(&mut self, segment_size: Option<u16>) {
+        self.set_rx_metadata(true, true, segment_size);
+    }
+
     /// Stores the kernel's metadata for a received frame in the mbuf, as a DPDK driver would.
     #[inline]
     pub(crate) fn set_rx_metadata(&mut self, good: bool, partial: bool, segment_size: Option<u16>) {

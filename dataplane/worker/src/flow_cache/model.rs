@@ -7,13 +7,16 @@ use engine::seq::SeqNumber;
 use engine::wire::readdress::readdress;
 use engine::wire::{checksum, ipv4, ipv6, tcp};
 
-use super::record::{BYTES, COUNTED, PACKETS, PROGRESS, split};
+use super::record::{BYTES, CLOSING, COUNTED, MARKS, MIRRORED, PACKETS, PROGRESS, UNREAD, split};
 use super::{BLOCK_WORDS, FLOW_WORDS, FlowCache, HashKeys, Memory, Progress, Record, flow_words};
 
 /// The largest TCP window (RFC 7323 2.3), and the most bytes that the program forwards without the tracker counting them.
 const MAX_AHEAD: u32 = 1 << 30;
+const HEADER_SPACE: u32 = 256;
+const _: () = assert!(engine::wire::proxy::MAX_LEN <= HEADER_SPACE as usize);
+const QUADRANTS: u64 = 0xc000_0000_c000_0000;
 
-/// The fields of a segment that only continues a stream.
+/// The fields of a segment that continues or closes a stream.
 struct Segment {
     ip_len: usize,
     hop_limit: u8,
@@ -21,6 +24,7 @@ struct Segment {
     seq: SeqNumber,
     ack: SeqNumber,
     payload_len: u32,
+    is_fin: bool,
 }
 
 impl Segment {
@@ -45,7 +49,7 @@ impl Segment {
         let segment = packet.get(ip_len..len)?;
         let header = segment.first_chunk::<{ tcp::HEADER_LEN }>()?;
         let (header_len, flags) = (usize::from(header[12] >> 4) * 4, tcp::Flags(header[13]));
-        let is_plain = flags.ack() && !flags.syn() && !flags.fin() && !flags.rst();
+        let is_plain = flags.ack() && !flags.syn() && !flags.rst();
         (is_plain && header_len >= tcp::HEADER_LEN).then_some(())?;
         let [seq, ack] =
             [1, 2].map(|word| SeqNumber(u32::from_be_bytes(header.as_chunks().0[word])));
@@ -54,7 +58,35 @@ impl Segment {
             remote: Endpoint::new(source, be16(header, 0)),
         };
         let payload_len = segment.len().checked_sub(header_len)? as u32;
-        Some(Segment { ip_len, hop_limit, flow, seq, ack, payload_len })
+        Some(Segment { ip_len, hop_limit, flow, seq, ack, payload_len, is_fin: flags.fin() })
+    }
+
+    fn advance(&self, record: Record<'_>, side: usize) -> Option<()> {
+        let progress = record.progress();
+        let (sender, receiver) = (progress[side], progress[1 - side]);
+        let counted = SeqNumber(split(record.words[COUNTED].load(Relaxed))[side]);
+        let end = self.seq + self.payload_len;
+        let is_plausible = self.seq.in_window(receiver.acked, MAX_AHEAD)
+            && self.ack.0.wrapping_sub(sender.acked.0)
+                <= receiver.sent.0.wrapping_sub(sender.acked.0)
+            && self.ack.in_window(counted, MAX_AHEAD);
+        (is_plausible && !self.is_fin).then_some(())?;
+        let advanced = Progress { acked: self.ack, sent: sender.sent.max(end) };
+        record.words[PROGRESS + side].store(advanced.to_word(), Relaxed);
+        Some(())
+    }
+
+    fn sample(&self, record: Record<'_>, side: usize) -> Option<()> {
+        let marks =
+            record.words[MARKS].fetch_or(if self.is_fin { CLOSING << side } else { 0 }, Relaxed);
+        let header = SeqNumber(split(marks)[1]) - HEADER_SPACE;
+        let is_early =
+            side == 0 && self.payload_len > 0 && self.seq.in_window(header, HEADER_SPACE);
+        (!self.is_fin && marks & CLOSING << side == 0 && !is_early).then_some(())?;
+        let latest = Progress { acked: self.ack, sent: self.seq + self.payload_len }.to_word();
+        let previous = record.words[PROGRESS + side].swap(latest, Relaxed);
+        record.words[MARKS].fetch_or(UNREAD << side, Relaxed);
+        ((previous ^ latest) & QUADRANTS == 0).then_some(())
     }
 }
 
@@ -77,17 +109,10 @@ impl FlowCache {
         (link.ends_with(ethertype) && segment.hop_limit > hops && self.has_lease(now_ns))
             .then_some(())?;
         let (record, side) = self.find(&segment.flow)?;
-        let progress = record.progress();
-        let (sender, receiver) = (progress[side], progress[1 - side]);
-        let counted = SeqNumber(split(record.words[COUNTED].load(Relaxed))[side]);
-        let end = segment.seq + segment.payload_len;
-        let is_plausible = segment.seq.in_window(receiver.acked, MAX_AHEAD)
-            && segment.ack.0.wrapping_sub(sender.acked.0)
-                <= receiver.sent.0.wrapping_sub(sender.acked.0)
-            && segment.ack.in_window(counted, MAX_AHEAD);
-        is_plausible.then_some(())?;
-        let advanced = Progress { acked: segment.ack, sent: sender.sent.max(end) };
-        record.words[PROGRESS + side].store(advanced.to_word(), Relaxed);
+        match record.words[MARKS].load(Relaxed) & MIRRORED {
+            0 => segment.advance(record, side)?,
+            _ => segment.sample(record, side)?,
+        }
         record.words[PACKETS].fetch_add(1, Relaxed);
         record.words[BYTES].fetch_add(frame_len, Relaxed);
         let flow = flow_of(record.flows()[1 - side]);

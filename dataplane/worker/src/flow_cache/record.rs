@@ -22,10 +22,19 @@ pub(super) const PACKETS: usize = 4;
 pub(super) const BYTES: usize = 5;
 /// Two flows.
 const FLOWS: usize = 6;
+/// In routed mode, the marks below, and the sequence number of the client's first byte.
+pub(super) const MARKS: usize = 15;
 
 const LIVE: u64 = 1;
 
-/// The sequence numbers of one side of a connection. They only ever advance.
+/// The program has forwarded a packet since the last sample. This mark and the next are shifted by the side.
+pub(super) const UNREAD: u64 = 0x01;
+/// The side has just sent a FIN, so the tracker needs its final ACK. The mark has two bits, to last for two samples.
+pub(super) const CLOSING: u64 = 0x14;
+/// The record holds each side's latest numbers, which the program has not validated.
+pub(super) const MIRRORED: u64 = 0x40;
+
+/// The sequence numbers of one side of a connection. Unless the record is mirrored, they only ever advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The highest ACK number sent.
@@ -91,6 +100,24 @@ impl<'a> Record<'a> {
             // If the bucket is full, this direction takes the normal path.
             let _full = !bucket.iter().any(|word| replace(word, 0, entry));
         }
+    }
+
+    /// Like [`Self::insert`], for a node in routed mode.
+    pub fn mirror(self, flows: [&Flow; 2], progress: [Progress; 2], first_byte: SeqNumber) {
+        self.words[MARKS].store(join([0, first_byte.0]) | MIRRORED, Relaxed);
+        self.insert(flows, progress);
+    }
+
+    /// Returns the latest numbers of each side of a mirrored record that has sent a packet since the last call.
+    #[must_use]
+    pub fn take_samples(self) -> [Option<Progress>; 2] {
+        let both_sides = |mark: u64| mark | mark << 1;
+        let age = |marks: u64| {
+            let closing = (marks & both_sides(CLOSING)) >> 2 & both_sides(CLOSING);
+            Some(marks & !both_sides(UNREAD | CLOSING) | closing).filter(|aged| *aged != marks)
+        };
+        let marks = self.words[MARKS].fetch_update(AcqRel, Acquire, age).unwrap_or(0);
+        [0, 1].map(|side| (marks & UNREAD << side != 0).then(|| self.progress()[side]))
     }
 
     /// Stops the program from forwarding further packets. Returns false if it is still handling one, in which case the

@@ -3,6 +3,7 @@
 
 use replication::{GateMode, Outcomes, Path, Report, Role, Transfer};
 
+use crate::clock::NS_PER_US;
 use crate::control_plane::ControlPlane;
 use crate::io::lan_probe::LanProbe;
 use crate::io::port::Destination;
@@ -60,6 +61,12 @@ impl MainWorker {
                 .and_then(|conflict| conflict.served_elsewhere_us),
             checks,
             awaits_checks,
+            forwards: replica.routed.is_some()
+                && io
+                    .node
+                    .flow_cache
+                    .as_ref()
+                    .is_some_and(|cache| cache.has_lease(now_us * NS_PER_US)),
         };
         let Io { ports, counters, node, .. } = io;
         let directive =

@@ -104,8 +104,9 @@ impl<N: Nic> Group<N> {
             }
             State::Serving => replica.ownership.serves() && replica.serve(now_us, io),
         };
+        let has_passed = replica.routed.is_some() && replica.poll_routed(now_us, io);
         replica.log.send(now_us, io);
-        busy
+        busy || has_passed
     }
 
     pub(crate) fn has_queries(&self) -> bool {
@@ -141,6 +142,7 @@ impl<N: Nic> Group<N> {
         let others = [
             shards.next_deadline_us().filter(|_| serves && !self.replica.blocked),
             mailbox.next_deadline_us(),
+            self.replica.routed_deadline_us(),
             ownership.claim.map(|claim| claim.announcer.next_deadline_us()).filter(|_| serves),
             conflict.map(|conflict| conflict.next_deadline_us(serves)),
             self.monitor.next_deadline_us().filter(|_| !io.silent),

@@ -142,6 +142,15 @@ impl<N: Nic> Group<N> {
         true
     }
 
+    /// Processes a burst of the frames that have waited for this node as the primary. Returns whether there were any.
+    #[inline(never)]
+    pub(crate) fn receive_queued(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let mut frames = self.replica.take_queued(now_us, io);
+        let is_busy = !frames.is_empty();
+        self.receive_burst(now_us, &mut frames, io);
+        is_busy
+    }
+
     /// Prefetches the connection state for a burst, so that the cache misses overlap.
     fn prefetch_connections(&self, frames: &[N::Frame]) {
         let shards = &self.replica.shards;
@@ -243,6 +252,12 @@ impl<N: Nic> Group<N> {
                 );
             }
             Class::ListenerQuery => io.report_groups(&replica.ownership, path),
+            Class::Segment { .. } | Class::IcmpError { .. } | Class::Icmp { service: true }
+                if replica.should_pass() =>
+            {
+                replica.queue_for_primary(now_us, frame, io)
+            }
+            Class::Passed { payload } => replica.receive_passed(now_us, path, frame, payload, io),
             Class::Icmp { service } => {
                 io.handle_icmp(&replica.ownership, now_us, path, frame, service)
             }

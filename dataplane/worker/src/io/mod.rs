@@ -11,6 +11,7 @@ pub(crate) mod lan_probe;
 pub(crate) mod limit;
 pub(crate) mod neighbors;
 mod ownership;
+pub(crate) mod passing;
 pub(crate) mod port;
 pub(crate) mod responses;
 pub(crate) mod rings;

@@ -43,7 +43,9 @@ impl Local {
             Class::Neighbor { message: ndp::Message::Advertisement(message), .. } => {
                 self.group_of_address(message.target.into())
             }
-            Class::ListenerQuery | Class::ToNode { .. } | Class::Drop(_) => None,
+            Class::ListenerQuery | Class::ToNode { .. } | Class::Passed { .. } | Class::Drop(_) => {
+                None
+            }
         }
     }
 

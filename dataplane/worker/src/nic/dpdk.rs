@@ -7,7 +7,8 @@ use arrayvec::ArrayVec;
 use dpdk::{ChecksumStatus, Mbuf, Mempool, QueuePair};
 use engine::wire::ethernet::{self, Mac};
 
-use super::tunnel::{self, Tunnel};
+use super::tunnel;
+use super::tunnels::Tunnels;
 use super::{BURST, Frame, Nic, Offloads, RxChecksum, TxChecksum};
 use crate::counters::Counters;
 
@@ -17,7 +18,7 @@ use crate::counters::Counters;
 pub struct DpdkNic {
     queues: Option<QueuePair>,
     /// Replaces the queues on a link that goes through the host's network.
-    tunnel: Option<Box<Tunnel<Mbuf>>>,
+    tunnel: Option<Box<Tunnels<Mbuf>>>,
     pool: Mempool,
     gso_pool: Option<Mempool>,
     mac: Mac,
@@ -41,7 +42,7 @@ impl DpdkNic {
     /// Creates a share of a link without a port.
     #[must_use]
     pub fn for_tunnel(
-        tunnel: Tunnel<Mbuf>,
+        tunnel: Tunnels<Mbuf>,
         mtu: u16,
         pool: Mempool,
         gso_pool: Option<Mempool>,
@@ -194,6 +195,10 @@ impl Frame for Mbuf {
     #[inline]
     fn rx_mss(&self) -> Option<u16> {
         self.rx_segment_size()
+    }
+
+    fn set_unfinished(&mut self, mss: Option<u16>) {
+        Mbuf::set_unfinished(self, mss);
     }
 
     #[inline]

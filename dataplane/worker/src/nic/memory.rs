@@ -64,6 +64,10 @@ impl<T: Send> Frame for MemoryFrame<T> {
         self.mss
     }
 
+    fn set_unfinished(&mut self, mss: Option<u16>) {
+        self.mss = mss;
+    }
+
     fn reuse(&mut self) {
         self.mss = None;
     }

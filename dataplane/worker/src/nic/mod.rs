@@ -5,6 +5,7 @@
 pub mod dpdk;
 pub mod memory;
 pub mod tunnel;
+pub mod tunnels;
 
 use std::net::IpAddr;
 use std::os::fd::BorrowedFd;
@@ -88,6 +89,9 @@ pub trait Frame: Send + Sized {
     fn rx_mss(&self) -> Option<u16> {
         None
     }
+    /// Gives a copy of a frame that [needs an offload](Self::needs_offload) the metadata of the original.
+    fn set_unfinished(&mut self, _mss: Option<u16>) {}
+
     /// Prepares a received frame for transmission by clearing its receive metadata.
     fn reuse(&mut self);
     /// Requests transmit offloads for the frame. Only offloads that [`Nic::offloads`] advertises may be requested.

@@ -136,8 +136,16 @@ impl<N: Nic> Replica<N> {
         if !self.has_capacity(index, input.body_len(), true, io) {
             return false;
         }
-        self.shards.slots[index].reset_forwarded(&ids, now.local_us, self.ownership.source, io);
-        self.step_of(index).0.run(now, input, None, io);
+        let probes_after = self.routed.as_ref().map(|_| self.log.lsn);
+        self.shards.slots[index].reset_forwarded(
+            &ids,
+            probes_after,
+            now.local_us,
+            self.ownership.source,
+            io,
+        );
+        self.step_of(index).0.run(now, input.clone(), None, io);
+        self.shards.slots[index].update_mirror(&input);
         true
     }
 }

@@ -30,6 +30,13 @@ pub(crate) struct Held<F> {
 }
 
 impl<F: Frame> Held<F> {
+    /// Returns whether the packet opens a connection to a backend.
+    pub fn is_syn(&self) -> bool {
+        let packet = &self.frame.bytes()[ethernet::HEADER_LEN..];
+        let flags = edit::flags(packet, edit::header_lens(packet).0);
+        flags.syn() && !flags.ack()
+    }
+
     /// Updates the header fields that became stale while the packet was in the gate.
     pub fn update_header(&mut self, update: HeaderUpdate, offloads: Offloads) {
         let packet = self.frame.bytes_mut().get_mut(ethernet::HEADER_LEN..).unwrap_or_default();

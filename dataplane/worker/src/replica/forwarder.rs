@@ -2,9 +2,10 @@
 //! sent immediately, bypassing the log, the shard and the gate. Only a client's SYN is processed in a step.
 //!
 //! `tracker` interprets each packet and decides when a connection has ended. `notices` handles the tracker's timers and
-//! logs its changes, and `packets` builds the outgoing packets.
+//! logs its changes, and `packets` builds the outgoing packets. In routed mode, `mirror` lets every node forward.
 
 mod header;
+mod mirror;
 mod notices;
 mod packets;
 mod reports;
@@ -27,6 +28,7 @@ use crate::nic::{BURST, Frame, Nic, RxChecksum};
 
 use super::Replica;
 use super::shards::{Slot, Waiting};
+pub(crate) use mirror::Mirror;
 use packets::{
     Sender, forward, forward_error, forward_error_unchanged, forward_unchanged, forward_with_header,
 };
@@ -125,8 +127,11 @@ impl<N: Nic> Replica<N> {
         for index in 0..self.shards.slots.len() {
             let slot = &mut self.shards.slots[index];
             let (cache, shards) = (io.node.flow_cache.as_ref(), self.config.shard.shards);
-            let records = cache.map(|cache| Partition::new(cache, slot.index, shards));
-            slot.tracker.begin(now_us, shard_now, &slot.shard, records);
+            let is_sampled = self.routed.is_some();
+            let records = cache
+                .filter(|_| !is_sampled)
+                .map(|cache| Partition::new(cache, slot.index, shards));
+            slot.tracker.begin(now_us, shard_now, &slot.shard, records, is_sampled);
             if !slot.shard.has_forwarded() {
                 continue;
             }

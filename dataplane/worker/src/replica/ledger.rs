@@ -50,6 +50,9 @@ impl<N: Nic> Replica<N> {
     /// Reports to the shards which of their packets have been sent. Must be called while no batch is open.
     #[inline(never)]
     pub(super) fn confirm_writers(&mut self) -> bool {
+        if self.holds_syns() {
+            return false;
+        }
         let (gate, logged) = (&self.log.gate, self.log.lsn.previous());
         let confirmed = match gate.mode() {
             GateMode::Confirmed => self.log.confirmed_by_all(),

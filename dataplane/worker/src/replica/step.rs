@@ -49,7 +49,7 @@ impl<N: Nic> Step<'_, N> {
         let Step { index: slot_index, source, shard, last_sent, touched, budget, log } = self;
         let index = shard.index();
         let (gate, lsn) = (&mut log.gate, log.lsn);
-        let is_gated = gate.mode() == GateMode::Confirmed || !gate.is_empty();
+        let is_gated = gate.mode() == GateMode::Confirmed || !gate.is_empty() || log.holds_syns;
         let (lan, counters, now_us) = (&mut io.ports.lan, &mut io.counters, now.local_us);
         counters.steps += 1;
         let mut egress = FrameEgress {
@@ -90,7 +90,8 @@ impl<N: Nic> Replica<N> {
     ) -> bool {
         let has_capacity = self.has_capacity(index, input.body_len(), input.may_send(), io);
         if has_capacity {
-            self.step_of(index).0.run(now, input, None, io);
+            self.step_of(index).0.run(now, input.clone(), None, io);
+            self.shards.slots[index].update_mirror(&input);
         }
         has_capacity
     }

@@ -4,7 +4,7 @@ mod fence;
 mod model;
 mod raft;
 
-use controlplane::{AnyRegister, PairRegister, View};
+use controlplane::{AnyRegister, PairRegister, QuorumRegister, View};
 
 use crate::plan::{self, Plan, Transition};
 pub(super) use fence::{Fence, FenceEvent};
@@ -28,7 +28,15 @@ impl Registers {
         let raft = |delay_ns| {
             let is_legacy =
                 matches!(plan.transition, None | Some(Transition::Replacement { legacy: true }));
-            Registers::Raft(Box::new(Raft::new(delay_ns, nodes, groups, is_legacy, random(0))))
+            let nodes =
+                if plan.routed.is_some_and(|routed| routed.has_learners) { 2 } else { nodes };
+            Registers::Raft(Box::new(Raft::new(
+                delay_ns,
+                nodes..plan.machines.len(),
+                groups,
+                is_legacy,
+                random(0),
+            )))
         };
         if let Some(Transition::Witness { delay_ns }) = plan.transition {
             return raft(delay_ns);
@@ -53,6 +61,9 @@ impl Registers {
             Registers::Model(models) => {
                 models.iter_mut().map(|it| it.start(now_ns, node)).collect()
             }
+            Registers::Raft(raft) if raft.is_learner(node) => {
+                vec![AnyRegister::Quorum(QuorumRegister::learner())]
+            }
             Registers::Raft(raft) => raft.start(node),
         }
     }
@@ -62,6 +73,7 @@ impl Registers {
         match self {
             Registers::Pair { .. } | Registers::Model(_) => {}
             Registers::Fenced(fence) => fence.stop(node),
+            Registers::Raft(raft) if raft.is_learner(node) => {}
             Registers::Raft(raft) => raft.stop(node),
         }
     }
@@ -71,6 +83,7 @@ impl Registers {
         match self {
             Registers::Pair { .. } | Registers::Model(_) => {}
             Registers::Fenced(fence) => fence.freeze(node, until_ns),
+            Registers::Raft(raft) if raft.is_learner(node) => {}
             Registers::Raft(raft) => raft.freeze(node, until_ns),
         }
     }
@@ -80,6 +93,7 @@ impl Registers {
         match self {
             Registers::Pair { .. } | Registers::Fenced(_) => {}
             Registers::Model(models) => models.iter_mut().for_each(|it| it.cut_off(node, until_ns)),
+            Registers::Raft(raft) if raft.is_learner(node) => {}
             Registers::Raft(raft) => raft.cut_off(node, until_ns),
         }
     }
@@ -121,7 +135,9 @@ impl Registers {
             Registers::Pair { .. } | Registers::Fenced(_) => true,
             Registers::Model(models) => models[group].is_cut_off(node, now_ns),
             Registers::Raft(raft) => {
-                raft.is_spreading(group) || raft.decided(group).primary.is_none()
+                raft.is_learner(node)
+                    || raft.is_spreading(group)
+                    || raft.decided(group).primary.is_none()
             }
         }
     }

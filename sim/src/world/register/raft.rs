@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
 use controlplane::register::QuorumChannels;
 use controlplane::{AnyRegister, NodeName, View};
@@ -55,6 +56,8 @@ pub struct Raft {
     /// The nodes, followed by the witness.
     machines: Vec<Machine>,
     nodes: usize,
+    /// The nodes after the voting ones.
+    learners: Range<usize>,
     /// The time at which the witness restarts, if it is down.
     witness_ns: u64,
     /// For each group, the newest view that any voter knows to be decided.
@@ -71,11 +74,12 @@ pub struct Raft {
 impl Raft {
     pub fn new(
         delay_ns: u64,
-        nodes: usize,
+        learners: Range<usize>,
         groups: usize,
         is_legacy: bool,
         random: Random,
     ) -> Raft {
+        let nodes = learners.start;
         let names =
             NAMES.into_iter().take(nodes).chain(nodes.is_multiple_of(2).then_some("witness"));
         let machine = |name| Machine {
@@ -92,6 +96,7 @@ impl Raft {
         Raft {
             machines: names.map(machine).collect(),
             nodes,
+            learners,
             witness_ns: 0,
             decided: vec![View::default(); groups],
             in_flight: BTreeMap::new(),
@@ -125,6 +130,10 @@ impl Raft {
         let (registers, channels): (Vec<_>, _) = groups.map(|group| voter.register(group)).unzip();
         (machine.voter, machine.channels, machine.frozen_until_ns) = (Some(voter), channels, 0);
         registers.into_iter().map(AnyRegister::Quorum).collect()
+    }
+
+    pub fn is_learner(&self, node: usize) -> bool {
+        self.learners.contains(&node)
     }
 
     pub fn stop(&mut self, index: usize) {

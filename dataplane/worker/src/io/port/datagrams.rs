@@ -10,7 +10,7 @@ use replication::{OutgoingFrame, Path, PeerIndex};
 use super::Port;
 use crate::counters::Counters;
 use crate::io::frames::{fill_checksums, supports_tso};
-use crate::io::{MAIN_WORKER, bundle};
+use crate::io::{MAIN_WORKER, bundle, passing};
 use crate::nic::{Frame, Nic};
 
 /// On a link, a datagram's flow hash modulo this number is its channel. It exceeds every NIC's RSS table.
@@ -73,6 +73,22 @@ impl<N: Nic> Port<N> {
             // The authentication tag is stronger than the UDP checksum, so the checksum is omitted.
             false => self.send_udp(now_us, to, UdpChecksum::Zero, len, fill, counters),
         }
+    }
+
+    /// Passes a frame or samples to a peer. The datagram may exceed the MTU, because the link's tunnel fragments it.
+    pub fn send_passed(
+        &mut self,
+        now_us: u64,
+        peer: PeerIndex,
+        key: &passing::Key,
+        (kind, body): (passing::Kind, &[u8]),
+        counters: &mut Counters,
+    ) -> bool {
+        let to = Destination { peer, port: passing::PORT, channel: MAIN_WORKER };
+        let len = passing::HEADER_LEN + body.len();
+        let fill =
+            |frame: &mut N::Frame| frame.grow(len).map(|out| key.seal(kind, body, out)).is_some();
+        self.send_udp(now_us, to, UdpChecksum::Zero, len, fill, counters)
     }
 
     /// Returns the maximum datagram payload for `peer`, in bytes. Both nodes compute the same value, because they use
@@ -153,11 +169,15 @@ impl<N: Nic> Port<N> {
         counters: &mut Counters,
     ) -> bool {
         let Some(flow) = self.flow_to(to) else { return false };
-        if max_len > self.max_datagram(to.peer) {
+        let frame = if max_len <= self.max_datagram(to.peer) {
+            self.nic.allocate()
+        } else if to.port == passing::PORT {
+            self.nic.allocate_gso()
+        } else {
             counters.drop_too_long += 1;
             return false;
-        }
-        let Some(mut frame) = self.nic.allocate() else {
+        };
+        let Some(mut frame) = frame else {
             counters.drop_no_frame += 1;
             return false;
         };

@@ -5,6 +5,8 @@ use arrayvec::ArrayVec;
 use engine::shard::{ForwardChange, Forwarded, NO_SLOT};
 use engine::wire::ethernet::{self, Mac};
 
+use replication::{GateMode, Lsn};
+
 use super::packets::Sender;
 use super::tracker::{NOTICES_PER_ITERATION, Notice, SynPacket};
 use crate::clock::NS_PER_US;
@@ -30,6 +32,24 @@ impl<N: Nic> Replica<N> {
             }
         }
         false
+    }
+
+    /// Sends a limited number of [final probes](super::Tracker::final_probes). Returns whether any were due.
+    pub(in crate::replica) fn send_final_probes(&mut self, now_us: u64, io: &mut Io<N>) -> bool {
+        let (log, from, mut is_busy) = (&self.log, self.ownership.source, false);
+        let is_due = |lsn| {
+            !log.holds_syns && (log.gate.mode() == GateMode::Open || lsn <= log.confirmed_by_all())
+        };
+        for slot in self.shards.slots.iter_mut().filter(|_| self.ownership.serves()) {
+            while io.ports.lan.backlog() < 4 * BURST
+                && let Some((_, connection, side, probe)) =
+                    slot.tracker.final_probes.pop_front_if(|(lsn, ..)| is_due(*lsn))
+            {
+                Sender { now_us, from, connection: &connection, io }.probe(side, probe);
+                is_busy = true;
+            }
+        }
+        is_busy
     }
 
     /// Logs the pending changes to forwarded connections. Returns whether any are blocked by a full log.
@@ -98,7 +118,7 @@ impl<F: Frame> Slot<F> {
         notice: Notice,
         io: &mut Io<N>,
     ) {
-        let Some(connection) = self.shard.forwarded(id) else { return };
+        let Some(connection) = &self.shard.forwarded(id).copied() else { return };
         // The tracker must see the endpoints' replies.
         self.tracker.reclaim(now_us, id);
         match notice {
@@ -110,7 +130,7 @@ impl<F: Frame> Slot<F> {
                 }
             }
             Notice::Abort => {
-                self.reset_endpoints(id, now_us, from, io);
+                self.reset_endpoints(id, None, now_us, from, io);
                 let was_open = self.tracker.time_out(now_us, id, connection, &self.shard);
                 io.counters.forwarded_silent += u64::from(was_open);
             }
@@ -141,22 +161,36 @@ impl<F: Frame> Slot<F> {
     pub(in crate::replica) fn reset_forwarded<N: Nic>(
         &mut self,
         ids: &[u32],
+        probes_after: Option<Lsn>,
         now_us: u64,
         from: Mac,
         io: &mut Io<N>,
     ) {
         for &id in ids {
-            self.reset_endpoints(id, now_us, from, io);
+            self.reset_endpoints(id, probes_after, now_us, from, io);
             self.tracker.drop_connection(id);
         }
     }
 
-    fn reset_endpoints<N: Nic>(&self, id: u32, now_us: u64, from: Mac, io: &mut Io<N>) {
+    fn reset_endpoints<N: Nic>(
+        &mut self,
+        id: u32,
+        probes_after: Option<Lsn>,
+        now_us: u64,
+        from: Mac,
+        io: &mut Io<N>,
+    ) {
         let Some(connection) = self.shard.forwarded(id) else { return };
         let mut sender = Sender { now_us, from, connection, io };
         for (side, (seqs, probe)) in self.tracker.abort(id, connection).into_iter().enumerate() {
             seqs.into_iter().flatten().for_each(|seq| sender.reset(side, seq));
-            probe.into_iter().for_each(|probe| sender.probe(side, probe));
+            match (probe, probes_after) {
+                (None, _) => {}
+                (Some(probe), None) => sender.probe(side, probe),
+                (Some(probe), Some(lsn)) => {
+                    self.tracker.final_probes.push_back((lsn, *connection, side, probe))
+                }
+            }
         }
     }
 }

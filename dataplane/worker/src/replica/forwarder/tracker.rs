@@ -21,10 +21,12 @@ use engine::time::Instant;
 use engine::wire::icmp_error::{IcmpError, IcmpErrorKind};
 use engine::wire::plain::Plain;
 use engine::wire::segment::Segment;
+use engine::wire::tcp::Flags;
+use replication::Lsn;
 
 use super::super::input::MAX_CHANGES;
 use super::header::{self, Header};
-use crate::flow_cache::Partition;
+use crate::flow_cache::{Partition, Progress};
 use offload::Offload;
 use opening::SynCopies;
 pub(super) use opening::SynPacket;
@@ -75,6 +77,11 @@ pub(crate) struct Tracker {
     lingering: VecDeque<u32>,
     copies: SynCopies,
     offload: Option<Offload>,
+    /// Whether most packets of open connections arrive only as [samples](super::mirror).
+    is_sampled: bool,
+    /// The probes for each side of the connections that a command has ended. They wait until no node forwards the
+    /// connection anymore, because the reply must get a RST.
+    pub(super) final_probes: VecDeque<(Lsn, Forwarded, usize, Probe)>,
     /// Changes that have not been logged yet.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
@@ -96,16 +103,18 @@ impl Tracker {
         shard_now: Instant,
         shard: &Shard,
         records: Option<Partition>,
+        is_sampled: bool,
     ) {
         let (count, _) = shard.forwarded_places();
         *self = Tracker {
             inherited: 0..count,
             offload: records.map(Offload::new),
+            is_sampled,
             ..Tracker::default()
         };
         self.reserve(shard);
         for id in 0..count as u32 {
-            let track = shard.forwarded(id).map_or_else(Track::default, |connection| {
+            let mut track = shard.forwarded(id).map_or_else(Track::default, |connection| {
                 // The connection may have been active for a while after its last report.
                 let idle_us = shard_now
                     .since_us(shard.forwarded_active_at(id))
@@ -114,6 +123,9 @@ impl Tracker {
             });
             if track.state == State::Closed {
                 self.lingering.push_back(id);
+            }
+            if is_sampled && track.state.is_open() {
+                track.confidence = Confidence::Sampled;
             }
             self.tracks.push(track);
         }
@@ -249,6 +261,26 @@ impl Tracker {
         verdict
     }
 
+    /// Tracks the numbers of a packet that the kernel of any node has forwarded.
+    pub(super) fn observe_sample(
+        &mut self,
+        now_us: u64,
+        origin: Origin,
+        Progress { acked: ack, sent: end }: Progress,
+        connection: &Forwarded,
+    ) {
+        let Some(track) =
+            self.tracks.get_mut(origin.id as usize).filter(|track| track.state.is_open())
+        else {
+            return;
+        };
+        let observed =
+            Observed { from: origin.from_server.into(), seq: end, end, ack, flags: Flags::ACK };
+        let event = track.observe(now_us, &observed, connection);
+        let (state, _) = track.state.next(event);
+        self.set_state(now_us, origin.id, state, connection);
+    }
+
     /// Overrides the verdict for a RST if the receiving endpoint would not accept its sequence number.
     fn reset_verdict(
         &self,
@@ -283,6 +315,9 @@ impl Tracker {
         if before.is_handshake() && state.is_open() {
             // Backdate the last probe, so that the first verification starts immediately.
             (track.probed, track.probes) = (Tick::ago(now_us, 2 * QUICK_INTERVAL_US), 0);
+        }
+        if self.is_sampled && state.is_open() {
+            track.confidence = Confidence::Sampled;
         }
         let may_be_last_fin = track.inherited && state == State::HalfClosed && before != state;
         let is_logged = !connection.is_half_open() && connection.introduced_at().is_none();

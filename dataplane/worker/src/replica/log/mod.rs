@@ -17,7 +17,7 @@ use replication::{
     PeerLog, Protection, confirmed_by_all,
 };
 
-use crate::config::GroupConfig;
+use crate::config::{GroupConfig, Ingress};
 use crate::counters::Counters;
 use crate::io::port::Destination;
 use crate::io::{Io, Ports};
@@ -58,6 +58,10 @@ pub(crate) struct WorkerLog<F> {
     pub lsn: Lsn,
     pub watermarks: Watermarks,
     pub transfer: Option<StateTransfer>,
+    /// In routed mode, a confirmation also proves that the kernel no longer forwards the connections that have ended.
+    confirms_after_applying: bool,
+    /// All packets must pass through the gate, even if it is open, because SYNs are being held.
+    pub holds_syns: bool,
 }
 
 /// Returns whether `left` and `right` identify the same logs, regardless of how the logs are used.
@@ -98,6 +102,8 @@ impl<F: Frame> WorkerLog<F> {
             lsn: Lsn::START.next(),
             watermarks: Watermarks::new(config.waits_for_majority()),
             transfer: None,
+            confirms_after_applying: node.ingress == Ingress::Routed,
+            holds_syns: false,
         }
     }
 
@@ -109,6 +115,9 @@ impl<F: Frame> WorkerLog<F> {
     pub fn send<N: Nic>(&mut self, now_us: u64, io: &mut Io<N>) {
         let Io { ports: Ports { links, links_idle, .. }, counters, node, rings, .. } = io;
         for Channel { peer, number, link, session, log, secrecy, .. } in &mut self.channels {
+            if self.confirms_after_applying && !log.is_empty() {
+                continue;
+            }
             let link = &mut links[link.index()];
             let port = node.control_port_of(self.group).wrapping_add(1).wrapping_add(*number);
             let to = Destination { peer: *peer, port, channel: *number };

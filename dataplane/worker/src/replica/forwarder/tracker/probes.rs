@@ -7,8 +7,9 @@ use engine::seq::SeqNumber;
 use engine::settings::Keepalive;
 use engine::shard::{Forwarded, Shard, Why};
 
+use super::super::mirror::PASS_US;
 use super::state::State;
-use super::track::{BACKEND, CLIENT, MAX_WINDOW, Reset, Tick, Track, UNKNOWN};
+use super::track::{BACKEND, CLIENT, Confidence, MAX_WINDOW, Reset, Tick, Track, UNKNOWN};
 
 pub(super) const QUICK_PROBES: u8 = 3;
 /// Interval between two quick probes. Linux replies to at most one probe per 500 ms.
@@ -82,8 +83,13 @@ impl Track {
             return (probed_us > timeout_us + HANDSHAKE_US).then_some(Notice::Abort);
         }
         let (idle_us, mut keepalive) = shard.forwarded_patience(id);
-        if idle_us.is_some_and(|max_us| silent_us > max_us) {
-            return Some(Notice::Abort);
+        if let Some(max_us) = idle_us.filter(|max_us| silent_us > *max_us) {
+            // A sample may have been lost, but the replies to a probe reveal any progress.
+            return match self.confidence {
+                Confidence::Sampled if probed_us > silent_us - max_us => Some(Notice::QuickProbe),
+                Confidence::Sampled if probed_us < PASS_US + QUICK_INTERVAL_US => None,
+                _ => Some(Notice::Abort),
+            };
         }
         // Only this node can retransmit the PROXY header. It is sent again along with the client's reply to a probe.
         if connection.introduced_at().is_some() && silent_us < HANDSHAKE_US && self.probes == 0 {

@@ -75,6 +75,8 @@ pub(super) enum Confidence {
     Learning,
     /// The numbers were learned mid-stream, so an endpoint may acknowledge data that this node has not seen.
     Learned,
+    /// The tracker sees only samples and a few packets, late and in any order.
+    Sampled,
 }
 
 /// The tracking state of one connection. It occupies exactly one cache line.
@@ -249,6 +251,7 @@ impl Track {
         let plausible = match self.confidence {
             _ if connection.is_direct() => self.follow_direct(segment),
             Confidence::Learning => self.learn(segment),
+            Confidence::Sampled => self.follow_samples(segment),
             Confidence::Complete | Confidence::Learned => self.follow(segment),
         };
         self.track_fins(segment, plausible || !connection.is_direct(), fins_acked);
@@ -370,6 +373,22 @@ impl Track {
         if plausible {
             self.acknowledge(from, segment.ack);
             self.endpoints[to].sent = receiver.sent.max(segment.ack);
+        }
+        plausible
+    }
+
+    /// Tracks a segment although both numbers may have jumped. An ACK becomes final only once the data has been seen too,
+    /// so the next genuine one corrects a forged one.
+    fn follow_samples(&mut self, segment: &Observed) -> bool {
+        let from = segment.from;
+        let (sender, receiver) = (self.endpoints[from], self.endpoints[1 - from]);
+        let settled = if receiver.seen { sender.acked.min(receiver.sent) } else { sender.acked };
+        let plausible = !sender.seen || segment.ack.ge(settled);
+        if !sender.seen || segment.end.gt(sender.sent) {
+            self.endpoints[from].sent = segment.end;
+        }
+        if plausible {
+            self.acknowledge(from, segment.ack);
         }
         plausible
     }

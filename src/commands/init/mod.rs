@@ -1,5 +1,7 @@
 //! `holdfast init`: writes the files of a new pair in host mode, and of its optional witness.
 
+mod further;
+
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},
@@ -9,8 +11,8 @@ use std::{
     process::ExitCode,
 };
 
-use anyhow::{Context, bail, ensure};
-use config::{Cidr, Host, Raft, Register};
+use anyhow::{Context, ensure};
+use config::{Cidr, Host, Raft};
 use host::Topology;
 use serde_json::Value;
 
@@ -22,7 +24,6 @@ use crate::{
 };
 
 const VOTER_PORT: u16 = 7500;
-const MAX_INPUT_BYTES: u64 = 1 << 20;
 
 /// The contents of this machine's file.
 enum Draft {
@@ -31,16 +32,20 @@ enum Draft {
 }
 
 pub fn init(args: &InitArgs) -> anyhow::Result<ExitCode> {
+    let directory = args.directory.as_deref().unwrap_or(Path::new("/etc/holdfast"));
+    if let Some(address) = args.add {
+        return further::add(&directory.join("node.toml"), address).map(|()| ExitCode::SUCCESS);
+    }
     let topology = Topology::read().context("cannot list this machine's addresses")?;
     let draft = match &args.join {
-        Some(file) => derive(file, &topology)?,
+        Some(file) => further::derive(file, &topology)?,
         None => Draft::Node(first_node(args, &topology)?),
     };
     let (text, name, unit, subcommand) = match &draft {
         Draft::Node(text) => (text, "node.toml", "holdfast", "run"),
         Draft::Witness(text) => (text, "witness.toml", "holdfast-witness", "witness"),
     };
-    let path = args.directory.as_deref().unwrap_or(Path::new("/etc/holdfast")).join(name);
+    let path = directory.join(name);
     let voter = validate(&draft, &path)
         .context("the configuration would be invalid, so nothing was written")?;
     write_new(&path, text).map_err(|error| match error.kind() {
@@ -172,6 +177,11 @@ fn first_node(args: &InitArgs, topology: &Topology) -> anyhow::Result<String> {
         )
     });
     writeln!(io::stdout(), "This machine's address is {own}.")?;
+    let ingress = if args.routed {
+        "# Each node needs a routing daemon: /usr/share/doc/holdfast/scale-out.md\ningress = \"routed\"\n"
+    } else {
+        ""
+    };
     let (timeout, forward) = (Host::DETECTION_TIMEOUT_MS, !args.relay);
     Ok(format!(
         r#"# Both nodes have the same file, except that [node] and [peer] are swapped.
@@ -182,7 +192,7 @@ name = "holdfast"
 secret = "{secret}"
 # Clients connect to this address. Do not assign it to an interface.
 vip = {vips}
-mtu = {mtu}
+{ingress}mtu = {mtu}
 # A crash is detected after this time. A longer stall of a machine causes a failover too.
 detection_timeout_ms = {timeout}
 
@@ -265,62 +275,4 @@ fn with_port(backend: &str, port: u16) -> String {
         Err(_) if backend.contains(':') && !backend.ends_with(']') => backend.into(),
         Err(_) => format!("{backend}:{port}"),
     }
-}
-
-/// Derives this machine's file from the first node's. Its addresses determine whether it is the peer or the witness.
-fn derive(file: &Path, topology: &Topology) -> anyhow::Result<Draft> {
-    let text = match file == "-" {
-        true => io::read_to_string(io::Read::take(io::stdin(), MAX_INPUT_BYTES)),
-        false => strict_toml::read_text(file),
-    };
-    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
-    ensure!(
-        file != "-" || (text.len() as u64) < MAX_INPUT_BYTES,
-        "the input is too long; pass it as a file"
-    );
-    let first = config::parse(&text, file, &mut Vec::new()).context("invalid configuration")?;
-    let Some(&[peer]) = first.node.host.as_ref().map(|host| &host.peers[..]) else {
-        bail!(
-            "{} does not describe a pair in host mode; write this machine's file by hand",
-            file.display()
-        );
-    };
-    if topology.owner_of(peer).is_some() {
-        return Ok(Draft::Node(swap_identities(&text).context(
-            "cannot find the keys of [node] and [peer]; write this machine's file by hand",
-        )?));
-    }
-    if let Register::Raft(raft) = &first.register
-        && let Some((name, _)) =
-            raft.others.iter().find(|(_, address)| topology.owner_of(address.ip()).is_some())
-    {
-        let all: toml::Table = text.parse()?;
-        let (cluster, name) = (&all["cluster"], toml::Value::from(&**name));
-        let register = toml::Table::from_iter([("register".into(), all["register"].clone())]);
-        return Ok(Draft::Witness(format!(
-            "[cluster]\nname = {}\nsecret = {}\n\n[witness]\nname = {name}\n\n{register}",
-            cluster["name"], cluster["secret"]
-        )));
-    }
-    bail!(
-        "this machine has neither the peer's address {peer} nor a witness's; run this command on one of those machines, \
-         or, to replace one, first change its address in the file"
-    )
-}
-
-/// Swaps the names and addresses of `[node]` and `[peer]`, and keeps all other text.
-fn swap_identities(text: &str) -> Option<String> {
-    let document = toml::de::DeTable::parse(text).ok()?.into_inner();
-    let span = |table: &str, key: &str| Some(document.get(table)?.get_ref().get(key)?.span());
-    let mut edits = Vec::new();
-    for key in ["name", "address"] {
-        edits.extend([
-            (span("node", key)?, span("peer", key)?),
-            (span("peer", key)?, span("node", key)?),
-        ]);
-    }
-    edits.sort_by_key(|(old, _)| old.start);
-    let mut swapped = text.to_owned();
-    edits.into_iter().rev().for_each(|(old, new)| swapped.replace_range(old, &text[new]));
-    Some(swapped)
 }

@@ -1,0 +1,101 @@
+//! Generates worlds in routed mode.
+
+use random::Random;
+
+use super::{Fault, Level, Plan, Register};
+use crate::net::{Direction, Station};
+use crate::time::{MS, S, US};
+
+#[derive(Clone, Copy, Debug)]
+pub struct RoutedPlan {
+    /// How long the router takes to notice that a route has changed, or that a node has failed.
+    pub convergence_ns: u64,
+    /// The interval at which the router changes its hash function.
+    pub rehash_ns: u64,
+    /// Whether only the first two nodes and a witness are Raft voters.
+    pub has_learners: bool,
+}
+
+pub(super) fn plan(seed: u64) -> Plan {
+    let random = &mut Random::new(seed, 180);
+    let (needs_writer, min_nodes) = (seed.is_multiple_of(4), random.pick(&[2, 3]));
+    let needs_forwarding = needs_writer || random.permille(700);
+    let levels = match needs_writer {
+        true => &[Level::Limits][..],
+        false => &[
+            Level::Mixed,
+            Level::Tls,
+            Level::Limits,
+            Level::Change,
+            Level::Fitness,
+            Level::FastPath,
+        ],
+    };
+    let mut plan = Plan::find(random, levels, |plan| {
+        is_valid(plan)
+            && plan.machines.len() >= min_nodes
+            && (!needs_forwarding || plan.forwards())
+            && (!needs_writer || plan.machines[0].shard.pools[0].has_single_writer())
+    })
+    .in_host_mode();
+    let convergence_ns = random.magnitude(1, 150) * MS;
+    let has_learners = plan.machines.len() > 2
+        && matches!(plan.register, Register::Raft { .. })
+        && random.permille(600);
+    plan.routed = Some(RoutedPlan {
+        convergence_ns,
+        rehash_ns: random.magnitude(1, 5000) * MS,
+        has_learners,
+    });
+    for machine in &mut plan.machines {
+        machine.member.withdrawal_us = Some(convergence_ns / US + 10_000);
+        machine.offloaded_per_shard = random.pick(&[0, 2, 64, 64, 64, 64]);
+    }
+    plan.faults.retain(|timed| match timed.fault {
+        // A lease relies on the rate of the clocks.
+        Fault::ClockJump { .. } => false,
+        Fault::FailDisk { .. } => !has_learners,
+        _ => true,
+    });
+    let isolates = plan.register.is_binding() && random.permille(600);
+    for ((station, _), conditions) in &mut plan.lines {
+        match station {
+            // The link's tunnel fragments.
+            Station::Link(_) => conditions.mtu = u16::MAX,
+            Station::Lan(_) => conditions.cuts_only_udp = isolates,
+            _ => {}
+        }
+    }
+    if isolates {
+        isolate(&mut plan, random);
+    }
+    plan
+}
+
+/// Returns whether `holdfast check` would accept the world's settings in routed mode.
+fn is_valid(plan: &Plan) -> bool {
+    let first = &plan.machines[0];
+    plan.groups().len() == 1
+        && first.links() == 1
+        && !first.member.by_majority
+        && !plan.floods()
+        && !plan.is_direct()
+}
+
+/// Cuts a node off from its peers and the register, but not from the router, at about the time when a backend fails.
+fn isolate(plan: &mut Plan, random: &mut Random) {
+    let outage = plan.faults.iter().find(|timed| matches!(timed.fault, Fault::Backend { .. }));
+    let at_ns = outage.map_or(random.below(S), |timed| timed.at_ns + random.below(400 * MS));
+    let (node, for_ns) =
+        (random.below(plan.machines.len() as u64) as usize, random.between(100, 1500) * MS);
+    let lines = [
+        (Station::Lan(node), Direction::In),
+        (Station::Lan(node), Direction::Out),
+        (Station::Link(node), Direction::Out),
+    ];
+    let mut faults = Vec::from(lines.map(|line| Fault::Cut { line, for_ns }));
+    faults.extend(plan.machines[node].others().map(|peer| Fault::BlockPeer { node, peer, for_ns }));
+    faults.push(Fault::CutRegister { node, for_ns });
+    plan.add_faults(faults.into_iter().map(|fault| (at_ns, fault)));
+    plan.finalize_faults(random);
+}

@@ -1,0 +1,51 @@
+//! Updates the router's routes, and checks the leases of routed mode.
+
+use super::{CheckResult, World};
+use crate::check::segment::flags;
+use crate::net::{Direction, Station};
+use crate::plan::is_vip;
+use crate::wire::Header;
+
+impl World {
+    pub(super) fn update_routes(&mut self) {
+        if self.plan.routed.is_none() {
+            return;
+        }
+        let next_hops = std::array::from_fn(|node| {
+            let process = self.nodes.get(node).and_then(|node| node.process.as_ref());
+            let mut is_cut = |direction| {
+                self.network.line((Station::Lan(node), direction)).is_some_and(|line| line.is_cut())
+            };
+            process.is_some_and(|process| process.routes(self.now_ns) == host::Routes::Exported)
+                && !is_cut(Direction::In)
+                && !is_cut(Direction::Out)
+        });
+        self.network.ecmp.iter_mut().for_each(|ecmp| ecmp.update(self.now_ns, next_hops));
+    }
+
+    /// Checks that no node forwards without the log of a primary that sends a SYN, which may reuse any backend's port.
+    pub(super) fn check_leases(&self, sender: usize, at_ns: u64, frame: &[u8]) -> CheckResult {
+        let is_syn = |header: Header| {
+            is_vip(header.source.0) && header.has(flags::SYN) && !header.has(flags::ACK)
+        };
+        let Some(primary) = &self.nodes[sender].process else { return Ok(()) };
+        if self.plan.routed.is_none() || self.is_lost(0) || !Header::read(frame).is_some_and(is_syn)
+        {
+            return Ok(());
+        }
+        let (directive, mut others) =
+            (primary.directive(0), self.processes().filter(|(node, _)| *node != sender));
+        let isolated = others.find(|(_, process)| {
+            let mut logs = directive.logs.iter().flatten();
+            // A node with a newer view has left this primary behind, rather than the reverse.
+            process.forwards(at_ns)
+                && (process.directive(0).epoch <= directive.epoch)
+                && !logs.any(|log| log.required && log.incarnation == process.incarnation)
+        });
+        isolated.map_or(Ok(()), |(node, _)| {
+            Err(format!(
+                "a port may have been reassigned while isolated node {node} still forwards"
+            ))
+        })
+    }
+}
