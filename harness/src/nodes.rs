@@ -32,6 +32,14 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns the sum of a counter over all workers.
+    pub fn worker_counter(&self, name: &str) -> u64 {
+        crate::items(&self.details["workers"])
+            .iter()
+            .map(|worker| crate::count(&worker["counters"][name]))
+            .sum()
+    }
+
     pub fn serves_all_groups(&self) -> bool {
         self.serving
             && self.role == "primary"
@@ -138,6 +146,16 @@ impl Lab {
 
     pub fn log(&self, node: &str) -> String {
         std::fs::read_to_string(self.file(&format!("{node}.log"))).expect("cannot read the log")
+    }
+
+    /// Waits until the router of `--routed` spreads both VIPs over this many nodes.
+    #[track_caller]
+    pub fn await_next_hops(&self, nodes: usize) {
+        wait_for(&format!("{nodes} next hops"), 30, || {
+            ["ip route show 10.81.0.100", "ip -6 route show fd81::100"]
+                .iter()
+                .all(|line| self.sh_on("router", line).matches("via").count() == nodes)
+        });
     }
 
     pub fn pid(&self, node: &str) -> Option<i32> {

@@ -16,25 +16,25 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const SILENCE: Duration = Duration::from_millis(500);
 const SERVICE: &str = "10.77.0.100:1000";
 
-fn service(port: u16, backend: &str) -> Service {
+pub fn service(port: u16, backend: &str) -> Service {
     Service::relay(&format!("s{port}"), port)
         .keys("log_connections = true")
         .pool_keys("forward = true")
         .backend("x", &format!("{backend}:9000"))
 }
 
-fn listen(lab: &Lab) -> TcpListener {
+pub fn listen(lab: &Lab) -> TcpListener {
     lab.within("hf-backend", || TcpListener::bind("[::]:9000").unwrap())
 }
 
 /// Both ends of a forwarded connection.
-struct Connection {
-    client: TcpStream,
-    backend: TcpStream,
+pub struct Connection {
+    pub client: TcpStream,
+    pub backend: TcpStream,
 }
 
 impl Connection {
-    fn open(lab: &Lab, listener: &TcpListener, service: &str) -> Connection {
+    pub fn open(lab: &Lab, listener: &TcpListener, service: &str) -> Connection {
         let address: SocketAddr = service.parse().unwrap();
         let client = lab.as_client(|| TcpStream::connect_timeout(&address, PATIENCE).unwrap());
         let backend = listener.accept().unwrap().0;
@@ -54,12 +54,12 @@ impl Connection {
         (connection, bytes)
     }
 
-    fn exchange(&self, upload: u64, download: u64) {
+    pub fn exchange(&self, upload: u64, download: u64) {
         transfer(&self.client, &self.backend, upload);
         transfer(&self.backend, &self.client, download);
     }
 
-    fn delivers(&self) -> bool {
+    pub fn delivers(&self) -> bool {
         (&self.client).write_all(b"x").unwrap();
         self.backend.set_read_timeout(Some(SILENCE)).unwrap();
         let result = (&self.backend).read(&mut [0]);
@@ -67,7 +67,7 @@ impl Connection {
         result.is_ok_and(|len| len == 1)
     }
 
-    fn close(self) {
+    pub fn close(self) {
         self.client.shutdown(Shutdown::Write).unwrap();
         assert_eq!((&self.backend).read(&mut [0]).unwrap(), 0);
     }
@@ -90,7 +90,7 @@ fn transfer(mut from: &TcpStream, mut to: &TcpStream, bytes: u64) {
 }
 
 #[track_caller]
-fn assert_reset(mut end: &TcpStream) {
+pub fn assert_reset(mut end: &TcpStream) {
     assert_eq!(end.read(&mut [0]).map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
 }
 
@@ -100,7 +100,7 @@ fn state(lab: &Lab, node: &str) -> Value {
 
 /// Waits until a node has logged the end of a connection with all of these words.
 #[track_caller]
-fn await_end(lab: &Lab, node: &str, words: &[&str]) {
+pub fn await_end(lab: &Lab, node: &str, words: &[&str]) {
     let matches = |line: &str| {
         line.contains("connection_ended") && words.iter().all(|word| line.contains(word))
     };

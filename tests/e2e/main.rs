@@ -43,6 +43,7 @@ mod relay;
 mod reload;
 mod replay;
 mod rollback;
+mod routed;
 mod scale;
 mod services;
 mod standby;

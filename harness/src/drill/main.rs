@@ -8,6 +8,7 @@ mod recipe;
 mod relay;
 mod replay;
 mod report;
+mod scale_out;
 mod stall;
 mod standby;
 mod tls;
@@ -35,6 +36,7 @@ enum Drill {
     #[command(name = "recipe-drill")]
     Recipe(recipe::Args),
     Interop(interop::Args),
+    ScaleOut(scale_out::Args),
 }
 
 fn positive() -> clap::builder::RangedU64ValueParser {
@@ -66,6 +68,7 @@ fn main() -> ExitCode {
         Drill::Stall(args) => stall::run(args),
         Drill::Recipe(args) => recipe::run(args),
         Drill::Interop(args) => interop::run(args),
+        Drill::ScaleOut(args) => scale_out::run(args),
     });
     if has_passed.unwrap_or(false) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
