@@ -20,12 +20,14 @@
 //! - in-sync sets of more than two nodes, except in [`Majority`];
 //! - differing configurations, manifests, drains, and an operator declaring that an incarnation has ended.
 //!
-//! Separate models cover creating a register and replacing a voter ([`Voters`]), and adding a witness ([`Witness`]).
+//! Separate models cover creating a register and replacing a voter ([`Voters`]), adding a witness ([`Witness`]), and
+//! routed mode ([`Leases`]).
 //!
 //! Start reading at `cluster.rs`, then `member.rs` (phase transitions) and `log.rs` (the gate).
 
 mod cluster;
 mod fence;
+mod leases;
 mod log;
 mod majority;
 mod member;
@@ -38,6 +40,7 @@ mod voters;
 mod witness;
 
 pub use cluster::{Action, Cluster, Faults, InitialState, Kind, Mismatch};
+pub use leases::{Leases, LeasesMutant};
 pub use majority::{Majority, MajorityMutant};
 pub use member::Decision;
 pub use mutant::Mutant;

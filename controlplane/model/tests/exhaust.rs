@@ -9,8 +9,8 @@ use std::fmt::Debug;
 use std::hash::Hash;
 
 use controlplane_model::{
-    Action, Cluster, Decision, Faults, InitialState, Kind, Leftover, Majority, MajorityMutant,
-    Mismatch, Mutant, Voters, VotersMutant, Witness, WitnessMutant,
+    Action, Cluster, Decision, Faults, InitialState, Kind, Leases, LeasesMutant, Leftover,
+    Majority, MajorityMutant, Mismatch, Mutant, Voters, VotersMutant, Witness, WitnessMutant,
 };
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
@@ -393,4 +393,34 @@ fn witness_mutants_are_detected() {
 #[test]
 fn init_beside_a_serving_pair_can_leave_two_primaries() {
     assert!(violates(Witness { init: true, partitions: 1, ..MOVING }, SPLIT_ENDS));
+}
+
+const LEASES: Leases = Leases { in_sync: 3, ticks: 2, changes: 2, delays: 0, mutant: None };
+const LEASES_BOUNDS: [Leases; 3] = [
+    LEASES,
+    Leases { in_sync: 2, ..LEASES },
+    Leases { in_sync: 2, ticks: 1, changes: 3, delays: 1, ..LEASES },
+];
+
+#[test]
+fn leases_satisfy_all_properties() {
+    assert_properties_hold(LEASES_BOUNDS.map(check));
+}
+
+#[test]
+fn leases_mutants_are_detected() {
+    let [formed, growing, delayed] = LEASES_BOUNDS;
+    for (mutant, model) in [
+        (LeasesMutant::SkipsWait, formed),
+        (LeasesMutant::OnlyPrimaryGrants, formed),
+        (LeasesMutant::StartsOnArrival, delayed),
+        (LeasesMutant::ReusesGrants, delayed),
+        (LeasesMutant::IgnoresEarlierLeases, growing),
+        (LeasesMutant::GrantsWhileAdmitting, growing),
+    ] {
+        assert!(
+            check(Leases { mutant: Some(mutant), ..model }).violated.is_some(),
+            "{mutant:?} was not detected"
+        );
+    }
 }
