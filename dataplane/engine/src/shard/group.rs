@@ -45,6 +45,14 @@ impl Shard {
         self.send_all(egress, self.config.max_packets_per_step);
     }
 
+    /// Returns whether a connection's backend has been replaced as the single writer. Only a closed one outlasts that.
+    #[must_use]
+    pub fn outlasts_its_writer(&self, connection: &super::Forwarded) -> bool {
+        let writer = || self.pools.get(usize::from(connection.pool))?.writer;
+        !connection.may_be_open()
+            && writer().is_some_and(|writer| writer != connection.server.remote)
+    }
+
     /// Returns the index of a pool's single writer, if it has one that may receive clients.
     #[must_use]
     pub fn writer_of(&self, pool: u16) -> Option<u16> {

@@ -210,6 +210,13 @@ impl Tracker {
         if header == Header::Forged || is_removed && (origin.from_server || !segment.flags.syn()) {
             return Disposition::Drop.into();
         }
+        if shard.outlasts_its_writer(connection)
+            && !origin.from_server
+            && !segment.flags.syn()
+            && !segment.payload.is_empty()
+        {
+            return Disposition::Drop.into();
+        }
         let (before, was_probed) = (track.state, track.endpoints[observed.from].unanswered);
         let event = track.observe(now_us, &observed, connection);
         let (state, action) = before.next(event);
