@@ -34,6 +34,8 @@ pub(crate) struct Routed<F> {
     /// The frames for the primary, with their arrival times.
     queue: VecDeque<(u64, F)>,
     weight: usize,
+    /// When the shards last took input. None of their waiting frames is older.
+    served_us: u64,
     held_syns: VecDeque<Held<F>>,
     pub(super) next_scan_us: u64,
 }
@@ -48,6 +50,7 @@ impl<F: Frame> Routed<F> {
             key: passing::Key::new(secret),
             queue: VecDeque::with_capacity(MAX_FRAMES),
             weight: 0,
+            served_us: 0,
             held_syns: VecDeque::with_capacity(MAX_FRAMES),
             next_scan_us: 0,
         }
@@ -68,6 +71,13 @@ impl<F: Frame> Routed<F> {
         Some(frame)
     }
 
+    fn expire(&mut self, now_us: u64, counters: &mut Counters) {
+        while self.queue.front().is_some_and(|(at_us, _)| now_us > at_us + MAX_AGE_US) {
+            self.pop();
+            counters.drop_not_serving += 1;
+        }
+    }
+
     pub(super) fn hold_syn(&mut self, syn: Held<F>, counters: &mut Counters) {
         match self.held_syns.len() {
             MAX_FRAMES => counters.drop_back_pressure += 1,
@@ -84,19 +94,23 @@ impl<N: Nic> Replica<N> {
     }
 
     pub fn queue_for_primary(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
-        if let Some(routed) = &mut self.routed {
-            routed.insert(routed.queue.len(), now_us, frame, &mut io.counters);
+        match &mut self.routed {
+            Some(routed) if self.ownership.trusted => {
+                routed.insert(routed.queue.len(), now_us, frame, &mut io.counters)
+            }
+            // After a stall, the age of a frame is unknown.
+            _ => io.counters.drop_role_ended += 1,
         }
     }
 
     /// Returns the input that the shards have not processed to the queue, because this node is no longer the primary.
-    pub(super) fn requeue_input(&mut self, now_us: u64, io: &mut Io<N>) {
+    pub(super) fn requeue_input(&mut self, io: &mut Io<N>) {
         let Some(routed) = &mut self.routed else { return };
         io.counters.drop_role_ended += routed.held_syns.drain(..).len() as u64;
         for slot in &mut self.shards.slots {
             slot.screened = 0;
             for waiting in slot.waiting.drain(..).rev() {
-                routed.insert(0, now_us, waiting.frame, &mut io.counters);
+                routed.insert(0, routed.served_us, waiting.frame, &mut io.counters);
             }
         }
     }
@@ -105,10 +119,7 @@ impl<N: Nic> Replica<N> {
     pub fn take_queued(&mut self, now_us: u64, io: &mut Io<N>) -> ArrayVec<N::Frame, BURST> {
         let count = if self.takes_queued() { BURST } else { 0 };
         let Some(routed) = &mut self.routed else { return ArrayVec::new() };
-        while routed.queue.front().is_some_and(|(at_us, _)| now_us > at_us + MAX_AGE_US) {
-            routed.pop();
-            io.counters.drop_not_serving += 1;
-        }
+        routed.expire(now_us, &mut io.counters);
         (0..count).map_while(|_| routed.pop()).collect()
     }
 
@@ -180,6 +191,10 @@ impl<N: Nic> Replica<N> {
                 ports.lan.send_ip(now_us, syn.frame, syn.remote, counters);
             }
         }
+        if takes_queued {
+            routed.served_us = now_us;
+        }
+        routed.expire(now_us, counters);
         let has_frames = !routed.queue.is_empty();
         let Some(primary) = primary else { return is_busy || has_frames && takes_queued };
         for _ in 0..BURST {

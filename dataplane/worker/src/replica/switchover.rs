@@ -59,8 +59,8 @@ impl<N: Nic> Replica<N> {
     }
 
     /// Turns the primary into a backup that keeps its shards. The new primary's log starts from the same state.
-    pub(super) fn become_backup(&mut self, now_us: u64, io: &mut Io<N>) {
-        self.leave_service(now_us, io);
+    pub(super) fn become_backup(&mut self, io: &mut Io<N>) {
+        self.leave_service(io);
         for slot in &mut self.shards.slots {
             slot.errors.clear();
             slot.commands.clear();
