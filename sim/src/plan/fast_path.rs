@@ -32,13 +32,7 @@ pub(super) fn plan(seed: u64) -> Plan {
 /// Generates a world without faults whose connections outlast the idle timeout. Only the kernel sees their traffic,
 /// because they never pause for long enough to be probed.
 fn outlast_idle_timeout(random: &mut Random) -> Plan {
-    let mut plan = Plan::find(random, &[Level::Forward], |plan| {
-        // A client is relayed if its IP version differs from the backend's, or if it has a SYN cookie.
-        let version = plan.hosts[0].version;
-        can_offload(plan)
-            && !plan.is_stateless()
-            && plan.backends.iter().all(|backend| backend.version == version)
-    });
+    let mut plan = Plan::find(random, &[Level::Forward], forwards_first_client);
     plan.faults.clear();
     plan.lines.iter_mut().for_each(|(_, conditions)| *conditions = Conditions::IDEAL);
     plan.machines.iter_mut().for_each(|machine| machine.offloaded_per_shard = 64);
@@ -54,4 +48,12 @@ fn outlast_idle_timeout(random: &mut Random) -> Plan {
 
 fn can_offload(plan: &Plan) -> bool {
     plan.forwards() && plan.groups().len() == 1 && !plan.floods() && !plan.is_direct()
+}
+
+/// A client is relayed if its IP version differs from the backend's, or if it has a SYN cookie.
+pub(super) fn forwards_first_client(plan: &Plan) -> bool {
+    let version = plan.hosts[0].version;
+    can_offload(plan)
+        && !plan.is_stateless()
+        && plan.backends.iter().all(|backend| backend.version == version)
 }

@@ -2,7 +2,8 @@
 
 use random::Random;
 
-use super::{Fault, Level, Plan, Register};
+use super::fast_path::forwards_first_client;
+use super::{Fault, Level, OutageKind, Plan, Register};
 use crate::net::{Direction, Station};
 use crate::time::{MS, S, US};
 
@@ -20,6 +21,7 @@ pub(super) fn plan(seed: u64) -> Plan {
     let random = &mut Random::new(seed, 180);
     let (needs_writer, min_nodes) = (seed.is_multiple_of(4), random.pick(&[2, 3]));
     let needs_forwarding = needs_writer || random.permille(700);
+    let isolates = random.permille(if needs_writer { 800 } else { 400 });
     let levels = match needs_writer {
         true => &[Level::Limits][..],
         false => &[
@@ -33,12 +35,13 @@ pub(super) fn plan(seed: u64) -> Plan {
     };
     let mut plan = Plan::find(random, levels, |plan| {
         is_valid(plan)
+            && (!isolates || plan.register.is_binding())
             && plan.machines.len() >= min_nodes
-            && (!needs_forwarding || plan.forwards())
+            && (!needs_forwarding || forwards_first_client(plan))
             && (!needs_writer || plan.machines[0].shard.pools[0].has_single_writer())
     })
     .in_host_mode();
-    let convergence_ns = random.magnitude(1, 150) * MS;
+    let convergence_ns = random.pick(&[1, 5, 20, 100, 300]) * MS;
     let has_learners = plan.machines.len() > 2
         && matches!(plan.register, Register::Raft { .. })
         && random.permille(600);
@@ -57,7 +60,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         Fault::FailDisk { .. } => !has_learners,
         _ => true,
     });
-    let isolates = plan.register.is_binding() && random.permille(600);
+
     for ((station, _), conditions) in &mut plan.lines {
         match station {
             // The link's tunnel fragments.
@@ -67,7 +70,12 @@ pub(super) fn plan(seed: u64) -> Plan {
         }
     }
     if isolates {
-        isolate(&mut plan, random);
+        let at_ns = if needs_writer {
+            replace_writer(&mut plan, random)
+        } else {
+            random.magnitude(1, 1000) * MS
+        };
+        isolate(&mut plan, at_ns, random);
     }
     plan
 }
@@ -82,10 +90,29 @@ fn is_valid(plan: &Plan) -> bool {
         && !plan.is_direct()
 }
 
-/// Cuts a node off from its peers and the register, but not from the router, at about the time when a backend fails.
-fn isolate(plan: &mut Plan, random: &mut Random) {
-    let outage = plan.faults.iter().find(|timed| matches!(timed.fault, Fault::Backend { .. }));
-    let at_ns = outage.map_or(random.below(S), |timed| timed.at_ns + random.below(400 * MS));
+/// Makes the writer fail while clients keep arriving. Returns a time close to the detection of the failure.
+fn replace_writer(plan: &mut Plan, random: &mut Random) -> u64 {
+    plan.faults.iter_mut().for_each(|timed| timed.at_ns += S);
+    for job in plan.hosts.iter_mut().flat_map(|host| &mut host.jobs).skip(1) {
+        job.start_ns = random.below(700 * MS);
+    }
+    let (fails_ns, at_ns) = (200 * MS, random.between(200, 400) * MS);
+    plan.add_faults([
+        (fails_ns, Fault::Backend { backend: 0, kind: OutageKind::Refusal, for_ns: 700 * MS }),
+        // These clients miss their resets, and keep sending to the old writer.
+        (
+            at_ns,
+            Fault::Cut {
+                line: (Station::Host(0), Direction::In),
+                for_ns: random.between(1, 400) * MS,
+            },
+        ),
+    ]);
+    at_ns
+}
+
+/// Cuts a node off from its peers and the register, but not from the router.
+fn isolate(plan: &mut Plan, at_ns: u64, random: &mut Random) {
     let (node, for_ns) =
         (random.below(plan.machines.len() as u64) as usize, random.between(100, 1500) * MS);
     let lines = [
