@@ -332,3 +332,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, node: b, test: forwarding}
             exp_annotations: {summary: "Node b of cluster shop fails the forwarding test, and could not serve properly."}
+  - name: a routed node has withdrawn its routes
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_route_announced{job="shop",instance="left"}', values: '1x5 0x20'}
+    alert_rule_test:
+      - {alertname: HoldfastRouteWithdrawn, eval_time: 15m, exp_alerts: []}
+      - alertname: HoldfastRouteWithdrawn
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, instance: left}
+            exp_annotations: {summary: "The routed node left of cluster shop does not announce the VIPs."}

@@ -128,6 +128,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Node {{ $labels.node }} of cluster {{ $labels.job }} fails the {{ $labels.test }} test, and could not serve properly.
+      - alert: HoldfastRouteWithdrawn
+        expr: holdfast_route_announced == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The routed node {{ $labels.instance }} of cluster {{ $labels.job }} does not announce the VIPs.
       - alert: HoldfastFilesDiffer
         expr: max by (job, node) (holdfast_file_differs) == 1
         for: 15m

@@ -310,6 +310,8 @@ fn primary_counts_limits_and_ends_the_connections_that_other_nodes_forward() {
     lab.sh(&format!("birdc -s $LAB_DIR/{primary}.bird.ctl disable '\"kernel*\"'"));
     lab.await_next_hops(2);
     assert!(doctor().contains("does not export this node's route to 10.81.0.100/32"));
+    lab.signal(&format!("{primary}.bird"), rustix::process::Signal::STOP);
+    assert!(doctor().contains("cannot query BIRD"));
 
     let connection = Connection::open(&lab, &listener, FORWARDED[1]);
     (&connection.backend).read_exact(&mut [0; 52]).unwrap();
@@ -413,5 +415,13 @@ fn manual_takes_a_pair_to_three_routed_nodes() {
     let (primary, backup) = (lab.primary(), lab.backup());
     lab.holdfast("drain", backup, &["--wait=20"]);
     scenario.disturb(|lab| cut_power(lab, primary), |lab| lab.node("c").serving);
+    // A node explains why it cannot join a primary that was removed from its file too early.
+    lab.terminate(backup);
+    lab.sh(&format!("head -n -3 {backup}/node.toml >short; mv short {backup}/node.toml"));
+    install(backup);
+    lab.start_node(backup, &[]);
+    wait_for("the explanation", 20, || {
+        lab.holdfast("status", backup, &[]).contains("c holds the connections, but is missing")
+    });
     verify(&lab, &clients);
 }

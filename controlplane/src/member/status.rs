@@ -101,6 +101,14 @@ impl<R: Register> Member<R> {
     }
 
     fn reason(&self, now_us: u64) -> Option<String> {
+        let is_unknown =
+            |node: &&NodeId| node.name != self.me.name && self.peers.index_of(node.name).is_none();
+        if let Some(node) = self.register.view().in_sync.iter().find(is_unknown) {
+            return Some(format!(
+                "{node} holds the connections, but is missing from this node's file; add its [[peer]] table, and restart this node"
+            ));
+        }
+
         if let Some(asked) = &self.pending_change {
             let for_ms = now_us.saturating_sub(asked.since_us) / 1_000;
             let what = asked.intent.description();

@@ -56,7 +56,10 @@ pub fn check(config: &NodeConfig, host: &Host, system: &System, report: &mut Rep
 
 /// Checks BIRD's sessions, and that it exports each of `vips`.
 fn bird(vips: &[IpAddr], system: &System, report: &mut Report) -> Result<(), String> {
-    let show = |arguments: &[&str]| system.run("birdc", &[&["-r", "show"], arguments].concat());
+    // birdc waits forever for a daemon that has stalled.
+    let show = |arguments: &[&str]| {
+        system.run("timeout", &[&["-vk1", "5", "birdc", "-r", "show"], arguments].concat())
+    };
     let protocols = show(&["protocols"])?;
     let mut sessions = Vec::new();
     for row in rows(&protocols) {

@@ -43,7 +43,12 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         print(&output()?)?;
         let unprotected = previous.filter(|status| args.check && !status.member.is_protected());
         let Some(Status { member, .. }) = unprotected else { return Ok(ExitCode::SUCCESS) };
-        let reason = member.takeover_obstacle.unwrap_or("no backup is in sync".into());
+        let reason = member.takeover_obstacle.unwrap_or_else(|| match member.reason {
+            Some(reason) if member.peers.len() > 1 || member.in_sync.len() > 2 => {
+                format!("this node is not in sync: {reason}")
+            }
+            _ => "no backup is in sync".into(),
+        });
         eprintln!("holdfast: the connections are not protected: {reason}");
         return Ok(ExitCode::from(PROBLEM));
     };
