@@ -312,7 +312,7 @@ fn cluster_may_have_more_than_two_nodes() {
 #[test]
 fn more_than_two_nodes_need_voters_and_unique_names() {
     assert_rejected(with_nodes(&[3], ""), &["register.kind", "3 nodes", "\"raft\""]);
-    assert_rejected(with_nodes(&[3, 4], THREE_VOTERS), &["register.voters", "\"d\""]);
+    assert!(with_nodes(&[3, 4], THREE_VOTERS).is_ok(), "d is a learner");
     assert_rejected(with_nodes(&[3, 4, 5], THREE_VOTERS), &["peer", "has 4", "1 to 3"]);
     assert_rejected(with_nodes(&[2], THREE_VOTERS), &["peer[1].name", "\"b\" is listed twice"]);
     let witness = THREE_VOTERS.replace(" }", ", w = \"10.79.0.4:7500\" }");
