@@ -20,6 +20,8 @@ make_router() {
     local host
     make_namespace router
     make_lan_port router
+    # By default, the client's bridge takes the lowest address of its ports, which `lab resize` could change.
+    in_ns client ip link set lan address 02:77:00:00:00:10
     in_ns router sysctl -qw net.ipv6.conf.{lo,lan0}.disable_ipv6=0 net.ipv{4,6}.conf.all.forwarding=1 \
         net.ipv4.conf.{all,lan0}.send_redirects=0 net.ipv{4,6}.fib_multipath_hash_policy=3
     in_ns router ip address replace "$ROUTER_ADDRESS/24" dev lan0

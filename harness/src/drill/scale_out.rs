@@ -35,8 +35,8 @@ struct Usage {
     process_ns: u64,
     bpf_ns: u64,
     offloaded: u64,
-    /// The packets and samples that the other nodes have sent to this one.
-    received: u64,
+    passed_in: u64,
+    samples_in: u64,
 }
 
 impl Usage {
@@ -51,7 +51,8 @@ impl Usage {
                 "{{ grep -hs run_time_ns /proc/{pid}/fdinfo/* || true; }} | cut -f2"
             )),
             offloaded: status.worker_counter("offloaded"),
-            received: status.worker_counter("passed_in") + status.worker_counter("samples_in"),
+            passed_in: status.worker_counter("passed_in"),
+            samples_in: status.worker_counter("samples_in"),
         }
     }
 }
@@ -112,9 +113,9 @@ pub fn run(args: &Args) -> bool {
         }
     }
     println!(
-        "| nodes | total | ratio | CPU of each node's process | CPU of its BPF program | backups' packets that reach the primary |"
+        "| nodes | total | ratio | CPU of each node's process | CPU of its BPF program | backups' packets passed to the primary | samples |"
     );
-    println!("|--:|--:|--:|---|---|--:|");
+    println!("|--:|--:|--:|---|---|--:|--:|");
     let mut baseline = None;
     with_downloads(&lab, args.connections, |bytes| {
         (1..=nodes.len()).all(|count| {
@@ -148,12 +149,13 @@ pub fn run(args: &Args) -> bool {
             let rate = (bytes_after - bytes_before) as f64 * 8.0 / seconds / 1e6;
             let offloaded = growth(|usage| usage.offloaded);
             println!(
-                "| {count} | {rate:.0} Mbit/s | {:.2} | {} | {} | {:.1} % |",
+                "| {count} | {rate:.0} Mbit/s | {:.2} | {} | {} | {:.2} % | {:.0}/s |",
                 rate / *baseline.get_or_insert(rate),
                 load(|usage| usage.process_ns),
                 load(|usage| usage.bpf_ns),
-                100.0 * growth(|usage| usage.received)[0]
+                100.0 * growth(|usage| usage.passed_in)[0]
                     / offloaded[1..].iter().sum::<f64>().max(1.0),
+                growth(|usage| usage.samples_in)[0] / seconds,
             );
             lab.primary() == primary && offloaded.iter().all(|packets| *packets > 0.0)
         })
