@@ -110,7 +110,7 @@ pub const KEYS: &[(&str, Effect, Differs)] = &[
     ("node.link.mtu", Stop, |old, new| {
         old.node.links.iter().zip(&new.node.links).any(|(old, new)| old.mtu != new.mtu)
     }),
-    ("peer.name", Restart, by!(|it| Vec::from_iter(it.peers.iter().map(|peer| &peer.name)))),
+    ("peer.name", Stop, replaces_peers),
     ("peer.address", Reload, |old, new| host_addresses(old, new).any(is_moved)),
     ("peer.lan", Reload, |old, new| lan_addresses(old, new).any(is_moved)),
     ("peer.link", Reload, |old, new| link_addresses(old, new).any(is_moved)),
@@ -189,11 +189,8 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
             old.node.links.len() != new.node.links.len() && link_payload(old) != link_payload(new)
         },
     ),
-    ("peer.name", Stop, "a peer is renamed, or the groups would get other nodes", |old, new| {
-        let has_groups = old.cluster.groups > 1;
-        let [old, new] = [old, new]
-            .map(|config| BTreeSet::from_iter(config.peers.iter().map(|peer| &peer.name)));
-        old != new && (has_groups || !old.is_subset(&new) && !new.is_subset(&old))
+    ("peer", Restart, "a node is added or removed", |old, new| {
+        peer_names(old) != peer_names(new) && !replaces_peers(old, new)
     }),
     ("peer.link", Restart, "a link is added or removed", by!(|it| it.node.links.len())),
     ("peer.address", Stop, OTHER_VERSION, |old, new| host_addresses(old, new).any(versions_differ)),
@@ -217,6 +214,19 @@ const EXCEPTIONS: &[(&str, Effect, &str, Differs)] = &[
 
 fn voters<'a>(old: &'a NodeConfig, new: &'a NodeConfig) -> Option<(&'a Raft, &'a Raft)> {
     old.register.raft().zip(new.register.raft())
+}
+
+fn peer_names(config: &NodeConfig) -> Vec<&String> {
+    config.peers.iter().map(|peer| &peer.name).collect()
+}
+
+/// Returns whether the peers differ, unless a cluster with one group only grows or shrinks.
+fn replaces_peers(old: &NodeConfig, new: &NodeConfig) -> bool {
+    let mut names = [old, new].map(peer_names);
+    names.sort_by_key(Vec::len);
+    let [fewer, more] = names;
+    let resizes = fewer.len() < more.len() && fewer.iter().all(|name| more.contains(name));
+    fewer != more && !(resizes && old.cluster.groups == 1)
 }
 
 const OTHER_VERSION: &str = "the IP version changes";

@@ -72,4 +72,17 @@ mod tests {
         assert!(matches!(read(&with_voters("a", "b")).unwrap().register, Register::Raft(_)));
         assert!(matches!(read(&with_voters("b", "c")).unwrap().register, Register::Learner(_)));
     }
+
+    #[test]
+    fn adding_or_removing_a_learner_needs_a_restart_and_renaming_it_a_stop() {
+        use crate::changes::{Effect, between};
+        let three = with_voters("a", "b");
+        let two = three.replace("[[peer]]\nname = 'c'\naddress = '10.77.0.3'\n", "");
+        let effects = |old: &str, new: &str| {
+            let changes = between(&read(old).unwrap(), &read(new).unwrap());
+            changes.iter().map(|change| change.effect).max()
+        };
+        assert_eq!([effects(&two, &three), effects(&three, &two)], [Some(Effect::Restart); 2]);
+        assert_eq!(effects(&three, &three.replace("'c'", "'d'")), Some(Effect::Stop));
+    }
 }
