@@ -34,7 +34,7 @@ fn settle(lab: &Lab) {
     lab.await_next_hops(lab.nodes().count());
 }
 
-/// The cable goes first, so that only BFD can tell the router.
+/// The cable goes first, so that the router can detect the failure only by BFD.
 fn cut_power(lab: &Lab, node: Node) {
     lab.run(&["cut", node, "lan"]);
     lab.run(&["kill", node]);

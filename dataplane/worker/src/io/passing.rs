@@ -5,7 +5,7 @@
 //! | 16 bytes | u8   | u16 (big-endian) | ...  |
 //! ```
 //!
-//! The tag is a keyed BLAKE3 hash of the rest, so that nobody can inject a packet past the hosts' firewalls or forge a
+//! The tag is a keyed BLAKE3 hash of the rest, so that an attacker cannot inject a packet past the hosts' firewalls or forge a
 //! client's address. A replayed datagram is only a duplicate segment. The body has crossed the network in the clear
 //! before, so it is not encrypted.
 
