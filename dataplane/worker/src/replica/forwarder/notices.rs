@@ -42,10 +42,10 @@ impl<N: Nic> Replica<N> {
         };
         for slot in self.shards.slots.iter_mut().filter(|_| self.ownership.serves()) {
             while io.ports.lan.backlog() < 4 * BURST
-                && let Some((_, connection, side, probe)) =
+                && let Some((_, connection, probes)) =
                     slot.tracker.final_probes.pop_front_if(|(lsn, ..)| is_due(*lsn))
             {
-                Sender { now_us, from, connection: &connection, io }.probe(side, probe);
+                Sender { now_us, from, connection: &connection, io }.probe_endpoints(probes);
                 is_busy = true;
             }
         }
@@ -123,11 +123,8 @@ impl<F: Frame> Slot<F> {
         self.tracker.reclaim(now_us, id);
         match notice {
             Notice::QuickProbe | Notice::Keepalive => {
-                let mut sender = Sender { now_us, from, connection, io };
                 let probes = self.tracker.probe(now_us, id, notice, &self.shard);
-                for (side, probe) in probes.into_iter().enumerate() {
-                    probe.into_iter().for_each(|probe| sender.probe(side, probe));
-                }
+                Sender { now_us, from, connection, io }.probe_endpoints(probes);
             }
             Notice::Abort => {
                 self.reset_endpoints(id, None, now_us, from, io);
@@ -182,15 +179,19 @@ impl<F: Frame> Slot<F> {
     ) {
         let Some(connection) = self.shard.forwarded(id) else { return };
         let mut sender = Sender { now_us, from, connection, io };
-        for (side, (seqs, probe)) in self.tracker.abort(id, connection).into_iter().enumerate() {
+        // The queue is full only if a whole table of connections has been ended within one lease.
+        let has_room = self.tracker.final_probes.len() < self.tracker.final_probes.capacity();
+        let probes_after = probes_after.filter(|_| has_room);
+        let endpoints = self.tracker.abort(id, connection);
+        for (side, (seqs, probe)) in endpoints.into_iter().enumerate() {
             seqs.into_iter().flatten().for_each(|seq| sender.reset(side, seq));
-            match (probe, probes_after) {
-                (None, _) => {}
-                (Some(probe), None) => sender.probe(side, probe),
-                (Some(probe), Some(lsn)) => {
-                    self.tracker.final_probes.push_back((lsn, *connection, side, probe))
-                }
+            if let (Some(probe), None) = (probe, probes_after) {
+                sender.probe(side, probe);
             }
+        }
+        let probes = endpoints.map(|(_, probe)| probe);
+        if let Some(lsn) = probes_after.filter(|_| probes.iter().any(Option::is_some)) {
+            self.tracker.final_probes.push_back((lsn, *connection, probes));
         }
     }
 }

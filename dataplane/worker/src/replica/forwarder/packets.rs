@@ -26,6 +26,12 @@ pub(super) struct Sender<'a, N: Nic> {
 }
 
 impl<N: Nic> Sender<'_, N> {
+    pub fn probe_endpoints(&mut self, probes: [Option<Probe>; 2]) {
+        for (side, probe) in probes.into_iter().enumerate() {
+            probe.into_iter().for_each(|probe| self.probe(side, probe));
+        }
+    }
+
     pub fn probe(&mut self, side: usize, probe: Probe) {
         self.send(side, (probe.seq, probe.ack), Flags::ACK, None);
         if probe.also_with_timestamps {

@@ -81,7 +81,7 @@ pub(crate) struct Tracker {
     is_sampled: bool,
     /// The probes for each side of the connections that a command has ended. They wait until no node forwards the
     /// connection anymore, because the reply must get a RST.
-    pub(super) final_probes: VecDeque<(Lsn, Forwarded, usize, Probe)>,
+    pub(super) final_probes: VecDeque<(Lsn, Forwarded, [Option<Probe>; 2])>,
     /// Changes that have not been logged yet.
     pub(super) changes: ArrayVec<(u32, ForwardChange), MAX_CHANGES>,
     /// Connections whose periodic report is due.
@@ -136,6 +136,9 @@ impl Tracker {
         let (_, capacity) = shard.forwarded_places();
         self.tracks.reserve(capacity.saturating_sub(self.tracks.len()));
         self.lingering.reserve(capacity.saturating_sub(self.lingering.len()));
+        if self.is_sampled {
+            self.final_probes.reserve(capacity.saturating_sub(self.final_probes.len()));
+        }
         if capacity > 0 {
             self.copies.reserve();
         }
