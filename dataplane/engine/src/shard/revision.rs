@@ -8,6 +8,7 @@
 //! - A client that gives up leaves the queue, and is not retried.
 //! - The limits per source apply to the client in a PROXY header, instead of the proxy.
 //! - Slow start begins whenever a backend becomes available.
+//! - Overdue keepalive probes keep their interval, instead of being sent all at once.
 
 use super::Shard;
 use crate::time::Instant;

@@ -284,6 +284,11 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
         cx.shared.counters.keepalive_timeouts += 1;
         return tcb.reset();
     }
+    // The timer is late after a stall or a wait in a queue. Catching up would leave the peer no time to reply.
+    let late_us = cx.now.since_us(tcb.deadlines.liveness);
+    if late_us > keepalive.interval_us / 2 && cx.shared.revision > 0 {
+        tcb.active_at = tcb.active_at.plus_us(late_us).min(cx.now);
+    }
     tcb.unanswered += 1;
     cx.shared.counters.keepalive_probes += 1;
     tcb.set(TcbFlags::PROBE);

@@ -1,7 +1,7 @@
 //! The idle timeout of a relay, and clients that stop waiting.
 
 use engine::service::ByteStream;
-use engine::settings::{PoolMode, StandbySettings};
+use engine::settings::{Keepalive, PoolMode, StandbySettings};
 
 use super::*;
 
@@ -124,4 +124,22 @@ fn queued_client_is_not_idle() {
     net.begin_many(8, staying(10, 10));
     net.run(9 * SECOND);
     assert!(net.clients.iter().all(|client| client.received == 10));
+}
+
+#[test]
+fn client_has_time_to_reply_to_overdue_keepalives() {
+    for revision in [0, 1] {
+        let mut config = relay_config(1);
+        config.services[0].keepalive =
+            Some(Keepalive { idle_us: SECOND, interval_us: SECOND, probes: 3 });
+        let mut net = Net::new(config, Quality::perfect(20_000), 1);
+        for shard in [&mut net.relay, &mut net.backup] {
+            shard.set_revision(engine::time::Instant::from_micros(net.now_us), revision);
+        }
+        net.begin(staying(10, 10));
+        net.run(SECOND / 2);
+        net.now_us += 10 * SECOND;
+        net.run(10 * SECOND);
+        assert_eq!(net.relay.stats().keepalive_timeouts > 0, revision == 0);
+    }
 }
