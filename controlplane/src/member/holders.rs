@@ -72,6 +72,7 @@ impl<R: Register> Member<R> {
         let applies = is_stateless
             && self.register.health().has_majority
             && !self.mandate.drained
+            && self.unlisted_holder().is_none()
             && !self.peers.saw_unknown_key(now_us)
             && !self.register.view().in_sync.iter().any(is_responsive);
         let holder = self.possible_holder().filter(|_| applies && self.register.is_binding());
@@ -103,6 +104,16 @@ impl<R: Register> Member<R> {
             .iter()
             .copied()
             .find(|node| !own(node) && !self.has_lost_state(node) && !self.holders.has_given_up)
+    }
+
+    /// Returns a member of the view that is missing from this node's file. Its heartbeats are rejected, so its silence
+    /// proves nothing.
+    pub(super) fn unlisted_holder(&self) -> Option<NodeId> {
+        self.register.view().in_sync.iter().copied().find(|node| {
+            node.name != self.me.name
+                && self.peers.index_of(node.name).is_none()
+                && !self.has_lost_state(node)
+        })
     }
 
     /// Returns whether the incarnation `node` has provably lost its state.

@@ -101,11 +101,11 @@ impl<R: Register> Member<R> {
     }
 
     fn reason(&self, now_us: u64) -> Option<String> {
-        let is_unknown =
-            |node: &&NodeId| node.name != self.me.name && self.peers.index_of(node.name).is_none();
-        if let Some(node) = self.register.view().in_sync.iter().find(is_unknown) {
+        if let Some(node) = self.unlisted_holder() {
             return Some(format!(
-                "{node} holds the connections, but is missing from this node's file; add its [[peer]] table, and restart this node"
+                "{node} holds the connections, but is missing from this node's file; add its [[peer]] table and restart \
+                 this node, or restart it with --assume-ended {} if {node} is permanently lost",
+                node.incarnation
             ));
         }
 
