@@ -145,6 +145,8 @@ impl Fields {
             .fitness
             .outcomes
             .map(|outcomes| [outcomes.failed, outcomes.passed].map(u32::to_le_bytes));
+        // Only routed mode runs the last test.
+        let masks = masks.strip_suffix(&[[[0; 4]; 2]]).unwrap_or(&masks);
         field(
             FITNESS,
             &[&self.fitness.faults.0.to_le_bytes(), masks.as_flattened().as_flattened()],

@@ -13,8 +13,15 @@ const SETTLE_US: u64 = 2_000_000;
 /// How long a difference is remembered while the nodes have nothing to compare, as during a reload.
 const GAP_US: u64 = 10_000_000;
 /// The tests whose items are compared with the peers', in the order of [`Fitness::outcomes`].
-const COMPARED: [Test; 6] =
-    [Test::Services, Test::BackendPaths, Test::Mtu, Test::Clients, Test::Checks, Test::Register];
+const COMPARED: [Test; 7] = [
+    Test::Services,
+    Test::BackendPaths,
+    Test::Mtu,
+    Test::Clients,
+    Test::Checks,
+    Test::Register,
+    Test::Router,
+];
 
 /// The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +35,7 @@ pub enum Test {
     Clients = 6,
     Disk = 7,
     Register = 8,
+    Router = 9,
 }
 
 /// How much of the service a node could not provide.
@@ -39,9 +47,9 @@ pub enum Impairment {
 }
 
 impl Test {
-    pub const ALL: [Test; 9] = {
+    pub const ALL: [Test; 10] = {
         use Test::*;
-        [Lan, Forwarding, Services, BackendPaths, Mtu, Checks, Clients, Disk, Register]
+        [Lan, Forwarding, Services, BackendPaths, Mtu, Checks, Clients, Disk, Register, Router]
     };
 
     /// Returns the name in the status and the metrics.
@@ -57,6 +65,7 @@ impl Test {
             Test::Clients => "clients",
             Test::Disk => "disk",
             Test::Register => "register",
+            Test::Router => "router",
         }
     }
 
@@ -68,7 +77,9 @@ impl Test {
     fn impairment(self) -> Impairment {
         match self {
             Test::Lan | Test::Forwarding => Impairment::Total,
-            Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks => Impairment::Partial,
+            Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks | Test::Router => {
+                Impairment::Partial
+            }
             // A client that gets itself banned must not be able to move the service.
             Test::Clients | Test::Disk | Test::Register => Impairment::None,
         }
@@ -101,6 +112,9 @@ impl fmt::Display for Test {
             }
             Test::Register => {
                 "it cannot reach the register, unlike a peer; see the register line of its status, and check its firewall"
+            }
+            Test::Router => {
+                "its host has no BGP session, unlike a peer's host; check its routing daemon with `holdfast doctor` there"
             }
             Test::Disk => {
                 "its voter cannot write register.state; repair the disk, and the voter resumes"
@@ -152,6 +166,8 @@ pub struct PathResults {
     pub mtu: Outcomes,
     /// A sample of the open connections: whether they pass, and whether the replies leave on the VIP's network.
     pub clients: Outcomes,
+    /// In routed mode, whether the host has a BGP session.
+    pub router: Outcomes,
 }
 
 /// A node's assessment of itself.
@@ -228,10 +244,10 @@ impl Assessor {
         evidence: Evidence,
         peers: impl Iterator<Item = Fitness>,
     ) {
-        let PathResults { is_blocked, services, backends, mtu, clients } = self.paths;
+        let PathResults { is_blocked, services, backends, mtu, clients, router } = self.paths;
         let mut register = Outcomes::default();
         register.add(0, !evidence.lacks_register);
-        let outcomes = [services, backends, mtu, clients, evidence.checks, register];
+        let outcomes = [services, backends, mtu, clients, evidence.checks, register, router];
         let mut elsewhere = [Outcomes::default(); COMPARED.len()];
         for peer in peers {
             for (all, theirs) in elsewhere.iter_mut().zip(peer.outcomes) {

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use config::Cluster;
+use config::{Cluster, IngressSettings};
 use engine::settings::ServiceKind;
 use host::{Attachment, PathProber, Targets};
 use tracing::warn;
@@ -99,5 +99,6 @@ fn targets(cluster: &Cluster, clients: Vec<(SocketAddr, IpAddr)>) -> Targets {
         service_ports: cluster.services.iter().map(|service| service.port).collect(),
         backends,
         clients,
+        is_routed: cluster.ingress == IngressSettings::Routed,
     }
 }

@@ -9,10 +9,12 @@ use harness::{
     Backend, Client, Fault, Lab, Node, SLOW_DETECTION_MS, Scenario, Service, elapse, wait_for,
 };
 
+use rustix::process::Signal;
+
 use crate::changes::reload_all;
 use crate::fast_path::{Connection, assert_reset, await_end, listen, service};
 use crate::host::{echo_client, verify};
-use crate::unit::restart_like_systemd;
+use crate::unit::{Unit, restart_like_systemd};
 use crate::upgrade::build;
 
 const VIP: &str = "10.81.0.100";
@@ -177,6 +179,29 @@ fn cluster_with_etcd_grows_and_shrinks() {
     traffic.verify();
 }
 
+#[test]
+fn node_without_a_bgp_session_is_unfit_and_the_last_next_hop_stays() {
+    let lab = up(&["--tls"]).serving(services());
+    settle(&lab);
+    let (traffic, old, new) = (Traffic::start(&lab), lab.primary(), lab.backup());
+    let error = |command, node, arguments: &[&str]| {
+        let output = lab.try_holdfast(command, node, arguments);
+        (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap())
+    };
+    let names_the_test = |error: String| error.contains("fails the router test");
+    lab.signal(&format!("{old}.bird"), Signal::STOP);
+    wait_for("the switchover", 30, || lab.node(new).serving);
+    wait_for("both nodes to report the session", 10, || {
+        lab.nodes().all(|node| error("status", node, &["--check"]).is_some_and(names_the_test))
+    });
+    assert!(error("drain", new, &[]).is_some_and(names_the_test));
+    traffic.scenario().await_progress();
+    lab.signal(&format!("{old}.bird"), Signal::CONT);
+    settle(&lab);
+    wait_for("a green status", 10, || error("status", new, &["--check"]).is_none());
+    traffic.verify();
+}
+
 /// Moves the connections that avoid `node` in both directions to the front, and returns their number.
 fn sort_by_route(lab: &Lab, connections: &mut [Connection], node: Node) -> usize {
     lab.sh(&format!(
@@ -310,8 +335,6 @@ fn primary_counts_limits_and_ends_the_connections_that_other_nodes_forward() {
     lab.sh(&format!("birdc -s $LAB_DIR/{primary}.bird.ctl disable '\"kernel*\"'"));
     lab.await_next_hops(2);
     assert!(doctor().contains("does not export this node's route to 10.81.0.100/32"));
-    lab.signal(&format!("{primary}.bird"), rustix::process::Signal::STOP);
-    assert!(doctor().contains("cannot query BIRD"));
 
     let connection = Connection::open(&lab, &listener, FORWARDED[1]);
     (&connection.backend).read_exact(&mut [0; 52]).unwrap();
@@ -348,6 +371,8 @@ fn primary_counts_limits_and_ends_the_connections_that_other_nodes_forward() {
         lab.nodes()
             .all(|node| (lab.node(node).worker_counter("offloaded") == 0) == (node == primary))
     );
+    lab.signal(&format!("{primary}.bird"), Signal::STOP);
+    assert!(doctor().contains("cannot query BIRD"));
 }
 
 #[test]
@@ -415,13 +440,17 @@ fn manual_takes_a_pair_to_three_routed_nodes() {
     let (primary, backup) = (lab.primary(), lab.backup());
     lab.holdfast("drain", backup, &["--wait=20"]);
     scenario.disturb(|lab| cut_power(lab, primary), |lab| lab.node("c").serving);
-    // A node explains why it cannot join a primary that was removed from its file too early.
+    // If the primary is removed from a file too early, the restart fails, which stops a playbook.
     lab.terminate(backup);
     lab.sh(&format!("head -n -3 {backup}/node.toml >short; mv short {backup}/node.toml"));
     install(backup);
-    lab.start_node(backup, &[]);
-    wait_for("the explanation", 20, || {
-        lab.holdfast("status", backup, &[]).contains("c holds the connections, but is missing")
-    });
+    let unit = Unit::new(&lab, backup);
+    unit.launch(&[]);
+    let is_failure = |line: &str| {
+        line.contains("cannot join the cluster")
+            && line.contains("c holds the connections, but is missing")
+    };
+    wait_for("the node to exit", 120, || lab.log(backup).lines().any(is_failure));
+    assert!(!unit.received().contains(&"READY=1".to_owned()));
     verify(&lab, &clients);
 }

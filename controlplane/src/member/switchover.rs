@@ -29,7 +29,7 @@ use contract::{Epoch, PeerIndex, Report, Transfer};
 use crate::backoff::Backoff;
 use crate::events::{AbortReason, Event, SpareReason};
 use crate::fields::RestartStage::{Queued, Restarting, Yielding};
-use crate::fitness::{Faults, Test};
+use crate::fitness::Test;
 use crate::identity::{NodeId, NodeName, number_of};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -220,9 +220,12 @@ impl<R: Register> Member<R> {
         {
             return Err(RoleCommandError::PeerLacksRegister { peer });
         }
-        let can_forward = |faults: Faults| !faults.has(Test::Forwarding);
-        if can_forward(self.fitness.own.faults) && !can_forward(self.peers[index].faults()) {
-            return Err(RoleCommandError::PeerUnfit { peer });
+        // With either of these faults, the peer would get no traffic at all.
+        let only_peer_fails = |test: &Test| {
+            self.peers[index].faults().has(*test) && !self.fitness.own.faults.has(*test)
+        };
+        if let Some(test) = [Test::Forwarding, Test::Router].into_iter().find(only_peer_fails) {
+            return Err(RoleCommandError::PeerUnfit { peer, test });
         }
         match (backup, serving.activity) {
             (Some(partner), _) => Ok((partner, SwitchoverBy::Log)),

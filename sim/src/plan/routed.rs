@@ -76,6 +76,12 @@ pub(super) fn plan(seed: u64) -> Plan {
             random.magnitude(1, 1000) * MS
         };
         isolate(&mut plan, at_ns, random);
+    } else if random.one_in(4) {
+        let node = random.below(plan.machines.len() as u64) as usize;
+        let (at_ns, for_ns) = (random.magnitude(1, 1000) * MS, random.between(1500, 4500) * MS);
+        plan.add_faults([(at_ns, Fault::RoutingDown { node, for_ns })]);
+        plan.finalize_faults(random);
+        plan.faults_end_ns = plan.faults_end_ns.max(at_ns + for_ns);
     }
     plan
 }

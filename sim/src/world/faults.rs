@@ -20,6 +20,7 @@ pub(super) enum Repair {
     Nics,
     Drain,
     Fitness,
+    Routing,
     Misconfig,
 }
 
@@ -125,6 +126,10 @@ impl World {
             Fault::Unfit { node, for_ns } => {
                 self.set_blocked(node, true);
                 self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Fitness));
+            }
+            Fault::RoutingDown { node, for_ns } => {
+                self.nodes[node].repairs.push_back((now_ns + for_ns, Repair::Routing));
+                self.report_sessions();
             }
             // This takes time, so the caller runs it.
             Fault::KillIfProtected => {}
@@ -275,6 +280,7 @@ impl World {
         match repair {
             Repair::Speed => process.loop_ns = self.plan.machines[index].loop_ns,
             Repair::Fitness => self.set_blocked(index, false),
+            Repair::Routing => self.report_sessions(),
             Repair::Drain => self.set_drained(index, false),
             Repair::Nics => {
                 let nics = [&process.lan].into_iter().chain(&process.links);
@@ -296,7 +302,11 @@ impl World {
         self.backends.recover(self.now_ns);
         self.network.lines().for_each(|(_, line)| line.reset());
         for index in 0..self.nodes.len() {
+            let had_session = self.has_session(index);
             self.nodes[index].repairs.clear();
+            if !had_session {
+                self.report_sessions();
+            }
             for repair in
                 [Repair::Misconfig, Repair::Speed, Repair::Nics, Repair::Drain, Repair::Fitness]
             {

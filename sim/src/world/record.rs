@@ -59,6 +59,9 @@ impl FaultRecord {
             | Fault::Mangle { line, for_ns, .. }
             | Fault::Throttle { line, for_ns, .. } => (vec![Impact::Line(line)], for_ns),
             Fault::TailLoss { station, .. } => (vec![Impact::Line((station, Direction::In))], 1),
+            Fault::RoutingDown { node, for_ns } => {
+                (vec![Impact::Line((Station::Lan(node), Direction::In))], for_ns)
+            }
             Fault::BlockPeer { node, peer, for_ns } => {
                 (vec![Impact::Blocked { node, peer }], for_ns)
             }

@@ -1,22 +1,41 @@
 //! Updates the router's routes, and checks the leases of routed mode.
 
-use super::{CheckResult, World};
+use controlplane::fitness::PathResults;
+
+use super::{CheckResult, Repair, World};
 use crate::check::segment::flags;
 use crate::net::{Direction, Station};
 use crate::plan::is_vip;
 use crate::wire::Header;
 
 impl World {
+    pub(super) fn has_session(&self, node: usize) -> bool {
+        self.nodes.get(node).is_some_and(|node| {
+            !node.repairs.iter().any(|(_, repair)| matches!(repair, Repair::Routing))
+        })
+    }
+
+    /// Sets the result of each node's test of its BGP session.
+    pub(super) fn report_sessions(&self) {
+        for (node, process) in self.processes() {
+            let mut results = PathResults::default();
+            results.router.add(0, self.has_session(node));
+            process.request(move |node, _| node.note_paths(results));
+        }
+    }
+
     pub(super) fn update_routes(&mut self) {
         if self.plan.routed.is_none() {
             return;
         }
         let next_hops = std::array::from_fn(|node| {
             let process = self.nodes.get(node).and_then(|node| node.process.as_ref());
+            let has_session = self.has_session(node);
             let mut is_cut = |direction| {
                 self.network.line((Station::Lan(node), direction)).is_some_and(|line| line.is_cut())
             };
             process.is_some_and(|process| process.routes(self.now_ns) == host::Routes::Exported)
+                && has_session
                 && !is_cut(Direction::In)
                 && !is_cut(Direction::Out)
         });
