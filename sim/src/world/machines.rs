@@ -104,13 +104,19 @@ impl World {
         let group = self.plan.seed as usize / 3 % self.plan.groups().len();
         let primary = self.processes().find(|(_, process)| process.serves(group));
         let (primary, _) = primary.ok_or("the status check passed without a primary")?;
+        // An earlier fault may have cost a group its connections, which says nothing about this check.
+        let was_lost = Vec::from_iter(self.plan.groups().map(|group| self.is_lost(group)));
         self.kill_node(primary);
         let fence_ns = match self.plan.register {
             Register::Fenced(fence) => fence.delay_ns + fence.command_ns,
             _ => 0,
         };
         let deadline_ns = self.now_ns + fence_ns + TAKEOVER_NS;
-        while !self.plan.groups().all(|group| self.has_recovered(group)) {
+        while !self
+            .plan
+            .groups()
+            .all(|group| self.is_lost(group) == was_lost[group] && self.has_recovered(group))
+        {
             if self.now_ns >= deadline_ns {
                 return Err("the status check passed, but the loss of the primary was fatal".into());
             }
@@ -123,8 +129,7 @@ impl World {
     /// Returns whether a node serves the group's state to the clients, and waits for no dead backup.
     fn has_recovered(&self, group: usize) -> bool {
         let in_sync = &self.groups[group].view.in_sync;
-        !self.is_lost(group)
-            && !in_sync.iter().any(|node| self.record.is_killed(node.incarnation))
+        !in_sync.iter().any(|node| self.record.is_killed(node.incarnation))
             && self.processes().any(|(_, process)| process.serves(group) && !process.is_unplugged())
     }
 }
