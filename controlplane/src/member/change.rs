@@ -124,7 +124,11 @@ impl<R: Register> Member<R> {
             match self.register.fence(self.fence_priority()) {
                 FenceStatus::Cleared => change.fence_cleared = true,
                 FenceStatus::Pending => {
-                    self.log_fencing(now_us, &mut change);
+                    if !std::mem::replace(&mut change.reported, true) {
+                        let (peer, what) =
+                            (self.excluded_peer(change.intent), change.intent.description());
+                        self.events.push(now_us, Event::Fencing { peer, what });
+                    }
                     self.pending_change = Some(change);
                     return;
                 }
@@ -176,13 +180,6 @@ impl<R: Register> Member<R> {
             None => self.me.name < peer.name,
         };
         FencePriority { first, incarnation: peer.id().map(|id| id.incarnation) }
-    }
-
-    fn log_fencing(&mut self, now_us: u64, change: &mut PendingChange) {
-        if !std::mem::replace(&mut change.reported, true) {
-            let (peer, what) = (self.excluded_peer(change.intent), change.intent.description());
-            self.events.push(now_us, Event::Fencing { peer, what });
-        }
     }
 
     fn apply_change(&mut self, now_us: u64, intent: Intent) {
