@@ -56,6 +56,8 @@ pub(crate) struct Standing<'a> {
     pub is_idle: bool,
     /// The member became a spare by a switchover.
     pub has_handed_over: bool,
+    /// When the last switchover was completed, if the successor has not been seen serving since.
+    pub unconfirmed_since_us: Option<u64>,
     pub in_sync: [bool; MAX_PEERS],
     pub settings: u64,
     pub register: RegisterKind,
@@ -77,6 +79,12 @@ impl<R: Register> Member<R> {
             is_idle: self.pending_change.is_none()
                 && matches!(self.phase, Phase::Primary(Serving { activity: Activity::Idle, .. })),
             has_handed_over: matches!(self.phase, Phase::Spare(SpareReason::HandedOver)),
+            unconfirmed_since_us: self
+                .switchovers
+                .last
+                .as_ref()
+                .filter(|last| last.peer_serves_us.is_none())
+                .and_then(|last| last.handed_over_us),
             in_sync,
             settings: self.settings,
             register: self.register.kind(),

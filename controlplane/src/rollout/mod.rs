@@ -54,6 +54,8 @@ const LEAD_TIMEOUT_US: u64 = 120_000_000;
 const CATCH_UP_US: u64 = 5_000_000;
 /// How long a new process keeps its peers from restarting, unless it is receiving the state.
 const REJOIN_US: u64 = 10_000_000;
+/// How long a restart waits for the successor of a switchover to serve.
+const SUCCESSOR_US: u64 = 1_000_000;
 
 /// Work that the rollout needs from its caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -355,6 +357,10 @@ impl Rollout {
             succeeded: None,
             serves: situation.serves,
             is_spare: situation.holds_nothing && states().all(|state| state != NodeState::Starting),
+            awaits_successor: members
+                .iter()
+                .filter_map(|member| member.standing().unconfirmed_since_us)
+                .any(|since_us| now_us < since_us + SUCCESSOR_US),
             is_drained_by_operator: situation.is_drained_by_operator,
             has_turn: turns::may_restart(now_us, self.attempt.since_us, first.peers, primary),
             is_retry_due: self.attempt.backoff.is_due(now_us),

@@ -36,6 +36,8 @@ pub(super) struct Facts {
     pub serves: bool,
     /// The node is a spare in all groups.
     pub is_spare: bool,
+    /// A successor may not know of its role yet. In a pair, it can learn that only from this incarnation's heartbeats.
+    pub awaits_successor: bool,
     pub is_drained_by_operator: bool,
     pub has_turn: bool,
     pub is_retry_due: bool,
@@ -71,7 +73,7 @@ impl Stage {
             (Postponed, _) if !facts.is_drained_by_operator => Queued,
             (Queued, _) if facts.has_turn => Loading,
             (Loading, _) if is_done => Draining,
-            (Draining, _) if facts.is_spare => Restarting,
+            (Draining, _) if facts.is_spare && !facts.awaits_successor => Restarting,
             (stage, _) => stage,
         }
     }
