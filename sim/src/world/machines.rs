@@ -104,7 +104,7 @@ impl World {
         let group = self.plan.seed as usize / 3 % self.plan.groups().len();
         let primary = self.processes().find(|(_, process)| process.serves(group));
         let (primary, _) = primary.ok_or("the status check passed without a primary")?;
-        // An earlier fault may have cost a group its connections, which says nothing about this check.
+        // A group that an earlier fault has lost does not count against this check.
         let was_lost = Vec::from_iter(self.plan.groups().map(|group| self.is_lost(group)));
         self.kill_node(primary);
         let fence_ns = match self.plan.register {
