@@ -28,6 +28,7 @@ mod packets;
 mod queues;
 mod rejoin;
 mod reload;
+mod routed;
 mod scripted;
 mod several;
 mod switchover;

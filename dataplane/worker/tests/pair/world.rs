@@ -297,7 +297,8 @@ impl World {
         let manual = |(index, (workers, directive)): (usize, &(u16, Directive))| {
             let config =
                 cluster_config(nodes.len(), links, index, incarnation_of(index), shard.clone());
-            manual_node(config, index, *workers, *directive)
+            let ingress = directive.routed.map_or(config.ingress, |_| Ingress::Routed);
+            manual_node(WorkerConfig { ingress, ..config }, index, *workers, *directive)
         };
         let world = World::unstarted(seed, clients, nodes.len());
         World { nodes: nodes.iter().enumerate().map(manual).collect(), ..world }
