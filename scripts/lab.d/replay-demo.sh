@@ -25,10 +25,11 @@ LAB_EXTRA=$(replay_pool files 8080 true "$CHECKS") "$LAB" start
 title "Downloading 256 MiB with curl"
 HTTP_PORT=8080 http_download curl demo.bin --max-time "$DEADLINE_S" --limit-rate 30M
 until_true 30 "the download to begin" has_received 30000000
-lost=$(ask a conns --json | jq -r '.[0].backend.name')
+await_roles
+lost=$(ask "$primary" conns --json | jq -r '.[0].backend.name')
 survivor=$(peer_of "$lost")
 # The worst case: the node that serves and the download's server share a machine.
-[ "$("$LAB" primary)" = "$lost" ] || "$LAB" switchover >/dev/null
+[ "$primary" = "$lost" ] || "$LAB" switchover >/dev/null
 ask "$lost" conns
 
 title "Killing machine $lost, which runs both the primary and the backend serving the download"

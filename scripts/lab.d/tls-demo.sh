@@ -10,8 +10,7 @@ title "Setting up the lab: nodes a and b, a witness, and a certificate from a te
 eval "$("$LAB" env)"
 head -c 256M /dev/urandom >"$WWW/demo.bin"
 "$LAB" start
-primary=$("$LAB" primary)
-survivor=$(peer_of "$primary")
+await_roles
 
 title "Opening a TLS session with openssl, and downloading 256 MiB over HTTPS with curl"
 mkfifo "$WORK/lines"
@@ -25,6 +24,7 @@ SCHEME=https HTTP_PORT=$HTTPS_PORT http_download curl demo.bin --cacert "$TLS_CA
 until_true 60 "the download to begin" has_received 30000000
 "$HOLDFAST" conns -s "$LAB_DIR/$primary.sock"
 
+await_roles
 title "Killing the primary, node $primary, with SIGKILL"
 "$LAB" kill "$primary"
 # The subshell absorbs the SIGPIPE if openssl has exited.
