@@ -2,9 +2,10 @@
 
 use std::{
     env,
-    fs::{self, DirBuilder, Permissions},
-    os::unix::fs::{DirBuilderExt, PermissionsExt},
-    path::{Path, PathBuf},
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::Path,
     process::{Command, ExitCode},
     thread,
 };
@@ -15,6 +16,7 @@ use signal_hook::{
     consts::{SIGINT, SIGTERM},
     iterator::Signals,
 };
+use tempfile::TempDir;
 
 use crate::cli::LabArgs;
 
@@ -52,9 +54,9 @@ fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::new([SIGINT, SIGTERM]).context("cannot install signal handlers")?;
     let executable = env::current_exe().context("cannot determine the path of this executable")?;
     let programs = executable.parent().unwrap_or(Path::new("/"));
-    let scripts = Scripts::unpack()?;
+    let scripts = unpack().context("cannot write the lab scripts to /var/tmp")?;
     let mut script = Command::new("bash")
-        .arg(scripts.0.join("scripts").join(name))
+        .arg(scripts.path().join("scripts").join(name))
         .args(arguments)
         .env("HOLDFAST_BIN", programs)
         .spawn()
@@ -70,31 +72,21 @@ fn run(name: &str, arguments: &[String]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
 
-/// A temporary directory that holds the scripts and is removed on drop.
-struct Scripts(PathBuf);
-
-impl Scripts {
-    fn unpack() -> anyhow::Result<Scripts> {
-        // Some systems mount /tmp and /run with `noexec`.
-        let directory = PathBuf::from(format!("/var/tmp/holdfast-scripts-{}", std::process::id()));
-        let context = || format!("cannot write the lab scripts to {}", directory.display());
-        // Creation fails if the directory exists, and the mode prevents other users from writing to it.
-        DirBuilder::new().mode(0o700).create(&directory).with_context(context)?;
-        let scripts = Scripts(directory.clone());
-        for (name, text) in SCRIPTS {
-            let path = directory.join("scripts").join(name);
-            fs::create_dir_all(path.parent().unwrap_or(&directory)).with_context(context)?;
-            fs::write(&path, text).with_context(context)?;
-            fs::set_permissions(&path, Permissions::from_mode(0o700)).with_context(context)?;
-        }
-        Ok(scripts)
+/// Writes the scripts to a private temporary directory.
+fn unpack() -> io::Result<TempDir> {
+    let private = || Permissions::from_mode(0o700);
+    // Some systems mount /tmp and /run with `noexec`.
+    let directory = tempfile::Builder::new()
+        .prefix("holdfast-scripts-")
+        .permissions(private())
+        .tempdir_in("/var/tmp")?;
+    for (name, text) in SCRIPTS {
+        let path = directory.path().join("scripts").join(name);
+        fs::create_dir_all(path.parent().unwrap_or(directory.path()))?;
+        fs::write(&path, text)?;
+        fs::set_permissions(&path, private())?;
     }
-}
-
-impl Drop for Scripts {
-    fn drop(&mut self) {
-        let _ignored = fs::remove_dir_all(&self.0);
-    }
+    Ok(directory)
 }
 
 #[cfg(test)]
