@@ -50,6 +50,19 @@ pub struct RoutingState {
     pub attracts: bool,
     /// A node outside the sender's view may still have a lease.
     pub awaits_lease: bool,
+    pub sessions: Sessions,
+}
+
+/// The IP versions over which a host has, or lacks, a BGP session with a router. A version in neither mask is unknown.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Sessions {
+    pub up: u8,
+    pub down: u8,
+}
+
+impl Sessions {
+    pub const IPV4: u8 = 1;
+    pub const IPV6: u8 = 2;
 }
 
 /// A [`View`] that can be copied.
@@ -145,16 +158,15 @@ impl Fields {
             .fitness
             .outcomes
             .map(|outcomes| [outcomes.failed, outcomes.passed].map(u32::to_le_bytes));
-        // Only routed mode runs the last test.
-        let masks = masks.strip_suffix(&[[[0; 4]; 2]]).unwrap_or(&masks);
         field(
             FITNESS,
             &[&self.fitness.faults.0.to_le_bytes(), masks.as_flattened().as_flattened()],
         );
-        if let Some(RoutingState { grants, forwards, announces, attracts, awaits_lease }) =
-            self.routing
-        {
-            field(ROUTING, &[&[grants, forwards, announces, attracts, awaits_lease].map(u8::from)]);
+        if let Some(routing) = self.routing {
+            let RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions } =
+                routing;
+            let flags = [grants, forwards, announces, attracts, awaits_lease].map(u8::from);
+            field(ROUTING, &[&flags, &[sessions.up, sessions.down]]);
         }
         if self.relays {
             field(RELAYS, &[]);
@@ -204,10 +216,18 @@ impl Fields {
                     }
                 }
                 ROUTING => {
+                    let (flags, rest) = value.split_first_chunk()?;
                     let [grants, forwards, announces, attracts, awaits_lease] =
-                        value.first_chunk()?.map(|flag| flag != 0);
-                    fields.routing =
-                        Some(RoutingState { grants, forwards, announces, attracts, awaits_lease });
+                        flags.map(|flag| flag != 0);
+                    let [up, down] = rest.first_chunk().copied().unwrap_or_default();
+                    fields.routing = Some(RoutingState {
+                        grants,
+                        forwards,
+                        announces,
+                        attracts,
+                        awaits_lease,
+                        sessions: Sessions { up, down },
+                    });
                 }
                 RELAYS => fields.relays = true,
                 PROPOSAL => {

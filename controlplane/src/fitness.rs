@@ -13,15 +13,8 @@ const SETTLE_US: u64 = 2_000_000;
 /// How long a difference is remembered while the nodes have nothing to compare, as during a reload.
 const GAP_US: u64 = 10_000_000;
 /// The tests whose items are compared with the peers', in the order of [`Fitness::outcomes`].
-const COMPARED: [Test; 7] = [
-    Test::Services,
-    Test::BackendPaths,
-    Test::Mtu,
-    Test::Clients,
-    Test::Checks,
-    Test::Register,
-    Test::Router,
-];
+const COMPARED: [Test; 6] =
+    [Test::Services, Test::BackendPaths, Test::Mtu, Test::Clients, Test::Checks, Test::Register];
 
 /// The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,11 +70,11 @@ impl Test {
     fn impairment(self) -> Impairment {
         match self {
             Test::Lan | Test::Forwarding => Impairment::Total,
-            Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks | Test::Router => {
-                Impairment::Partial
-            }
+            Test::Services | Test::BackendPaths | Test::Mtu | Test::Checks => Impairment::Partial,
             // A client that gets itself banned must not be able to move the service.
             Test::Clients | Test::Disk | Test::Register => Impairment::None,
+            // A primary needs no route of its own, because the other nodes pass packets to it.
+            Test::Router => Impairment::None,
         }
     }
 }
@@ -114,7 +107,7 @@ impl fmt::Display for Test {
                 "it cannot reach the register, unlike a peer; see the register line of its status, and check its firewall"
             }
             Test::Router => {
-                "its host has no BGP session, unlike a peer's host; check its routing daemon with `holdfast doctor` there"
+                "a BGP session of its host is down; check its routing daemon with `holdfast doctor` there"
             }
             Test::Disk => {
                 "its voter cannot write register.state; repair the disk, and the voter resumes"
@@ -166,8 +159,6 @@ pub struct PathResults {
     pub mtu: Outcomes,
     /// A sample of the open connections: whether they pass, and whether the replies leave on the VIP's network.
     pub clients: Outcomes,
-    /// In routed mode, whether the host has a BGP session.
-    pub router: Outcomes,
 }
 
 /// A node's assessment of itself.
@@ -193,6 +184,7 @@ pub(crate) struct Evidence {
     pub has_lost_lan: bool,
     pub has_failed_disk: bool,
     pub lacks_register: bool,
+    pub lacks_session: bool,
     pub checks: Outcomes,
 }
 
@@ -244,10 +236,10 @@ impl Assessor {
         evidence: Evidence,
         peers: impl Iterator<Item = Fitness>,
     ) {
-        let PathResults { is_blocked, services, backends, mtu, clients, router } = self.paths;
+        let PathResults { is_blocked, services, backends, mtu, clients } = self.paths;
         let mut register = Outcomes::default();
         register.add(0, !evidence.lacks_register);
-        let outcomes = [services, backends, mtu, clients, evidence.checks, register, router];
+        let outcomes = [services, backends, mtu, clients, evidence.checks, register];
         let mut elsewhere = [Outcomes::default(); COMPARED.len()];
         for peer in peers {
             for (all, theirs) in elsewhere.iter_mut().zip(peer.outcomes) {
@@ -258,6 +250,7 @@ impl Assessor {
         let mut faults = Faults::default()
             .with(Test::Lan, evidence.has_lost_lan)
             .with(Test::Forwarding, is_blocked)
+            .with(Test::Router, evidence.lacks_session)
             .with(Test::Disk, evidence.has_failed_disk);
         for (index, test) in COMPARED.into_iter().enumerate() {
             let is_failed =

@@ -4,6 +4,7 @@ use contract::{Directive, Incarnation, KeyRing, LinkSecrets, Path, PeerIndex, Re
 
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::Event;
+use crate::fields::Sessions;
 use crate::fitness::PathResults;
 use crate::identity::{Identity, NodeName};
 use crate::member::Member;
@@ -227,6 +228,13 @@ impl<R: Register> Node<R> {
     /// Records the latest results of probing the host's routing and firewall.
     pub fn note_paths(&mut self, results: PathResults) {
         self.members.iter_mut().for_each(|member| member.note_paths(results));
+    }
+
+    /// Records the host's BGP sessions in routed mode. They take effect with the next heartbeat.
+    pub fn note_sessions(&mut self, sessions: Sessions) {
+        for routing in self.members.iter_mut().filter_map(|member| member.routing.as_mut()) {
+            routing.uplink.sessions = sessions;
+        }
     }
 
     /// Records in the register that the connections have ended, in each group whose only holder was this node, so that

@@ -52,10 +52,15 @@ pub enum RoleCommandError {
         "cannot switch over to {peer}: it does not hold the state; retry when `holdfast status` shows `in sync`"
     )]
     PeerNotInSync { peer: NodeName },
-    #[error("cannot switch over to {peer}, which {test}")]
-    PeerUnfit { peer: NodeName, test: crate::fitness::Test },
+    #[error("cannot switch over to {peer}, which {}", crate::fitness::Test::Forwarding)]
+    PeerUnfit { peer: NodeName },
     #[error("cannot switch over to {peer}, which {}", crate::fitness::Test::Register)]
     PeerLacksRegister { peer: NodeName },
+    #[error(
+        "cannot drain this node, which has the router's last route to a VIP; {peer} {}",
+        crate::fitness::Test::Router
+    )]
+    LastRoute { peer: NodeName },
     #[error("{peer} is drained; run `holdfast undrain` on that node first")]
     PeerDrained { peer: NodeName },
     #[error(
@@ -98,10 +103,10 @@ impl RoleCommandError {
             UnknownNode { node } => (ErrorCode::UnknownNode, Some(node)),
             NotPrimary { primary } => (ErrorCode::NotPrimary, primary),
             Busy => (ErrorCode::Busy, None),
-            PeerUnreachable { peer } | PeerUnfit { peer, .. } => {
+            PeerUnreachable { peer } | PeerUnfit { peer } => {
                 (ErrorCode::PeerUnreachable, Some(peer))
             }
-            PeerNotInSync { peer } | PeerLacksRegister { peer } => {
+            PeerNotInSync { peer } | PeerLacksRegister { peer } | LastRoute { peer } => {
                 (ErrorCode::PeerNotInSync, Some(peer))
             }
             PeerDrained { peer } => (ErrorCode::PeerDrained, Some(peer)),

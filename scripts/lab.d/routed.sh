@@ -77,7 +77,7 @@ node_bird() { # node_bird NODE
         router_v4 "$ROUTER_ADDRESS" ipv4 router_v6 "$ROUTER_ADDRESS6" ipv6
 }
 
-# Succeeds if the router has a next hop for each route that a node exports.
+# Succeeds if the router has a next hop for each route that a node exports, and the nodes have noticed their sessions.
 has_all_routes() {
     local node version vip network
     for vip in "4 $VIP 10.77.0." "6 $VIP6 fd77::"; do
@@ -86,6 +86,9 @@ has_all_routes() {
             [ -n "$(ip -n "hf-$node" "-$version" route show "$vip")" ] || continue
             [[ $(ip -n hf-router "-$version" route show "$vip") == *"via $network$(host_of "$node") "* ]] || return 1
         done
+    done
+    for node in $(running); do
+        [[ $(field_of "$node" '.details.member.takeover_obstacle') != *"router test"* ]] || return 1
     done
 }
 

@@ -116,8 +116,13 @@ pub fn drain(args: &DrainArgs) -> anyhow::Result<ExitCode> {
             "the node is already drained"
         });
     };
-    // The node would otherwise keep trying to switch over, although the command has failed.
-    let serves = |status: Status| status.members().any(|member| member.state == NodeState::Primary);
+    // The node would otherwise keep trying to leave, although the command has failed.
+    let serves = |status: Status| {
+        status.members().any(|member| {
+            member.state == NodeState::Primary
+                || member.announcers.iter().flatten().any(|node| *node == member.node)
+        })
+    };
     if has_begun && client.status().is_ok_and(serves) {
         send_command(&client, None, RoleCommand::Undrain)?;
     }

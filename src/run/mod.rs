@@ -20,8 +20,8 @@ mod marks;
 mod metrics;
 mod names;
 mod nics;
-mod paths;
 pub mod ports;
+mod probes;
 mod process;
 pub mod register;
 mod reload;
@@ -248,7 +248,7 @@ struct Node {
     names: ResolverThread,
     rollout: RolloutThread,
     marks: MarkThreads,
-    paths: Option<paths::PathThread>,
+    probes: probes::Probes,
     metrics: Option<metrics::Metrics>,
     claims: Option<claim::Claims>,
     supervisor: Option<supervisor::Notifier>,
@@ -367,12 +367,8 @@ fn start(
     if let Some(text) = began.file.filter(|_| !is_terminated) {
         configs.offer_own_file(&sources, &text);
     }
-    let probed = attachment
-        .as_ref()
-        .filter(|_| config.node.host.as_ref().is_some_and(|host| host.path_probe));
-    let paths = probed
-        .map(|host| paths::PathThread::start(host, Arc::clone(&sources), Arc::clone(&configs)));
-    let paths = paths.transpose().context("cannot start the path probe thread")?.flatten();
+    let probes = probes::Probes::start(config, attachment.as_ref(), &sources, &configs)
+        .context("cannot start a probe thread")?;
     let rollout =
         rollout::start(Arc::clone(&sources), configs, channels.actions, signals.interrupter())
             .context("cannot start the rollout thread")?;
@@ -389,7 +385,7 @@ fn start(
         names,
         rollout,
         marks,
-        paths,
+        probes,
         metrics,
         claims,
         supervisor,
@@ -414,7 +410,7 @@ impl Node {
     fn stop(self) -> (History, RolloutThread) {
         self.admin.stop();
         self.names.stop();
-        self.paths.into_iter().for_each(paths::PathThread::stop);
+        self.probes.stop();
         self.metrics.into_iter().for_each(metrics::Metrics::stop);
         drop(self.supervisor);
         self.nics.stop();

@@ -11,7 +11,7 @@ use harness::{
 
 use rustix::process::Signal;
 
-use crate::changes::reload_all;
+use crate::changes::{edit, reload, reload_all};
 use crate::fast_path::{Connection, assert_reset, await_end, listen, service};
 use crate::host::{echo_client, verify};
 use crate::unit::{Unit, restart_like_systemd};
@@ -183,22 +183,46 @@ fn cluster_with_etcd_grows_and_shrinks() {
 fn node_without_a_bgp_session_is_unfit_and_the_last_next_hop_stays() {
     let lab = up(&["--tls"]).serving(services());
     settle(&lab);
-    let (traffic, old, new) = (Traffic::start(&lab), lab.primary(), lab.backup());
+    let (traffic, stalled, last) = (Traffic::start(&lab), lab.primary(), lab.backup());
     let error = |command, node, arguments: &[&str]| {
         let output = lab.try_holdfast(command, node, arguments);
         (!output.status.success()).then(|| String::from_utf8(output.stderr).unwrap())
     };
     let names_the_test = |error: String| error.contains("fails the router test");
-    lab.signal(&format!("{old}.bird"), Signal::STOP);
-    wait_for("the switchover", 30, || lab.node(new).serving);
-    wait_for("both nodes to report the session", 10, || {
+    lab.holdfast("drain", last, &["--wait=20"]);
+    lab.signal(&format!("{stalled}.bird"), Signal::STOP);
+    wait_for("the drained node to stand in", 10, || {
+        lab.holdfast("status", stalled, &[]).contains(&format!("announced by {last}\n"))
+    });
+    traffic.scenario().await_progress();
+    lab.holdfast("undrain", last, &[]);
+    wait_for("both nodes to report the session", 20, || {
         lab.nodes().all(|node| error("status", node, &["--check"]).is_some_and(names_the_test))
     });
-    assert!(error("drain", new, &[]).is_some_and(names_the_test));
-    traffic.scenario().await_progress();
-    lab.signal(&format!("{old}.bird"), Signal::CONT);
+    assert!(error("drain", last, &[]).is_some_and(names_the_test));
+    // A playbook continues as soon as the restart has succeeded.
+    traffic.restart(&[stalled], "routed");
+    assert!(error("status", stalled, &["--check"]).is_some_and(names_the_test));
+    assert!(error("drain", last, &[]).is_some_and(names_the_test));
+    lab.signal(&format!("{stalled}.bird"), Signal::CONT);
     settle(&lab);
-    wait_for("a green status", 10, || error("status", new, &["--check"]).is_none());
+    wait_for("a green status", 10, || error("status", last, &["--check"]).is_none());
+    traffic.verify();
+}
+
+#[test]
+#[ignore = "restarts both nodes"]
+fn reload_restarts_the_backup_with_the_last_session() {
+    let lab = up(&["--tls"]).serving(services());
+    settle(&lab);
+    let traffic = Traffic::start(&lab);
+    lab.signal(&format!("{}.bird", lab.primary()), Signal::KILL);
+    lab.await_next_hops(1);
+    for (node, arguments) in [("a", &[][..]), ("b", &["--wait=60"])] {
+        edit(&lab, node, "s/^max_connections = .*/max_connections = 3000/");
+        let (succeeded, text) = reload(&lab, node, arguments);
+        assert!(succeeded, "{text}");
+    }
     traffic.verify();
 }
 

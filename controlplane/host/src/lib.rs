@@ -12,6 +12,7 @@
 
 pub mod agent;
 mod attachment;
+pub mod bgp;
 mod connectivity;
 pub mod filters;
 mod forwarding;

@@ -72,6 +72,10 @@ impl<R: Register> Member<R> {
             has_lost_lan: self.lan.state == LanState::Silent || self.isolation.is_cut_off(),
             has_failed_disk: self.register.health().has_failed_disk,
             lacks_register: self.register.is_binding() && !self.register.health().has_majority,
+            lacks_session: self
+                .routing
+                .as_mut()
+                .is_some_and(|routing| routing.uplink.test(now_us, &self.peers)),
             checks: report.checks,
         };
         let (before, own) = (self.fitness.own.faults, self.peers.identity().config.digest());

@@ -24,8 +24,8 @@
 //! changes, `quarantine.rs` local stalls, `majority.rs` the majority commit rule, `lan.rs` loss of the service LAN,
 //! `isolation.rs` loss of the only network, `fitness.rs` the role changes for nodes that cannot serve, `partners.rs`
 //! the nodes that share a log, and `holders.rs` and `lease.rs` the incarnations that may still hold connections.
-//! `new_register.rs` moves a pair to Raft, `mandate.rs` follows the node's rollout, and `routing.rs` decides who
-//! announces and forwards in routed mode.
+//! `new_register.rs` moves a pair to Raft, `mandate.rs` follows the node's rollout, and `routing.rs` and
+//! `uplink.rs` decide who announces and forwards in routed mode.
 
 mod admission;
 mod backup;
@@ -51,6 +51,7 @@ mod status;
 mod switchover;
 #[cfg(test)]
 pub mod tests;
+mod uplink;
 
 use std::mem::discriminant;
 
@@ -62,7 +63,7 @@ use contract::{
 use crate::config::{ConfigError, MemberConfig};
 use crate::events::{Event, EventQueue, SpareReason};
 use crate::fields::Fields;
-use crate::fitness::{Assessor, Impairment};
+use crate::fitness::Assessor;
 use crate::identity::{Identity, NodeId};
 use crate::message::{Body, Heartbeat, MessageError};
 use crate::node_state::NodeState;
@@ -321,7 +322,7 @@ impl<R: Register> Member<R> {
                 view: self.register.view(),
                 proposed: self.pending_change.as_ref().map(|change| &change.next),
                 is_drained: self.mandate.drained,
-                is_fit: self.fitness.own.faults.impairment() == Impairment::None,
+                impairment: self.fitness.own.faults.impairment(),
                 kernel_forwards: report.forwards,
             };
             routing.update(now_us, &situation, &mut self.peers, &mut self.last_poll.directive);

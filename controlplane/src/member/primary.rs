@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use contract::Report;
 
 use crate::events::{Event, Removal, SpareReason};
+use crate::fields::RestartStage;
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
 use crate::register::Register;
@@ -116,7 +117,11 @@ impl<R: Register> Member<R> {
             NodeState::Primary => is_recent && older,
             _ => false,
         };
-        let wants_to_leave = beat.frozen || beat.drained && !peer.routing().attracts;
+        // A node with the router's last route never withdraws it, which must not block a reload.
+        let keeps_route =
+            peer.routing().announces && peer.restart_stage(now_us) == RestartStage::Restarting;
+        let wants_to_leave =
+            beat.frozen || beat.drained && (!peer.routing().attracts || keeps_route);
         let stays = beat.state == NodeState::Backup && !wants_to_leave;
         if !stays && !unaware {
             return Some(Removal::Left);

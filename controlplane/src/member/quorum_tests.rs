@@ -7,6 +7,7 @@ mod many;
 mod placement;
 mod recovery;
 mod successor;
+mod uplink;
 
 use contract::{Epoch, Incarnation, KeyRing, Role, Transfer};
 

@@ -15,16 +15,23 @@ use contract::{Directive, Epoch, MAX_PEERS, PeerIndex, Role, Routed};
 
 use crate::config::MemberConfig;
 use crate::fields::RoutingState;
+use crate::fitness::Impairment;
 use crate::identity::NodeId;
 use crate::node_state::NodeState;
 use crate::peers::{Peer, Peers};
 use crate::register::View;
+use crate::role_command::RoleCommandError;
+
+use super::uplink::{Rank, Uplink, announcing};
 
 /// A peer's lease is assumed to be longer by this fraction, to allow for clock drift and for queued packets.
 const MARGIN_DIVISOR: u64 = 16;
+/// How long a new BGP session may take to deliver its routes, as a multiple of the time for a withdrawal.
+const OVERLAP_FACTOR: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
+    pub uplink: Uplink,
     lease_us: u64,
     withdrawal_us: u64,
     peers: [PeerLease; MAX_PEERS],
@@ -33,6 +40,8 @@ pub(crate) struct Routing {
     attracts_until_us: u64,
     /// A primary that was the only node with a route keeps it until then, because its successor's may be late.
     bridges_until_us: u64,
+    /// A node that had the only session keeps its route until then, which also spans a takeover.
+    overlaps_until_us: u64,
     may_leave: bool,
     was_joining: bool,
     /// Grants from earlier epochs are void, because the peers may have learned that this node had no lease then.
@@ -55,7 +64,7 @@ pub(super) struct Situation<'a> {
     pub view: &'a View,
     pub proposed: Option<&'a View>,
     pub is_drained: bool,
-    pub is_fit: bool,
+    pub impairment: Impairment,
     pub kernel_forwards: bool,
 }
 
@@ -86,15 +95,22 @@ impl Routing {
         self.may_leave
     }
 
+    /// Refuses a drain that would take the last route to a VIP from the router.
+    pub fn can_withdraw(&self, now_us: u64, peers: &Peers) -> Result<(), RoleCommandError> {
+        let dependent = self.uplink.dependent_peer(now_us, peers).filter(|_| self.state.announces);
+        dependent.map_or(Ok(()), |peer| Err(RoleCommandError::LastRoute { peer }))
+    }
+
     pub fn state_for(&self, peer: PeerIndex) -> RoutingState {
         RoutingState { grants: self.peers[peer.as_usize()].is_renewed, ..self.state }
     }
 
     /// Returns the names of the nodes that are known to announce the VIPs.
     pub fn announcers(&self, now_us: u64, peers: &Peers) -> Vec<String> {
-        let own = self.state.announces.then_some(peers.identity().name);
-        let all = announcing(now_us, peers).map(|peer| peer.name).chain(own);
-        let mut names = Vec::from_iter(all.map(|name| name.to_string()));
+        let own = self.state.announces.then_some((peers.identity().name, self.state));
+        let all = announcing(now_us, peers).map(|peer| (peer.name, peer.routing())).chain(own);
+        let connected = all.filter(|(_, state)| !self.uplink.is_cut_off(state.sessions));
+        let mut names = Vec::from_iter(connected.map(|(name, _)| name.to_string()));
         names.sort();
         names
     }
@@ -117,12 +133,24 @@ impl Routing {
         let awaits_lease = self.grant(now_us, situation, peers, directive.role == Role::Joining);
         self.forwards_until_us = self.renew(now_us, situation, peers, directive);
         let has_lease = self.forwards_until_us > 0;
+        let forwards = has_lease || situation.kernel_forwards;
+        let passes_to = serving_peer(now_us, peers).filter(|_| !is_primary);
 
-        let is_needed = is_primary && announcing(now_us, peers).next().is_none();
+        let is_needed = is_primary && self.uplink.is_needed(now_us, peers);
         if has_lease {
             self.bridges_until_us = if is_needed { now_us + self.withdrawal_us } else { 0 };
         }
-        let announces = has_lease && (situation.is_fit && !situation.is_drained || is_needed)
+        let Situation { is_drained, impairment, .. } = *situation;
+        let rank =
+            Rank { is_drained, lacks_lease: !forwards, impairment, name: peers.identity().name };
+        let primary = passes_to.map(|index| &peers[index]);
+        let is_wanted = has_lease && (impairment == Impairment::None && !is_drained || is_needed)
+            || primary.is_some_and(|primary| self.uplink.stands_in(now_us, peers, primary, rank));
+        if is_wanted && self.uplink.is_sole(now_us, peers, primary) {
+            self.overlaps_until_us = now_us + OVERLAP_FACTOR * self.withdrawal_us;
+        }
+        let announces = is_wanted
+            || now_us < self.overlaps_until_us
             || directive.role == Role::Spare && now_us < self.bridges_until_us;
         if announces {
             self.attracts_until_us = now_us + self.withdrawal_us;
@@ -130,14 +158,14 @@ impl Routing {
         let attracts = now_us < self.attracts_until_us;
         self.may_leave = is_needed || !attracts;
 
-        let passes_to = serving_peer(now_us, peers).filter(|_| !is_primary);
         let accepts = attracts || has_lease || passes_to.is_some();
         directive.silent |= is_primary && !has_lease;
         directive.routed =
             Some(Routed { accepts, announces, passes_to, holds_syns: is_primary && awaits_lease });
 
-        let forwards = has_lease || situation.kernel_forwards;
-        let state = RoutingState { grants: false, forwards, announces, attracts, awaits_lease };
+        let sessions = self.uplink.sessions;
+        let state =
+            RoutingState { grants: false, forwards, announces, attracts, awaits_lease, sessions };
         if (self.state, self.epoch) != (state, situation.view.epoch) {
             (self.state, self.epoch) = (state, situation.view.epoch);
             peers.expedite_heartbeat(now_us);
@@ -216,10 +244,6 @@ impl Routing {
         let holds_state = matches!(directive.role, Role::Primary(_) | Role::Backup);
         until_us.filter(|until_us| holds_state && now_us < *until_us).unwrap_or(0)
     }
-}
-
-fn announcing(now_us: u64, peers: &Peers) -> impl Iterator<Item = &Peer> {
-    peers.iter().filter(move |peer| peer.routing().announces && !peer.is_silent(now_us))
 }
 
 /// Returns the newest primary, if it accepts passed packets.

@@ -29,7 +29,7 @@ use contract::{Epoch, PeerIndex, Report, Transfer};
 use crate::backoff::Backoff;
 use crate::events::{AbortReason, Event, SpareReason};
 use crate::fields::RestartStage::{Queued, Restarting, Yielding};
-use crate::fitness::Test;
+use crate::fitness::{Faults, Test};
 use crate::identity::{NodeId, NodeName, number_of};
 use crate::message::Heartbeat;
 use crate::node_state::NodeState;
@@ -125,6 +125,9 @@ impl<R: Register> Member<R> {
     /// Checks whether this member could leave its group now. A backup keeps its state until the primary has removed it,
     /// since a switchover to it may be in progress.
     pub fn can_leave(&self, now_us: u64) -> Result<(), RoleCommandError> {
+        if let Some(routing) = &self.routing {
+            routing.can_withdraw(now_us, &self.peers)?;
+        }
         match self.phase {
             Phase::Primary(Serving { activity: Activity::SwitchingOver(_), .. })
                 if self.mandate.drained =>
@@ -220,12 +223,9 @@ impl<R: Register> Member<R> {
         {
             return Err(RoleCommandError::PeerLacksRegister { peer });
         }
-        // With either of these faults, the peer would get no traffic at all.
-        let only_peer_fails = |test: &Test| {
-            self.peers[index].faults().has(*test) && !self.fitness.own.faults.has(*test)
-        };
-        if let Some(test) = [Test::Forwarding, Test::Router].into_iter().find(only_peer_fails) {
-            return Err(RoleCommandError::PeerUnfit { peer, test });
+        let can_forward = |faults: Faults| !faults.has(Test::Forwarding);
+        if can_forward(self.fitness.own.faults) && !can_forward(self.peers[index].faults()) {
+            return Err(RoleCommandError::PeerUnfit { peer });
         }
         match (backup, serving.activity) {
             (Some(partner), _) => Ok((partner, SwitchoverBy::Log)),

@@ -89,14 +89,15 @@ prop_compose! {
         (generation, is_edit, reload_failed, log_revision) in any::<(u64, bool, bool, u8)>(),
         file in prop::sample::select(&[FileState::InEffect, FileState::Pending, FileState::Outdated]),
         restart in prop::sample::select(&[RestartStage::None, Yielding, Queued, Restarting, Rejoining]),
-        (faults, masks) in any::<(u16, [(u32, u32); 7])>(),
-        (routing, relays) in any::<(Option<[bool; 5]>, bool)>(),
+        (faults, masks) in any::<(u16, [(u32, u32); 6])>(),
+        (routing, relays, up, down) in any::<(Option<[bool; 5]>, bool, u8, u8)>(),
         proposal in prop::option::of(any_heartbeat().prop_map(|beat| (&beat.view).into())),
     ) -> Fields {
         let outcomes = masks.map(|(failed, passed)| contract::Outcomes { failed, passed });
         let fitness = crate::fitness::Fitness { faults: crate::fitness::Faults(faults), outcomes };
         let routing = routing.map(|[grants, forwards, announces, attracts, awaits_lease]| {
-            crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease }
+            let sessions = crate::fields::Sessions { up, down };
+            crate::fields::RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions }
         });
         let version = Version { generation, is_edit };
         Fields { version, file, reload_failed, restart, log_revision, fitness, routing, relays, proposal }

@@ -79,7 +79,16 @@ pub(super) fn plan(seed: u64) -> Plan {
     } else if random.one_in(4) {
         let node = random.below(plan.machines.len() as u64) as usize;
         let (at_ns, for_ns) = (random.magnitude(1, 1000) * MS, random.between(1500, 4500) * MS);
-        plan.add_faults([(at_ns, Fault::RoutingDown { node, for_ns })]);
+        if random.one_in(2) {
+            plan.add_faults([(at_ns, Fault::RoutingDown { node, for_ns })]);
+        } else {
+            // The only node that keeps its session is drained, before or after the others lose theirs.
+            let others = Vec::from_iter(plan.machines[node].others());
+            plan.add_faults(
+                others.into_iter().map(|node| (at_ns, Fault::RoutingDown { node, for_ns })),
+            );
+            plan.add_faults([(random.below(2 * at_ns), Fault::Drain { node, for_ns })]);
+        }
         plan.finalize_faults(random);
         plan.faults_end_ns = plan.faults_end_ns.max(at_ns + for_ns);
     }

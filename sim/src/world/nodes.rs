@@ -106,6 +106,7 @@ impl World {
         node.repairs.clear();
         node.seen = Default::default();
         self.record.restart(self.now_ns, index);
+        self.report_sessions();
         if misconfig == Some(Misconfig::Key) {
             self.record.add(Impact::WrongKey { node: index }, self.now_ns..u64::MAX);
         }

@@ -1,11 +1,12 @@
 //! Updates the router's routes, and checks the leases of routed mode.
 
-use controlplane::fitness::PathResults;
+use controlplane::fields::Sessions;
 
 use super::{CheckResult, Repair, World};
 use crate::check::segment::flags;
 use crate::net::{Direction, Station};
 use crate::plan::is_vip;
+use crate::time::S;
 use crate::wire::Header;
 
 impl World {
@@ -17,16 +18,16 @@ impl World {
 
     /// Sets the result of each node's test of its BGP session.
     pub(super) fn report_sessions(&self) {
-        for (node, process) in self.processes() {
-            let mut results = PathResults::default();
-            results.router.add(0, self.has_session(node));
-            process.request(move |node, _| node.note_paths(results));
+        for (node, process) in self.processes().filter(|_| self.plan.routed.is_some()) {
+            let up = if self.has_session(node) { Sessions::IPV4 } else { 0 };
+            let sessions = Sessions { up, down: Sessions::IPV4 & !up };
+            process.request(move |node, _| node.note_sessions(sessions));
         }
     }
 
-    pub(super) fn update_routes(&mut self) {
+    pub(super) fn update_routes(&mut self) -> CheckResult {
         if self.plan.routed.is_none() {
-            return;
+            return Ok(());
         }
         let next_hops = std::array::from_fn(|node| {
             let process = self.nodes.get(node).and_then(|node| node.process.as_ref());
@@ -40,6 +41,34 @@ impl World {
                 && !is_cut(Direction::Out)
         });
         self.network.ecmp.iter_mut().for_each(|ecmp| ecmp.update(self.now_ns, next_hops));
+        self.check_stand_in()
+    }
+
+    /// Checks that the router keeps a route while a node with a session can pass packets to a primary without one.
+    fn check_stand_in(&mut self) -> CheckResult {
+        let connected = || self.processes().filter(|(node, _)| self.has_session(*node));
+        let can_stand_in = connected().any(|(node, process)| {
+            let primary = process.directive(0).routed.and_then(|routed| routed.passes_to);
+            let primary =
+                primary.and_then(|peer| self.plan.machines[node].others().nth(peer.as_usize()));
+            let is_healthy =
+                self.nodes[node].repairs.iter().all(|(_, repair)| matches!(repair, Repair::Drain));
+            primary.is_some_and(|primary| !self.has_session(primary))
+                && is_healthy
+                && process.frozen_until_ns <= self.now_ns
+                && !self.record.is_lan_impaired(node, self.now_ns)
+        });
+        let is_missing = can_stand_in
+            && connected()
+                .all(|(_, process)| process.routes(self.now_ns) != host::Routes::Exported);
+        self.unrouted_since_ns = is_missing.then(|| self.unrouted_since_ns.unwrap_or(self.now_ns));
+        match self.unrouted_since_ns {
+            Some(since_ns) if self.now_ns > since_ns + S => {
+                Err("the router has had no route for a second, although a node could stand in"
+                    .into())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that no node forwards without the log of a primary that sends a SYN, which may reuse any backend's port.

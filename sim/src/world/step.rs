@@ -43,7 +43,7 @@ impl World {
             self.check_group(group)?;
             self.record_decided_view(group);
         }
-        self.update_routes();
+        self.update_routes()?;
         self.deliver()?;
         for index in 0..self.nodes.len() {
             let due = |run: &Process| run.next_ns() <= self.now_ns;

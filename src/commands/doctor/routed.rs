@@ -42,14 +42,14 @@ pub fn check(config: &NodeConfig, host: &Host, system: &System, report: &mut Rep
     if !announces {
         report.note(
             AREA,
-            "this node has no route to announce now; repeat this command once it is in sync",
+            "this node announces no route now; repeat this command once it is in sync and has a session",
         );
     }
     if let Err(error) = bird(if announces { &vips } else { &[] }, system, report) {
         report.warn(
             AREA,
             format!("cannot query BIRD: {error}"),
-            "set up BIRD as in scale-out.md, unless another daemon exports the kernel's routes",
+            "restart BIRD, or set it up as in scale-out.md, unless another daemon exports the kernel's routes",
         );
     }
 }
@@ -67,8 +67,8 @@ fn bird(vips: &[IpAddr], system: &System, report: &mut Report) -> Result<(), Str
             [name, "BGP", ..] if !row.contains(&"Established") => {
                 report.warn(
                     AREA,
-                    format!("the BGP session {name} is not established"),
-                    "see `birdc show protocols all`, and open TCP port 179",
+                    format!("the BGP session {name} is not established: {:?}", row[2..].join(" ")),
+                    "compare the AS numbers and passwords at both ends, and open TCP port 179",
                 );
             }
             [name, "BGP" | "OSPF", ..] => sessions.push(name),

@@ -44,6 +44,9 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<ExitCode> {
         let unprotected = previous.filter(|status| args.check && !status.member.is_protected());
         let Some(Status { member, .. }) = unprotected else { return Ok(ExitCode::SUCCESS) };
         let reason = member.takeover_obstacle.unwrap_or_else(|| match member.reason {
+            _ if member.announcers.as_ref().is_some_and(Vec::is_empty) => {
+                "no node announces the VIPs; run `holdfast doctor`".into()
+            }
             Some(reason) if member.peers.len() > 1 || member.in_sync.len() > 2 => {
                 format!("this node is not in sync: {reason}")
             }

@@ -276,7 +276,7 @@ fn peers(status: &Status, metrics: &mut Metrics) {
         }
     }
     if let Some(announcers) = &member.announcers {
-        let help = "In routed mode, whether this node has the routes that announce the VIPs.";
+        let help = "In routed mode, whether this node announces the VIPs to a router.";
         metrics.gauge("route_announced", help, &[], number(announcers.contains(&member.node)));
     }
     let files = member.peers.iter().map(|peer| (&peer.name, peer.file, peer.reload_failed));

@@ -3,7 +3,6 @@
 //! Each flow is tested with one packet in each direction (`wire.rs`). The results feed the node's
 //! [fitness](controlplane::fitness), which compares them with those of the other nodes.
 
-mod bgp;
 mod echo;
 mod wire;
 
@@ -34,8 +33,6 @@ pub struct Targets {
     pub backends: Vec<SocketAddr>,
     /// For some open connections, the service's endpoint and the client's address.
     pub clients: Vec<(SocketAddr, IpAddr)>,
-    /// Whether the node depends on a session with a router.
-    pub is_routed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +82,7 @@ impl PathProber {
     /// # Errors
     /// Fails if the probes cannot be sent, which says nothing about the paths.
     pub fn run(&mut self, targets: &Targets) -> anyhow::Result<PathResults> {
-        let router = if targets.is_routed { bgp::session() } else { Outcomes::default() };
-        let round = PathResults { router, ..self.round(targets)? };
+        let round = self.round(targets)?;
         self.rounds.truncate(ROUNDS - 1);
         self.rounds.push_front(round);
         let has_lasted = self.rounds.len() == ROUNDS;
@@ -103,7 +99,6 @@ impl PathProber {
             backends: lasting(|round| round.backends),
             mtu: lasting(|round| round.mtu),
             clients: lasting(|round| round.clients),
-            router: lasting(|round| round.router),
         })
     }
 

@@ -3,7 +3,7 @@
 use contract::Outcomes;
 
 use super::*;
-use crate::fitness::{PathResults, Test};
+use crate::fitness::PathResults;
 
 const TIMEOUT_MS: u64 = 6_000;
 
@@ -44,7 +44,7 @@ fn unfit_backup_fails_the_check_on_all_nodes_but_still_takes_over() {
     }
     assert_eq!(
         world.command(A, &SWITCHOVER),
-        Err(RoleCommandError::PeerUnfit { peer: id(B, 2).name, test: Test::Forwarding })
+        Err(RoleCommandError::PeerUnfit { peer: id(B, 2).name })
     );
     world.members[A] = None;
     world.run_ms(200);
