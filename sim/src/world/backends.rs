@@ -9,12 +9,13 @@ mod standby;
 mod store;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use engine::shard::{ServerChange, ServerOrder};
 
 use super::{CheckResult, World};
+use crate::check::segment::AddrPort;
 use crate::host::backend::{Backend, BackendConnection};
 use crate::host::exchange::{HEADER_LEN, RELAY_PORT};
 use crate::host::work::{Ending, Job, JobResult, Work};
@@ -34,6 +35,8 @@ pub(super) struct Backends {
     /// Whether an operator has changed a backend's weight.
     is_reweighted: bool,
     writer: Option<writer::Writer>,
+    /// The backends and sources of the connections that sent their FIN to the writer.
+    finished: BTreeSet<(usize, AddrPort)>,
     commands: commands::Running,
 }
 
@@ -63,6 +66,7 @@ impl Backends {
             unreachable_until_ns: 0,
             is_reweighted: false,
             writer: None,
+            finished: BTreeSet::new(),
             commands: BTreeMap::new(),
         }
     }

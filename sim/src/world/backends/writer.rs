@@ -37,6 +37,7 @@ impl World {
         };
         if header.has(flags::SYN) {
             self.check_choice(backend)?;
+            self.backends.finished.remove(&(backend, header.source));
             if let Some(old) = self.backends.writer.take_if(|it| it.backend != backend) {
                 self.coverage.count("limits", "a change of the single writer");
                 self.trace.note(
@@ -55,13 +56,32 @@ impl World {
         }
         let is_current =
             |it: &Writer| it.backend == backend && it.connections.contains(&header.source);
-        if header.payload_len > 0 && !self.backends.writer.as_ref().is_some_and(is_current) {
+        if self.backends.writer.as_ref().is_some_and(is_current) {
+            self.backends
+                .finished
+                .extend(header.has(flags::FIN).then_some((backend, header.source)));
+        } else if header.payload_len > 0 && !self.repeats_after_failback(backend, header.source) {
             return Err(format!(
                 "two writers: backend {backend} received data from {:?} after it was replaced",
                 header.source
             ));
         }
         Ok(())
+    }
+
+    /// Returns whether a closed connection retransmits to a backend that has recovered, and is the preferred writer.
+    /// Until the next SYN, no segment reveals that failback.
+    fn repeats_after_failback(&self, backend: usize, source: AddrPort) -> bool {
+        let pool = &self.plan.machines[0].shard.pools[0];
+        let rank = |index: usize| (pool.backends[index].backup, index);
+        self.backends.finished.contains(&(backend, source))
+            && pool.balance == Balance::SingleWriter { failback: true }
+            && self
+                .backends
+                .writer
+                .as_ref()
+                .is_some_and(|writer| rank(backend) <= rank(writer.backend))
+            && !self.backends.had_outage(backend, self.now_ns, |_| true)
     }
 
     /// Checks that faults explain why a connection goes to `backend` rather than to the writer or a preferred backend.
