@@ -24,7 +24,9 @@ enter_root() {
     done
     mount -t tmpfs -o mode=755 tmpfs "$ROOT/run"
     mkdir -m 1777 "$ROOT/run/lock"
-    exec chroot "$ROOT" /usr/bin/env -i HOME=/root LANG=C.UTF-8 TERM=dumb DEBIAN_FRONTEND=noninteractive \
+    # The tests enter mount namespaces, which resets a process's root to that of the namespace.
+    cd "$ROOT" && mount --no-mtab --move . /
+    exec chroot . /usr/bin/env -i HOME=/root LANG=C.UTF-8 TERM=dumb DEBIAN_FRONTEND=noninteractive \
         PATH=/root/.cargo/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$@"
 }
 
