@@ -52,6 +52,17 @@ impl World {
             return Some("lost: no reachable backend");
         }
         let request = session.requests[responses.min(session.requests.len() - 1)];
+        // A new client is reset after the connect timeout if each backend has failed once. Replay has not begun then.
+        let has_received = |served: &BackendConnection, request: &Request| {
+            served.exchange == Some(request.exchange) || served.requests.contains(request)
+        };
+        if job.has_received_nothing()
+            && job.progress_ns >= start_ns + 5 * S
+            && pool.clone().all(may_be_down)
+            && !self.backends.served(&pool).any(|(_, served)| has_received(served, &request))
+        {
+            return Some("lost: no reachable backend");
+        }
         let crashes = self.backends.machines.iter().filter_map(|machine| machine.crashed());
         let fins = crashes.filter(|crash| crash.symptom == Symptom::Fin).count();
         let closes_first = plans.iter().any(|backend| backend.http && backend.closes_first);
@@ -101,9 +112,8 @@ impl World {
             return Some("lost: not covered by replay");
         }
         let responses_differ = |request: &Request| {
-            let recipients = self.backends.served(&pool).filter(|(_, served)| {
-                served.exchange == Some(request.exchange) || served.requests.contains(request)
-            });
+            let recipients =
+                self.backends.served(&pool).filter(|(_, served)| has_received(served, request));
             recipients.map(|(backend, _)| plans[backend].differs).collect::<BTreeSet<_>>().len() > 1
         };
         // The node may be replaying a later request than the one whose response the client is reading.
