@@ -1,5 +1,6 @@
 # The steps of `demo --tls`. Sourced by scripts/demo.
 # shellcheck shell=bash
+# shellcheck disable=SC2154 # await_roles sets primary and survivor.
 
 has_received() { [ "$(bytes_of_lan rx)" -gt "$1" ]; }
 has_echoed() { (until_true 30 "the echo of '$1'" grep -qx "$1" "$WORK/session"); }
