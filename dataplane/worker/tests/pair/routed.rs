@@ -20,7 +20,7 @@ fn routed(node: usize, primary: usize) -> Directive {
 fn with_syn(port: u16, directives: [Directive; 3]) -> World {
     let mut world = World::manual(1, 0, 1, &shard_config(), &directives.map(|node| (1, node)));
     world.run_for(20_000);
-    // The test host does not answer ARP requests, so the nodes must learn its address.
+    // The test host does not respond to ARP requests, so the nodes must learn its address.
     for node in 0..3 {
         world.replies_to(node, &arp_request([10, 77, 0, 1 + node as u8].into()));
     }
