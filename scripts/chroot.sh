@@ -25,7 +25,8 @@ enter_root() {
     mount -t tmpfs -o mode=755 tmpfs "$ROOT/run"
     mkdir -m 1777 "$ROOT/run/lock"
     # The tests enter mount namespaces, which resets a process's root to that of the namespace.
-    cd "$ROOT" && mount --no-mtab --move . /
+    cd "$ROOT" || exit
+    mount --no-mtab --move . /
     exec chroot . /usr/bin/env -i HOME=/root LANG=C.UTF-8 TERM=dumb DEBIAN_FRONTEND=noninteractive \
         PATH=/root/.cargo/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin "$@"
 }
