@@ -335,12 +335,17 @@ fn twenty_takeovers_and_switchovers_under_bulk_load_lose_nothing() {
     let _alone = harness::run_alone();
     let lab = up(&[]);
     let _backend = Backend::echo(&lab, "backend", 9000);
-    let stream =
-        Service::relay("bulk", 1002).pool_keys("forward = true").backend("x", "10.77.0.20:9002");
-    let lab = lab.serving(format!("{}{stream}", service(1000, "10.77.0.20")));
+    let forward = |name, port, backend| {
+        Service::relay(name, port).pool_keys("forward = true").backend("x", backend)
+    };
+    let (sink, source) =
+        (forward("sink", 1001, "10.77.0.20:9001"), forward("source", 1002, "10.77.0.20:9002"));
+    let lab = lab.serving(format!("{}{sink}{source}", service(1000, "10.77.0.20")));
+    // The echo clients keep their schedule, so a rate that the machine cannot sustain would leave a growing backlog.
     let clients = [
+        lab.load("upload", "10.77.0.100:1001", "upload -n 2"),
         lab.load("download", "10.77.0.100:1002", "download -n 2 --endless"),
-        lab.load("echo", SERVICE, "echo -n 22 --size 65536 --interval 20"),
+        lab.load("echo", SERVICE, "echo -n 20 --size 65536 --interval 200"),
     ];
     let scenario = Scenario::new(&lab, &clients);
     let await_offload = || {
