@@ -219,6 +219,7 @@ fn fence_runs_once_for_all_groups() {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn three_nodes_keep_two_copies_of_each_group() {
+    let _alone = harness::run_alone();
     let lab = lab("--nodes 3 --groups 3 --copies 2");
     // The choice of backup depends on which node joined first.
     let at_home = "a:* b:* c:*";
@@ -244,6 +245,7 @@ fn three_nodes_keep_two_copies_of_each_group() {
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
 fn four_nodes_serve_four_groups_at_one_address() {
+    let _alone = harness::run_alone();
     let lab = lab("--nodes 4 --groups 4 --group-by hash");
     let at_home = "a:bcd b:acd c:abd d:abc";
     survives(&lab, at_home, || {
