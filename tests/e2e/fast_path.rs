@@ -277,10 +277,20 @@ fn fast_path_shares_its_host_with_other_programs() {
     assert_eq!(lab.sh_on("a", HOST_STATE), before);
 }
 
-/// The last release has no fast path, and one socket for the logs of both workers.
 #[test]
 fn pair_with_two_workers_upgrades_and_rolls_back_under_load() {
-    let old = build("last-release");
+    upgrade_and_roll_back("last-release");
+}
+
+/// This release also has only one socket for the logs of both workers.
+#[test]
+#[ignore = "needs an older release"]
+fn pair_upgrades_from_and_rolls_back_to_a_release_without_the_fast_path() {
+    upgrade_and_roll_back("d4b92067");
+}
+
+fn upgrade_and_roll_back(release: &str) {
+    let old = build(release);
     let relayed = Service::relay("relayed", 1001).backend("x", "10.77.0.20:9000");
     let services = format!("{}{relayed}", service(1000, "10.77.0.20"));
     let settings = [SLOW_DETECTION, ("LAB_CORES", "0,1"), ("LAB_EXTRA", &services)];

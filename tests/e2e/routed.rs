@@ -154,12 +154,9 @@ fn connections_survive_rehashes_power_cuts_and_a_partition() {
 
 #[test]
 #[ignore = "takes a minute"]
-fn pair_of_the_last_release_upgrades_becomes_routed_grows_and_shrinks() {
+fn pair_of_a_release_without_routed_mode_upgrades_becomes_routed_grows_and_shrinks() {
     let lab = up(&["--tls"]).set("LAB_EXTRA", services());
-    lab.run_with(
-        &[("LAB_HOLDFAST", &build("last-release")), ("LAB_INGRESS", "switch")],
-        &["start"],
-    );
+    lab.run_with(&[("LAB_HOLDFAST", &build("d4b92067")), ("LAB_INGRESS", "switch")], &["start"]);
     let traffic = Traffic::start(&lab);
     traffic.restart(&["w", "b", "a"], "switch");
     reload_all(&lab, r#"s/^ingress = .*/ingress = "routed"/"#);

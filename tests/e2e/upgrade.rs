@@ -16,7 +16,7 @@ use crate::unit::restart_like_systemd;
 use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
 
 /// The builds of earlier releases. Only `scripts/test --all` provides more than the last.
-pub const RELEASES: [&str; 3] = ["88ad61fc", "bcb18951", "last-release"];
+pub const RELEASES: [&str; 4] = ["88ad61fc", "bcb18951", "d4b92067", "last-release"];
 /// The last release may be built without optimization, and a stall would cause warnings.
 pub const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 
