@@ -113,7 +113,6 @@ impl FastPathState {
 
 /// Starts the kernel's fast path, and gives its table to the workers. If that fails, the node runs without it.
 pub fn start_fast_path(
-    config: &NodeConfig,
     host: &Host,
     attachment: &Attachment,
     mut clock: MonotonicClock,
@@ -125,8 +124,10 @@ pub fn start_fast_path(
             FastPathState { off_reason: OffReason::chosen("node.fast_path is false"), cache: None },
         );
     }
-    let (plan, shard, off_reason) =
-        (plan(config, host), &workers.groups[0].shard, OffReason::default());
+
+    let plan = attachment.plan().clone();
+    let shard = &workers.groups[0].shard;
+    let off_reason = OffReason::default();
     let records = shard.max_connections.saturating_mul(shard.shards.into()).min(MAX_OFFLOADED);
     let start = || {
         let random = random_bytes::<{ size_of::<HashKeys>() }>()?;

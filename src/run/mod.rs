@@ -285,7 +285,7 @@ fn start(
     let in_host_mode = config.node.host.as_ref().zip(attachment.as_ref());
     let (fast_path, fast_path_state) = in_host_mode
         .map(|(host, attachment)| {
-            host_mode::start_fast_path(config, host, attachment, clock, &mut worker_config)
+            host_mode::start_fast_path(host, attachment, clock, &mut worker_config)
         })
         .unzip();
     let (identity, history) = (config.identity(incarnation, &content)?, began.config.history);

@@ -237,6 +237,22 @@ fn blocked_host_is_reported_and_gives_up_the_service() {
 }
 
 #[test]
+fn connections_with_the_port_of_the_probes_leave_the_primary_fit() {
+    let site = Site::start();
+    let clients = [1000, 1001].map(|port| {
+        echo_client(&site.lab, "client", &format!("TCP:{VIP}:{port},sourceport=61999,reuseaddr"))
+    });
+    Scenario::new(&site.lab, &clients).await_progress();
+    site.await_protection("the start");
+
+    // A failed probe is reported within ten seconds.
+    elapse(10_000);
+    let log = site.lab.log("a");
+    assert!(!log.contains("unfit"), "{log}");
+    verify(&site.lab, &clients);
+}
+
+#[test]
 #[ignore = "takes three minutes"]
 fn broken_firewalls() {
     try_all(&FIREWALLS[1..]);

@@ -113,6 +113,8 @@ const volatile __u32 device_mtu = 0;
 const volatile __u32 device_max_frame = 0;
 const volatile __u8 device_mac[ETH_ALEN] = {};
 const volatile __u32 admitted_len = 0;
+// The sequence and acknowledgment numbers of the node's path probes, or 0 if it sends none.
+const volatile __u64 probe_tag = 0;
 
 static __always_inline __u16 ipv4_checksum(const struct iphdr *ip)
 {
@@ -413,6 +415,15 @@ static __always_inline int deliver(struct __sk_buff *skb, struct packet *packet,
     return bpf_redirect_peer(device_index, 0);
 }
 
+// A path probe can have the addresses and ports of a real connection. It must still go through the firewall, which it
+// tests, and whose last rule drops it.
+static __always_inline bool is_probe(const struct packet *packet)
+{
+    __u64 numbers = (__u64)bpf_ntohl(packet->tcp.seq) << 32 | bpf_ntohl(packet->tcp.ack_seq);
+
+    return probe_tag && numbers == probe_tag;
+}
+
 // Runs for the packets that an uplink receives.
 SEC("classifier")
 int from_lan(struct __sk_buff *skb)
@@ -420,7 +431,7 @@ int from_lan(struct __sk_buff *skb)
     struct packet packet = {};
     const struct control *control;
 
-    if (!parse(skb, &packet) || packet.tcp.syn || !(control = lease()))
+    if (!parse(skb, &packet) || packet.tcp.syn || is_probe(&packet) || !(control = lease()))
         return NORMAL_PATH;
 
     __u64 hash = hash_of(control, &packet.flow);

@@ -58,11 +58,14 @@ impl Program {
         now_ns: impl FnOnce() -> u64,
     ) -> anyhow::Result<Program> {
         let blocks = FlowCache::blocks_for(records as usize);
+        // The loader's messages repeat their causes.
         let object = load_object(plan, device, blocks as u32, records * ADMITTED_PER_RECORD)
-// The loader's messages repeat their causes.
-.map_err(|error| anyhow!("{}", error.root_cause())).context(
-            "cannot load the BPF program, which needs Linux 5.14, CAP_SYS_ADMIN and the `bpf` system call",
-        )?;
+            .map_err(|error| anyhow!("{}", error.root_cause()))
+            .context(
+                "cannot load the BPF program, which needs Linux 5.14, CAP_SYS_ADMIN and the `bpf` \
+                 system call",
+            )?;
+
         let Some(Map::Array(table)) = object.map("table") else {
             anyhow::bail!("the program has no table")
         };
@@ -128,6 +131,7 @@ fn load_object(plan: &Plan, device: u32, blocks: u32, admitted: u32) -> anyhow::
         .override_global("device_mtu", &u32::from(plan.mtu), true)
         .override_global("device_max_frame", &host::GSO_MAX_SIZE, true)
         .override_global("device_mac", &plan.mac, true)
+        .override_global("probe_tag", &plan.probe_tag.unwrap_or(0), true)
         .load(OBJECT)?;
     let mut vips: HashMap<_, [u8; 16], u8> =
         object.map_mut("vips").context("no VIPs")?.try_into()?;

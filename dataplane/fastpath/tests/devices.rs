@@ -24,6 +24,8 @@ const HOPS: u8 = 3;
 const RECORDS: u32 = 32;
 const DEVICE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 9];
 const FOREVER_NS: u64 = 1 << 60;
+const PROBE_SEQ: u32 = 0x0102_0304;
+const PROBE_ACK: u32 = 0x0506_0708;
 const FIN: u8 = 0x01;
 const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
@@ -55,7 +57,7 @@ fn load(now_ns: impl FnOnce() -> u64) -> Program {
         timeout: Duration::ZERO,
         detects_conflicts: false,
         port: 7400,
-        probe_tag: None,
+        probe_tag: Some(u64::from(PROBE_SEQ) << 32 | u64::from(PROBE_ACK)),
     };
     let mut program =
         Program::load(&plan, if_nametoindex("device").unwrap(), RECORDS, keys(), now_ns).unwrap();
@@ -318,4 +320,30 @@ fn only_admitted_connections_bypass_the_firewall() {
     let mut check = reversed(flow("10.0.0.3", 8443, 50_000));
     check.remote.addr = "254.72.0.1".parse::<IpAddr>().unwrap().into();
     assert_eq!(run(Hook::FromNode, check, ACK), None);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn path_probe_with_the_flow_of_a_connection_takes_the_normal_path() {
+    let program = load(|| 0);
+    let is_redirected = |flow, seq| {
+        let segment = Segment { seq, ack: PROBE_ACK, ..Segment::new(flow, ACK) };
+        redirected(&program, Hook::FromLan, &segment.frame()).is_some()
+    };
+
+    let admitted = flow("fd00::3", 8443, 61_999);
+    redirected(&program, Hook::FromNode, &Segment::new(reversed(admitted), SYN).frame());
+
+    let client = flow("192.0.2.7", 61_999, 443);
+    let backend = flow("10.0.0.3", 8443, 61_999);
+    let progress = Progress { acked: SeqNumber(0), sent: SeqNumber(PROBE_ACK) };
+    let table = Partition::new(program.cache(), 0, 1);
+    table.record(0).unwrap().insert([&client, &backend], [progress; 2]);
+
+    for flow in [admitted, client, backend] {
+        assert!(!is_redirected(flow, PROBE_SEQ), "{flow:?}");
+    }
+    for flow in [admitted, backend] {
+        assert!(is_redirected(flow, PROBE_SEQ + 1), "{flow:?}");
+    }
 }

@@ -22,7 +22,8 @@ use wire::{Probe, Wire};
 const ROUNDS: usize = 3;
 /// The most services and the most backends that are tested.
 const MAX_ITEMS: usize = 64;
-/// The port of the end that opens a connection. It is above Linux's ephemeral ports.
+/// The port of the end that opens a connection. A real connection may have it too, so the
+/// firewall rules and the fast path recognize a probe only by its [tag](Plan::probe_tag).
 const PORT: u16 = 61_999;
 const MIN_MTU: u32 = 1280;
 
@@ -48,6 +49,9 @@ struct Flow {
     vip: SocketAddr,
     remote: SocketAddr,
 }
+
+/// Whether each gateway is usable, by interface and address. A round queries each one only once.
+type GatewayStates = BTreeMap<(u32, IpAddr), bool>;
 
 #[derive(Debug)]
 pub struct PathProber {
@@ -106,50 +110,68 @@ impl PathProber {
         let topology = Topology::read()?;
         let flows = self.flows(targets, &topology);
         let probes = Vec::from_iter(flows.iter().flat_map(|flow| self.probes(flow, &topology)));
-        // Without the node's table, the probes would reach the network. This one cannot leave the host.
+
+        // Without the node's nftables table, the probes would reach the network. This one tests the
+        // table, and cannot leave the host.
         let own = SocketAddr::new(self.plan.internal[0], 0);
         let test = Probe { source: own, destination: own, is_syn: false, ingress: None };
         if self.wire.send(&[test], &topology)? == [None] {
             return Ok(PathResults { is_blocked: true, ..PathResults::default() });
         }
+
         let exits = self.wire.send(&probes, &topology)?;
-        let mut gateways = BTreeMap::new();
+        let mut gateways = GatewayStates::new();
         let mut results =
             PathResults { mtu: self.mtu_scale(targets, &topology), ..PathResults::default() };
         for (flow, &[inbound, outbound]) in flows.iter().zip(exits.as_chunks().0) {
-            let uplink =
-                outbound.filter(|index| *index != self.device).and_then(|index| topology.at(index));
-            let uplink = uplink.filter(|uplink| uplink.has_carrier);
-            let route = uplink.and_then(|_| {
-                netlink::look_up_forwarded(flow.remote.ip(), flow.vip.ip(), self.device)
-            });
-            let gateway = route.and_then(|route| Some((route.interface, route.gateway?)));
-            let has_gateway = gateway.is_none_or(|(interface, address)| {
-                *gateways
-                    .entry((interface, address))
-                    .or_insert_with(|| gateways::responds(interface, address) != Some(false))
-            });
-            let passes = inbound == Some(self.device) && uplink.is_some() && has_gateway;
+            let can_leave =
+                outbound.is_some_and(|exit| self.can_leave(flow, exit, &topology, &mut gateways));
+            let passes = inbound == Some(self.device) && can_leave;
             match flow.item {
                 Item::Service(index) => results.services.add(index, passes),
                 Item::Backend(index) => results.backends.add(index, passes),
                 Item::Client => results.clients.add(0, passes),
             }
-            // A reply that leaves through another network, such as a VPN, is suspect unless the peers' replies do too.
-            if let Some(expected) =
-                topology.facing(flow.vip.ip()).filter(|_| passes && flow.item == Item::Client)
+
+            // A reply that leaves through another network, such as a VPN, is suspect unless the
+            // peers' replies do too.
+            if passes
+                && flow.item == Item::Client
+                && let Some(expected) = topology.facing(flow.vip.ip())
             {
                 results.clients.add(1, outbound == Some(expected.index));
             }
         }
+
+        // A firewall that admits only certain clients blocks just the inbound probes of the
+        // stand-ins, so these failures do not prove that the host is blocked.
         let PathResults { services, backends, clients, .. } = results;
-        // A firewall that admits only certain clients blocks just the inbound probes of the stand-ins.
+        let none_passed = services.passed | backends.passed | clients.passed == 0;
         let is_conclusive =
             backends.failed | clients.failed != 0 || exits.iter().all(Option::is_none);
-        results.is_blocked = !flows.is_empty()
-            && services.passed | backends.passed | clients.passed == 0
-            && is_conclusive;
+        results.is_blocked = !flows.is_empty() && none_passed && is_conclusive;
         Ok(results)
+    }
+
+    /// Returns whether a flow's outbound packets can reach the network through the interface `exit`.
+    fn can_leave(
+        &self,
+        flow: &Flow,
+        exit: u32,
+        topology: &Topology,
+        gateways: &mut GatewayStates,
+    ) -> bool {
+        let has_carrier = topology.at(exit).is_some_and(|uplink| uplink.has_carrier);
+        if exit == self.device || !has_carrier {
+            return false;
+        }
+
+        let route = netlink::look_up_forwarded(flow.remote.ip(), flow.vip.ip(), self.device);
+        let Some(route) = route else { return true };
+        let Some(gateway) = route.gateway else { return true };
+        *gateways
+            .entry((route.interface, gateway))
+            .or_insert_with(|| gateways::responds(route.interface, gateway) != Some(false))
     }
 
     /// Returns the flows to test. The host's own addresses are left out, since their traffic is not forwarded.
