@@ -56,6 +56,27 @@ fn register_survives_the_restart_of_all_its_voters() {
 }
 
 #[test]
+fn status_advises_deleting_the_register_only_if_a_majority_stays_new() {
+    const ADVICE: &str = "delete their register.state";
+    let lab = Lab::up_with(&["--register", "raft"]);
+    lab.run(&["start"]);
+
+    for voter in ["b", "w"] {
+        lab.run(&["kill", voter]);
+        std::fs::remove_file(lab.file(&format!("{voter}.register/register.state"))).unwrap();
+    }
+    for voter in ["b", "w"] {
+        lab.run_with(&[("LAB_NO_WAIT", "1"), ("LAB_NO_INIT", "1")], &["start", voter]);
+    }
+
+    let register = || lab.node("a").details["register"].to_string();
+    wait_for("both new voters to be reported without the advice", 20, || {
+        register().matches("has admitted it").count() == 2
+    });
+    wait_for("the advice", 40, || register().contains(ADVICE));
+}
+
+#[test]
 fn silent_primary_is_fenced_before_the_takeover() {
     let lab = Lab::up();
     let (fence, is_off) = (lab.scratch("fence"), lab.scratch("is-off"));

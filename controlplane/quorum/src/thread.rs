@@ -22,7 +22,8 @@ use crate::voter::{RaftStatus, Role, Voter, VoterError};
 use crate::voters::Voters;
 
 const TICK: Duration = Duration::from_millis(10);
-/// An unreachable voter is logged only after this time, so that a restart causes no warning.
+/// A problem with other voters is reported only after this time, so that a restart or a replacement
+/// causes no warning.
 const WARNING_TICKS: u64 = 1_000;
 pub(crate) const MAX_DATAGRAM_BYTES: usize = 16 * 1024;
 
@@ -71,6 +72,8 @@ pub struct Status {
     pub raft_status: RaftStatus,
     pub peers: Vec<(NodeName, PeerState)>,
     pub datagrams_refused: u64,
+    /// Whether a majority of the voters has been waiting for admission for ten seconds.
+    pub is_majority_new: bool,
 }
 
 pub type RegisterThread = Handle<Status, RegisterError>;
@@ -149,6 +152,8 @@ struct Peer {
     /// The last tick at which the voter counted as reachable.
     reachable_at: u64,
     reported_up: bool,
+    /// How long the voter has been waiting for admission.
+    joining_ticks: u64,
 }
 
 struct Driver {
@@ -169,12 +174,14 @@ impl Driver {
             address: *address,
             reachable_at: 0,
             reported_up: false,
+            joining_ticks: 0,
         };
         let peers: Vec<Peer> = setup.peers.iter().map(peer).collect();
         let status = Status {
             raft_status: voter.raft_status(),
             peers: setup.peers.iter().map(|(name, _)| (*name, PeerState::Unreachable)).collect(),
             datagrams_refused: 0,
+            is_majority_new: false,
         };
         Driver {
             voter,
@@ -227,7 +234,11 @@ impl Driver {
         self.ticks += 1;
         self.voter.tick();
         for peer in &mut self.peers {
-            let reachable = self.voter.peer_state(peer.channel.peer()) != PeerState::Unreachable;
+            let state = self.voter.peer_state(peer.channel.peer());
+            peer.joining_ticks =
+                if state == PeerState::Joining { peer.joining_ticks + 1 } else { 0 };
+
+            let reachable = state != PeerState::Unreachable;
             if reachable {
                 peer.reachable_at = self.ticks;
             } else if self.ticks < peer.reachable_at + WARNING_TICKS {
@@ -314,10 +325,12 @@ impl Driver {
 
     fn publish_status(&self) {
         let names = self.peers.iter().map(|peer| peer.channel.peer());
+        let waiting = self.peers.iter().filter(|peer| peer.joining_ticks >= WARNING_TICKS).count();
         let status = Status {
             raft_status: self.voter.raft_status(),
             peers: names.map(|name| (name, self.voter.peer_state(name))).collect(),
             datagrams_refused: self.refused,
+            is_majority_new: 2 * waiting > self.peers.len(),
         };
         self.status.send_if_modified(|published| {
             let was_leader = published.raft_status.role == Role::Leader;

@@ -55,13 +55,12 @@ fn voting(voter: &quorum::thread::Status) -> VotingStatus {
 }
 
 fn problem(peer: PeerState, voter: &quorum::thread::Status) -> Option<&'static str> {
-    let joining = voter.peers.iter().filter(|(_, it)| *it == PeerState::Joining).count();
     Some(match peer {
         PeerState::Voting | PeerState::Unreachable => return None,
         PeerState::FailedDisk => "it cannot write register.state; repair its disk",
         PeerState::OneWay => "it does not receive this node's messages; check its firewall",
         PeerState::Joining if !voter.raft_status.is_member => "this node does not vote yet",
-        PeerState::Joining if 2 * joining > voter.peers.len() => {
+        PeerState::Joining if voter.is_majority_new => {
             "a majority of the voters is new; if this lasts, stop all voters and delete their register.state"
         }
         PeerState::Joining => "it votes once a majority of the voters has admitted it",
