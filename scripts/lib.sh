@@ -5,10 +5,13 @@ set -euo pipefail
 
 REPO=$(cd "${BASH_SOURCE[0]%/*}/.." && pwd)
 TARGET=${CARGO_TARGET_DIR:-$REPO/target}
-# Whose binaries scripts run: cargo's profile, `checked` for those with every assertion in them.
+# The Cargo profile whose binaries the scripts run. `dev` has all assertions, and `checked` is its deprecated alias.
 HOLDFAST_PROFILE=${HOLDFAST_PROFILE:-release}
+[ "$HOLDFAST_PROFILE" != checked ] || HOLDFAST_PROFILE=dev
+PROFILE_DIR=$TARGET/$HOLDFAST_PROFILE
+[ "$HOLDFAST_PROFILE" != dev ] || PROFILE_DIR=$TARGET/debug
 # `holdfast lab` and `holdfast try` say where they are installed.
-BIN=${HOLDFAST_BIN:-$TARGET/$HOLDFAST_PROFILE}
+BIN=${HOLDFAST_BIN:-$PROFILE_DIR}
 HOLDFAST=$BIN/holdfast
 PROBE=$BIN/holdfast-probe
 
@@ -19,7 +22,7 @@ ETCD=${ETCD:-$(command -v etcd || echo "$FETCHED/etcd")}
 # One place for what the lab leaves on disk; LAB_DIR=… moves it.
 LAB_DIR=${LAB_DIR:-/var/tmp/holdfast-lab}
 
-# `--seeds` of the simulation in scripts/test. scripts/mutants searches the same worlds.
+# `--seeds` of the simulation in `scripts/test --lab`. scripts/mutants searches the same worlds.
 SIM_WORLDS=${SIM_WORLDS:-210}
 
 say() { printf '%s\n' "$*" >&2; }
@@ -32,6 +35,12 @@ need_root() {
     [ "$EUID" -eq 0 ] || die "root is required for namespaces and raw sockets; run it with sudo"
 }
 
+# Puts a toolchain that scripts/setup has just installed on PATH.
+use_rust() {
+    # shellcheck source=/dev/null
+    [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
+}
+
 # install_missing PACKAGE…: those of Debian's packages that the machine lacks.
 install_missing() {
     local package missing=()
@@ -39,7 +48,7 @@ install_missing() {
         dpkg-query -W -f='${Status}' "$package" 2>/dev/null | grep -q '^install ok installed' || missing+=("$package")
     done
     [ ${#missing[@]} -gt 0 ] || return 0
-    need_root
+    [ "$EUID" -eq 0 ] || die "required packages are missing; as root, run 'apt install ${missing[*]}'"
     say "installing: ${missing[*]}"
     apt-get update -qq
     apt_install "${missing[@]}"
@@ -59,7 +68,7 @@ need_programs() {
 
 # exec_drill NAME ARGUMENT…: replaces the shell with a drill of the harness.
 exec_drill() {
-    local drill=$TARGET/$HOLDFAST_PROFILE/drill
+    local drill=$PROFILE_DIR/drill
     [ -x "$drill" ] || die "cannot find $drill; run 'scripts/setup --all' first"
     exec "$drill" "$@"
 }

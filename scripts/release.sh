@@ -37,16 +37,20 @@ build_release() {
     if [ ! -x "$cached" ]; then
         rm -rf "$work/sources"
         export_release "$1" "$work/sources"
+
+        # With today's profile, the shared build directory supplies most dependencies.
         local manifest=(--manifest-path "$work/sources/Cargo.toml")
+        awk '/^\[/ { is_dev = /^\[profile\.dev[].]/ } is_dev' "$REPO/Cargo.toml" >"$work/profile.toml"
         mapfile -t settings < <(cargo metadata "${manifest[@]}" --no-deps --format-version 1 |
-            jq -r --arg level "$2" '.packages[] | "--config=profile.checked.package.\(.name).opt-level=\($level)"')
-        # The shared build directory supplies the dependencies. Including a small test selects the same features
-        # for them as a test build. The wrapper gives the release's own crates separate file names in that directory.
-        CARGO_BUILD_BUILD_DIR=$TARGET RUSTC_WORKSPACE_WRAPPER=/usr/bin/env cargo build "${manifest[@]}" "${settings[@]}" \
-            --locked --profile checked --target-dir "$work" --workspace --test released --bin holdfast
-        cp "$work/checked/holdfast" "$cached.new"
+            jq -r --arg level "$2" '.packages[] | "--config=profile.dev.package.\(.name).opt-level=\($level)"')
+        settings=(--config "$work/profile.toml" "${settings[@]}")
+
+        # The wrapper gives the release's own crates separate file names in that directory.
+        CARGO_BUILD_BUILD_DIR=$TARGET CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER=/usr/bin/env \
+            cargo build "${manifest[@]}" "${settings[@]}" --locked --target-dir "$work" --workspace --bin holdfast
+        cp "$work/debug/holdfast" "$cached.new"
         mv "$cached.new" "$cached"
-        rm -rf "$work/sources" "$work/checked"
+        rm -rf "$work/sources" "$work/debug"
     fi
     ln -f "$cached" "$BIN/$3"
 }

@@ -6,8 +6,7 @@ TOOLS=$TARGET/tools
 # need_cargo_tool NAME VERSION: puts this version of the tool on PATH. Other installed versions are left untouched.
 need_cargo_tool() {
     local name=$1 version=$2
-    # shellcheck source=/dev/null
-    [ ! -f "$HOME/.cargo/env" ] || . "$HOME/.cargo/env"
+    use_rust
     PATH=$TOOLS/bin:$PATH
     [ "$("$name" --version 2>/dev/null)" != "$name $version" ] || return 0
     say "installing: $name $version (this takes several minutes)"

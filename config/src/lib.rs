@@ -32,7 +32,8 @@ mod schema;
 mod services;
 mod source;
 mod standby;
-#[cfg(any(test, feature = "testing"))]
+// A feature for this module would make the tests rebuild every dependent crate.
+#[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -128,6 +128,7 @@ fn results(line: &str) -> Vec<Result<(), String>> {
 }
 
 #[test]
+#[ignore = "needs the programs of other packages; run scripts/test --lab"]
 fn commands_and_flags_exist() {
     let (mut checked, mut failures) = (0, Vec::new());
     for (location, line) in manual().iter().flat_map(|path| command_lines(path)) {
@@ -141,6 +142,7 @@ fn commands_and_flags_exist() {
 }
 
 #[test]
+#[ignore = "needs the programs of other packages; run scripts/test --lab"]
 fn wrong_commands_and_flags_are_found() {
     for line in [
         "holdfast state",

@@ -122,13 +122,6 @@ fn check(text: &str) -> String {
     };
     let lines: Vec<_> = text.lines().map(|line| with_test_files(line, directory.path())).collect();
     let path = write("example.toml", &lines.join("\n").replace(SECRET_PLACEHOLDER, &secret));
-    if text.contains("[witness]") {
-        // `holdfast check` accepts only the file of a node.
-        let mut problems = Vec::new();
-        let error = config::witness::load(&path, &mut problems).err();
-        problems.extend(error.map(|error| error.to_string()));
-        return problems.join("\n");
-    }
     let mut check = Command::new(env!("CARGO_BIN_EXE_holdfast"));
     let output = check.args(["check", "-c"]).arg(path).output().unwrap();
     assert!(output.status.success() || !output.stderr.is_empty(), "{output:?}");

@@ -137,7 +137,7 @@ impl Cluster {
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn connections_outlive_the_release_and_all_machines() {
+fn connections_outlive_an_upgrade_and_all_machines() {
     let cluster = Cluster::pair(&[], &build("last-release"));
     cluster.restart_nodes();
     cluster.live();
@@ -165,7 +165,7 @@ fn pair_with_groups_gains_a_witness_by_a_rolling_restart() {
 
 #[test]
 #[ignore = "slow: run with scripts/test --all"]
-fn voters_of_a_version_1_register_can_be_replaced() {
+fn voters_of_a_version_1_register_can_be_replaced_after_an_upgrade() {
     let lab = Lab::up_with(&["--tls"]).with_binary(&build("bcb18951"));
     let (clients, services, edits) = (Vec::new(), services(&lab), String::new());
     let mut cluster = Cluster { clients, services, edits, lab };

@@ -46,6 +46,7 @@ mod rollback;
 mod routed;
 mod scale;
 mod services;
+mod smoke;
 mod standby;
 mod supervisor;
 mod switchover;

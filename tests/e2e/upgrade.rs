@@ -15,7 +15,8 @@ use crate::takeover::{paired, serving, survives, survives_in};
 use crate::unit::restart_like_systemd;
 use harness::{Lab, VIP, elapse, holdfast_path, wait_for};
 
-/// The builds of earlier releases. Only `scripts/test --all` provides more than the last.
+/// The builds of earlier releases. Only the suite `upgrades` provides more than the last, so an ignored
+/// test that needs one must have `upgrade` in its name.
 pub const RELEASES: [&str; 4] = ["88ad61fc", "bcb18951", "d4b92067", "last-release"];
 /// The last release may be built without optimization, and a stall would cause warnings.
 pub const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
@@ -23,7 +24,10 @@ pub const SLOW_DETECTION: (&str, &str) = ("LAB_DETECTION_MS", "1000");
 /// Returns the path of an alternative build, which `scripts/test` puts next to the binary under test.
 pub fn build(suffix: &str) -> String {
     let path = format!("{}-{suffix}", holdfast_path());
-    assert!(Path::new(&path).exists(), "{path} not found: run scripts/test --all to build it");
+    assert!(
+        Path::new(&path).exists(),
+        "{path} not found: run scripts/test --all upgrades to build it"
+    );
     path
 }
 

@@ -28,7 +28,8 @@ mod queue;
 mod recording;
 mod resolver;
 mod service;
-#[cfg(any(test, feature = "testing"))]
+// A feature for this module would make the tests rebuild every dependent crate.
+#[doc(hidden)]
 pub mod testing;
 #[cfg(test)]
 mod tests;

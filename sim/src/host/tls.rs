@@ -5,14 +5,16 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::client::{ClientSessionMemoryCache, ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
-use rustls::{ClientConfig, ClientConnection, HandshakeKind};
+use rustls::{ClientConfig, ClientConnection, HandshakeKind, SignatureScheme};
+use worker::checks::NoVerification;
 
 use super::work::{Phase, Pipe};
 use crate::crypto::{self, Fake, GROUPS};
 use crate::plan::{ALPN, Goodbye, TlsPlan};
 
 /// The configurations of all clients share these, because rustls resumes a session only with the same objects.
-static VERIFIER: LazyLock<Arc<Fake>> = LazyLock::new(|| Arc::new(Fake));
+static VERIFIER: LazyLock<Arc<NoVerification>> =
+    LazyLock::new(|| Arc::new(NoVerification { schemes: vec![SignatureScheme::ED25519] }));
 static NO_CERTIFICATE: LazyLock<Arc<dyn ResolvesClientCert>> =
     LazyLock::new(|| base_config(crypto::environment().provider, false).client_auth_cert_resolver);
 

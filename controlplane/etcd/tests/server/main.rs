@@ -88,6 +88,7 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn nodes_agree_and_watch_reports_changes_promptly() {
     let etcd = Etcd::start();
     thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
@@ -109,6 +110,7 @@ fn nodes_agree_and_watch_reports_changes_promptly() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn clusters_that_share_an_etcd_are_isolated() {
     let etcd = Etcd::start();
     // Use different node names, or one cluster's writes could be mistaken for the other's.
@@ -124,6 +126,7 @@ fn clusters_that_share_an_etcd_are_isolated() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn pending_change_survives_an_etcd_restart() {
     let mut etcd = Etcd::start();
     thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
@@ -140,6 +143,7 @@ fn pending_change_survives_an_etcd_restart() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn changes_stay_consistent_across_repeated_etcd_crashes() {
     let mut etcd = Etcd::start();
     thread::create_key(&setup(&[etcd.port], KEY)).unwrap();
@@ -188,6 +192,7 @@ fn changes_stay_consistent_across_repeated_etcd_crashes() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn fails_over_to_the_next_endpoint() {
     let etcd = Etcd::start();
     let closed_port = Etcd::free_port();
@@ -199,6 +204,7 @@ fn fails_over_to_the_next_endpoint() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn key_is_created_once_and_never_recreated() {
     let etcd = Etcd::start();
     let setup = setup(&[etcd.port], KEY);
@@ -226,6 +232,7 @@ fn key_is_created_once_and_never_recreated() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn adding_a_group_creates_only_its_key() {
     let etcd = Etcd::start();
     let setup = setup(&[etcd.port], KEY);
@@ -248,6 +255,7 @@ fn adding_a_group_creates_only_its_key() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn authenticates_and_renews_an_invalidated_token() {
     let mut etcd = Etcd::start();
     etcd.require_login();
@@ -279,6 +287,7 @@ fn tls_setup(port: u16, ca: &Certificates, client: Option<(&Certificates, &str)>
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn mutual_tls_is_enforced_and_certificates_can_be_renewed() {
     let directory = tempfile::tempdir().unwrap();
     let ours = Certificates::generate(&directory.path().join("ours"));

@@ -11,7 +11,6 @@ mod path;
 mod rejection;
 mod report;
 mod revocation;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 mod usage;
 

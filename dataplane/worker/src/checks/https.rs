@@ -9,7 +9,7 @@ use std::thread;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme};
 use tracing::warn;
@@ -219,7 +219,9 @@ fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
         .expect("ring supports the default TLS versions");
     let config = match trust {
         Trust::Anyone => {
-            config.dangerous().with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
+            let schemes = provider.signature_verification_algorithms.supported_schemes();
+            let verifier = Arc::new(NoVerification { schemes });
+            config.dangerous().with_custom_certificate_verifier(verifier)
         }
         Trust::Authorities(authorities) => config.with_root_certificates(
             authorities.store().expect("the certificates were validated when they were loaded"),
@@ -233,7 +235,10 @@ fn client_config(kind: &CheckKind) -> Option<Arc<ClientConfig>> {
 
 /// A verifier that accepts any certificate, and therefore skips signature verification too.
 #[derive(Debug)]
-struct NoVerification(Arc<CryptoProvider>);
+pub struct NoVerification {
+    /// The signature schemes that the client offers.
+    pub schemes: Vec<SignatureScheme>,
+}
 
 impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
@@ -266,6 +271,6 @@ impl ServerCertVerifier for NoVerification {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.schemes.clone()
     }
 }

@@ -21,6 +21,7 @@ pub use command::CommandJob;
 pub use config::{Bytes, CheckKind, PoolCheck, Trust};
 pub use fault::{Excerpt, Fault};
 pub use findings::Findings;
+pub use https::NoVerification;
 pub use marks::{Mark, Marks};
 pub use prober::Finding;
 pub(crate) use prober::Prober;

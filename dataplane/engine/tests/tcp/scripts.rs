@@ -1,16 +1,14 @@
-//! Packet script tests, in which the shard exchanges packets with a fully scripted peer. `scripts/README.md` describes
+//! Packet script tests, in which the shard exchanges packets with a fully scripted peer. `../scripts/README.md` describes
 //! the format, and `docs/conformance.md` lists our deviations from the RFCs.
 //!
-//! `SCRIPT=rfc9293/3.5 cargo test -p engine --test scripts` runs only the scripts whose path contains that string.
-
-mod script;
+//! `SCRIPT=rfc9293/3.5 cargo test -p engine scripts::` runs only the scripts whose path contains that string.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use script::run::Mode;
-use script::syntax::Script;
+use crate::script::run::Mode;
+use crate::script::syntax::Script;
 
 /// The file name extension of scripts.
 const EXTENSION: &str = "pkt";
@@ -43,7 +41,7 @@ fn names() -> BTreeSet<String> {
 fn load(name: &str) -> Result<(Script, String), String> {
     let file = directory().join(format!("{name}.{EXTENSION}"));
     let text = fs::read_to_string(&file).map_err(|error| format!("{name}: {error}"))?;
-    let script = script::parse::parse(&format!("{name}.{EXTENSION}"), &text)?;
+    let script = crate::script::parse::parse(&format!("{name}.{EXTENSION}"), &text)?;
     Ok((script, text))
 }
 
@@ -52,7 +50,7 @@ fn run_all(mode: Mode) {
     let filter = std::env::var("SCRIPT").unwrap_or_default();
     let mut failures = Vec::new();
     for name in names().iter().filter(|name| name.contains(&filter)) {
-        let result = load(name).and_then(|(script, _)| script::run::run(&script, mode));
+        let result = load(name).and_then(|(script, _)| crate::script::run::run(&script, mode));
         failures.extend(result.err());
     }
     let count = failures.len();

@@ -1,0 +1,182 @@
+# The long suites of `scripts/test --all`. Each builds what it needs, so that it can run alone.
+# shellcheck shell=bash
+
+SUITES=(
+    "schedules     all seeds of the control plane's tests, and certificate checks compared with HAProxy and nginx"
+    "worlds        2,000 more simulated clusters"
+    "model         the models of failover and of register changes"
+    "mutants       injected bugs that the simulator must catch"
+    "api           the public API compared with the last release, and the dependency policy"
+    "counts        instruction counts of the packet path"
+    "hosts         slow end-to-end tests of host mode, fitness and routed mode"
+    "upgrades      upgrades from every supported release, and rollbacks; needs Debian 12"
+    "scenarios     all other slow end-to-end tests"
+    "drills        repeated failovers under load"
+    "relays        real servers behind relayed, forwarded and routed pools"
+    "backends      backend failover by replay and by a standby"
+    "clients       TLS clients, hostile loads and other TCP stacks"
+    "recipes       the manual's recipes; needs kube-apiserver and kubectl, or micromamba"
+    "measurements  short runs of the benchmarks for lossy paths and commit rules"
+    "fuzz          a few seconds of each fuzz target"
+    "debian13      the demo on Debian 13"
+    "package       the package and the tarball in clean systems"
+    "machines      virtual machines with PCI NICs, systemd and power cuts"
+)
+# shellcheck disable=SC2034 # scripts/test uses it.
+SUITE_NAMES=("${SUITES[@]%% *}")
+
+# These filters divide the ignored end-to-end tests. The suite `scenarios` runs those that match none.
+UPGRADE_TESTS=(upgrade rollback::)
+HOST_TESTS=(fast_path:: fitness:: host:: routed::)
+# The only ignored unit test that is too slow for `--lab`.
+PROXY_COMPARISON=haproxy_and_nginx_confirm_the_table
+# All cases of `machines drill` would take too long, so the suite runs these and one of the others.
+MACHINE_CASES=(groups power virtio)
+
+SERVERS_AND_CLIENTS=(
+    # the status page's test
+    chromium chromium-driver
+    # backends, and proxies to compare with
+    postgresql nginx-light libnginx-mod-stream apache2-bin haproxy keepalived openssh-server nbdkit
+    # host mode's BGP and firewall tests
+    bird2 iptables
+    # the drills' clients
+    openssh-client libnbd-bin gnutls-bin golang-go default-jdk-headless wrk nmap busybox python3-cryptography
+)
+RECIPE_PACKAGES=(patroni python3-etcd python3-psycopg2 mariadb-server galera-4 rsync python3-pymysql python3-redis)
+
+# prepare_suites FUNCTION…: reports a missing requirement now, instead of after hours of other tests.
+prepare_suites() {
+    need_lab
+    if [[ $* == *suite_upgrades* ]] && ! can_build_older_releases; then
+        die "cannot run the suite 'upgrades': the older releases compile only against DPDK 22.11; use Debian 12"
+    fi
+    if [[ $* == *suite_recipes* ]]; then
+        (
+            # shellcheck source=/dev/null
+            . "$REPO/scripts/recipe-drill.d/servers.sh"
+            step need_kubernetes
+        )
+    fi
+}
+
+prepare_e2e() {
+    step install_missing "${SERVERS_AND_CLIENTS[@]}"
+    step build_e2e "${PROGRAMS[@]}"
+}
+
+# The drills that move gigabytes, or that check rates and pauses, need a release build.
+build_optimized() { step env HOLDFAST_PROFILE=release "$REPO/scripts/setup" --all; }
+# check_optimized SCRIPT ARGUMENT…
+check_optimized() { check env HOLDFAST_PROFILE=release "$REPO/scripts/$1" "${@:2}"; }
+
+prepare_application_drills() {
+    step install_missing "${SERVERS_AND_CLIENTS[@]}"
+    build_optimized
+}
+
+suite_schedules() {
+    step install_missing haproxy nginx-light libnginx-mod-stream
+    check env HOLDFAST_TEST_ALL=1 cargo test --locked --package controlplane --test pair
+    check cargo test --locked --package handshake --lib -- --ignored "$PROXY_COMPARISON"
+}
+
+suite_worlds() {
+    step cargo build --locked --workspace --bin sim
+    check "$BIN/sim" --base "$SIM_WORLDS" --seeds 1000
+}
+
+suite_model() { check cargo test --locked --package controlplane-model --test exhaust; }
+
+suite_mutants() { check "$REPO/scripts/mutants"; }
+
+suite_api() {
+    check "$REPO/scripts/api-check"
+    check "$REPO/scripts/dependency-check"
+}
+
+suite_counts() { check_optimized counts; }
+
+suite_hosts() {
+    prepare_e2e
+    e2e_tests --ignored "${HOST_TESTS[@]}" "${UPGRADE_TESTS[@]/#/--skip=}"
+}
+
+suite_upgrades() {
+    local release
+    # This binary stands in for a later release.
+    step env HOLDFAST_LOG_VERSION=65535 cargo build --locked --workspace --bin holdfast
+    cp "$BIN/holdfast" "$BIN/holdfast-other-log"
+    step build_e2e "${PROGRAMS[@]}"
+
+    # Upgrades under load need optimized binaries.
+    step build_release "$LAST_RELEASE" 1 holdfast-last-release
+    for release in "${OLDER_RELEASES[@]}"; do step build_release "$release" 1 "holdfast-${release:0:8}"; done
+    e2e_tests --ignored "${UPGRADE_TESTS[@]}"
+}
+
+suite_scenarios() {
+    prepare_e2e
+    e2e_tests --ignored "${HOST_TESTS[@]/#/--skip=}" "${UPGRADE_TESTS[@]/#/--skip=}"
+}
+
+suite_drills() {
+    prepare_e2e
+    check "$REPO/scripts/drill" --rounds 4 --ingress both
+    check "$REPO/scripts/drill" --alternate --rounds 2
+    check "$REPO/scripts/drill" --case all
+    check "$REPO/scripts/drill" --soak 1
+    check "$REPO/scripts/drill" --crosswise --rounds 2
+    check "$REPO/scripts/drill" --groups --rounds 2
+}
+
+suite_relays() {
+    prepare_application_drills
+    check_optimized relay-drill --rounds 4
+    check_optimized relay-drill --forward --connections 20000
+    check_optimized relay-drill --beside-haproxy --rounds 2
+    check_optimized scale-out --seconds 3
+}
+
+suite_backends() {
+    prepare_application_drills
+    check_optimized replay-drill --rounds 2
+    check_optimized standby-drill --rounds 4
+}
+
+suite_clients() {
+    prepare_application_drills
+    check_optimized tls-drill --rounds 4
+    check_optimized stall-drill
+    check_optimized interop
+}
+
+suite_recipes() {
+    step install_missing "${RECIPE_PACKAGES[@]}"
+    prepare_application_drills
+    check_optimized recipe-drill
+}
+
+suite_measurements() {
+    build_optimized
+    check_optimized goodput --runs 1 --seconds 2 --rtt 20 --loss 1 --lab-loss 1
+    check_optimized commit-rules --runs 1 --seconds 1 --delays 50
+}
+
+suite_fuzz() { check "$REPO/scripts/fuzz" --smoke; }
+
+suite_debian13() { check "$REPO/scripts/debian13"; }
+
+suite_package() { check_optimized package --test; }
+
+suite_machines() {
+    prepare_application_drills
+    check_optimized machines drill "${MACHINE_CASES[@]}" "$(rotating_machine_case)"
+}
+
+# Prints a case that is not in MACHINE_CASES. Successive commits take them in turn.
+rotating_machine_case() {
+    local others
+    mapfile -t others < <("$REPO/scripts/machines" drill --cases | cut -d' ' -f1 | grep -vxF "${MACHINE_CASES[@]/#/-e}")
+    echo "${others[$(git rev-list --count HEAD) % ${#others[@]}]}"
+}
