@@ -82,6 +82,7 @@ impl RelayContext<'_> {
         if !has_input(source) || !accepts_data || target.has(TcbFlags::CLOSING) {
             return;
         }
+
         let mut context = context!(self);
         context.charge_to(source);
         let space = if is_closed {
@@ -93,6 +94,8 @@ impl RelayContext<'_> {
         };
         let buffers = &mut context.shared.buffers;
         let moved = target.send.take_blocks(buffers, &mut source.recv, space);
+
+        // The FIN is passed on only behind the last byte.
         let sends_fin = source.has(TcbFlags::INPUT_ENDED) && source.recv.is_empty();
         target.set_to(TcbFlags::CLOSING, sends_fin);
         if moved > 0 {
@@ -101,6 +104,7 @@ impl RelayContext<'_> {
         if moved == 0 && !sends_fin {
             return;
         }
+
         let from_client =
             self.slots.relay(to).is_some_and(|relay| relay.is_attached(Side::Backend));
         if moved > 0 {
@@ -127,22 +131,22 @@ impl RelayContext<'_> {
         let now = self.now;
         let Some((tcb, relay)) = self.slots.leg(id) else { return };
         let Some(other) = relay.other() else { return };
-        let (fin_received, opened) = (tcb.has(TcbFlags::INPUT_ENDED), tcb.has(TcbFlags::ACCEPTED));
+
+        let fin_received = tcb.has(TcbFlags::INPUT_ENDED);
+        let opened = tcb.has(TcbFlags::ACCEPTED);
         let refused = relay.is_attached(Side::Backend) && !opened;
         let backend_failed = relay.is_attached(Side::Backend) && opened && !fin_received;
         let end = self.slots.tcb(id).and_then(|tcb| end(tcb, now, self.config));
+
         // A backend leg that is still connecting is useless if its client sent no data.
         let worth_draining = self.slots.has(other, TcbFlags::ACCEPTED)
             || self.slots.tcb(id).is_some_and(|tcb| !tcb.recv.is_empty());
-        let drain_then_reset = worth_draining
-            && !refused
-            && !fin_received
-            && (matches!(end, Some(End::Reset | End::TimedOut))
-                || self.slots.has(id, TcbFlags::IDLE) && self.shared.revision > 0
-                || self.shared.tls.has_client_fault(id));
+        let drain_then_reset =
+            worth_draining && !refused && !fin_received && self.delivers_before_reset(id, end);
         if fin_received || drain_then_reset {
             self.transfer(id, other);
         }
+
         if backend_failed {
             let reason = match end {
                 Some(End::TimedOut) => Why::ServerSilent,
@@ -160,6 +164,7 @@ impl RelayContext<'_> {
         if let Some((_, relay)) = self.slots.leg(id) {
             relay.detach();
         }
+
         let Some((tcb, relay)) = self.slots.leg(other) else { return };
         if refused {
             // The client retries once this leg has freed its slot.
@@ -168,6 +173,7 @@ impl RelayContext<'_> {
         }
         relay.is_draining = relay.is_attached(Side::Backend);
         relay.detach();
+
         // A leg that has both sent and received a FIN completes its close without intervention.
         let closed = tcb.has(TcbFlags::FIN_SENT) && tcb.has(TcbFlags::FIN_RECEIVED);
         if !fin_received && !closed {
@@ -178,6 +184,14 @@ impl RelayContext<'_> {
             }
         }
         self.enqueue(other);
+    }
+
+    /// Returns whether a leg that has ended without a FIN still passes on the data it has received.
+    #[inline(always)]
+    fn delivers_before_reset(&self, id: u32, end: Option<End>) -> bool {
+        matches!(end, Some(End::Reset | End::TimedOut))
+            || self.slots.has(id, TcbFlags::IDLE) && self.shared.revision > 0
+            || self.shared.tls.has_client_fault(id)
     }
 
     fn release_backend(&mut self, pool: usize, backend: u16) {

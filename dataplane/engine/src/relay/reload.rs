@@ -48,31 +48,51 @@ impl RelayContext<'_> {
         let marks = self.marks_before_reload(old_config);
         let new_config = self.config;
         if new_config.pools != old_config.pools {
-            let new = Pool::all_of(new_config, self.index);
-            let old = std::mem::replace(self.pools, new);
-            let new_to_old = PoolMap::new(&new_config.pools, &old_config.pools);
-            for (index, (pool, config)) in self.pools.iter_mut().zip(&new_config.pools).enumerate()
-            {
-                let matched = new_to_old.get(index);
-                if let Some(matched) = matched {
-                    let (old_config, old) = (&old_config.pools[matched.index], &old[matched.index]);
-                    pool.inherit(config, old_config, old, matched);
-                    if is_unchecked.is_some() {
-                        pool.continue_from(config, old_config, old, matched);
-                    }
-                }
-                if let Some(is_unchecked) = is_unchecked {
-                    pool.withhold_new(matched, |backend| is_unchecked(index, backend));
+            self.replace_pools(old_config, is_unchecked);
+        }
+
+        // The legs are counted again as they are renumbered.
+        for pool in self.pools.iter_mut() {
+            pool.forget_connections();
+        }
+        self.renumber_mirrors(old_to_new);
+        self.renumber_legs(old_config, old_to_new);
+
+        self.clients.reload(new_config, self.slots, self.scheduler);
+        self.reload_standbys(&marks);
+    }
+
+    /// Creates the pools of the new configuration. Each inherits the state of its predecessor.
+    fn replace_pools(&mut self, old_config: &Settings, is_unchecked: Option<IsUnchecked<'_>>) {
+        let new_config = self.config;
+        let new_pools = Pool::all_of(new_config, self.index);
+        let old_pools = std::mem::replace(self.pools, new_pools);
+        let new_to_old = PoolMap::new(&new_config.pools, &old_config.pools);
+
+        for (index, (pool, config)) in self.pools.iter_mut().zip(&new_config.pools).enumerate() {
+            let matched = new_to_old.get(index);
+            if let Some(matched) = matched {
+                let old_settings = &old_config.pools[matched.index];
+                let old_pool = &old_pools[matched.index];
+                pool.inherit(config, old_settings, old_pool, matched);
+                if is_unchecked.is_some() {
+                    pool.continue_from(config, old_settings, old_pool, matched);
                 }
             }
+            if let Some(is_unchecked) = is_unchecked {
+                pool.withhold_new(matched, |backend| is_unchecked(index, backend));
+            }
         }
-        self.pools.iter_mut().for_each(Pool::forget_connections);
-        self.renumber_mirrors(old_to_new);
+    }
+
+    /// Translates each leg's pool and backend indices, and counts the leg at its backend.
+    fn renumber_legs(&mut self, old_config: &Settings, old_to_new: &PoolMap) {
         for Slot { tcb, service } in self.slots.iter_mut() {
             let ServiceState::Relay(relay) = service else { continue };
             let Some(old_pool) = relay.pool().filter(|&pool| pool < old_config.pools.len()) else {
                 continue;
             };
+
             let pool = old_to_new.get(old_pool);
             relay.set_pool(pool.map(|pool| pool.index));
             for backend in [&mut relay.first, &mut relay.own_backend] {
@@ -81,13 +101,13 @@ impl RelayContext<'_> {
             if !tcb.has(TcbFlags::ACTIVE) {
                 relay.backend = relay.backend.and_then(|backend| pool?.backend(backend));
             }
-            if !relay.occupies_backend() {
-                continue;
+
+            if relay.occupies_backend()
+                && let Some(pool) = pool
+                && let Some(counts) = self.pools[pool.index].backend(relay.own_backend)
+            {
+                counts.connections += 1;
             }
-            let counts = pool.and_then(|pool| self.pools[pool.index].backend(relay.own_backend));
-            counts.into_iter().for_each(|counts| counts.connections += 1);
         }
-        self.clients.reload(new_config, self.slots, self.scheduler);
-        self.reload_standbys(&marks);
     }
 }

@@ -96,6 +96,8 @@ impl Delivery {
     ) -> Result<Action, Cause> {
         let bytes = from.front(pool);
         let to_skip = self.progress().map_or(u64::MAX, |(skipped, len)| len - skipped);
+
+        // A legacy hash includes the framing, so all bytes are treated as payload.
         if self.version.is_legacy() {
             let len = backend
                 .read(&bytes[..to_skip.min(bytes.len() as u64) as usize])
@@ -106,6 +108,8 @@ impl Delivery {
             work.passed(len);
             return self.process_payload(&bytes[..len]);
         }
+
+        // After a catch-up, the new backend's chunk boundaries may differ from the client's.
         if self.catch_up.is_none()
             && self.body != *backend
             && let Some(framing) = self.body.realign(backend)
@@ -115,6 +119,7 @@ impl Delivery {
         if backend.payload_left() == 0 {
             return self.read_framing(backend, from, pool, work);
         }
+
         let limit = if self.catch_up.is_some() { to_skip } else { self.body.payload_left() };
         let len = limit.min(backend.payload_left()).min(bytes.len() as u64);
         if len > 0 {
@@ -123,9 +128,14 @@ impl Delivery {
                 self.body.skip_payload(len);
             }
         }
-        if limit == 0 || *backend == Body::DONE && self.is_ahead_of(Some(*backend)) {
+
+        // The backend's body must end exactly where the client expects it to.
+        let is_too_long = limit == 0;
+        let is_too_short = || *backend == Body::DONE && self.is_ahead_of(Some(*backend));
+        if is_too_long || is_too_short() {
             return Err(Cause::Body);
         }
+
         work.passed(len as usize);
         self.process_payload(&bytes[..len as usize])
     }

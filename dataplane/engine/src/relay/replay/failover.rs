@@ -34,6 +34,14 @@ const MAX_PROBES: u8 = 4;
 /// A backend's catch-up rate is evaluated only after `max_pause_us / RATE_CHECK_DIVISOR` has elapsed.
 const RATE_CHECK_DIVISOR: u64 = 5;
 
+/// A client's progress through the backends of its pool. The default starts a new round.
+#[derive(Default)]
+struct Round {
+    /// The backend that was tried first.
+    first: u16,
+    tries: u8,
+}
+
 impl RelayContext<'_> {
     /// Handles the end of a covered relay's leg. Runs before the leg is detached as in an ordinary relay.
     #[inline(never)]
@@ -55,51 +63,74 @@ impl RelayContext<'_> {
         let client_done = client_tcb.has(TcbFlags::INPUT_ENDED) && client_tcb.recv.is_empty();
         let idle_timeout = backend_tcb.has(TcbFlags::CLOSING) && !client_done;
         let is_canceled = client_done && (fin || !backend_tcb.has(TcbFlags::RESET));
-        let (idle, behind) = (journal.is_idle(), journal.is_behind());
+        let idle = journal.is_idle();
+        let behind = journal.is_behind();
+
+        // An expected end needs no failover; see the table at the top of this file.
         if idle && client_done && !fin {
             self.drop_backend(client, backend);
             return self.end_client(client, true, Why::ClientClosed);
         }
-        if !behind && (fin && journal.may_end_here() || is_canceled || idle_timeout) {
+        let ends_normally =
+            !behind && (fin && journal.may_end_here() || is_canceled || idle_timeout);
+        if ends_normally {
             return self.drop_journal(client);
         }
+
         let differs = std::mem::take(&mut status.differs);
-        if status.losses >= MAX_LOSSES || !idle && journal.failovers() >= MAX_FAILOVERS {
-            return match behind {
-                true => self.give_up(client, Why::ServerReset, ReplayCause::TooManyBackends),
-                false => {
-                    self.end_coverage(client, Coverage::Uncovered, ReplayCause::TooManyBackends)
-                }
-            };
+        let is_exhausted =
+            status.losses >= MAX_LOSSES || !idle && journal.failovers() >= MAX_FAILOVERS;
+        if is_exhausted {
+            // An ordinary relay cannot continue with a backend that is out of step with the client.
+            if behind {
+                return self.give_up(client, Why::ServerReset, ReplayCause::TooManyBackends);
+            }
+            return self.end_coverage(client, Coverage::Uncovered, ReplayCause::TooManyBackends);
         }
+
         journal.rewind();
         status.losses += 1;
-        (status.failing_over, status.parked, status.probes, status.skipping_since) =
-            (true, idle, 0, None);
+        status.failing_over = true;
+        status.parked = idle;
+        status.probes = 0;
+        status.skipping_since = None;
         status.waited_ms = status.waited_ms.or(self.slots.relay(client).map(|leg| leg.waited_ms));
-        let tried = match differs {
-            true => self.slots.relay(client).map(|relay| (relay.first, relay.tries.max(1))),
+
+        let round = if differs {
+            // The current round continues, so that it ends if every backend's response differs.
+            self.slots
+                .relay(client)
+                .map(|relay| Round { first: relay.first, tries: relay.tries.max(1) })
+        } else if fin && idle {
             // The backend may merely have closed an idle connection, so it remains eligible.
-            false => self
-                .slots
-                .backend_of(client, backend)
-                .filter(|_| !(fin && idle))
-                .map(|(_, lost)| (lost, 1)),
+            None
+        } else {
+            self.slots.backend_of(client, backend).map(|(_, lost)| Round { first: lost, tries: 1 })
         };
-        let pool = self.slots.backend_of(client, backend).map(|(pool, _)| &self.pools[pool]);
-        let has_next = |(first, tries): &(u16, u8)| {
-            pool.is_some_and(|pool| pool.next_in_round(None, *first, *tries) != Choice::Unavailable)
-        };
-        let tried = tried.filter(has_next);
-        if differs && tried.is_none() {
+        let round = round.filter(|round| self.has_next_backend(client, backend, round));
+        if differs && round.is_none() {
             return self.give_up(client, Why::Diverged, ReplayCause::Body);
         }
+
         self.drop_backend(client, backend);
+        self.prepare_reconnect(client, round.unwrap_or_default(), idle);
+    }
+
+    /// Returns whether the pool has a backend that `round` has not tried yet.
+    fn has_next_backend(&self, client: u32, backend: u32, round: &Round) -> bool {
+        let Some((pool, _)) = self.slots.backend_of(client, backend) else { return false };
+        self.pools[pool].next_in_round(None, round.first, round.tries) != Choice::Unavailable
+    }
+
+    /// Makes a client's next attempt continue `round`. An `idle` client is parked until then.
+    fn prepare_reconnect(&mut self, client: u32, round: Round, idle: bool) {
         let Some((tcb, relay)) = self.slots.leg(client) else { return };
-        (relay.first, relay.tries) = tried.unwrap_or((0, 0));
+        relay.first = round.first;
+        relay.tries = round.tries;
         relay.waited_ms = age_ms(tcb, self.now);
         if idle {
-            (relay.phase, tcb.deadlines.service) = (Phase::Pausing, self.now.plus_us(PARKED_US));
+            relay.phase = Phase::Pausing;
+            tcb.deadlines.service = self.now.plus_us(PARKED_US);
         }
     }
 

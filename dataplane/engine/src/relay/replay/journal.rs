@@ -227,13 +227,15 @@ impl Journal {
         scratch: &mut [u8],
         work: &mut Work,
     ) -> Result<Action, Cause> {
-        let request = head::copy(&self.requests, pool, 0, 0, scratch)
-            .and_then(|head| Request::parse(head).ok());
-        let request = request.filter(|request| request.len <= self.complete as usize);
-        let request = request
-            .filter(|_| Response::may_begin_with(from.front(pool)))
-            .ok_or(Cause::BadResponse)?;
+        // A response is valid only after a complete request, whose method affects its framing.
+        let request_head =
+            head::copy(&self.requests, pool, 0, 0, scratch).ok_or(Cause::BadResponse)?;
+        let request = Request::parse(request_head).map_err(|_| Cause::BadResponse)?;
+        if request.len > self.complete as usize || !Response::may_begin_with(from.front(pool)) {
+            return Err(Cause::BadResponse);
+        }
         work.parsed(request.len);
+
         let searched = std::mem::take(&mut self.reading.searched) as usize;
         let Some(head) = head::copy(from, pool, 0, searched, scratch) else {
             self.reading.searched = from.len() as u32;
@@ -248,33 +250,8 @@ impl Journal {
         if response.status == head::SWITCHING_PROTOCOLS {
             return Err(Cause::Upgrade);
         }
-        let action = match (response.body, &mut self.delivery) {
-            (None, delivery) if delivery.is_some() || self.drops_interim => {
-                Action::Skip(head.len())
-            }
-            (None, _) => {
-                self.interim_passed = true;
-                Action::Pass(head.len())
-            }
-            (Some(body), Some(delivery)) => {
-                let is_resumed =
-                    delivery.version.check(&response, delivery.sent_len(), compares_validators)?;
-                if body == Body::DONE {
-                    return Err(Cause::Body);
-                }
-                delivery.accept(is_resumed);
-                Action::Skip(head.len())
-            }
-            (Some(body), None) if response.fields.is_live && body != Body::DONE => {
-                return Err(Cause::LiveStream);
-            }
-            (Some(body), delivery) => {
-                *delivery =
-                    Some(Delivery::new(Version::of(&response, request, compares_validators), body));
-                self.last = response.closes;
-                Action::Pass(head.len())
-            }
-        };
+
+        let action = self.accept_head(&response, head.len(), request, compares_validators)?;
         self.reading = Reading {
             searched: 0,
             body: response.body,
@@ -282,6 +259,45 @@ impl Journal {
             closes: response.closes,
         };
         Ok(action)
+    }
+
+    /// Decides whether the client receives a response head of `len` bytes. A final head starts the
+    /// delivery, or resumes it after a failover.
+    #[inline(always)]
+    fn accept_head(
+        &mut self,
+        response: &Response<'_>,
+        len: usize,
+        request: Request,
+        compares_validators: bool,
+    ) -> Result<Action, Cause> {
+        // Only an interim response has no body position.
+        let Some(body) = response.body else {
+            if self.delivery.is_some() || self.drops_interim {
+                return Ok(Action::Skip(len));
+            }
+            self.interim_passed = true;
+            return Ok(Action::Pass(len));
+        };
+
+        // The client already has an earlier backend's head, and still lacks part of that body.
+        if let Some(delivery) = &mut self.delivery {
+            let is_resumed =
+                delivery.version.check(response, delivery.sent_len(), compares_validators)?;
+            if body == Body::DONE {
+                return Err(Cause::Body);
+            }
+            delivery.accept(is_resumed);
+            return Ok(Action::Skip(len));
+        }
+
+        if response.fields.is_live && body != Body::DONE {
+            return Err(Cause::LiveStream);
+        }
+        let version = Version::of(response, request, compares_validators);
+        self.delivery = Some(Delivery::new(version, body));
+        self.last = response.closes;
+        Ok(Action::Pass(len))
     }
 
     fn pop_request(&mut self, pool: &mut Pool) {

@@ -10,6 +10,7 @@ use crate::settings::Replay;
 use crate::tcp::stream::{Stream, blocks_for};
 use crate::tcp::tcb::{Tcb, TcbFlags};
 use crate::tcp::{State, context};
+use crate::time::Instant;
 
 /// The reason why the transfer of a backend's data stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +27,16 @@ enum Stop {
     Failed(ReplayCause),
     /// Only part of a framing element could be queued for the client.
     PartialFraming,
+}
+
+/// How a backend's response relates to what the client has received.
+struct Standing {
+    /// The backend is out of step with the client.
+    behind: bool,
+    /// The backend has just caught up after a failover.
+    replayed: bool,
+    /// The response cannot continue the one that the client has begun to receive.
+    differs: bool,
 }
 
 impl RelayContext<'_> {
@@ -72,50 +83,37 @@ impl RelayContext<'_> {
             self.drop_journal(client);
             return false;
         }
-        let Some(mut covered) = self.replays.covered(client).filter(|entry| !entry.status.differs)
-        else {
+        let Some(mut covered) = self.replays.covered(client) else { return false };
+        if covered.status.differs {
             return false;
-        };
+        }
+
         let mut context = context!(self);
         context.charge_to(source);
         let limit = u64::from(context.service(target).send_buffer_bytes);
-        let (received, queued) = (source.recv.len(), target.send.len());
+        let received = source.recv.len();
+        let queued = target.send.len();
         let max_queued = if all { u64::MAX } else { limit };
-        let stop = pump(
-            &mut covered,
-            source,
-            target,
-            max_queued,
-            compares_validators,
-            &mut context.shared.buffers,
-        );
-        let (consumed, forwarded) = (received - source.recv.len(), target.send.len() - queued);
-        let Covered { status, journal, .. } = covered;
+        let buffers = &mut context.shared.buffers;
+        let stop = pump(&mut covered, source, target, max_queued, compares_validators, buffers);
+        let consumed = received - source.recv.len();
+        let forwarded = target.send.len() - queued;
+
         if forwarded > 0 {
-            status.losses = 0;
+            covered.status.losses = 0;
         }
         // The head sent to the client announced a close, but this backend will not send a FIN.
-        if stop == Stop::Finished && !journal.backend_closes() {
+        if stop == Stop::Finished && !covered.journal.backend_closes() {
             target.set(TcbFlags::CLOSING);
         }
-        let (behind, is_skipping) = (journal.is_behind(), journal.catching_up().is_some());
-        status.skipping_since =
-            (is_skipping && journal.has_begun()).then(|| status.skipping_since.unwrap_or(self.now));
-        let replayed = status.failing_over && !is_skipping && consumed > 0;
-        match stop {
-            // `handle_backend_loss` runs when the backend leg is processed.
-            Stop::Failed(cause) if behind && cause != ReplayCause::Memory => {
-                (status.differs, status.cause) = (true, Some(cause))
-            }
-            _ if replayed => status.cause = None,
-            _ => {}
-        }
-        let differs = status.differs;
+        let Standing { behind, replayed, differs } =
+            update_status(covered, stop, consumed, self.now);
+
         if consumed > 0 {
             Stream::new(source, context).on_consumed(consumed);
-            self.counts_of(client, backend)
-                .into_iter()
-                .for_each(|counts| counts.bytes_from += consumed as u64);
+            if let Some(counts) = self.counts_of(client, backend) {
+                counts.bytes_from += consumed as u64;
+            }
             // Skip a closed leg, because its removal may be in progress.
             if !all {
                 self.enqueue(backend);
@@ -125,13 +123,16 @@ impl RelayContext<'_> {
         if forwarded > 0 {
             self.enqueue(client);
         }
+
         if differs {
+            // `handle_backend_loss` runs when the backend leg is processed.
             return false;
         }
         if replayed {
             self.set_coverage(client, Coverage::Replayed);
         }
         match stop {
+            // A backend that is in step with the client can continue as an ordinary relay.
             Stop::Failed(cause) if !behind => self.end_coverage(client, Coverage::Uncovered, cause),
             Stop::Failed(_) | Stop::PartialFraming => {
                 self.give_up(client, Why::Limit, ReplayCause::Memory)
@@ -151,44 +152,51 @@ impl RelayContext<'_> {
             return;
         };
         let Some((source, target)) = self.slots.pair_mut(client, backend) else { return };
-        if !source.recv.is_empty() {
-            // Coverage must not end during a catch-up, and any HTTP request could end it, so hold requests back. Raw
-            // data is forwarded if it fits, because the backend may wait for it before responding.
-            let behind = journal.is_behind();
-            if behind && journal.protocol() == Replay::Http || !accepts_data(target) {
-                return;
-            }
-            let mut context = context!(self);
-            context.charge_to(source);
-            let buffers = &mut context.shared.buffers;
-            let (mut moved, mut result) = (0, Ok(()));
-            while result.is_ok() && !source.recv.is_empty() && !work.ends_turn() {
-                // The journal's size limit already bounds the amount of data moved.
-                result = journal
-                    .append(&source.recv, limit, &mut buffers.blocks, scratch, work)
-                    .map(|len| {
-                        moved += target.send.take_blocks(buffers, &mut source.recv, len as u64)
-                    });
-            }
-            let has_more = !source.recv.is_empty();
-            if moved > 0 {
-                Stream::new(source, context).on_consumed(moved);
-                self.counts_of(client, backend)
-                    .into_iter()
-                    .for_each(|counts| counts.bytes_to += moved as u64);
-                self.enqueue(client);
-                self.enqueue(backend);
-            }
-            self.end_turn(client);
-            if let (Err(cause), false) = (result, behind) {
-                self.end_coverage(client, Coverage::Uncovered, cause);
-            }
-            if has_more {
-                return;
+        if source.recv.is_empty() {
+            // Only a FIN can remain to be forwarded.
+            return self.transfer(client, backend);
+        }
+
+        // Coverage must not end during a catch-up, and any HTTP request could end it, so hold
+        // requests back. Raw data is forwarded if it fits, because the backend may wait for it
+        // before responding.
+        let behind = journal.is_behind();
+        let holds_back = behind && journal.protocol() == Replay::Http;
+        if holds_back || !accepts_data(target) {
+            return;
+        }
+
+        let mut context = context!(self);
+        context.charge_to(source);
+        let buffers = &mut context.shared.buffers;
+        let mut moved = 0;
+        let mut failure = None;
+        while failure.is_none() && !source.recv.is_empty() && !work.ends_turn() {
+            // The journal's size limit already bounds the amount of data moved.
+            match journal.append(&source.recv, limit, &mut buffers.blocks, scratch, work) {
+                Ok(len) => moved += target.send.take_blocks(buffers, &mut source.recv, len as u64),
+                Err(cause) => failure = Some(cause),
             }
         }
-        // Only a FIN can remain to be forwarded.
-        self.transfer(client, backend);
+        let has_more = !source.recv.is_empty();
+
+        if moved > 0 {
+            Stream::new(source, context).on_consumed(moved);
+            if let Some(counts) = self.counts_of(client, backend) {
+                counts.bytes_to += moved as u64;
+            }
+            self.enqueue(client);
+            self.enqueue(backend);
+        }
+        self.end_turn(client);
+
+        if !behind && let Some(cause) = failure {
+            self.end_coverage(client, Coverage::Uncovered, cause);
+        }
+        if !has_more {
+            // A FIN may follow the data.
+            self.transfer(client, backend);
+        }
     }
 }
 
@@ -214,12 +222,14 @@ fn pump(
         if backend.recv.is_empty() && !journal.is_behind() {
             return Stop::Drained;
         }
+        // A catch-up discards its data, so it needs no space in the send queue.
         if journal.catching_up().is_none() && client.send.len() + BLOCK_BYTES as u64 > max_queued {
             return Stop::Full;
         }
         if work.ends_turn() {
             return Stop::Deferred;
         }
+
         match journal.read(&backend.recv, compares_validators, &mut buffers.blocks, scratch, work) {
             Err(cause) => return Stop::Failed(cause),
             Ok(Action::Skip(len)) => backend.recv.consume(&mut buffers.blocks, len),
@@ -235,19 +245,47 @@ fn pump(
                 }
             }
             Ok(Action::Wait) if journal.is_behind() => return Stop::Drained,
-            // Data that is held back must leave enough buffer space for the rest of the head or line.
-            Ok(Action::Wait) if backend.recv.len() > backend.rcv_limit as usize / 2 => {
-                return Stop::Failed(ReplayCause::BadResponse);
-            }
-            Ok(Action::Wait)
-                if (buffers.blocks.free() as usize) < blocks_for(backend.mss.into()) =>
-            {
-                return Stop::Failed(ReplayCause::Memory);
-            }
-            Ok(Action::Wait) => return Stop::Drained,
+            Ok(Action::Wait) => return hold_back(backend, buffers),
         }
     }
     Stop::Finished
+}
+
+/// Waits for the rest of a head or line. Fails if there may be no buffer space to receive it.
+#[inline(always)]
+fn hold_back(backend: &Tcb, buffers: &Buffers) -> Stop {
+    if backend.recv.len() > backend.rcv_limit as usize / 2 {
+        Stop::Failed(ReplayCause::BadResponse)
+    } else if (buffers.blocks.free() as usize) < blocks_for(backend.mss.into()) {
+        Stop::Failed(ReplayCause::Memory)
+    } else {
+        Stop::Drained
+    }
+}
+
+/// Records the progress of a failover after [`pump`] has consumed `consumed` bytes.
+#[inline(always)]
+fn update_status(covered: Covered<'_>, stop: Stop, consumed: usize, now: Instant) -> Standing {
+    let Covered { status, journal, .. } = covered;
+    let behind = journal.is_behind();
+    let is_skipping = journal.catching_up().is_some();
+    if is_skipping && journal.has_begun() {
+        status.skipping_since.get_or_insert(now);
+    } else {
+        status.skipping_since = None;
+    }
+
+    let replayed = status.failing_over && !is_skipping && consumed > 0;
+    if let Stop::Failed(cause) = stop
+        && behind
+        && cause != ReplayCause::Memory
+    {
+        status.differs = true;
+        status.cause = Some(cause);
+    } else if replayed {
+        status.cause = None;
+    }
+    Standing { behind, replayed, differs: status.differs }
 }
 
 /// Moves the first `len` bytes of `from` to a send queue. Only the part of a block that is split is copied.

@@ -174,27 +174,25 @@ impl Version {
                 Err(Cause::OtherContent)
             };
         }
+
+        // A range response skips the delivered bytes, so their hash cannot be compared. Its
+        // validator must therefore always match.
         let rest = self.rest(sent).filter(|_| *status == PARTIAL_CONTENT);
+        let needs_validator = compares_validators || rest.is_some();
         let value = self.validator.value(fields);
         // RFC 9110 15.3.7: a response to a matching `If-Range` must include the entity tag, but may omit the date.
         let is_implied =
             rest.is_some() && self.validator == Validator::LastModified && value.is_empty();
         let is_success = (200..300).contains(status);
-        if (compares_validators || rest.is_some())
-            && is_success
-            && !is_implied
-            && hash(value) != self.validator_hash
-        {
+        if needs_validator && is_success && !is_implied && hash(value) != self.validator_hash {
             return Err(if self.validator == Validator::ETag {
                 Cause::ETag
             } else {
                 Cause::LastModified
             });
         }
-        let mut hashes = COMPARED.into_iter().zip(self.hashes).zip(fields.hashes);
-        let differing = hashes
-            .find(|((_, expected), actual)| *expected != shorten(*actual))
-            .map(|((class, _), _)| class);
+
+        let differing = self.first_difference(fields);
         match rest {
             Some(_) if differing == Some(Cause::ContentEncoding) => Err(Cause::ContentEncoding),
             Some((rest, _)) if ByteRange::of(response) == Some(rest) => Ok(true),
@@ -202,6 +200,17 @@ impl Version {
             None if *status != self.status => Err(Cause::Status),
             None => differing.map_or(Ok(false), Err),
         }
+    }
+
+    /// Returns the first class of compared header fields in which `fields` differs.
+    #[inline(always)]
+    fn first_difference(&self, fields: &Fields<'_>) -> Option<Cause> {
+        for (index, &class) in COMPARED.iter().enumerate() {
+            if self.hashes[index] != shorten(fields.hashes[index]) {
+                return Some(class);
+            }
+        }
+        None
     }
 
     pub fn summary(&self) -> u64 {

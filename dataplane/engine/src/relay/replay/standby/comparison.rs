@@ -48,6 +48,18 @@ pub(super) enum Progress {
     Blocked,
 }
 
+/// Equivalent parts at the start of both outputs, and the positions behind them.
+struct Verified {
+    active_len: usize,
+    standby_len: usize,
+    active_after: Cursor,
+    standby_after: Cursor,
+    /// Whether the client already has the active backend's part.
+    is_delivered: bool,
+    /// Whether the parts are the final response to a HEAD request.
+    responds_to_head: bool,
+}
+
 /// The client's send queue, and the memory that is needed to fill it.
 pub(super) struct Sink<'a> {
     pub queue: &'a mut SendQueue,
@@ -146,52 +158,46 @@ impl Comparison {
     /// the difference if the outputs differ. `validators` includes `ETag` and `Last-Modified`, which differ between
     /// backends that write their own files.
     pub fn compare(&mut self, sink: &mut Sink<'_>, validators: bool) -> Result<Progress, Cause> {
-        let Comparison {
-            requests,
-            outputs: [active, standby],
-            unverified,
-            delivered,
-            before_fin,
-            ..
-        } = self;
-        let [active_at, standby_at] = &mut self.compared;
-        loop {
-            if sink.work.ends_turn() {
-                return Ok(Progress::Blocked);
+        while !sink.work.ends_turn() {
+            let [active, standby] = &mut self.outputs;
+            let [active_at, standby_at] = &mut self.compared;
+            let is_full = sink.is_full();
+            // Output that was delivered ahead of the standby is older, so it is compared first.
+            let is_delivered = !self.unverified.is_empty();
+            let from = if is_delivered { &self.unverified } else { &*active };
+
+            let pool = &mut sink.buffers.blocks;
+            let (active_scratch, standby_scratch) = sink.scratch.split_at_mut(MAX_BYTES);
+            let is_head = self.requests.is_head(active_at, active_at, pool, sink.work);
+            let actual = standby_at.peek(standby, is_head, pool, standby_scratch, sink.work);
+            let expected = active_at.peek(from, is_head, pool, active_scratch, sink.work);
+
+            if let Some(piece) = &actual {
+                let is_skipped = match piece.kind {
+                    // The standby's interim response is kept while the client may still need it.
+                    Kind::Interim => active_at.had_interim || expected.is_some(),
+                    Kind::Framing => true,
+                    _ => false,
+                };
+                if is_skipped {
+                    *standby_at = piece.after(piece.len);
+                    standby.consume(pool, piece.len);
+                    continue;
+                }
             }
-            let (is_full, is_delivered) = (sink.is_full(), !unverified.is_empty());
-            let (pool, (first, second)) =
-                (&mut sink.buffers.blocks, sink.scratch.split_at_mut(MAX_BYTES));
-            let is_head = requests.is_head(active_at, active_at, pool, sink.work);
-            let actual = standby_at.peek(standby, is_head, pool, second, sink.work);
-            let from = if is_delivered { &mut *unverified } else { &mut *active };
-            let expected = active_at.peek(from, is_head, pool, first, sink.work);
-            // The standby's interim response is kept while the client may still need it.
-            let is_skipped = |piece: &&Piece<'_>| match piece.kind {
-                Kind::Interim => active_at.had_interim || expected.is_some(),
-                _ => matches!(piece.kind, Kind::Framing),
-            };
-            if let Some(piece) = actual.as_ref().filter(is_skipped) {
-                *standby_at = piece.after(piece.len);
-                standby.consume(pool, piece.len);
-                continue;
-            }
+
             let Some(expected) = expected else {
                 if !is_delivered {
-                    let is_more = |piece: Piece<'_>| {
-                        !matches!(piece.kind, Kind::Interim) || standby.len() > piece.len
-                    };
-                    return Ok(if actual.is_some_and(is_more) {
-                        Progress::Behind(Role::Active)
-                    } else {
-                        Progress::Even
-                    });
+                    return Ok(progress_without_active(actual.as_ref(), standby));
                 }
-                // An incomplete element was delivered only if the bytes after it showed that it is malformed.
+                // An incomplete element was delivered only if the bytes after it showed that it is
+                // malformed.
                 active_at.body = Body::UNTIL_CLOSE;
                 continue;
             };
-            let (len, standby_len) = match (&expected.kind, &actual) {
+
+            let (active_len, standby_len) = match (&expected.kind, &actual) {
+                // These pieces are not compared, so they need no counterpart.
                 (Kind::Interim | Kind::Framing, _) => (expected.len, 0),
                 (_, None) => return Ok(Progress::Behind(Role::Standby)),
                 (_, Some(actual)) => {
@@ -201,23 +207,43 @@ impl Comparison {
             if is_full && !is_delivered {
                 return Ok(Progress::Blocked);
             }
-            let pops_head = is_head && matches!(expected.kind, Kind::Head(_));
-            let standby_after =
-                actual.filter(|_| standby_len > 0).map(|piece| piece.after(standby_len));
-            let after = expected.after(len);
-            if is_delivered {
-                from.consume(pool, len);
-                before_fin.iter_mut().for_each(|left| *left = left.saturating_sub(len as u32));
-            } else {
-                sink.deliver(from, len, None)?;
-                *delivered = after;
-            }
-            (*active_at, *standby_at) = (after, standby_after.unwrap_or(*standby_at));
-            standby.consume(&mut sink.buffers.blocks, standby_len);
-            if pops_head {
-                requests.pop_head(&mut sink.buffers.blocks);
-            }
+
+            let verified = Verified {
+                active_len,
+                standby_len,
+                active_after: expected.after(active_len),
+                standby_after: match &actual {
+                    Some(piece) if standby_len > 0 => piece.after(standby_len),
+                    _ => *standby_at,
+                },
+                is_delivered,
+                responds_to_head: is_head && matches!(expected.kind, Kind::Head(_)),
+            };
+            self.consume(verified, sink)?;
         }
+        Ok(Progress::Blocked)
+    }
+
+    /// Removes a verified part from both outputs, and delivers it if the client lacks it.
+    #[inline(always)]
+    fn consume(&mut self, verified: Verified, sink: &mut Sink<'_>) -> Result<(), Cause> {
+        let [active, standby] = &mut self.outputs;
+        if verified.is_delivered {
+            self.unverified.consume(&mut sink.buffers.blocks, verified.active_len);
+            if let Some(left) = &mut self.before_fin {
+                *left = left.saturating_sub(verified.active_len as u32);
+            }
+        } else {
+            sink.deliver(active, verified.active_len, None)?;
+            self.delivered = verified.active_after;
+        }
+
+        self.compared = [verified.active_after, verified.standby_after];
+        standby.consume(&mut sink.buffers.blocks, verified.standby_len);
+        if verified.responds_to_head {
+            self.requests.pop_head(&mut sink.buffers.blocks);
+        }
+        Ok(())
     }
 
     /// Delivers the active backend's output without waiting for the standby, until more than `max_lag` bytes are
@@ -313,6 +339,15 @@ impl Comparison {
             has_response: input.bool("response flag")?,
         })
     }
+}
+
+/// Returns the result when the active backend has no further piece. `next` is the first piece of
+/// `standby`. A single interim response is not a lead, because the active backend may omit it.
+#[inline(always)]
+fn progress_without_active(next: Option<&Piece<'_>>, standby: &Chain) -> Progress {
+    let is_ahead =
+        next.is_some_and(|piece| !matches!(piece.kind, Kind::Interim) || standby.len() > piece.len);
+    if is_ahead { Progress::Behind(Role::Active) } else { Progress::Even }
 }
 
 /// Compares the active backend's next piece, whose first block is `block`, with the standby's next piece. Returns how

@@ -137,12 +137,12 @@ impl RelayContext<'_> {
         mut produced: [bool; 2],
     ) -> Result<(Progress, [bool; 2]), Verdict> {
         let blocks = &self.shared.buffers.blocks;
-        let is_low = blocks.free() < blocks.allowance() / 4;
-        let max_lag = (options.max_lag_bytes as usize).min(if is_low {
-            LOW_MEMORY_LAG_BYTES
-        } else {
-            usize::MAX
-        });
+        let is_memory_low = blocks.free() < blocks.allowance() / 4;
+        let mut max_lag = options.max_lag_bytes as usize;
+        if is_memory_low {
+            max_lag = max_lag.min(LOW_MEMORY_LAG_BYTES);
+        }
+
         let validators = options.is_stateless;
         let differs = |cause| Verdict::Drop(Role::Standby, cause);
         loop {
@@ -151,16 +151,19 @@ impl RelayContext<'_> {
             });
             let progress = progress.map_err(differs)?;
             self.update_throttle(mirror, max_lag);
-            if progress == Progress::Behind(Role::Standby)
+
+            let delivers_ahead = progress == Progress::Behind(Role::Standby)
                 && !options.waits_for_both
-                && !mirror.throttled
-            {
+                && !mirror.throttled;
+            if delivers_ahead {
                 self.with_sink(client, &mut mirror.comparison, |comparison, sink| {
                     comparison.deliver_ahead(sink, max_lag)
                 })
                 .map_err(differs)?;
                 self.update_throttle(mirror, max_lag);
             }
+
+            // The comparison may have made room for output that was left in a receive queue.
             let more = Role::BOTH.map(|role| self.collect_output(client, mirror, role));
             if more == [false; 2] {
                 self.forward_to_both(client, mirror, false)
@@ -371,81 +374,114 @@ impl RelayContext<'_> {
             self.collect_output(client, &mut mirror, role);
         }
         if !mirror.started {
-            Role::BOTH.into_iter().for_each(|role| self.abort_role(client, &mut mirror, role));
+            for role in Role::BOTH {
+                self.abort_role(client, &mut mirror, role);
+            }
         }
         while let Err((role, cause)) = self.forward_to_both(client, &mut mirror, true) {
             self.drop_role(client, &mut mirror, role, cause);
         }
-        let failed = |role: &Role| {
-            mirror.leg(*role).failure.is_some() && mirror.leg(role.other()).failure.is_none()
-        };
-        let failed = Role::BOTH.into_iter().find(failed).filter(|_| !mirror.promoted);
-        if mirror.comparison.is_level()
-            && Role::BOTH.iter().all(|role| self.lacks_input(&mirror, *role))
+        self.settle_last_input(client, &mut mirror);
+
+        // A stateful standby stays open until it has produced all that the client has received.
+        self.drain_role(client, &mut mirror, Role::Active);
+        let is_stateful = self.slots.pool_of(client).is_some_and(|pool| self.is_stateful(pool));
+        let owes_output = is_stateful && mirror.comparison.unverified_len() > 0;
+        let awaited_leg = if owes_output { mirror.leg(Role::Standby).id } else { None };
+        if awaited_leg.is_none() {
+            self.drain_role(client, &mut mirror, Role::Standby);
+        }
+        if let Some((_, relay)) = self.slots.leg(client) {
+            relay.detach();
+        }
+
+        if let Some(id) = awaited_leg
+            && let Some((_, relay)) = self.slots.leg(id)
         {
+            relay.other = NONE;
+            mirror.awaited = None;
+            mirror.comparison.output(Role::Active).clear(&mut self.shared.buffers.blocks);
+            self.transition(client, Transition::PassMirror(id));
+            self.await_standby(id, mirror);
+        } else {
+            self.transition(client, Transition::EndStandby(mirror));
+        }
+    }
+
+    /// After the client has ended, drops a backend if it is the only one that has failed. If
+    /// neither is ahead and both lack the client's last data, links their legs as twins instead.
+    #[inline(always)]
+    fn settle_last_input(&mut self, client: u32, mirror: &mut Mirror) {
+        let is_undecided = mirror.comparison.is_level()
+            && Role::BOTH.iter().all(|role| self.lacks_input(mirror, *role));
+        if is_undecided {
             // It is not known yet whether either backend takes the last data.
             for role in Role::BOTH {
                 let Some(id) = mirror.leg(role).id else { continue };
                 let twin = mirror.leg(role.other()).id.map_or(Twin::Failed, Twin::Draining);
                 self.replays.standbys.entry(id).twin = Some(twin);
             }
-        } else if let Some(role) = failed {
-            self.drop_role(client, &mut mirror, role, role.lost());
+            return;
         }
-        self.drain_role(client, &mut mirror, Role::Active);
-        let is_stateful = self.slots.pool_of(client).is_some_and(|pool| self.is_stateful(pool));
-        let standby = mirror.leg(Role::Standby).id.filter(|_| is_stateful);
-        let standby = standby.filter(|_| mirror.comparison.unverified_len() > 0);
-        if standby.is_none() {
-            self.drain_role(client, &mut mirror, Role::Standby);
-        }
-        self.slots.leg(client).into_iter().for_each(|(_, relay)| relay.detach());
-        let Some((id, (_, relay))) = standby.and_then(|id| Some((id, self.slots.leg(id)?))) else {
-            return self.transition(client, Transition::EndStandby(mirror));
+
+        let is_only_failure = |role: &Role| {
+            mirror.leg(*role).failure.is_some() && mirror.leg(role.other()).failure.is_none()
         };
-        (relay.other, mirror.awaited) = (NONE, None);
-        mirror.comparison.output(Role::Active).clear(&mut self.shared.buffers.blocks);
-        self.transition(client, Transition::PassMirror(id));
-        self.await_standby(id, mirror);
+        if !mirror.promoted
+            && let Some(role) = Role::BOTH.into_iter().find(is_only_failure)
+        {
+            self.drop_role(client, mirror, role, role.lost());
+        }
     }
 
     /// Keeps the standby's leg open after its client has ended, until the standby has produced everything that the
     /// client received. Otherwise, it could miss a write whose success the active backend has reported.
     fn await_standby(&mut self, id: u32, mut mirror: Mirror) {
-        let (pool, role) = (self.slots.pool_of(id).unwrap_or(usize::MAX), Role::Standby);
-        let (mut result, mut produced) = (Ok(()), false);
+        let pool = self.slots.pool_of(id).unwrap_or(usize::MAX);
+        let role = Role::Standby;
+
+        let mut failure = None;
+        let mut produced = false;
         // An earlier turn may have left output that has not been compared.
-        let mut has_output = !mirror.comparison.output(role).is_empty();
-        while result.is_ok() && mirror.comparison.unverified_len() > 0 {
+        let mut has_leftover = !mirror.comparison.output(role).is_empty();
+        while failure.is_none() && mirror.comparison.unverified_len() > 0 {
             let is_new = self.collect_output(id, &mut mirror, role);
-            if !std::mem::take(&mut has_output) && !is_new {
+            if !has_leftover && !is_new {
                 break;
             }
-            result = self
-                .with_sink(id, &mut mirror.comparison, |comparison, sink| {
-                    comparison.compare(sink, false)
-                })
-                .map(drop);
+            has_leftover = false;
+            let progress = self.with_sink(id, &mut mirror.comparison, |comparison, sink| {
+                comparison.compare(sink, false)
+            });
+            failure = progress.err();
             produced |= is_new;
         }
-        if result.is_ok() && self.replays.work.ends_turn() && mirror.leg(role).id.is_some() {
+
+        // A comparison that has reached the work limit continues in the leg's next turn.
+        if failure.is_none() && self.replays.work.ends_turn() && mirror.leg(role).id.is_some() {
             return self.replays.standbys.put_mirror(id, mirror);
         }
-        let options = self.mirror_options(id).filter(|_| mirror.comparison.unverified_len() > 0);
-        if let (Ok(()), Some(options)) = (result, options) {
-            result = match self.wait_for(&mut mirror, Some(role), produced, &options) {
-                _ if mirror.leg(role).has_ended() => Err(role.lost()),
-                Err(_) => Err(role.stalled()),
-                Ok(()) => return self.replays.standbys.put_mirror(id, mirror),
-            };
+
+        let is_behind = failure.is_none() && mirror.comparison.unverified_len() > 0;
+        if is_behind && let Some(options) = self.mirror_options(id) {
+            let has_timed_out = self.wait_for(&mut mirror, Some(role), produced, &options).is_err();
+            if mirror.leg(role).has_ended() {
+                failure = Some(role.lost());
+            } else if has_timed_out {
+                failure = Some(role.stalled());
+            } else {
+                return self.replays.standbys.put_mirror(id, mirror);
+            }
         }
-        if let Err(cause) = result {
-            match mirror.leg(role).backend {
-                _ if !mirror.owes_response(role, cause) => {}
-                backend if cause == role.lost() || cause == role.stalled() => {
+
+        if let Some(cause) = failure {
+            if mirror.owes_response(role, cause) {
+                let backend = mirror.leg(role).backend;
+                if cause == role.lost() || cause == role.stalled() {
                     self.mark_behind(pool, backend, cause);
+                } else {
+                    self.mark_stale(pool, backend, cause);
                 }
-                backend => self.mark_stale(pool, backend, cause),
             }
             self.abort_role(id, &mut mirror, role);
         }

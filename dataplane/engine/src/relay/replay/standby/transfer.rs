@@ -79,42 +79,63 @@ impl RelayContext<'_> {
     ) -> Result<(), (Role, ReplayCause)> {
         // Each direction has its own turn, so that neither can starve the other.
         self.end_turn(client);
+        if self.slots.tcb(client).is_some_and(|tcb| !tcb.recv.is_empty()) {
+            self.forward_data_to_both(client, mirror, all)?;
+        }
+
+        let is_at_fin = self
+            .slots
+            .tcb(client)
+            .is_some_and(|tcb| tcb.recv.is_empty() && tcb.has(TcbFlags::INPUT_ENDED));
+        if is_at_fin {
+            mirror.comparison.record_client_fin();
+            for role in Role::BOTH {
+                if mirror.comparison.is_fin_due(role)
+                    && let Some(id) = mirror.leg(role).id
+                {
+                    self.transfer(client, id);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the part of [`forward_to_both`](Self::forward_to_both) that concerns received data.
+    #[inline(always)]
+    fn forward_data_to_both(
+        &mut self,
+        client: u32,
+        mirror: &mut Mirror,
+        all: bool,
+    ) -> Result<(), (Role, ReplayCause)> {
         let is_open = |id: &u32| self.slots.tcb(*id).is_some_and(accepts_data);
         let (first, copy) = match mirror.legs.map(|leg| leg.id.filter(is_open)) {
-            _ if self.slots.tcb(client).is_none_or(|tcb| tcb.recv.is_empty()) => (None, None),
-            [Some(active), standby] => (Some(active), standby),
-            [None, standby] => (standby, None),
+            [Some(active), standby] => (active, standby),
+            [None, Some(standby)] => (standby, None),
+            [None, None] => return Ok(()),
         };
+
         // A leg that has reached its idle timeout is still attached, but would miss the data.
         let misses = |role: &Role| mirror.leg(*role).id.is_some_and(|id| !is_open(&id));
-        if let Some(role) = Role::BOTH.into_iter().find(misses).filter(|_| first.is_some()) {
+        if let Some(role) = Role::BOTH.into_iter().find(misses) {
             return Err((role, role.lost()));
         }
-        if let Some(first) = first.filter(|_| all || !mirror.throttled) {
-            let (len, fits) =
-                self.move_requests(client, &mut mirror.comparison, (first, copy), all);
-            for id in [Some(first), copy].into_iter().flatten().filter(|_| len > 0) {
-                self.counts_of(id, id).into_iter().for_each(|counts| counts.bytes_to += len as u64);
+        if mirror.throttled && !all {
+            return Ok(());
+        }
+
+        let (len, fits) = self.move_requests(client, &mut mirror.comparison, (first, copy), all);
+        if len > 0 {
+            for id in [Some(first), copy].into_iter().flatten() {
+                if let Some(counts) = self.counts_of(id, id) {
+                    counts.bytes_to += len as u64;
+                }
                 self.wake(id);
                 self.wake(client);
             }
-            if len > 0 {
-                self.guard_forwarded(client, mirror);
-            }
-            if !fits {
-                return Err((Role::Standby, ReplayCause::Memory));
-            }
+            self.guard_forwarded(client, mirror);
         }
-        if self
-            .slots
-            .tcb(client)
-            .is_some_and(|tcb| tcb.recv.is_empty() && tcb.has(TcbFlags::INPUT_ENDED))
-        {
-            mirror.comparison.record_client_fin();
-            let due = Role::BOTH.into_iter().filter(|role| mirror.comparison.is_fin_due(*role));
-            due.filter_map(|role| mirror.leg(role).id).for_each(|id| self.transfer(client, id));
-        }
-        Ok(())
+        if fits { Ok(()) } else { Err((Role::Standby, ReplayCause::Memory)) }
     }
 
     /// Moves the client's data to the leg `first`, and copies it to the leg `copy`. Returns the number of bytes moved,
