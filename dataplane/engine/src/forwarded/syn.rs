@@ -11,6 +11,7 @@ use crate::wire::segment::{
 use crate::wire::tcp::{self, Flags, Options};
 use crate::wire::{Checksums, ipv4, ipv6};
 
+const ACK_OFFSET: usize = 8;
 const FLAGS_OFFSET: usize = 13;
 
 impl ForwardContext<'_> {
@@ -24,27 +25,34 @@ impl ForwardContext<'_> {
         let flow = connection.ends_at_server();
         let proxy_header_len = connection.header().len() as u32;
         let Some(header) = tcp_header(syn.packet, syn.payload.len()) else { return };
+
         // SYN data (RFC 7413) would overlap the PROXY header, so drop it. The client will retransmit it.
         let (payload, flags) = match proxy_header_len {
             0 => (syn.payload, syn.flags),
             _ => (&[][..], syn.flags.without(Flags::FIN)),
         };
-        let mut bytes = [0; MAX_HEADER_LEN];
-        let ip_len = SegmentHeader {
+
+        // The options are copied from the client below, so they count as payload here.
+        let translated = SegmentHeader {
             flow,
             seq: syn.seq - proxy_header_len,
             ack: syn.ack,
             flags,
             window: syn.window,
             options: Options::default(),
-        }
-        .emit((header.len() - tcp::HEADER_LEN + payload.len()) as u16, &mut bytes)
-            - tcp::HEADER_LEN;
+        };
+        let options_len = header.len() - tcp::HEADER_LEN;
+        let mut bytes = [0; MAX_HEADER_LEN];
+        let emitted_len = translated.emit((options_len + payload.len()) as u16, &mut bytes);
+        let ip_len = emitted_len - tcp::HEADER_LEN;
         let len = ip_len + header.len();
+
         let original = ttl_and_dscp(syn.packet).filter(|_| connection.is_direct());
         let (ttl, dscp) = original.unwrap_or((self.base.config.tcp.ttl, 0));
         set_ttl_and_dscp(&mut bytes, ttl, dscp);
-        bytes[ip_len + 8..len].copy_from_slice(&header[8..]);
+
+        // Only the ports and the sequence number are translated, so the rest is the client's.
+        bytes[ip_len + ACK_OFFSET..len].copy_from_slice(&header[ACK_OFFSET..]);
         bytes[ip_len + FLAGS_OFFSET] = flags.0;
         // With direct server return, responses bypass this node and need not fit its MTU.
         if !connection.is_direct() {
@@ -54,6 +62,7 @@ impl ForwardContext<'_> {
             );
         }
         bytes[ip_len + tcp::CHECKSUM_AT..][..2].fill(0);
+
         self.base.shared.counters.packets_out += 1;
         self.base.shared.digest.fold_bytes(&bytes[..len]);
         let service = self.base.config.services.get(usize::from(connection.service));

@@ -75,12 +75,14 @@ impl Member {
         let writer = self.writer_choice(shard, index);
         // This releases a claim that the step does not use.
         self.touch(index);
-        let (counts, Some(pool)) = (&self.ledger.counts, &mut self.pools[index]) else {
-            return Choice::Unavailable;
-        };
+
+        let counts = &self.ledger.counts;
+        let Some(pool) = &mut self.pools[index] else { return Choice::Unavailable };
         if priority == Priority::InTurn && !pool.has_turn(shard, counts) {
             return Choice::Full;
         }
+
+        // Another worker may take the chosen backend between the refresh and the claim.
         for attempt in 0..ATTEMPTS {
             pool.view.refresh(
                 &shard.pools[index],
@@ -93,12 +95,19 @@ impl Member {
             }
             let choice = choose(&mut pool.view);
             let Choice::Backend(backend) = choice else { return choice };
+
             if shard.config.pools[index].is_stateful() {
                 // The client needs its standby too. A retry would count the claims of this attempt.
-                let mut all = 0..pool.backends.len() as u16;
-                let has_all = all.all(|it| !pool.view.takes(it) || pool.claim(counts, it, false));
-                return if has_all { choice } else { Choice::Full };
+                for needed in 0..pool.backends.len() as u16 {
+                    if pool.view.takes(needed) && !pool.claim(counts, needed, false) {
+                        return Choice::Full;
+                    }
+                }
+                return choice;
             }
+
+            // A backend whose count has risen may no longer be the least loaded. Later attempts
+            // accept that, so that contention does not turn the client away.
             let is_strict =
                 shard.config.pools[index].balance == Balance::Least && attempt < ATTEMPTS / 2;
             if pool.claim(counts, backend, is_strict) {
