@@ -10,7 +10,7 @@
 //! | SACK blocks for a long scoreboard | are ignored, and loss detection waits for the next timer tick |
 //!
 //! The costs determine the effect of a log, so they must depend only on replicated state. In particular, they must be
-//! the same on the fast path and the general path, and on a backup, which encrypts nothing.
+//! the same on every shortcut and the general path, and on a backup, which encrypts nothing.
 
 /// The budget for each half of a step.
 pub(crate) const BUDGET: u64 = 500_000;

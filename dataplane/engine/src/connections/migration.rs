@@ -15,10 +15,15 @@ impl Connections<'_> {
         let tls_blocks = self.shared.tls.blocks(id, &self.shared.buffers.blocks);
         let Some(Slot { tcb, service }) = self.slots.get_mut(id) else { return };
         let Some(retired) = self.files.retired(tcb.service) else { return };
-        let ready = service.is_between_responses()
+
+        let is_ready = service.is_between_responses()
             && matches!(tcb.state, State::Established | State::CloseWait)
             && !tcb.has(TcbFlags::CLOSING | TcbFlags::HANDSHAKING)
             && !tcb.send.has_content(&self.shared.buffers);
+        if !is_ready {
+            return;
+        }
+
         let has_input = !tcb.recv.is_empty() || tcb.has(TcbFlags::INPUT_ENDED);
         let services = &self.config.services;
         let own = &services[usize::from(tcb.service)];
@@ -31,15 +36,15 @@ impl Connections<'_> {
                 && service.clients.may_come(tcb.flow.remote.addr)
                 && (is_verified || service.tls.is_none())
         };
+
         match retired.successor.filter(serves_files) {
-            _ if !ready => return,
             Some(successor) => {
                 let buffers = &mut self.shared.buffers;
                 let blocks = tcb.blocks(buffers) + tls_blocks;
-                let (from, to) = (tcb.service.into(), successor.into());
-                buffers.blocks.rebill_anyway(blocks, from, to);
+                buffers.blocks.rebill_anyway(blocks, tcb.service.into(), successor.into());
                 self.move_to_service(id, successor);
             }
+            // Without a successor, the connection stays open until its next request or FIN.
             None if !has_input => return,
             None => {
                 let context = context!(self);
@@ -48,6 +53,7 @@ impl Connections<'_> {
                 }
             }
         }
+
         let mut context = context!(self);
         if let Some(Slot { tcb, service }) = self.slots.get_mut(id)
             && has_input

@@ -162,7 +162,7 @@ impl Slots {
     }
 
     #[inline(always)]
-    pub fn matches_fast_path(&self, id: u32, segment: &Plain<'_>) -> bool {
+    pub fn matches_common_case(&self, id: u32, segment: &Plain<'_>) -> bool {
         self.get(id).is_some_and(|slot| segment.is_of(&slot.tcb.flow))
     }
 

@@ -33,30 +33,19 @@ impl Files {
         input: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
         for _ in 0..input.u16("number of retired services")? {
-            let service: ServiceSettings = restore_settings(input, "retired service")?;
-            let digest = input.array("retired service's content digest")?;
-            let successor = input.option_u64("service successor")?;
-            let first = u64::from(self.first);
-            if successor.is_some_and(|successor| successor >= first) || service.port != 0 {
-                return Err(input.invalid("retired service", successor.unwrap_or(0)));
-            }
-            let known = digest == self.current.digest();
-            self.retired.push(Retired {
-                connections: 0,
-                digest,
-                content: known.then(|| Arc::clone(&self.current)),
-                successor: successor.map(|successor| successor as u16),
-                pools: None,
-            });
-            config.services.push(service);
+            config.services.push(self.restore_service(input)?);
         }
+
         self.first_pool = config.pools.len() as u16;
         for _ in 0..input.u16("number of retired pools")? {
-            let first_part = restore_settings(input, "retired pool")?;
-            config
-                .pools
-                .push(StoredPool { config: first_part, options: Extension::default() }.into());
+            // The options follow later in the snapshot; see `restore_kept`.
+            let stored = StoredPool {
+                config: restore_settings(input, "retired pool")?,
+                options: Extension::default(),
+            };
+            config.pools.push(stored.into());
         }
+
         // Apart from having no port, each retired service must be valid. Its pools may no longer allow routes.
         let mut single = SettingsBuilder { services: Vec::new(), ..config.clone() };
         let is_valid = |service: &ServiceSettings| {
@@ -70,6 +59,30 @@ impl Files {
             return Err(input.invalid("retired service", config.services.len() as u64));
         }
         Ok(())
+    }
+
+    /// Reads and records one retired service, and returns its settings.
+    fn restore_service(
+        &mut self,
+        input: &mut Reader<'_>,
+    ) -> Result<ServiceSettings, SnapshotError> {
+        let service: ServiceSettings = restore_settings(input, "retired service")?;
+        let digest = input.array("retired service's content digest")?;
+        let successor = input.option_u64("service successor")?;
+        let first = u64::from(self.first);
+        if successor.is_some_and(|successor| successor >= first) || service.port != 0 {
+            return Err(input.invalid("retired service", successor.unwrap_or(0)));
+        }
+
+        let is_current = digest == self.current.digest();
+        self.retired.push(Retired {
+            connections: 0,
+            digest,
+            content: is_current.then(|| Arc::clone(&self.current)),
+            successor: successor.map(|successor| successor as u16),
+            pools: None,
+        });
+        Ok(service)
     }
 
     /// Writes the pool settings that retired services have kept.

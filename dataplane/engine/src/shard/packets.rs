@@ -31,11 +31,13 @@ pub struct Arrival<'a> {
 }
 
 impl Shard {
-    /// Returns the slot of a fast-path segment's connection.
+    /// Returns the slot of a common-case segment's connection.
     #[inline(always)]
     #[must_use]
     pub fn find_plain(&self, segment: &Plain<'_>) -> Option<u32> {
-        self.slots.table().find_fast_path(segment, |id| self.slots.matches_fast_path(id, segment))
+        self.slots
+            .table()
+            .find_common_case(segment, |id| self.slots.matches_common_case(id, segment))
     }
 
     /// Returns whether the shard has too many connections for a core's cache. If so, the caller should prefetch each
@@ -104,22 +106,23 @@ impl Shard {
         budget: &mut u32,
     ) -> Result<(), Malformed> {
         if let Some(segment) = Plain::read(arrival.packet) {
-            let known = Some(arrival.slot).filter(|&id| self.slots.matches_fast_path(id, &segment));
+            let known =
+                Some(arrival.slot).filter(|&id| self.slots.matches_common_case(id, &segment));
             if let Some(id) = known.or_else(|| self.find_plain(&segment)) {
                 let expected = Expected::from_fast_path(&segment);
-                if !expected.is_some_and(|segment| self.try_fast_path(id, &segment)) {
-                    self.receive_slow_path(&segment.segment(), Some(id), egress, budget);
+                if !expected.is_some_and(|segment| self.try_predicted(id, &segment)) {
+                    self.receive_general(&segment.segment(), Some(id), egress, budget);
                 }
                 return Ok(());
             }
         }
         let segment = Segment::parse(arrival.packet, Checksums::Trusted)?;
         let found = self.slots.find(&segment);
-        self.receive_slow_path(&segment, found, egress, budget);
+        self.receive_general(&segment, found, egress, budget);
         Ok(())
     }
 
-    /// Disables the fast path, so that tests can verify that it does not affect any result.
+    /// Disables header prediction, so that tests can verify that it does not affect any result.
     #[doc(hidden)]
     pub fn take_general_way(&mut self) {
         self.shared.fast_path_disabled = true;

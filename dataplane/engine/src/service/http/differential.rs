@@ -1,4 +1,4 @@
-//! Differential test of the fast path against the general path. It sends the same requests, with the same segmentation
+//! Differential test of the shortcut against the general path. It sends the same requests, with the same segmentation
 //! and memory limits, to services with and without precomputed responses.
 
 use proptest::prelude::*;
@@ -54,7 +54,7 @@ fn compare(trace: &Trace, contents: &[Content; 2]) -> Result<(), TestCaseError> 
         let (segment, after) = rest.split_at((*length).min(rest.len()));
         rest = after;
         for acknowledge in [false, true] {
-            let [fast, general] = mocks.each_mut().map(|mock| {
+            let [shortcut, general] = mocks.each_mut().map(|mock| {
                 mock.wire.memory = *memory;
                 let sent = if acknowledge { mock.acknowledge() } else { Vec::new() };
                 if !acknowledge && !segment.is_empty() {
@@ -68,18 +68,18 @@ fn compare(trace: &Trace, contents: &[Content; 2]) -> Result<(), TestCaseError> 
                     (wire.room, wire.memory, wire.extents, wire.closed, wire.aborted),
                 )
             });
-            prop_assert_eq!(fast, general);
+            prop_assert_eq!(shortcut, general);
         }
         if segment.is_empty() {
             break;
         }
     }
-    let [fast, general] = mocks.each_mut().map(|mock| {
+    let [shortcut, general] = mocks.each_mut().map(|mock| {
         mock.wire.memory = None;
         mock.finish();
         (mock.drain(), mock.state.clone(), mock.wire.closed)
     });
-    prop_assert_eq!(fast, general);
+    prop_assert_eq!(shortcut, general);
     Ok(())
 }
 

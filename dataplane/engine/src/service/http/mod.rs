@@ -22,11 +22,11 @@
 //!   the listing that was generated with the content.
 
 mod condition;
-mod fast_path;
 mod path;
 mod prepared;
 mod request;
 mod response;
+mod shortcut;
 
 #[cfg(test)]
 mod differential;
@@ -141,7 +141,7 @@ impl Http {
         if stream.writable() < MAX_RESPONSE_HEAD || stream.defer_if_busy() {
             return false;
         }
-        // Try the fast path only once, so that a head that arrives in chunks is not rescanned for each chunk.
+        // Try the shortcut only once, so that a head that arrives in chunks is not rescanned for each chunk.
         let is_new = self.scanned == 0;
         if is_new && let Some((response, len)) = prepared::answer(context, stream.read_slice()) {
             self.head_timer_armed = false;
@@ -151,13 +151,14 @@ impl Http {
         self.serve_general(context, stream)
     }
 
-    /// Serves a request on the general path. Not inlined, to keep its buffers off the fast path's stack.
+    /// Serves a request on the general path. Not inlined, to keep its buffers off the shortcut's stack.
     #[inline(never)]
     fn serve_general<S: ByteStream>(&mut self, context: Context<'_>, stream: &mut S) -> bool {
         if stream.readable() < self.awaited.into() {
             return self.wait_for_more(context, stream);
         }
         self.awaited = 0;
+
         if !skip_empty_lines(stream) {
             return false;
         }
@@ -170,6 +171,8 @@ impl Http {
             stream.charge(GENERAL_PATH_COST + stream.readable().min(limit) as u64);
             return self.wait_for_more(context, stream);
         };
+
+        // The head is copied only if it is not contiguous in the receive queue.
         stream.charge(GENERAL_PATH_COST + end as u64 * work::HEAD_BYTE);
         let first = stream.read_slice();
         let (mut response, body) = if first.len() >= end {
@@ -179,6 +182,8 @@ impl Http {
             let copied = stream.peek(0, &mut head[..end]);
             respond(context, &head[..copied])
         };
+
+        // A short body is skipped with the head. Any other body ends the connection.
         let len = match body {
             Body::Known(len) if len <= (limit - end) as u64 => end + len as usize,
             Body::None => end,
@@ -193,6 +198,7 @@ impl Http {
             self.awaited = len as u16;
             return self.wait_for_more(context, stream);
         }
+
         self.scanned = 0;
         self.head_timer_armed = false;
         if response.parts.is_empty() {
@@ -369,7 +375,8 @@ impl Http {
             0 => Phase::Head,
             1 => {
                 let file = FileId(input.u32("file")?);
-                let (offset, len) = (input.u64("file offset")?, input.u64("file range length")?);
+                let offset = input.u64("file offset")?;
+                let len = input.u64("file range length")?;
                 if len == 0 || !range_exists(file, offset, len) {
                     return Err(input.invalid("file range", len));
                 }
@@ -377,8 +384,8 @@ impl Http {
             }
             2 => Phase::Closing,
             3 => {
-                let (queued, written) =
-                    (input.u16("HTTP part count")?, input.u16("HTTP delimiter offset")?);
+                let queued = input.u16("HTTP part count")?;
+                let written = input.u16("HTTP delimiter offset")?;
                 if usize::from(queued) > MAX_RANGES || usize::from(written) > MAX_RESPONSE_HEAD {
                     return Err(input.invalid("HTTP part count", queued.into()));
                 }
@@ -390,15 +397,18 @@ impl Http {
             }
             other => return Err(input.invalid("HTTP phase", other.into())),
         };
+
         let scanned = input.u16("HTTP scan offset")?;
         if usize::from(scanned) > MAX_HEAD_BYTES {
             return Err(input.invalid("HTTP scan offset", scanned.into()));
         }
+
         let head_timer_armed = input.bool("HTTP timer flag")?;
         let head_written = input.u16("HTTP response head offset")?;
         if usize::from(head_written) > MAX_RESPONSE_HEAD {
             return Err(input.invalid("HTTP response head offset", head_written.into()));
         }
+
         Ok(Http { phase, scanned, awaited, head_timer_armed, head_written })
     }
 }

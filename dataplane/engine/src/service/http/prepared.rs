@@ -1,16 +1,16 @@
-//! Precomputed responses to a fast-path GET for each path. The general path generates them when the content is built,
+//! Precomputed responses to a common-case GET for each path. The general path generates them when the content is built,
 //! so both paths produce identical bytes.
 
 use arrayvec::ArrayVec;
 
-use super::fast_path::{self, Plain};
 use super::response::{Connection, Status};
+use super::shortcut::{self, Plain};
 use super::{INDEX, head_limit, respond};
 use crate::content::{Content, ContentError, FileId, Prepared, SourceFile};
 use crate::service::Context;
 use crate::settings::{ServiceKind, ServiceSettings};
 
-/// The maximum length of a directory path plus the index page's name on the fast path.
+/// The maximum length of a directory path plus the index page's name for a prepared response.
 const MAX_DIRECTORY_BYTES: usize = 256;
 
 impl Content {
@@ -30,11 +30,11 @@ impl Default for Content {
 }
 
 /// Returns the precomputed response to the request at the front of `bytes`, and the request's length. Returns `None`
-/// unless it is a complete fast-path request for an existing file.
+/// unless it is a complete common-case request for an existing file.
 #[inline]
 pub fn answer<'a>(context: Context<'a>, bytes: &[u8]) -> Option<(&'a Prepared, usize)> {
     let Plain { target, len } =
-        fast_path::read(&bytes[..bytes.len().min(head_limit(context.window))])?;
+        shortcut::read(&bytes[..bytes.len().min(head_limit(context.window))])?;
     let ServiceKind::Http { root, directory_index } = context.kind else { return None };
     let file = if target.last() == Some(&b'/') {
         let index = find_index(context.content, root, target);
@@ -52,7 +52,7 @@ fn find_index(content: &Content, root: &str, directory: &[u8]) -> Option<FileId>
     content.lookup(root, &path)
 }
 
-/// Builds the response to a fast-path GET whose target is literally `path`. Returns `None` unless the response is a
+/// Builds the response to a common-case GET whose target is literally `path`. Returns `None` unless the response is a
 /// whole file, which is not the case for some paths that require percent-encoding.
 fn prepare(content: &Content, root: &str, path: &str) -> Option<Prepared> {
     let directory_index = path.ends_with('/');

@@ -35,14 +35,14 @@ impl Shard {
         self.forwarding.get(id)
     }
 
-    /// Looks up the forwarded connection of a fast-path segment.
+    /// Looks up the forwarded connection of a common-case segment.
     #[inline(always)]
     #[must_use]
     pub fn forwarded_of_plain(&self, segment: &Plain<'_>) -> Option<(Origin, &Forwarded)> {
         if !self.has_forwarded() {
             return None;
         }
-        let found = self.forwarding.flows().find_fast_path(
+        let found = self.forwarding.flows().find_common_case(
             segment,
             #[inline(always)]
             |entry| matches!(self.forwarding.flow(entry), Some(flow) if segment.is_of(flow)),

@@ -1,10 +1,10 @@
-//! Fast-path parser for the most common request: an unconditional HTTP/1.1 GET without a body or range, on a persistent
+//! Shortcut parser for the most common request: an unconditional HTTP/1.1 GET without a body or range, on a persistent
 //! connection. Such a request is recognized in a single pass, without copying.
 //!
 //! The general parser defines what a request means, and any request accepted here has the same meaning there. Requests
 //! that might need more processing, are malformed or are incomplete are left to the general parser.
 
-/// A fast-path request, for which only the target matters.
+/// A common-case request, for which only the target matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plain<'a> {
     /// The request target, as received.
@@ -13,7 +13,7 @@ pub struct Plain<'a> {
     pub len: usize,
 }
 
-/// Parses the request at the front of `bytes`. Returns `None` if it is not a complete fast-path request.
+/// Parses the request at the front of `bytes`. Returns `None` if it is not a complete common-case request.
 #[inline]
 pub fn read(bytes: &[u8]) -> Option<Plain<'_>> {
     let rest = bytes.strip_prefix(b"GET ")?;
