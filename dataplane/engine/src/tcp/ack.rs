@@ -13,7 +13,7 @@ use crate::tcp::validate::is_probe;
 use crate::tcp::{Context, State, ecn, path};
 use crate::time::Instant;
 use crate::wire::segment::Segment;
-use crate::wire::tcp::Flags;
+use crate::wire::tcp::{Flags, SackBlock};
 use crate::work::{self, Work};
 
 /// A scoreboard with up to this many entries is searched even if the work budget is spent.
@@ -44,6 +44,27 @@ struct AckInfo {
     flight: u32,
     /// Bytes released from the send queue.
     bytes: u64,
+}
+
+impl AckInfo {
+    /// Returns what is known about an ACK before it is applied to the scoreboard.
+    #[inline(always)]
+    fn new(tcb: &Tcb, advanced: bool, duplicate: bool) -> AckInfo {
+        AckInfo {
+            advanced,
+            duplicate,
+            delivered: 0,
+            sample_sent_at: None,
+            acked_retransmission: false,
+            acked_cookie: false,
+            acked_original: false,
+            frto_end: (tcb.recovery.frto != Frto::Off).then_some(tcb.recovery.point),
+            mtu_probe_len: 0,
+            has_dsack: false,
+            flight: tcb.flight(),
+            bytes: 0,
+        }
+    }
 }
 
 /// Processes an acceptable ACK, which does not exceed SND.NXT (RFC 9293 3.10.7.4, fifth check).
@@ -150,29 +171,19 @@ fn apply_ack(
     duplicate: bool,
 ) -> AckInfo {
     let advanced = segment.ack.gt(tcb.snd_una);
-    let tsecr =
-        segment.options.timestamps.map(|t| t.echo).filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
-    let echo =
+    let echo = segment.options.timestamps.map(|timestamps| timestamps.echo);
+    let tsecr = echo.filter(|_| tcb.has(TcbFlags::TIMESTAMPS));
+    let timing =
         AckTiming { now: cx.now, tsecr, ts_offset: tcb.ts_offset, min_rtt_us: tcb.rtt.min_us() };
-    let mut info = AckInfo {
-        advanced,
-        duplicate,
-        delivered: 0,
-        sample_sent_at: None,
-        acked_retransmission: false,
-        acked_cookie: false,
-        acked_original: false,
-        frto_end: (tcb.recovery.frto != Frto::Off).then_some(tcb.recovery.point),
-        mtu_probe_len: 0,
-        has_dsack: false,
-        flight: tcb.flight(),
-        bytes: 0,
-    };
+    let mut info = AckInfo::new(tcb, advanced, duplicate);
+
+    // The scoreboard reports each newly delivered segment, whether the ACK field or a SACK block
+    // covers it.
     let shared = &mut *cx.shared;
     let rack = &mut tcb.rack;
-    let mut oldest = NEVER;
-    let mut delivered = |sent: &Sent| {
-        rack.delivered(sent, &echo);
+    let mut oldest_sent_at = NEVER;
+    let mut on_delivered = |sent: &Sent| {
+        rack.delivered(sent, &timing);
         if sent.is_special() {
             info.acked_retransmission |= sent.is_retransmitted();
             if sent.is_mtu_probe() {
@@ -181,48 +192,55 @@ fn apply_ack(
         } else if info.frto_end.is_some_and(|end| sent.end().le(end)) {
             info.acked_original = true;
         }
-        oldest = oldest.min(sent.at);
+        oldest_sent_at = oldest_sent_at.min(sent.at);
     };
+
     if advanced {
-        let count = tcb.sent.count;
-        info.delivered = tcb.sent.acknowledge(&mut shared.sent, segment.ack, &mut delivered);
+        let count_before = tcb.sent.count;
+        info.delivered = tcb.sent.acknowledge(&mut shared.sent, segment.ack, &mut on_delivered);
         if !tcb.flags.contains(TcbFlags::SACK) && tcb.recovery.dup_acks > 0 {
             // This ACK covers segments that duplicate ACKs had already accounted for.
-            let counted = (count - tcb.sent.count).saturating_sub(1).min(255) as u8;
-            let counted = counted.min(tcb.recovery.dup_acks);
-            tcb.recovery.dup_acks -= counted;
-            let counted = u32::from(counted) * u32::from(tcb.mss);
-            info.delivered = info.delivered.saturating_sub(counted);
+            let extra_segments = (count_before - tcb.sent.count).saturating_sub(1).min(255) as u8;
+            let counted_segments = extra_segments.min(tcb.recovery.dup_acks);
+            tcb.recovery.dup_acks -= counted_segments;
+            let counted_bytes = u32::from(counted_segments) * u32::from(tcb.mss);
+            info.delivered = info.delivered.saturating_sub(counted_bytes);
         }
     }
+
     let sack = &segment.options.sack;
     if tcb.flags.contains(TcbFlags::SACK) && !sack.is_empty() {
-        // RFC 2883 4: the first block is a D-SACK if it is below the ACK or within the second.
-        let (start, end) = sack[0];
-        let within = sack.get(1).is_some_and(|second| start.ge(second.0) && end.le(second.1));
-        info.has_dsack = end.le(segment.ack) || within;
-        for block in sack {
-            if block.0.lt(block.1)
-                && block.0.ge(segment.ack)
-                && block.1.le(tcb.snd_nxt)
-                && may_search(&tcb.sent, &shared.work)
-            {
+        info.has_dsack = starts_with_dsack(sack, segment.ack);
+        for &(start, end) in sack {
+            let is_outstanding = start.lt(end) && start.ge(segment.ack) && end.le(tcb.snd_nxt);
+            if is_outstanding && may_search(&tcb.sent, &shared.work) {
                 let visits = shared.sent.visits();
-                info.delivered += tcb.sent.sack(&mut shared.sent, *block, &mut delivered);
+                info.delivered += tcb.sent.sack(&mut shared.sent, (start, end), &mut on_delivered);
                 shared.work.charge((shared.sent.visits() - visits) * work::ENTRY);
             }
         }
     }
+
     if info.mtu_probe_len > 0 {
         path::on_probe_acked(tcb, cx, info.mtu_probe_len);
     }
-    if !info.acked_retransmission && oldest != NEVER {
-        info.sample_sent_at = Some(oldest);
+    // RFC 6298 3: the ACK of a retransmitted segment could refer to any of its transmissions.
+    if !info.acked_retransmission && oldest_sent_at != NEVER {
+        info.sample_sent_at = Some(oldest_sent_at);
     }
     if advanced {
         release(tcb, cx, segment.ack, &mut info);
     }
     info
+}
+
+/// Returns whether the first block is a D-SACK, which lies below the ACK or within the second block
+/// (RFC 2883 4). `sack` must not be empty.
+#[inline(always)]
+fn starts_with_dsack(sack: &[SackBlock], ack: SeqNumber) -> bool {
+    let (start, end) = sack[0];
+    let within_second = sack.get(1).is_some_and(|second| start.ge(second.0) && end.le(second.1));
+    end.le(ack) || within_second
 }
 
 /// Returns whether the step can afford to search a scoreboard. SACK blocks are advisory (RFC 2018 8), and later ACKs
@@ -459,9 +477,10 @@ fn process_tlp_ack(tcb: &mut Tcb, ack: SeqNumber, info: &AckInfo) {
 fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, lost: u32, sample_us: u32) {
     let pipe = tcb.pipe();
     let mss = tcb.mss;
+
     match tcb.recovery.phase {
         Phase::Recovery | Phase::Reduced => {
-            let rate = &mut tcb.recovery.rate;
+            // Without SACK, a duplicate ACK is taken to mean that one segment was delivered.
             let dup_ack_bytes =
                 if info.duplicate && info.delivered == 0 { u32::from(mss) } else { 0 };
             let delivered = if tcb.flags.contains(TcbFlags::SACK) {
@@ -469,9 +488,11 @@ fn adjust_window(tcb: &mut Tcb, cx: &Context<'_>, info: &AckInfo, lost: u32, sam
             } else {
                 info.delivered.max(dup_ack_bytes)
             };
+
+            // Proportional Rate Reduction (RFC 9937) spreads the reduction over the recovery.
             let ssthresh = tcb.congestion.ssthresh;
-            let safe = info.advanced && tcb.sent.lost <= lost;
-            let mut window = rate.window(delivered, pipe, ssthresh, mss, safe);
+            let is_safe_ack = info.advanced && tcb.sent.lost <= lost;
+            let mut window = tcb.recovery.rate.window(delivered, pipe, ssthresh, mss, is_safe_ack);
             if info.advanced && !tcb.flags.contains(TcbFlags::SACK) {
                 // RFC 6582 3.2 step 3: a partial ACK allows the next hole to be retransmitted.
                 window = window.max(pipe + u32::from(mss));

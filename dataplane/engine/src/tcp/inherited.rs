@@ -37,7 +37,9 @@ pub(crate) fn is_plausible_ack(
     now: Instant,
     ack: SeqNumber,
 ) -> bool {
-    // A connection that has not sent its SYN was opened after the takeover, even though the shard time is equal.
+    // `is_inherited` compares times, so it also matches a connection that this node opened just
+    // after the takeover, before the shard's clock advanced. A connection that has not sent its SYN
+    // yet is such a new one, so the previous primary cannot have sent anything on it.
     let syn_sent = !tcb.has(TcbFlags::SYN_UNACKED) || tcb.snd_nxt != tcb.snd_una;
     is_inherited(tcb, shared, config, now)
         && syn_sent

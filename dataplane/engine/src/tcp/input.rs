@@ -96,6 +96,8 @@ fn other_states(
 ) -> Verdict {
     match validate(tcb, cx.shared, cx.config, cx.now, segment) {
         Validation::Acceptable if segment.ack.gt(tcb.snd_nxt) => {
+            // The ACK covers data that only the previous primary has sent. The part beyond SND.NXT
+            // is remembered until this node has produced that data too.
             cx.shared.counters.ahead += 1;
             let clamped = Segment { ack: tcb.snd_nxt, ..segment.clone() };
             process_acceptable(tcb, service, cx, &clamped);
@@ -132,6 +134,7 @@ fn other_states(
             cx.shared.challenges.count_suspicious(cx.now, cx.config);
         }
     }
+
     Verdict::Done
 }
 
@@ -160,14 +163,18 @@ fn process_acceptable(
     segment: &Segment<'_>,
 ) {
     let flags = segment.flags;
-    // Reply to a keepalive, window probe or retransmitted FIN with a pure ACK. A data segment might exceed the path MTU
-    // and be dropped, which would cause the peer to time out.
-    if segment.seq.lt(tcb.rcv_nxt) && (segment.seq + segment.len_seq()).le(tcb.rcv_nxt) {
+
+    // Reply to a keepalive, window probe or retransmitted FIN with a pure ACK. A data segment might
+    // exceed the path MTU and be dropped, which would cause the peer to time out.
+    let is_old = segment.seq.lt(tcb.rcv_nxt) && (segment.seq + segment.len_seq()).le(tcb.rcv_nxt);
+    if is_old {
         tcb.pure_ack_now();
     }
+
     if tcb.state == State::SynReceived {
         update_ts_recent(tcb, segment);
         tcb.state = State::Established;
+        // A simultaneous open ends with a SYN-ACK, whose window is not scaled (RFC 7323 2.2).
         if !flags.syn() {
             tcb.snd_wnd = tcb.scaled_window(segment);
             tcb.max_window = tcb.snd_wnd;
@@ -179,6 +186,7 @@ fn process_acceptable(
     } else if !process_ack_field(tcb, service, cx, segment) {
         return;
     }
+
     if tcb.state == State::TimeWait {
         // This can only be a retransmission of the peer's FIN, so our last ACK was lost.
         if segment.len_seq() > 0 {
@@ -187,6 +195,7 @@ fn process_acceptable(
         }
         return;
     }
+
     ecn::on_segment(tcb, cx, segment);
     if flags.contains(Flags::URG) {
         urgent::process_urg(tcb, service, cx, segment);

@@ -21,28 +21,35 @@ pub(crate) fn run<E: Egress>(
     if tcb.state == State::Closed {
         return send_pending_reset(tcb, cx, egress, quota);
     }
+
     if tcb.has(TcbFlags::KICK) {
         if *quota == 0 {
             return true;
         }
         kick::send(tcb, cx, egress, quota);
     }
+
+    // Report gaps in a pure ACK, since a data segment may be delayed, lack space for SACK, or
+    // exceed the path MTU.
     let mut more = false;
-    if tcb.has(TcbFlags::ACK_NOW)
-        && (tcb.pending_dup_acks > 0 || tcb.has(TcbFlags::DSACK))
-        && !tcb.has(TcbFlags::SYN_UNACKED)
-    {
-        // Report gaps in a pure ACK, since a data segment may be delayed, lack space for SACK, or exceed the path MTU.
+    let gap_report_due =
+        tcb.has(TcbFlags::ACK_NOW) && (tcb.pending_dup_acks > 0 || tcb.has(TcbFlags::DSACK));
+    if gap_report_due && !tcb.has(TcbFlags::SYN_UNACKED) {
         more |= send_acks(tcb, cx, egress, quota);
     }
+
+    // Lost segments precede new data, except while F-RTO sends new data to find out whether the
+    // timeout was spurious (RFC 5682 2.1).
     let held_back = tcb.sent.lost > 0 && tcb.recovery.frto == Frto::Second;
     if tcb.sent.lost > 0 && !held_back {
         more |= retransmit(tcb, cx, egress, quota);
     }
+
     if tcb.has(TcbFlags::SYN_UNACKED) {
         more |= send_syn(tcb, cx, egress, quota);
     } else {
-        if (tcb.sent.lost == 0 || held_back) && (tcb.unsent() > 0 || tcb.fin_due()) {
+        let may_send_new_data = tcb.sent.lost == 0 || held_back;
+        if may_send_new_data && (tcb.unsent() > 0 || tcb.fin_due()) {
             more |= send_new_data(tcb, cx, egress, quota);
         }
         if tcb.has(TcbFlags::TAIL_PROBE) {
@@ -52,11 +59,14 @@ pub(crate) fn run<E: Egress>(
             more |= send_probe(tcb, cx, egress, quota);
         }
     }
+
     // No segment may precede our SYN, which may still be waiting for a scoreboard entry.
     let syn_unsent = tcb.has(TcbFlags::SYN_UNACKED) && tcb.snd_nxt == tcb.snd_una;
-    if (tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx)) && !syn_unsent {
+    let ack_due = tcb.has(TcbFlags::ACK_NOW) || receive::window_update_due(tcb, cx);
+    if ack_due && !syn_unsent {
         more |= send_acks(tcb, cx, egress, quota);
     }
+
     tcb.clear(TcbFlags::SWS_OVERRIDE);
     arm_persist(tcb, cx);
     more

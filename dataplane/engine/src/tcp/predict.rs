@@ -1,4 +1,4 @@
-//! The TCP fast path, which processes an expected segment and replies with at most one packet.
+//! Header prediction, which processes an expected segment and replies with at most one packet.
 //!
 //! The result is bit-for-bit identical to that of [`input`](super::input) and [`output`](super::output). All checks run
 //! before any state changes, and a segment that fails them falls back to the general path. State, digest, log and
@@ -54,7 +54,7 @@ impl<'a> Expected<'a> {
     }
 }
 
-/// Flags that rule out the fast path for input.
+/// Flags that rule out header prediction for input.
 const SLOW_INPUT_FLAGS: TcbFlags = TcbFlags::FIN_AHEAD
     .union(TcbFlags::SYN_UNACKED)
     .union(TcbFlags::FIN_SENT)
@@ -63,7 +63,7 @@ const SLOW_INPUT_FLAGS: TcbFlags = TcbFlags::FIN_AHEAD
     .union(TcbFlags::DSACK)
     .union(TcbFlags::RESET_HELD)
     .union(TcbFlags::TLS);
-/// Flags that rule out the fast path for output.
+/// Flags that rule out header prediction for output.
 const SLOW_OUTPUT_FLAGS: TcbFlags = SLOW_INPUT_FLAGS
     .union(TcbFlags::KICK)
     .union(TcbFlags::RESET)
@@ -86,8 +86,8 @@ fn is_steady_state(tcb: &Tcb) -> bool {
         && tcb.assembler.is_empty()
 }
 
-/// Processes an in-order segment that acknowledges either no new data or exactly the oldest segment in flight. Returns
-/// `false` without changing any state if the fast path does not apply.
+/// Processes an in-order segment that acknowledges either no new data or exactly the oldest segment
+/// in flight. Returns `false` without changing any state if header prediction does not apply.
 #[inline(always)]
 pub(crate) fn try_receive(
     tcb: &mut Tcb,
@@ -96,16 +96,13 @@ pub(crate) fn try_receive(
     segment: &Expected<'_>,
 ) -> bool {
     let &Expected { seq, ack, window, timestamps, payload } = segment;
-    if tcb.has(SLOW_INPUT_FLAGS)
-        || !is_steady_state(tcb)
-        || seq != tcb.rcv_nxt
-        || payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt))
-        || !payload.is_empty()
-            && (cx.shared.buffers.blocks.free() as usize) < blocks_for(payload.len())
-    {
+    let is_predicted = !tcb.has(SLOW_INPUT_FLAGS) && is_steady_state(tcb) && seq == tcb.rcv_nxt;
+    if !is_predicted || !has_room_for(tcb, cx, payload) {
         return false;
     }
+
     let acked = if ack == tcb.snd_una {
+        // Duplicate ACKs and pure window updates are left to the general path.
         if payload.is_empty() {
             return false;
         }
@@ -114,12 +111,14 @@ pub(crate) fn try_receive(
         let Some(sent) = tcb.sent.head_ending_at(&cx.shared.sent, ack) else { return false };
         Some(sent)
     };
+
     if tcb.has(TcbFlags::TIMESTAMPS) {
         let Some(timestamps) = timestamps else { return false };
-        if (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0 {
+        let is_older = (timestamps.value.wrapping_sub(tcb.ts_recent) as i32) < 0;
+        if is_older {
             return false;
         }
-        // RFC 7323 4.3, as in `established`.
+        // All checks have passed, so the state may change, starting with TS.Recent (RFC 7323 4.3).
         if seq.le(tcb.last_ack) {
             tcb.ts_recent = timestamps.value;
         }
@@ -130,6 +129,7 @@ pub(crate) fn try_receive(
     // RFC 9293 3.10.7.4, as in `ack::update_window`.
     if acked.is_some() || ack::updates_window(tcb, seq) {
         let window = u32::from(window) << tcb.snd_scale;
+        // With nothing in flight, the retransmission timer serves as the persist timer.
         if tcb.sent.count == 0 && window > tcb.snd_wnd {
             tcb.deadlines.retransmit = NEVER;
             tcb.rtt.reset_backoff();
@@ -138,9 +138,11 @@ pub(crate) fn try_receive(
         tcb.max_window = tcb.max_window.max(window);
         tcb.snd_wl1 = seq;
     }
+
     if let Some(sent) = acked {
         on_head_acked(tcb, cx, &sent, timestamps);
-        if !(service.is_input_driven() && tcb.recv.is_empty()) {
+        let awaits_input = service.is_input_driven() && tcb.recv.is_empty();
+        if !awaits_input {
             dispatch(Event::Writable, tcb, service, cx, &[]);
         }
     }
@@ -149,6 +151,15 @@ pub(crate) fn try_receive(
         receive::deliver(tcb, service, cx, payload);
     }
     true
+}
+
+/// Returns whether `payload` fits in both the advertised window and the free buffer blocks.
+#[inline(always)]
+fn has_room_for(tcb: &Tcb, cx: &Context<'_>, payload: &[u8]) -> bool {
+    if payload.len() as i64 > i64::from(tcb.rcv_adv.distance(tcb.rcv_nxt)) {
+        return false;
+    }
+    payload.is_empty() || cx.shared.buffers.blocks.free() as usize >= blocks_for(payload.len())
 }
 
 /// Handles an ACK for the oldest segment in flight. Equivalent to `ack::process` for this case.
@@ -230,6 +241,7 @@ pub(crate) fn try_send<E: Egress>(
     true
 }
 
+/// Sends all `unsent` bytes in one segment. Returns `false` if the general path is needed.
 #[inline(always)]
 fn send_data<E: Egress>(
     tcb: &mut Tcb,
@@ -239,33 +251,50 @@ fn send_data<E: Egress>(
     flight: u32,
     unsent: u64,
 ) -> bool {
+    // Only the general path splits data into segments and probes for a larger path MTU.
     let idle = tcb.sent.count == 0;
     if unsent > u64::from(tcb.mss) || tcb.mss < tcb.path.limit || !cx.shared.sent.has_space(idle) {
         return false;
     }
+
+    // It also handles data that has to wait, and the restart after an idle period (RFC 5681 4.1).
     let len = unsent as u32;
     let usable = i64::from((tcb.snd_una + tcb.snd_wnd).distance(tcb.snd_nxt));
     let pipe = tcb.sent.in_flight;
     let rto_us = tcb.rtt.rto_us(&cx.config.tcp);
-    if usable < i64::from(len)
-        || flight > 0 && len < u32::from(tcb.mss) && cx.service(tcb).nagle
-        || pipe > 0 && pipe + len > tcb.congestion.cwnd
-        || idle && cx.now.since_us(tcb.sent_at) > rto_us
-    {
+    if usable < i64::from(len) {
+        return false;
+    }
+    let is_held_by_nagle = flight > 0 && len < u32::from(tcb.mss) && cx.service(tcb).nagle;
+    if is_held_by_nagle {
+        return false;
+    }
+    let exceeds_cwnd = pipe > 0 && pipe + len > tcb.congestion.cwnd;
+    if exceeds_cwnd {
+        return false;
+    }
+    let restarts_after_idle = idle && cx.now.since_us(tcb.sent_at) > rto_us;
+    if restarts_after_idle {
         return false;
     }
     let Some(span) = tcb.send.span(&cx.shared.buffers, flight, len) else { return false };
 
-    let (seq, ack, len) = (tcb.snd_nxt, tcb.rcv_nxt, len as u16);
+    let seq = tcb.snd_nxt;
+    let ack = tcb.rcv_nxt;
+    let len = len as u16;
+    // After a takeover this may be a retransmission, which must not carry ECT (RFC 3168 6.1.5).
     let ect = tcb.has(TcbFlags::ECN) && !inherited::is_inherited(tcb, cx.shared, cx.config, cx.now);
     let reply = Reply { seq, ack, flags: Flags::ACK | Flags::PSH, len, ect };
     emit(tcb, cx, egress, reply, Some(span));
     cx.shared.counters.bytes_out += u64::from(len);
+
+    // The segment has carried any pending ACK, and no data is left waiting.
     tcb.clear(
         TcbFlags::ACK_NOW | TcbFlags::CWND_LIMITED | TcbFlags::RACK_TIMER | TcbFlags::SWS_OVERRIDE,
     );
     tcb.deadlines.ack = NEVER;
     tcb.last_ack = ack;
+
     tcb.sent.push(&mut cx.shared.sent, cx.now, seq, len, Controls::default());
     tcb.snd_nxt = seq + u32::from(len);
     tcb.sent_at = cx.now;
@@ -277,7 +306,8 @@ fn send_data<E: Egress>(
     true
 }
 
-/// Sends a segment without data, such as a FIN. Returns `false` if it needs more than a fast-path header.
+/// Sends a segment without data, such as a FIN. Returns `false` if it needs more than a common-case
+/// header.
 #[inline(always)]
 pub(super) fn try_send_empty<E: Egress>(
     tcb: &mut Tcb,
@@ -339,6 +369,7 @@ fn emit<E: Egress>(
     }
 }
 
+/// Emits a common-case segment whose IP and TCP headers take `WORDS` 32-bit words.
 #[inline(always)]
 fn emit_as<E: Egress, const WORDS: usize>(
     tcb: &mut Tcb,
@@ -360,13 +391,16 @@ fn emit_as<E: Egress, const WORDS: usize>(
             timestamps: Timestamps { value: timestamp(cx.now, tcb.ts_offset), echo: tcb.ts_recent },
             payload_len: len,
             ttl: cx.config.tcp.ttl,
+            // The two low bits are the ECN field, in which 0b10 is ECT(0) (RFC 3168 5).
             traffic_class: service.dscp << 2 | if ect { 0b10 } else { 0 },
         },
     );
+
     let swfr = transmit::early_commit_id(tcb, cx);
     let shared = &mut *cx.shared;
     shared.digest.fold_words(header.words());
     shared.counters.packets_out += 1;
+
     let payload = match span {
         Some(span) if E::WANTS_PAYLOAD => span.bytes(&shared.buffers, |file, offset, len| {
             cx.files.bytes(tcb.service, file, offset, len)

@@ -322,12 +322,17 @@ impl Tcb {
     /// Initializes the connection from the sequence number, window and options of the peer's SYN.
     pub(crate) fn apply_syn(&mut self, syn: &Segment<'_>, config: &Settings) {
         let options = &syn.options;
+        let service = &config.services[usize::from(self.service)];
+
         self.rcv_nxt = syn.seq + 1;
         self.last_ack = self.rcv_nxt;
+
         // RFC 7323 2.2: the window of a SYN is never scaled.
         self.snd_wnd = syn.window.into();
         self.max_window = self.snd_wnd;
         self.snd_wl1 = syn.seq;
+
+        // RFC 7323 2.2: windows are scaled only if both sides offer the option.
         if config.tcp.window_scaling
             && let Some(shift) = options.window_scale
         {
@@ -336,18 +341,20 @@ impl Tcb {
         } else {
             self.rcv_scale = 0;
         }
+
         let window = self.rcv_limit.min(0xffff);
         // Later segments advertise our SYN's window in scaled form, which rounds it up.
-        let early_commit = config.services[usize::from(self.service)].commit == CommitRule::Early;
+        let early_commit = service.commit == CommitRule::Early;
         let step = if early_commit { 1 << self.rcv_scale } else { 1 };
         self.rcv_adv = self.rcv_nxt + window.next_multiple_of(step);
+
         if config.tcp.sack && options.sack_permitted {
             self.set(TcbFlags::SACK);
         }
         ecn::negotiate(self, syn, config.tcp.ecn);
+
         // RFC 9293 3.7.1, RFC 6691 2: the MSS value does not account for IP or TCP options.
         let offered = options.mss.unwrap_or(default_mss(&self.flow)).max(MIN_MSS);
-        let service = &config.services[usize::from(self.service)];
         self.mss = offered.min(advertised_mss(&self.flow, config, service));
         if config.tcp.timestamps
             && let Some(timestamps) = options.timestamps
@@ -357,6 +364,9 @@ impl Tcb {
             self.mss -= TIMESTAMPS_LEN;
         }
         self.path.limit = self.mss;
+
+        // RFC 5681 3.1: after a lost SYN, the initial window is one segment. The timeout has left
+        // the congestion window that small.
         let timed_out = self.congestion.cwnd < u32::from(default_mss(&self.flow)) * 2;
         let segments = if timed_out { 1 } else { config.tcp.initial_cwnd };
         self.congestion = Congestion::new(service.congestion, segments, self.mss);

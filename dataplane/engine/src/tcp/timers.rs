@@ -77,47 +77,67 @@ pub(crate) fn fire(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'
         tcb.ack_now();
     }
     if tcb.deadlines.loss <= now {
-        tcb.deadlines.loss = NEVER;
-        if tcb.has(TcbFlags::RACK_TIMER) {
-            ack::reordering_timeout(tcb, cx);
-        } else {
-            tcb.set(TcbFlags::TAIL_PROBE);
-            // RFC 8985 7.2: the probe is due no later than the RTO, and replaces it if both expire together.
-            if tcb.deadlines.retransmit <= now {
-                tcb.deadlines.retransmit = now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
-            }
-        }
+        fire_loss_timer(tcb, cx);
     }
     if tcb.deadlines.retransmit <= now {
-        // A timer that expired during the outage does not indicate loss.
-        let expired_in_outage =
-            cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
-        tcb.deadlines.retransmit = NEVER;
-        if expired_in_outage {
-            tcb.set(TcbFlags::KICK);
-        } else if tcb.sent.count > 0 {
-            retransmission_timeout(tcb, cx);
-        } else {
-            persist_timeout(tcb, cx);
-        }
+        fire_retransmit_timer(tcb, cx);
     }
     if tcb.deadlines.service <= now {
-        let expired_in_outage =
-            cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.service <= at);
-        tcb.deadlines.service = NEVER;
-        if expired_in_outage && tcb.state == State::SynSent {
-            // The kick has just retransmitted the SYN to the backend, so allow time for a reply.
-            tcb.deadlines.service = now.plus_us(cx.config.tcp.initial_rto_us);
-        } else if tcb.has(TcbFlags::HANDSHAKING) {
-            tls::fail(tcb, cx, TlsFailure::Timeout);
-        } else if tcb.state != State::Closed || matches!(service, ServiceState::Relay(_)) {
-            // The closed client of a relay may still be waiting for a backend.
-            dispatch(Event::Timer, tcb, service, cx, &[]);
-        }
+        fire_service_timer(tcb, service, cx);
     }
     if tcb.deadlines.liveness <= now {
         tcb.deadlines.liveness = NEVER;
         liveness_timeout(tcb, service, cx);
+    }
+}
+
+/// Handles the deadline that RACK's reordering timer shares with the tail loss probe.
+#[inline(always)]
+fn fire_loss_timer(tcb: &mut Tcb, cx: &mut Context<'_>) {
+    tcb.deadlines.loss = NEVER;
+
+    if tcb.has(TcbFlags::RACK_TIMER) {
+        ack::reordering_timeout(tcb, cx);
+    } else {
+        tcb.set(TcbFlags::TAIL_PROBE);
+        // RFC 8985 7.2: the probe is due no later than the RTO, and replaces it if both expire
+        // together.
+        if tcb.deadlines.retransmit <= cx.now {
+            tcb.deadlines.retransmit = cx.now.plus_us(tcb.rtt.rto_us(&cx.config.tcp));
+        }
+    }
+}
+
+/// Handles the deadline that the retransmission timer shares with the persist timer.
+#[inline(always)]
+fn fire_retransmit_timer(tcb: &mut Tcb, cx: &mut Context<'_>) {
+    // A timer that expired during the outage does not indicate loss.
+    let expired_in_outage = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.retransmit <= at);
+    tcb.deadlines.retransmit = NEVER;
+
+    if expired_in_outage {
+        tcb.set(TcbFlags::KICK);
+    } else if tcb.sent.count > 0 {
+        retransmission_timeout(tcb, cx);
+    } else {
+        persist_timeout(tcb, cx);
+    }
+}
+
+/// Handles the deadline that the service's timer shares with the TLS handshake's timeout.
+#[inline(always)]
+fn fire_service_timer(tcb: &mut Tcb, service: &mut ServiceState, cx: &mut Context<'_>) {
+    let expired_in_outage = cx.shared.took_over_at.is_some_and(|at| tcb.deadlines.service <= at);
+    tcb.deadlines.service = NEVER;
+
+    if expired_in_outage && tcb.state == State::SynSent {
+        // The kick has just retransmitted the SYN to the backend, so allow time for a reply.
+        tcb.deadlines.service = cx.now.plus_us(cx.config.tcp.initial_rto_us);
+    } else if tcb.has(TcbFlags::HANDSHAKING) {
+        tls::fail(tcb, cx, TlsFailure::Timeout);
+    } else if tcb.state != State::Closed || matches!(service, ServiceState::Relay(_)) {
+        // The closed client of a relay may still be waiting for a backend.
+        dispatch(Event::Timer, tcb, service, cx, &[]);
     }
 }
 
@@ -245,35 +265,23 @@ pub(crate) fn arm_liveness_timer(tcb: &mut Tcb, cx: &Context<'_>) {
     tcb.deadlines.liveness = keepalive.min(idle).min(user).min(tls::next_reply_check(tcb, cx));
 }
 
-/// Handles the keepalive (RFC 9293 3.8.4) and idle timeouts. An idle peer is sent a FIN, so that it does not try to
-/// reuse the connection.
+/// Handles the keepalive (RFC 9293 3.8.4) and idle timeouts.
 fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
     let service = cx.service(tcb);
     let idle_us = cx.now.since_us(tcb.progress_at);
-    if let Some(timeout_us) = service.idle_timeout_us.filter(|timeout_us| idle_us >= *timeout_us) {
-        // A slow reader reopens its window in large steps, and the client may already be gone.
-        let is_delivering = matches!(service.kind, ServiceKind::Relay { .. })
-            && tcb.has(TcbFlags::ACTIVE)
-            && !tcb.send.is_empty();
-        if is_delivering && idle_us < DELIVERY_TIMEOUT_US && cx.shared.revision > 0 {
-            tcb.deadlines.liveness = cx.now.plus_us(timeout_us);
-            return;
-        }
-        tcb.set(TcbFlags::IDLE);
-        if tcb.has(TcbFlags::CLOSING) || tcb.flight() > 0 || tcb.unsent() > 0 {
-            cx.shared.counters.idle_timeouts += u64::from(!tcb.has(TcbFlags::CLOSING));
-            return tcb.reset();
-        }
-        cx.shared.counters.idle_timeouts += 1;
-        tcb.set(TcbFlags::CLOSING);
-        tcb.deadlines.liveness = cx.now.plus_us(IDLE_CLOSE_TIMEOUT_US);
-        return;
+    if let Some(timeout_us) = service.idle_timeout_us
+        && idle_us >= timeout_us
+    {
+        return close_idle(tcb, cx, idle_us, timeout_us);
     }
+
     tls::reply_if_due(tcb, cx);
+    // The connection may have been active since the timer was armed, which postpones the deadline.
     arm_liveness_timer(tcb, cx);
     if tcb.deadlines.liveness > cx.now {
         return;
     }
+
     let Some(keepalive) = service.keepalive else { return };
     // While data is in flight, the retransmission timer detects a dead peer.
     if tcb.sent.count > 0 {
@@ -284,15 +292,42 @@ fn keep_alive(tcb: &mut Tcb, cx: &mut Context<'_>) {
         cx.shared.counters.keepalive_timeouts += 1;
         return tcb.reset();
     }
-    // The timer is late after a stall or a wait in a queue. Catching up would leave the peer no time to reply.
+
+    // The timer is late after a stall or a wait in a queue. Catching up would leave the peer no
+    // time to reply.
     let late_us = cx.now.since_us(tcb.deadlines.liveness);
     if late_us > keepalive.interval_us / 2 && cx.shared.revision > 0 {
         tcb.active_at = tcb.active_at.plus_us(late_us).min(cx.now);
     }
+
     tcb.unanswered += 1;
     cx.shared.counters.keepalive_probes += 1;
     tcb.set(TcbFlags::PROBE);
     arm_liveness_timer(tcb, cx);
+}
+
+/// Ends a connection that has reached its idle timeout, unless it is still delivering to a backend.
+/// An idle peer is sent a FIN, so that it does not try to reuse the connection.
+fn close_idle(tcb: &mut Tcb, cx: &mut Context<'_>, idle_us: u64, timeout_us: u64) {
+    // A slow reader reopens its window in large steps, and the client may already be gone.
+    let is_delivering = matches!(cx.service(tcb).kind, ServiceKind::Relay { .. })
+        && tcb.has(TcbFlags::ACTIVE)
+        && !tcb.send.is_empty();
+    if is_delivering && idle_us < DELIVERY_TIMEOUT_US && cx.shared.revision > 0 {
+        tcb.deadlines.liveness = cx.now.plus_us(timeout_us);
+        return;
+    }
+
+    tcb.set(TcbFlags::IDLE);
+    // A FIN is of no use if one is already pending, or if it would wait behind stalled data.
+    if tcb.has(TcbFlags::CLOSING) || tcb.flight() > 0 || tcb.unsent() > 0 {
+        cx.shared.counters.idle_timeouts += u64::from(!tcb.has(TcbFlags::CLOSING));
+        return tcb.reset();
+    }
+
+    cx.shared.counters.idle_timeouts += 1;
+    tcb.set(TcbFlags::CLOSING);
+    tcb.deadlines.liveness = cx.now.plus_us(IDLE_CLOSE_TIMEOUT_US);
 }
 
 /// Enters or restarts TIME-WAIT (RFC 9293 3.6.1). The receive queue is kept if an external application or the other leg

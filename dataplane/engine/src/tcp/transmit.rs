@@ -2,7 +2,7 @@
 
 use arrayvec::ArrayVec;
 
-use crate::buffer::{MAX_PARTS, Part, resolve_up_to};
+use crate::buffer::{Lease, MAX_PARTS, Part, resolve_up_to};
 use crate::egress::{Egress, MAX_LONG_PARTS, Outgoing, Place};
 use crate::seq::SeqNumber;
 use crate::settings::{CommitRule, Settings};
@@ -48,23 +48,26 @@ pub(crate) fn gso_segment<E: Egress>(
     emit::<E, MAX_LONG_PARTS>(tcb, cx, egress, tcb.snd_nxt, flags, tcb.queue_sent().into(), len)
 }
 
+/// Chooses the header fields of a segment and sends it. Returns the number of payload bytes sent.
 #[inline(always)]
 fn emit<E: Egress, const PARTS: usize>(
     tcb: &mut Tcb,
     cx: &mut Context<'_>,
     egress: &mut E,
     seq: SeqNumber,
-    flags: Flags,
+    mut flags: Flags,
     offset: u64,
     len: u16,
 ) -> u16 {
-    let (mut flags, mut ect) = (flags, false);
+    let mut ect = false;
     if tcb.has(TcbFlags::ECN) {
         let fresh = len > 0 && seq == tcb.snd_nxt;
         (flags, ect) = ecn::outgoing(tcb, flags, fresh);
         // After a takeover this may be a retransmission, which must not carry ECT (RFC 3168 6.1.5).
         ect = ect && !inherited::is_inherited(tcb, cx.shared, cx.config, cx.now);
     }
+
+    // A pure ACK in a bulk transfer lags behind RCV.NXT, so that an ACK at a takeover can advance.
     let withheld = if flags == Flags::ACK && len == 0 { receive::withheld(tcb) } else { 0 };
     let acknowledged = tcb.rcv_nxt - withheld;
     let window = if flags.syn() {
@@ -74,31 +77,48 @@ fn emit<E: Egress, const PARTS: usize>(
         receive::window_field(tcb, cx, acknowledged)
     };
     let options = if flags.syn() { syn_options(tcb, cx) } else { options(tcb, cx, len) };
+    let ack = if flags.ack() { acknowledged } else { SeqNumber(0) };
+    let mut header = SegmentHeader { flow: tcb.flow, seq, ack, flags, window, options };
+
+    let sent_len = emit_with_payload::<E, PARTS>(tcb, cx, egress, &mut header, ect, offset, len);
+    if flags.ack() {
+        on_ack_sent(tcb, cx.now, cx.config, withheld);
+    }
+    sent_len
+}
+
+/// Sends `header` with as many of the `requested` bytes at `offset` in the send queue as fit in
+/// `PARTS` slices. Returns the number of payload bytes sent.
+#[inline(always)]
+fn emit_with_payload<E: Egress, const PARTS: usize>(
+    tcb: &mut Tcb,
+    cx: &mut Context<'_>,
+    egress: &mut E,
+    header: &mut SegmentHeader,
+    ect: bool,
+    offset: u64,
+    requested: u16,
+) -> u16 {
     let swfr = early_commit_id(tcb, cx);
     let quorum = cx.service(tcb).commit == CommitRule::Majority;
+
     let mut parts: ArrayVec<Part<'_>, PARTS> = ArrayVec::new();
     let shared = &mut *cx.shared;
-    let requested = len;
-    let len = if tcb.has(TcbFlags::TLS) && len > 0 {
+    let len = if tcb.has(TcbFlags::TLS) && requested > 0 {
         let state = (&mut shared.tls, &shared.buffers, &mut shared.digest, &mut shared.work);
         let files = E::WANTS_PAYLOAD.then_some(cx.files);
-        parts.push(Part::Bytes(tls::payload(tcb, state, files, (offset, len.into()))));
-        len
+        parts.push(Part::Bytes(tls::payload(tcb, state, files, (offset, requested.into()))));
+        requested
     } else {
         tcb.send.gather_up_to(&shared.buffers, offset, requested.into(), &mut parts) as u16
     };
     // The FIN must wait for the data that did not fit.
-    let flags = if len < requested { flags.without(Flags::FIN | Flags::PSH) } else { flags };
-    let ack = if flags.ack() { acknowledged } else { SeqNumber(0) };
-    let header = SegmentHeader { flow: tcb.flow, seq, ack, flags, window, options };
-    let mut bytes = [0; MAX_HEADER_LEN];
-    let header_len = header.emit(len, &mut bytes);
-    if ect {
-        allow_marks(&mut bytes);
+    if len < requested {
+        header.flags = header.flags.without(Flags::FIN | Flags::PSH);
     }
-    let dscp = cx.config.services[usize::from(tcb.service)].dscp;
-    set_ttl_and_dscp(&mut bytes, cx.config.tcp.ttl, dscp);
-    let header = &bytes[..header_len];
+
+    let mut bytes = [0; MAX_HEADER_LEN];
+    let header = encode_header(tcb, cx.config, header, len, ect, &mut bytes);
     shared.digest.fold_bytes(header);
     let bare = Outgoing {
         remote: tcb.flow.remote.addr,
@@ -109,6 +129,8 @@ fn emit<E: Egress, const PARTS: usize>(
         swfr,
         quorum,
     };
+
+    // A lease lets the egress read the payload after the step, instead of copying it now.
     let is_gso = PARTS == MAX_LONG_PARTS && len > tcb.mss;
     let mut lease = None;
     let slices: ArrayVec<&[u8], PARTS>;
@@ -127,21 +149,43 @@ fn emit<E: Egress, const PARTS: usize>(
     } else {
         &[]
     };
+
     let outgoing = Outgoing { payload, ..bare };
     if is_gso {
         shared.counters.packets_out += u64::from(len.div_ceil(tcb.mss));
-        match lease {
-            Some(lease) => egress.emit_leased(&outgoing, tcb.mss, lease),
-            None => egress.emit_long(&outgoing, tcb.mss),
-        }
+        emit_gso(egress, &outgoing, tcb.mss, lease);
     } else {
         shared.counters.packets_out += 1;
         egress.emit(&outgoing);
     }
-    if flags.ack() {
-        on_ack_sent(tcb, cx.now, cx.config, withheld);
-    }
     len
+}
+
+/// Writes the IP and TCP headers to `bytes`, and returns the part that they fill.
+#[inline(always)]
+fn encode_header<'b>(
+    tcb: &Tcb,
+    config: &Settings,
+    header: &SegmentHeader,
+    payload_len: u16,
+    ect: bool,
+    bytes: &'b mut [u8; MAX_HEADER_LEN],
+) -> &'b [u8] {
+    let header_len = header.emit(payload_len, bytes);
+    if ect {
+        allow_marks(bytes);
+    }
+    let dscp = config.services[usize::from(tcb.service)].dscp;
+    set_ttl_and_dscp(bytes, config.tcp.ttl, dscp);
+    &bytes[..header_len]
+}
+
+#[inline(always)]
+fn emit_gso<E: Egress>(egress: &mut E, outgoing: &Outgoing<'_>, mss: u16, lease: Option<Lease>) {
+    match lease {
+        Some(lease) => egress.emit_leased(outgoing, mss, lease),
+        None => egress.emit_long(outgoing, mss),
+    }
 }
 
 /// Returns the connection's identity for the egress if its service uses the early commit rule.

@@ -64,8 +64,9 @@ pub(crate) fn validate(
     if !flags.ack() {
         return Validation::Ignore(RejectReason::Flags);
     }
-    // RFC 7323 3.2 recommends dropping segments without timestamps. We accept them, as other stacks do, because
-    // middleboxes strip the option.
+
+    // PAWS (RFC 7323 5) rejects old duplicates. Section 3.2 also recommends dropping segments
+    // without timestamps. We accept them, as other stacks do, because middleboxes strip the option.
     if tcb.has(TcbFlags::TIMESTAMPS)
         && let Some(timestamps) = segment.options.timestamps
     {
@@ -74,18 +75,20 @@ pub(crate) fn validate(
             return unacceptable(tcb, segment, RejectReason::Timestamp);
         }
     }
-    // Reject a segment that ends before our last ACK or starts beyond the window. Any other segment is later trimmed to
-    // its new data.
+
+    // Reject a segment that ends before our last ACK or starts beyond the window. Any other segment
+    // is later trimmed to its new data.
     let outside = (segment.seq + segment.len_seq()).lt(tcb.last_ack) || segment.seq.gt(tcb.rcv_adv);
     if outside && !is_probe(tcb, segment) {
         return unacceptable(tcb, segment, RejectReason::Window);
     }
+
     let result = validate_ack(tcb, segment);
-    // The connection may already have been established on the previous primary.
-    if matches!(result, Validation::Challenge(RejectReason::Ack) | Validation::Unmatched)
-        && segment.ack.gt(tcb.snd_nxt)
-        && inherited::is_plausible_ack(tcb, shared, config, now, segment.ack)
-    {
+    let is_ack_rejected =
+        matches!(result, Validation::Challenge(RejectReason::Ack) | Validation::Unmatched);
+    let is_ahead = is_ack_rejected && segment.ack.gt(tcb.snd_nxt);
+    // The previous primary may already have established the connection and sent that data.
+    if is_ahead && inherited::is_plausible_ack(tcb, shared, config, now, segment.ack) {
         return Validation::Acceptable;
     }
     result

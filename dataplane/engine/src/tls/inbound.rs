@@ -74,25 +74,30 @@ impl Inbound {
         while !bytes.is_empty() || !self.partial.is_empty() {
             let held = self.partial.len();
             if held == 0 {
-                if now.since_us(self.record_at) >= EMPTY_RECORDS_PAUSE_US {
-                    self.empty_records = 0;
-                }
-                self.record_at = now;
+                self.start_record(now);
             }
+
             let Some(len) = self.complete_len(bytes, pool)? else {
-                return store(&mut self.partial, bytes, pool).map(|()| received);
+                store(&mut self.partial, bytes, pool)?;
+                return Ok(received);
             };
-            // No memory has been reserved for a deferred record, whose data can need one more block than it frees.
-            if work.is_spent() || held >= len && pool.free() == 0 {
+            // No memory has been reserved for a deferred record, whose data can need one more block
+            // than it frees.
+            let was_deferred = held >= len;
+            if work.is_spent() || (was_deferred && pool.free() == 0) {
                 received.is_deferred = true;
-                return store(&mut self.partial, bytes, pool).map(|()| received);
+                store(&mut self.partial, bytes, pool)?;
+                return Ok(received);
             }
             work.charge(work::MESSAGE + work::bytes(len));
             if held > len {
                 self.record_at = now;
             }
+
+            // A contiguous record is read where it is. Any other is assembled in `scratch` first.
             let held = held.min(len);
-            let (out, (last_part, rest)) = (&mut scratch[..len], bytes.split_at(len - held));
+            let out = &mut scratch[..len];
+            let (last_part, rest) = bytes.split_at(len - held);
             let front = if held == 0 { last_part } else { self.partial.front(pool) };
             let input = if let Some(record) = front.get(..len) {
                 Input::Slice(record)
@@ -104,11 +109,11 @@ impl Inbound {
             let opened = record::open(&mut self.keys, input, out);
             self.partial.consume(pool, held);
             bytes = rest;
+
             let (content_type, content) = opened?;
-            if content_type == record::APPLICATION_DATA
-                && !content.is_empty()
-                && self.message.is_empty()
-            {
+            let has_data = content_type == record::APPLICATION_DATA && !content.is_empty();
+            // Data must not interrupt a KeyUpdate that spans several records (RFC 8446 5.1).
+            if has_data && self.message.is_empty() {
                 self.empty_records = 0;
                 store(plaintext, content, pool)?;
             } else {
@@ -125,6 +130,15 @@ impl Inbound {
             }
         }
         Ok(received)
+    }
+
+    /// Notes the arrival of a record's first byte.
+    #[inline(always)]
+    fn start_record(&mut self, now: Instant) {
+        if now.since_us(self.record_at) >= EMPTY_RECORDS_PAUSE_US {
+            self.empty_records = 0;
+        }
+        self.record_at = now;
     }
 
     /// Returns the length of the next record if it is complete once `bytes` is added.

@@ -253,13 +253,20 @@ impl Outbound {
         mut plaintext: Plaintext<'_, impl Fn(u32, u64, usize) -> Option<&'f [u8]>>,
         scratch: &'s mut [u8],
     ) -> &'s [u8] {
+        // The handshake bytes at the front of the send queue are already in their wire format.
         let handshake_len = u64::from(self.handshake_len);
         let mut filled = (handshake_len.saturating_sub(offset) as usize).min(len);
         plaintext.copy(offset, &mut scratch[..filled]);
+
+        // `first` is the first requested byte, relative to the first record. A bookmark at or
+        // before it saves searching from the head of the list.
         let first = offset.saturating_sub(handshake_len) + u64::from(self.acked);
         let bookmark =
             [bookmark, self.sealed.0].into_iter().flatten().find(|(_, start)| start.wire <= first);
         let (mut id, mut start) = bookmark.unwrap_or((self.head, Offset::default()));
+
+        // A record can only be encrypted whole, so `scratch` may start with `skipped` bytes that
+        // precede the requested range.
         let mut skipped = 0;
         while filled < skipped + len {
             let record = slab.get(id);
@@ -269,8 +276,12 @@ impl Outbound {
                 skipped += first.saturating_sub(start.wire) as usize;
                 let out = &mut scratch[filled..][..size as usize];
                 filled += out.len();
-                let keys = self.previous.as_mut().filter(|_| record.key_phase != self.key_phase);
-                let keys = keys.unwrap_or(&mut self.keys);
+
+                // A record that was framed before the last KeyUpdate still needs the old keys.
+                let keys = match &mut self.previous {
+                    Some(previous) if record.key_phase != self.key_phase => previous,
+                    _ => &mut self.keys,
+                };
                 let (content_type, message) = record.kind.message();
                 let body = &mut out[keys.prefix_len()..][..record.data_len.into()];
                 let input = match record.kind {
@@ -283,10 +294,12 @@ impl Outbound {
                     None => out.fill(0),
                 }
             }
+
             start =
                 Offset { wire: start.wire + size, data: start.data + u64::from(record.data_len) };
             id = slab.next(id);
         }
+
         &scratch[skipped..skipped + len]
     }
 

@@ -1,5 +1,5 @@
-//! Tests that the fast path produces the same packets, digests and state as the slow path after every step, so that
-//! replicas may use either path.
+//! Tests that header prediction produces the same packets, digests and state as the general path
+//! after every step, so that replicas may use either.
 
 use engine::settings::{CommitRule, Ecn, SettingsBuilder, TcpConfig};
 use engine::shard::{Arrival, NO_SLOT, Shard};
@@ -16,12 +16,12 @@ use crate::support::{
 
 const STREAM_INDEX: u16 = 2;
 
-/// Three shards that receive the same input: as parsed segments, as raw packets, and as parsed segments with the fast
-/// path disabled.
+/// Three shards that receive the same input: as parsed segments, as raw packets, and as parsed
+/// segments with header prediction disabled.
 struct ShardTrio {
-    fast: Shard,
+    predicted: Shard,
     packets: Shard,
-    slow: Shard,
+    general: Shard,
     steps: u64,
     /// Number of packets that were delivered with a slot hint.
     found: u64,
@@ -29,17 +29,17 @@ struct ShardTrio {
 
 impl ShardTrio {
     fn new(config: &SettingsBuilder) -> ShardTrio {
-        let [fast, packets, mut slow] = [(); 3].map(|()| shard(config.clone()));
-        slow.take_general_way();
-        ShardTrio { fast, packets, slow, steps: 0, found: 0 }
+        let [predicted, packets, mut general] = [(); 3].map(|()| shard(config.clone()));
+        general.take_general_way();
+        ShardTrio { predicted, packets, general, steps: 0, found: 0 }
     }
 
     fn step(&mut self, now_us: u64, packets: &[Vec<u8>]) {
         let now = Instant::from_micros(now_us);
         let segments = parse_all(packets);
         let mut out = [(); 3].map(|()| Recorder::default());
-        self.fast.step(now, &segments, &mut out[0]);
-        self.slow.step(now, &segments, &mut out[2]);
+        self.predicted.step(now, &segments, &mut out[0]);
+        self.general.step(now, &segments, &mut out[2]);
         let arrivals: Vec<_> = packets
             .iter()
             .enumerate()
@@ -63,7 +63,7 @@ impl ShardTrio {
     fn take_over(&mut self, now_us: u64) -> Vec<Vec<u8>> {
         let now = Instant::from_micros(now_us);
         let mut out = [(); 3].map(|()| Recorder::default());
-        let shards = [&mut self.fast, &mut self.packets, &mut self.slow];
+        let shards = [&mut self.predicted, &mut self.packets, &mut self.general];
         for (shard, out) in shards.into_iter().zip(&mut out) {
             shard.take_over(now);
             kick(shard, now, out);
@@ -77,12 +77,12 @@ impl ShardTrio {
         let step = self.steps;
         assert_eq!(out[0].packets, out[2].packets, "packets differ in step {step}");
         assert_eq!(out[1].packets, out[2].packets, "packets differ in step {step}");
-        for shard in [&self.fast, &self.packets] {
-            assert_eq!(shard.digest(), self.slow.digest(), "step {step}");
-            assert_eq!(shard.next_deadline(), self.slow.next_deadline(), "step {step}");
+        for shard in [&self.predicted, &self.packets] {
+            assert_eq!(shard.digest(), self.general.digest(), "step {step}");
+            assert_eq!(shard.next_deadline(), self.general.next_deadline(), "step {step}");
             if step.is_multiple_of(16) {
-                assert_eq!(shard.stats(), self.slow.stats(), "step {step}");
-                assert_eq!(shard.full_digest(), self.slow.full_digest(), "step {step}");
+                assert_eq!(shard.stats(), self.general.stats(), "step {step}");
+                assert_eq!(shard.full_digest(), self.general.full_digest(), "step {step}");
             }
         }
         self.steps += 1;
@@ -102,7 +102,7 @@ fn variant(number: u64) -> SettingsBuilder {
 }
 
 #[test]
-fn fast_path_matches_for_streams_over_lossy_links() {
+fn header_prediction_matches_for_streams_over_lossy_links() {
     let mut found = 0;
     for seed in 0..48 {
         let config = variant(seed);
@@ -128,7 +128,7 @@ fn fast_path_matches_for_streams_over_lossy_links() {
 
 /// Exchanges requests and responses with a client that is usually, but not always, well-behaved.
 #[test]
-fn fast_path_matches_for_erratic_client() {
+fn header_prediction_matches_for_erratic_client() {
     let mut found = 0;
     for seed in 0..240 {
         found += run_erratic_client(seed);

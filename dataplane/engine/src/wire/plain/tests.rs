@@ -70,10 +70,11 @@ fn check<const WORDS: usize>(
     let header = PlainHeader::<WORDS>::new(&flow, &fields);
     let mut expected = general(flow, &fields, ecn_capable, has_timestamps);
     prop_assert_eq!(&written(header), &expected);
-    let (mut fast, mut slow) = (Digest::default(), Digest::default());
-    fast.fold_words(header.words());
-    slow.fold_bytes(&expected);
-    prop_assert_eq!(fast, slow);
+    let mut by_words = Digest::default();
+    let mut by_bytes = Digest::default();
+    by_words.fold_words(header.words());
+    by_bytes.fold_bytes(&expected);
+    prop_assert_eq!(by_words, by_bytes);
 
     let header = header.identified();
     edit::identify(&mut expected, ip_header_len(flow.local.addr));
@@ -108,21 +109,21 @@ fn read(
     packet: &[u8],
     corrupt_at: usize,
 ) -> Result<(), TestCaseError> {
-    let fast = Plain::read(packet).expect("packet is a fast-path segment");
+    let plain = Plain::read(packet).expect("packet is a common-case segment");
     let reversed = Flow { local: flow.remote, remote: flow.local };
-    prop_assert!(fast.is_sound() && fast.is_of(&reversed));
-    prop_assert_eq!(fast.is_of(&flow), flow == reversed);
-    prop_assert_eq!((fast.flow(), fast.hash()), (reversed, flow_hash(&flow)));
-    prop_assert_eq!((fast.seq(), fast.ack()), (fields.seq, fields.ack));
-    prop_assert_eq!(fast.window(), fields.window);
-    prop_assert_eq!(fast.timestamps(), has_timestamps.then_some(fields.timestamps));
+    prop_assert!(plain.is_sound() && plain.is_of(&reversed));
+    prop_assert_eq!(plain.is_of(&flow), flow == reversed);
+    prop_assert_eq!((plain.flow(), plain.hash()), (reversed, flow_hash(&flow)));
+    prop_assert_eq!((plain.seq(), plain.ack()), (fields.seq, fields.ack));
+    prop_assert_eq!(plain.window(), fields.window);
+    prop_assert_eq!(plain.timestamps(), has_timestamps.then_some(fields.timestamps));
     if let Ok(segment) = Segment::parse(packet, Checksums::Verify) {
-        prop_assert_eq!(fast.segment(), segment);
+        prop_assert_eq!(plain.segment(), segment);
     }
     let mut packet = packet.to_vec();
     let at = corrupt_at % packet.len();
     packet[at] ^= 0x10;
-    let valid = Plain::read(&packet).is_some_and(|fast| fast.is_sound());
+    let valid = Plain::read(&packet).is_some_and(|plain| plain.is_sound());
     // No checksum covers the first word of an IPv6 header or its hop limit.
     prop_assert!(!valid || !flow.local.addr.is_ipv4() && matches!(at, 0..4 | 7));
     Ok(())
@@ -130,7 +131,7 @@ fn read(
 
 proptest! {
     #[test]
-    fn ipv4_fast_path_matches_general_path(
+    fn ipv4_common_case_matches_general_path(
         flow in flow(true), generated in fields(), corrupt_at: usize,
         data in prop::collection::vec(any::<u8>(), 0..700), split: usize,
     ) {
@@ -140,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn ipv6_fast_path_matches_general_path(
+    fn ipv6_common_case_matches_general_path(
         flow in flow(false), generated in fields(), corrupt_at: usize,
         data in prop::collection::vec(any::<u8>(), 0..700), split: usize,
     ) {
@@ -149,20 +150,21 @@ proptest! {
         check::<{ header_words(false, false) }>(flow, generated, [first, second], corrupt_at)?;
     }
 
-    /// Any packet that the fast path accepts must parse as the same ordinary segment on the general path.
+    /// Any packet that the common-case parser accepts must parse as the same ordinary segment on
+    /// the general path.
     #[test]
-    fn fast_path_accepts_only_ordinary_segments(
+    fn common_case_parser_accepts_only_ordinary_segments(
         flow in flow(true), generated in fields(), changes in prop::collection::vec((0usize..72, any::<u8>()), 1..4),
     ) {
         let mut packet = general(flow, &Fields { payload_len: 20, ..generated.0 }, generated.1, true);
         packet.extend([7; 20]);
         changes.iter().for_each(|(at, byte)| packet[*at] = *byte);
-        if let (Some(fast), Ok(segment)) =
+        if let (Some(plain), Ok(segment)) =
             (Plain::read(&packet), Segment::parse(&packet, Checksums::Trusted))
         {
             prop_assert_eq!(segment.flags.without(Flags::PSH | Flags::FIN), Flags::ACK);
-            prop_assert_eq!(fast.fin(), segment.flags.fin());
-            prop_assert_eq!(fast.segment(), segment);
+            prop_assert_eq!(plain.fin(), segment.flags.fin());
+            prop_assert_eq!(plain.segment(), segment);
         }
     }
 }
@@ -178,7 +180,7 @@ fn ipv4_mapped_address_does_not_match_ipv4_flow() {
     packet[24..40].copy_from_slice(&flow.local.addr.octets());
     packet[40..44].copy_from_slice(&[4000u16.to_be_bytes(), 7u16.to_be_bytes()].concat());
     packet[52..54].copy_from_slice(&[0x50, Flags::ACK.0]);
-    let fast = Plain::read(&packet).unwrap();
-    assert_eq!(fast.flow(), flow);
-    assert!(!fast.is_of(&flow));
+    let plain = Plain::read(&packet).unwrap();
+    assert_eq!(plain.flow(), flow);
+    assert!(!plain.is_of(&flow));
 }

@@ -103,8 +103,9 @@ pub struct Net {
     guard: Option<Guard>,
 }
 
-/// Disables the fast path on a backup, so that matching digests prove that it does not affect the results.
-fn without_fast_path(mut shard: Shard) -> Shard {
+/// Disables header prediction on a backup, so that matching digests prove that it does not affect
+/// the results.
+fn without_prediction(mut shard: Shard) -> Shard {
     shard.take_general_way();
     shard
 }
@@ -155,7 +156,7 @@ impl Net {
             client: shard(endpoint_config(1, 1)),
             clients: Vec::new(),
             relay: shard(relay_config.clone()),
-            backup: without_fast_path(shard(relay_config.clone())),
+            backup: without_prediction(shard(relay_config.clone())),
             backends: (0..backends).map(backend).collect(),
             front: Link::new(quality, seed),
             back: Link::new(quality, seed ^ 0xabcd),
@@ -385,7 +386,7 @@ impl Net {
         let bytes = saved(&self.backup);
         let restored = || restore(&self.relay_config, &bytes).expect("the snapshot must be valid");
         assert_eq!(restored().full_digest(), self.backup.full_digest());
-        (self.relay, self.backup) = (restored(), without_fast_path(restored()));
+        (self.relay, self.backup) = (restored(), without_prediction(restored()));
         self.transmit(out);
     }
 
