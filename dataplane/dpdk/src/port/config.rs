@@ -128,16 +128,22 @@ pub(super) fn configure(
     let device = config.name();
     let max_queues = info.max_rx_queues.min(info.max_tx_queues);
     if config.queues.min(max_queues) == 0 {
-        let (device, requested) = (device.to_owned(), config.queues);
-        return Err(PortError::TooFewQueues { device, asked: requested, max: max_queues });
+        return Err(PortError::TooFewQueues {
+            device: device.to_owned(),
+            asked: config.queues,
+            max: max_queues,
+        });
     }
     let queues = Quirks::of(&driver_name(info)).queues(config.queues.min(max_queues));
     let config = &PortConfig { queues, ..config.clone() };
 
     let max_mtu = max_mtu(info);
     if config.device_limits_mtu && u32::from(config.mtu) > max_mtu {
-        let (device, mtu) = (device.to_owned(), config.mtu);
-        return Err(PortError::MtuTooLarge { device, mtu, max: max_mtu });
+        return Err(PortError::MtuTooLarge {
+            device: device.to_owned(),
+            mtu: config.mtu,
+            max: max_mtu,
+        });
     }
 
     let (offloads, rx, tx) = supported_offloads(info, config);
@@ -154,8 +160,10 @@ pub(super) fn configure(
         conf.rx_adv_conf.rss_conf.rss_key =
             if key.is_empty() { std::ptr::null_mut() } else { key.as_mut_ptr() };
         conf.rx_adv_conf.rss_conf.rss_key_len = key.len() as u8;
-        conf.rx_adv_conf.rss_conf.rss_hf = rss_types(info, steering.is_some_and(|it| it.udp));
+        let steers_udp = steering.is_some_and(|steering| steering.udp);
+        conf.rx_adv_conf.rss_conf.rss_hf = rss_types(info, steers_udp);
     }
+
     // SAFETY: the port is attached and stopped. The call copies the configuration, including the pointer to the RSS
     // key, which some drivers read when the port starts. The key is leaked, so it remains valid.
     try_step(device, "configuration", || unsafe {
@@ -165,6 +173,7 @@ pub(super) fn configure(
         set_mtu(open, config)?;
     }
     set_up_queues(open, config, pool)?;
+
     let filters_vlans = vlan_filter != 0;
     Ok(Configured {
         offloads,

@@ -209,6 +209,7 @@ impl Port {
             started: AtomicBool::new(false),
             detach: attached.by_us,
         });
+
         let info = dev_info(attached.id, device)?;
         let driver = driver_name(&info);
         let start = |interrupts| {
@@ -216,13 +217,18 @@ impl Port {
                 config::configure(&open, &info, config, pool, long, steering, interrupts)?;
             // SAFETY: the port is configured and not yet started.
             try_step(device, "start", || unsafe { sys::rte_eth_dev_start(open.id) })?;
-            Ok::<_, PortError>((configured, interrupts))
+            Ok::<_, PortError>(configured)
         };
-        let requested = interrupts && !Quirks::of(&driver).no_rx_interrupts;
-        let (configured, interrupts) = match start(requested) {
-            Err(error) if requested => start(false).inspect(|_| {
+
+        // A driver may reject receive interrupts. They are optional, so try again without them.
+        let mut interrupts = interrupts && !Quirks::of(&driver).no_rx_interrupts;
+        let configured = match start(interrupts) {
+            Err(error) if interrupts => {
+                interrupts = false;
+                let configured = start(interrupts)?;
                 tracing::warn!(%error, "cannot enable receive interrupts; the port will be polled");
-            })?,
+                configured
+            }
             result => result?,
         };
         open.started.store(true, Ordering::SeqCst);
@@ -232,7 +238,9 @@ impl Port {
             .map(|index| QueuePair::from_ethdev(&open, index, &configured, pool))
             .collect();
         if interrupts && let Some(all) = Interrupt::of_port(open.id, configured.queues, &driver) {
-            queues.iter_mut().zip(all).for_each(|(pair, interrupt)| pair.set_interrupt(interrupt));
+            for (pair, interrupt) in queues.iter_mut().zip(all) {
+                pair.set_interrupt(interrupt);
+            }
         }
         Ok(Self {
             rss_table,

@@ -53,39 +53,51 @@ impl Interface {
             let missing = || PortError::NoSuchInterface { interface: name.to_owned() };
             system::query_interface(name, query).ok_or_else(missing)
         };
-        let (index, address, mut mtu) =
-            (ioctl(libc::SIOCGIFINDEX)?, ioctl(libc::SIOCGIFHWADDR)?, ioctl(libc::SIOCGIFMTU)?);
-        // SAFETY: each union field that is read is the one that the corresponding ioctl has filled in.
-        let (index, address, mtu_too_small) = unsafe {
-            let mtu_too_small = mtu.ifr_ifru.ifru_mtu < config.mtu.into();
-            (index.ifr_ifru.ifru_ifindex, address.ifr_ifru.ifru_hwaddr.sa_data, mtu_too_small)
-        };
+        let index = ioctl(libc::SIOCGIFINDEX)?;
+        let address = ioctl(libc::SIOCGIFHWADDR)?;
+        let mut mtu = ioctl(libc::SIOCGIFMTU)?;
+
+        // SAFETY: `SIOCGIFINDEX` has filled in this field of the union.
+        let index = unsafe { index.ifr_ifru.ifru_ifindex };
+        // SAFETY: `SIOCGIFHWADDR` has filled in this field of the union.
+        let address = unsafe { address.ifr_ifru.ifru_hwaddr.sa_data };
+        // SAFETY: `SIOCGIFMTU` has filled in this field of the union.
+        let mtu_too_small = unsafe { mtu.ifr_ifru.ifru_mtu } < config.mtu.into();
         let mac = std::array::from_fn(|at| address[at].to_ne_bytes()[0]);
-        let (mut sockets, mut queues) = (Vec::new(), Vec::new());
+
+        // Each queue has its own socket. A fanout group delivers each frame to only one of them.
+        let mut sockets = Vec::new();
+        let mut queues = Vec::new();
         for counts in counts {
             let socket = Arc::new(step(name, "opening a packet socket", Socket::new(counts))?);
             let receiver = Receiver::new(&socket, config, pool, configured);
             let receiver = step(name, "creating the receive ring (framecnt x framesz)", receiver)?;
             step(name, "binding a packet socket", socket.bind(index))?;
             if configured.queues > 1 {
-                step(
-                    name,
-                    "joining the fanout group",
-                    socket.join(sockets.first(), configured.steering),
-                )?;
+                let joined = socket.join(sockets.first(), configured.steering);
+                step(name, "joining the fanout group", joined)?;
             }
             queues.push((receiver, Sender(Arc::clone(&socket))));
             sockets.push(socket);
         }
+
         if mtu_too_small {
             mtu.ifr_ifru.ifru_mtu = config.mtu.into();
             // SAFETY: the call reads a valid request that holds the interface name and an MTU.
             let result = unsafe { libc::ioctl(sockets[0].raw(), libc::SIOCSIFMTU, &mtu) };
             step(name, "setting the MTU", checked(result))?;
         }
-        let (name, config, pool, configured) =
-            (name.to_owned(), config.clone(), *pool, *configured);
-        Ok((Interface { name, index, mac, sockets, config, pool, configured }, queues))
+
+        let interface = Interface {
+            name: name.to_owned(),
+            index,
+            mac,
+            sockets,
+            config: config.clone(),
+            pool: *pool,
+            configured: *configured,
+        };
+        Ok((interface, queues))
     }
 
     /// See [`Port::reattach`](crate::Port::reattach).

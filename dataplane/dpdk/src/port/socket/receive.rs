@@ -49,32 +49,15 @@ impl Receiver {
         pool: &Mempool,
         configured: &Configured,
     ) -> io::Result<Receiver> {
-        let option = |key, default| {
-            config.option(key).map_or(Ok(default), str::parse::<u32>).map_err(io::Error::other)
-        };
-        let (slot, slots) = (
-            option("framesz", 2048)?.clamp(256, 1 << 16).next_multiple_of(256),
-            option("framecnt", 1024)?.min(1 << 20),
-        );
-        // SAFETY: the call has no preconditions.
-        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u32;
-        // The ring consists of blocks of whole pages. Size them to fit whole slots, so there are no gaps between slots.
-        let slots_per_block = page >> slot.trailing_zeros().min(page.trailing_zeros());
-        let request = libc::tpacket_req {
-            tp_block_size: slots_per_block * slot,
-            tp_block_nr: slots.div_ceil(slots_per_block),
-            tp_frame_size: slot,
-            tp_frame_nr: slots.next_multiple_of(slots_per_block),
-        };
-        let (long, rx_checksum) = (configured.long.receive, configured.offloads.rx_checksum);
-        socket.set(
-            SOL_PACKET,
-            libc::PACKET_VERSION,
-            &(libc::tpacket_versions::TPACKET_V2 as i32),
-        )?;
+        let request = Self::ring_layout(config)?;
+        let long = configured.long.receive;
+        let version = libc::tpacket_versions::TPACKET_V2 as i32;
+        socket.set(SOL_PACKET, libc::PACKET_VERSION, &version)?;
         socket.set(SOL_PACKET, PACKET_COPY_THRESH, &i32::from(long.is_some()))?;
         socket.set(SOL_PACKET, libc::PACKET_RX_RING, &request)?;
-        let (slot_bytes, access) = (slot as usize, libc::PROT_READ | libc::PROT_WRITE);
+
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let slot_bytes = request.tp_frame_size as usize;
         let ring_bytes = slot_bytes * request.tp_frame_nr as usize;
         // SAFETY: this creates a new mapping at an address that the kernel chooses.
         let ring = unsafe {
@@ -83,20 +66,55 @@ impl Receiver {
         if ring == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
-        let (socket, ring, pool) = (Arc::clone(socket), ring.cast(), *pool);
-        Ok(Receiver { socket, ring, ring_bytes, slot_bytes, next: 0, pool, long, rx_checksum })
+
+        Ok(Receiver {
+            socket: Arc::clone(socket),
+            ring: ring.cast(),
+            ring_bytes,
+            slot_bytes,
+            next: 0,
+            pool: *pool,
+            long,
+            rx_checksum: configured.offloads.rx_checksum,
+        })
+    }
+
+    /// Computes the dimensions of the ring from the port's `framesz` and `framecnt` options.
+    fn ring_layout(config: &PortConfig) -> io::Result<libc::tpacket_req> {
+        let option = |key, default| {
+            config.option(key).map_or(Ok(default), str::parse::<u32>).map_err(io::Error::other)
+        };
+        let slot_bytes = option("framesz", 2048)?.clamp(256, 1 << 16).next_multiple_of(256);
+        let slots = option("framecnt", 1024)?.min(1 << 20);
+        // SAFETY: the call has no preconditions.
+        let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u32;
+
+        // The ring consists of blocks of whole pages. Size them to fit whole slots, so there are no
+        // gaps between slots.
+        let slots_per_block = page >> slot_bytes.trailing_zeros().min(page.trailing_zeros());
+        Ok(libc::tpacket_req {
+            tp_block_size: slots_per_block * slot_bytes,
+            tp_block_nr: slots.div_ceil(slots_per_block),
+            tp_frame_size: slot_bytes,
+            tp_frame_nr: slots.next_multiple_of(slots_per_block),
+        })
     }
 
     #[inline(never)]
     pub fn receive<const N: usize>(&mut self, into: &mut ArrayVec<Mbuf, N>) {
-        let (before, mut bytes) = (into.len(), 0);
-        // The frames that have been read from the socket's queue for upcoming slots, in reverse order.
+        let before = into.len();
+        let mut bytes = 0;
+        // The frames already read from the socket's queue for upcoming slots, in reverse order.
         let mut queued = ArrayVec::<Option<Mbuf>, N>::new();
+
         for index in before..N {
             let Some(header) = self.header(self.next) else { break };
-            if self.long.is_some() && bytes >= BURST_BYTES && queued.is_empty() {
+            // Frames that were read ahead would be lost if the burst ended before their slots.
+            let is_burst_full = self.long.is_some() && bytes >= BURST_BYTES;
+            if is_burst_full && queued.is_empty() {
                 break;
             }
+
             // SAFETY: user space owns the slot until its status is reset below. The kernel has stored `tp_snaplen`
             // bytes at offset `tp_mac` in the slot, with the virtio header immediately before them.
             let (vnet, data) = unsafe {
@@ -104,11 +122,13 @@ impl Receiver {
                 let vnet = data.cast::<VnetHeader>().sub(1).read_unaligned();
                 (vnet, std::slice::from_raw_parts(data, header.tp_snaplen as usize))
             };
-            let frame = if header.tp_status & libc::TP_STATUS_COPY == 0 {
-                self.pool.allocate().map(|mut frame| {
+            let is_in_slot = header.tp_status & libc::TP_STATUS_COPY == 0;
+            let frame = if is_in_slot {
+                let mut frame = self.pool.allocate();
+                if let Some(frame) = &mut frame {
                     frame.extend_from_slice(data);
-                    frame
-                })
+                }
+                frame
             } else {
                 if queued.is_empty() {
                     self.read_ahead(&mut queued, N - index, bytes);
@@ -119,13 +139,16 @@ impl Receiver {
                 bytes += frame.len();
                 into.push(frame);
             }
+
             self.status(self.next).store(libc::TP_STATUS_KERNEL, Release);
             self.next = (self.next + self.slot_bytes) % self.ring_bytes;
         }
+
         if bytes > 0 {
             self.socket.counts.rx_packets.fetch_add((into.len() - before) as u64, Relaxed);
             self.socket.counts.rx_bytes.fetch_add(bytes as u64, Relaxed);
         } else if self.socket.successor.get().is_some() {
+            // The interface has been recreated, and the old ring has yielded no more frames.
             self.move_to_successor();
         }
     }

@@ -25,13 +25,18 @@ impl Sender {
         frames: &mut ArrayVec<Mbuf, N>,
         tail: &[&[u8]],
     ) -> usize {
+        // A socket has a successor once its interface has been recreated.
         if let Some(successor) = self.0.successor.get() {
             self.0 = Arc::clone(&successor.socket);
         }
+
+        // Each message consists of a virtio header and a frame.
         let mut headers: ArrayVec<VnetHeader, N> = frames.iter().map(header).collect();
         let both = headers.iter_mut().zip(frames.iter_mut());
         let mut parts: ArrayVec<_, N> =
             both.map(|(header, frame)| parts(header, frame.data_mut())).collect();
+
+        // With a tail, the last message needs a longer list of slices than the others.
         let mut gathered = ArrayVec::<_, { 2 + MAX_TAIL_SLICES }>::new();
         if !tail.is_empty()
             && let Some(head) = parts.pop()
@@ -46,23 +51,26 @@ impl Sender {
         if !gathered.is_empty() {
             messages.push(message(&mut gathered));
         }
-        let (counts, mut consumed) = (&self.0.counts, 0);
+
+        let counts = &self.0.counts;
+        let mut consumed = 0;
         while consumed < messages.len() {
             let rest = &mut messages[consumed..];
             // SAFETY: the messages point to `parts` and `gathered`, which point to `headers`, `frames` and `tail`. None
             // of them moves, and the kernel only reads them.
-            match checked(unsafe {
-                libc::sendmmsg(self.0.raw(), rest.as_mut_ptr(), rest.len() as u32, 0)
-            }) {
+            let result =
+                unsafe { libc::sendmmsg(self.0.raw(), rest.as_mut_ptr(), rest.len() as u32, 0) };
+            match checked(result) {
                 Ok(sent) => {
-                    let mut bytes: usize =
-                        frames[consumed..][..sent as usize].iter().map(Mbuf::len).sum();
-                    if sent as usize == rest.len() {
+                    let sent = sent as usize;
+                    let mut bytes: usize = frames[consumed..][..sent].iter().map(Mbuf::len).sum();
+                    let includes_tail = sent == rest.len();
+                    if includes_tail {
                         bytes += tail.iter().map(|slice| slice.len()).sum::<usize>();
                     }
                     counts.tx_packets.fetch_add(sent as u64, Relaxed);
                     counts.tx_bytes.fetch_add(bytes as u64, Relaxed);
-                    consumed += sent as usize;
+                    consumed += sent;
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // The interface is down or a filter dropped the frame. Treat this like a loss on the wire.
@@ -72,6 +80,7 @@ impl Sender {
                 }
             }
         }
+
         frames.drain(..consumed);
         consumed
     }
