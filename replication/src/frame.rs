@@ -181,22 +181,29 @@ pub(crate) fn encode_frames(
 ) -> Header {
     let bundle = data.and_then(|data| data.bundled_bytes);
     debug_assert!(bundle.is_none() || confirm.is_none());
+
+    let confirm_flag = if confirm.is_some() { FLAG_CONFIRM } else { 0 };
+    let data_flags = match data {
+        Some(data) if data.batch_end => FLAG_DATA | FLAG_BATCH_END,
+        Some(_) => FLAG_DATA,
+        None => 0,
+    };
+    let encoding_flag = match data {
+        Some(data) if data.has_references => FLAG_REFERENCES,
+        _ if bundle.is_some() => FLAG_BUNDLE,
+        _ => 0,
+    };
+
     let mut header = Header::new();
     let mut put =
         |bytes: &[u8]| header.try_extend_from_slice(bytes).expect("buffer fits the largest header");
-    let confirm_flag = if confirm.is_some() { FLAG_CONFIRM } else { 0 };
-    let data_flags =
-        data.map_or(0, |data| if data.batch_end { FLAG_DATA | FLAG_BATCH_END } else { FLAG_DATA });
-    let encoding_flag = match data {
-        Some(data) if data.has_references => FLAG_REFERENCES,
-        _ => bundle.map_or(0, |_| FLAG_BUNDLE),
-    };
     put(&MAGIC);
     put(&[VERSION, confirm_flag | data_flags | encoding_flag]);
     put(&address.channel.to_le_bytes());
     put(&address.epoch.0.to_le_bytes());
     put(&address.sender.0.to_le_bytes());
     put(&address.receiver.0.to_le_bytes());
+
     if let Some(confirm) = confirm {
         put(&confirm.next.to_le_bytes());
         put(&confirm.credit.to_le_bytes());
@@ -206,6 +213,7 @@ pub(crate) fn encode_frames(
             put(&gap.held.to_le_bytes());
         }
     }
+
     if let Some(frame_bytes) = bundle {
         put(&frame_bytes.to_le_bytes());
     }

@@ -156,6 +156,7 @@ impl Service {
             }
             None => builder.with_no_client_auth(),
         };
+
         let mut config = builder.with_cert_resolver(Arc::new(resolver));
         config.alpn_protocols = settings.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         // A session cache would be local to this node, and it takes a lock.
@@ -164,6 +165,7 @@ impl Service {
             config.ticketer = Arc::new(Ticketer { client_auth });
         }
         config.send_tls13_tickets = usize::from(!settings.disables_tickets);
+        // The record layer runs in the shard, so the traffic secrets must leave rustls.
         config.key_log = Arc::new(TrafficSecrets);
         config.enable_secret_extraction = true;
 

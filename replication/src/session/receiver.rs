@@ -86,6 +86,7 @@ impl Receiver {
         self.delivery.expected + in_log.min(self.slots.len()) as u64
     }
 
+    /// Delivers a frame to `log`, or stores it until the frames before it have arrived.
     pub(super) fn accept(
         &mut self,
         now_us: u64,
@@ -98,9 +99,12 @@ impl Receiver {
             return Err(Rejected::OutOfSync);
         }
         if data.payload.len() > self.payload_bytes {
-            let (length, limit) = (data.payload.len(), self.payload_bytes);
-            return Err(Rejected::FrameTooLong { length, limit });
+            return Err(Rejected::FrameTooLong {
+                length: data.payload.len(),
+                limit: self.payload_bytes,
+            });
         }
+
         // Each rejection below triggers an urgent confirmation to bring the sender up to date.
         if sequence < self.delivery.expected {
             self.urgent = true;
@@ -115,19 +119,24 @@ impl Receiver {
             self.urgent = true;
             return Err(Rejected::NoRoom(sequence));
         }
+
         if sequence > self.delivery.expected {
             self.store(data)?;
             counters.frames_out_of_order += 1;
         } else {
             self.delivery.deliver(data.payload, data.batch_end, log, counters)?;
             self.highest = self.highest.max(self.delivery.expected);
+            // This frame may have closed a gap.
             self.deliver_stored(log, counters)?;
         }
+
         counters.frames_received += 1;
         counters.bytes_received += data.payload.len() as u64;
         self.unconfirmed_bytes += data.payload.len();
         self.unconfirmed_since_us.get_or_insert(now_us);
-        self.urgent |= self.delivery.expected < self.reported_end();
+        // A gap is reported at once, so that the sender can retransmit without a timeout.
+        let has_gap = self.delivery.expected < self.reported_end();
+        self.urgent |= has_gap;
         Ok(())
     }
 

@@ -85,18 +85,23 @@ impl ClientTrust {
         self.listed().all(|cert| !cert.is_self_signed() || self.problem(cert, now).is_some())
     }
 
+    /// Returns why the clients of the authority `cert` are refused, with the remedy.
     fn problem(&self, cert: &Cert, now: u64) -> Option<&'static str> {
         match cert.check_validity(now) {
             Ok(()) => {}
             Err(CertificateError::Expired) => return Some("it has expired; renew or remove it"),
             Err(_) => return Some("it is not valid yet; check the system clock"),
         }
+
         let is_root = cert.is_self_signed();
-        if !(usage::may_issue(cert) || is_root && usage::may_be_client(cert)) {
+        let has_valid_usage = usage::may_issue(cert) || (is_root && usage::may_be_client(cert));
+        if !has_valid_usage {
             return Some(
                 "it is not a CA for client certificates; check its extensions with `openssl x509 -text`",
             );
         }
+
+        // A root is its own issuer.
         let issuer = match self.select_path(cert, &[], now) {
             Some(path) => path.get(1).copied().unwrap_or(cert),
             None if !is_root => {
@@ -111,6 +116,8 @@ impl ClientTrust {
                 "it has an unsupported signature algorithm or critical extension; reissue it",
             );
         }
+
+        // Revocation lists are optional, but once there is one, every authority needs its own.
         if self.crls.is_empty() {
             return None;
         }
@@ -124,10 +131,12 @@ impl ClientTrust {
                 "its revocation list has an invalid signature, or it may not sign lists; update tls_crl_file",
             );
         }
-        Some(match self.check_revocation(cert, issuer, now).err()? {
-            CertificateError::Revoked => "it has been revoked; remove it",
-            _ => "no valid revocation list of its issuer covers it; update tls_crl_file",
-        })
+
+        match self.check_revocation(cert, issuer, now) {
+            Ok(_) => None,
+            Err(CertificateError::Revoked) => Some("it has been revoked; remove it"),
+            Err(_) => Some("no valid revocation list of its issuer covers it; update tls_crl_file"),
+        }
     }
 
     fn is_supported_intermediate(&self, cert: &Cert) -> bool {

@@ -10,7 +10,6 @@ use x509_cert::crl::TbsCertList;
 use x509_cert::der::asn1::{Any, AnyRef, BitString};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::{self, Decode, Encode, Tagged};
-use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::crl::dp::DistributionPoint;
 use x509_cert::ext::pkix::name::DistributionPointName::FullName;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, BaseCrlNumber, IssuingDistributionPoint};
@@ -53,37 +52,48 @@ impl Crl {
         let [signed, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der)?[..] else {
             return Err(CrlError::Malformed(der::ErrorKind::Failed.into()));
         };
+
         // x509-cert requires the version field, which a list of version 1 omits (RFC 5280 5.1.2.1).
         let version: &[u8] =
             if signed.value().first() == VERSION_1.first() { &[] } else { &VERSION_1 };
         let fields: TbsCertList<Raw> =
             Any::new(signed.tag(), [version, signed.value()].concat())?.decode_as()?;
+        // RFC 5280 5.1.1.2: the algorithm must be the same inside and outside the signed part.
         if fields.signature != algorithm.decode_as()? {
             return Err(CrlError::Malformed(der::ErrorKind::Failed.into()));
         }
         let extensions = fields.crl_extensions.unwrap_or_default();
         let entries = fields.revoked_certificates.unwrap_or_default();
+
+        // A certificate that is absent from a partial list may still have been revoked.
         let scope = extension(&extensions, IssuingDistributionPoint::OID)?;
-        let is_partial = |it: &IssuingDistributionPoint| {
-            it.indirect_crl || it.only_some_reasons.is_some() || it.only_contains_attribute_certs
+        let is_partial = |scope: &IssuingDistributionPoint| {
+            scope.indirect_crl
+                || scope.only_some_reasons.is_some()
+                || scope.only_contains_attribute_certs
         };
-        let is_delta = extensions.iter().any(|it| it.extn_id == BaseCrlNumber::OID);
+        let is_delta = extensions.iter().any(|extension| extension.extn_id == BaseCrlNumber::OID);
         if is_delta || scope.as_ref().is_some_and(is_partial) {
             return Err(CrlError::Partial);
         }
-        let is_unknown = |it: &&Extension| {
-            ![IssuingDistributionPoint::OID, AuthorityKeyIdentifier::OID].contains(&it.extn_id)
-        };
-        let of_entries = entries.iter().flat_map(|entry| &entry.crl_entry_extensions).flatten();
-        if extensions.iter().filter(is_unknown).chain(of_entries).any(|it| it.critical) {
+
+        // RFC 5280 5.2, 5.3: a list with an unsupported critical extension must not be used.
+        let known = [IssuingDistributionPoint::OID, AuthorityKeyIdentifier::OID];
+        let unknown = extensions.iter().filter(|extension| !known.contains(&extension.extn_id));
+        let entry_extensions =
+            entries.iter().flat_map(|entry| &entry.crl_entry_extensions).flatten();
+        if unknown.chain(entry_extensions).any(|extension| extension.critical) {
             return Err(CrlError::CriticalExtension);
         }
+
         Ok(Crl {
             issuer: IssuerId::new(&fields.issuer, &extensions)?,
             scope,
             name: fields.issuer.to_string(),
             this_update: fields.this_update.to_unix_duration().as_secs(),
-            next_update: fields.next_update.map_or(u64::MAX, |it| it.to_unix_duration().as_secs()),
+            next_update: fields
+                .next_update
+                .map_or(u64::MAX, |time| time.to_unix_duration().as_secs()),
             serials: entries.iter().map(|entry| entry.serial_number.as_bytes().to_vec()).collect(),
             signed: signed.to_der()?,
             algorithm: algorithm.into(),
