@@ -122,6 +122,51 @@ fn pool_check(
 ) -> Option<PoolCheck> {
     reject_unused_keys(section, key, check);
     let backend_ports = backend_ports(section, key, check);
+    let kind = check_kind(section, key, base, check)?;
+
+    let mut number = |name: &str, value: Option<u32>, default: u32, min: u32, max: u32| {
+        check.range(&format!("{key}.{name}"), value.unwrap_or(default), min, max)
+    };
+    let every_ms = number("check_every_ms", section.check_every_ms, EVERY_MS, 100, 600_000);
+    let rise = number("check_rise", section.check_rise, RISE, 1, 100);
+    let fall = number("check_fall", section.check_fall, FALL, 1, 100);
+    let port = section.check_port.map(|port| number("check_port", Some(port), 0, 1, 65_535));
+    let timeout_ms =
+        number("check_timeout_ms", section.check_timeout_ms, TIMEOUT_MS.min(every_ms), 50, 600_000);
+    let fast_ms =
+        section.check_fast_ms.map(|ms| number("check_fast_ms", Some(ms), 0, 50, every_ms));
+
+    let resets = section.when_down.as_ref().and_then(|word| {
+        check.choice(&format!("{key}.when_down"), word, &[("keep", false), ("reset", true)])
+    });
+    let resets_backups = section.when_up.as_ref().and_then(|word| {
+        let choices = [("keep", false), ("reset_backups", true)];
+        check.choice(&format!("{key}.when_up"), word, &choices)
+    });
+
+    Some(PoolCheck {
+        name: section.name.clone(),
+        pool,
+        kind,
+        port: port.map(|port| port as u16),
+        backend_ports,
+        every_us: u64::from(every_ms) * 1000,
+        fast_us: fast_ms.map(|ms| u64::from(ms) * 1000),
+        timeout_us: u64::from(timeout_ms) * 1000,
+        rise: rise as u8,
+        fall: fall as u8,
+        resets: resets.unwrap_or(false),
+        resets_backups: resets_backups.unwrap_or(false),
+    })
+}
+
+/// Returns the type of the pool's check with its settings, or `None` if it is missing or unknown.
+fn check_kind(
+    section: &PoolSection,
+    key: &str,
+    base: &Path,
+    check: &mut Checker,
+) -> Option<CheckKind> {
     let kind = match section.check.as_deref()? {
         "connect" => CheckKind::Connect,
         "http" => http(section, key, None, check),
@@ -143,38 +188,7 @@ fn pool_check(
             return None;
         }
     };
-    let mut number = |name: &str, value: Option<u32>, default: u32, min: u32, max: u32| {
-        check.range(&format!("{key}.{name}"), value.unwrap_or(default), min, max)
-    };
-    let every_ms = number("check_every_ms", section.check_every_ms, EVERY_MS, 100, 600_000);
-    let rise = number("check_rise", section.check_rise, RISE, 1, 100);
-    let fall = number("check_fall", section.check_fall, FALL, 1, 100);
-    let port = section.check_port.map(|port| number("check_port", Some(port), 0, 1, 65_535));
-    let timeout_ms =
-        number("check_timeout_ms", section.check_timeout_ms, TIMEOUT_MS.min(every_ms), 50, 600_000);
-    let fast_ms =
-        section.check_fast_ms.map(|ms| number("check_fast_ms", Some(ms), 0, 50, every_ms));
-    let resets = section.when_down.as_ref().and_then(|word| {
-        check.choice(&format!("{key}.when_down"), word, &[("keep", false), ("reset", true)])
-    });
-    let resets_backups = section.when_up.as_ref().and_then(|word| {
-        let choices = [("keep", false), ("reset_backups", true)];
-        check.choice(&format!("{key}.when_up"), word, &choices)
-    });
-    Some(PoolCheck {
-        name: section.name.clone(),
-        pool,
-        kind,
-        port: port.map(|port| port as u16),
-        backend_ports,
-        every_us: u64::from(every_ms) * 1000,
-        fast_us: fast_ms.map(|ms| u64::from(ms) * 1000),
-        timeout_us: u64::from(timeout_ms) * 1000,
-        rise: rise as u8,
-        fall: fall as u8,
-        resets: resets.unwrap_or(false),
-        resets_backups: resets_backups.unwrap_or(false),
-    })
+    Some(kind)
 }
 
 fn backend_ports(section: &PoolSection, key: &str, check: &mut Checker) -> BTreeMap<String, u16> {
@@ -255,43 +269,45 @@ fn reject_unused_keys(section: &PoolSection, key: &str, check: &mut Checker) {
 fn http(section: &PoolSection, key: &str, tls: Option<Trust>, check: &mut Checker) -> CheckKind {
     let method = section.check_method.as_deref().unwrap_or("GET");
     let is_valid =
-        (1..=16).contains(&method.len()) && method.bytes().all(|b| b.is_ascii_uppercase());
+        (1..=16).contains(&method.len()) && method.bytes().all(|byte| byte.is_ascii_uppercase());
     let message = format!("invalid HTTP method \"{method}\"");
-    check.require(
-        is_valid,
-        &format!("{key}.check_method"),
-        message,
-        "expected an uppercase method such as \"GET\" or \"HEAD\"",
-    );
+    let hint = "expected an uppercase method such as \"GET\" or \"HEAD\"";
+    check.require(is_valid, &format!("{key}.check_method"), message, hint);
+
     let path = section.check_path.as_deref().unwrap_or("/");
     let is_valid = path.starts_with('/') && is_token(path);
     let message = format!("invalid path \"{path}\"");
     let hint =
         "expected a path such as \"/health\"; percent-encode spaces (%20) and non-ASCII characters";
     check.require(is_valid, &format!("{key}.check_path"), message, hint);
+
     let host = section.check_host.as_deref();
     let message = format!("invalid host \"{}\"", host.unwrap_or_default());
     let hint = "expected a name such as \"db.example.org\", optionally with a port";
     // With TLS, the host is also the server name in the certificate.
     let is_valid = |host| is_token(host) && (tls.is_none() || is_server_name(without_port(host)));
     check.require(host.is_none_or(is_valid), &format!("{key}.check_host"), message, hint);
-    let mut status: Vec<_> = section
-        .check_status
-        .0
-        .iter()
-        .filter_map(|StatusSpec(word)| {
-            let range = status_range(word);
-            let message = format!("invalid HTTP status \"{word}\"");
-            let hint = "expected 100 to 599, a range such as \"200-299\", or a list of these";
-            check.require(range.is_some(), &format!("{key}.check_status"), message, hint);
-            range
-        })
-        .collect();
-    if status.is_empty() {
-        status.push(DEFAULT_STATUS);
-    }
+
+    let status = passing_statuses(section, key, check);
     let host = host.map(str::to_owned);
     CheckKind::Http { method: method.into(), path: path.into(), host, status, tls }
+}
+
+/// Returns the inclusive ranges of the HTTP status codes that pass the check.
+fn passing_statuses(section: &PoolSection, key: &str, check: &mut Checker) -> Vec<(u16, u16)> {
+    let mut ranges = Vec::new();
+    for StatusSpec(word) in &section.check_status.0 {
+        let range = status_range(word);
+        let message = format!("invalid HTTP status \"{word}\"");
+        let hint = "expected 100 to 599, a range such as \"200-299\", or a list of these";
+        check.require(range.is_some(), &format!("{key}.check_status"), message, hint);
+        ranges.extend(range);
+    }
+
+    if ranges.is_empty() {
+        ranges.push(DEFAULT_STATUS);
+    }
+    ranges
 }
 
 /// Returns the certificate authorities that an `https` check trusts.

@@ -160,34 +160,25 @@ impl Walk<'_, '_> {
         Ok(())
     }
 
+    /// Collects a file, descends into a directory, or records why the entry is skipped. `url_path`
+    /// is that of the entry's parent directory.
     fn entry(&mut self, entry: &fs::DirEntry, url_path: &str) -> Result<(), LoadError> {
         let path = entry.path();
         let file_type = entry.file_type().map_err(|error| read_error(&path, error))?;
-        if file_type.is_symlink() {
-            let target = match fs::canonicalize(&path) {
-                Ok(target) => target,
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    self.skipped.push(Skipped::Dangling { path });
-                    return Ok(());
-                }
-                // A link that points to itself is also a loop.
-                Err(error) if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
-                    self.skipped.push(Skipped::Loop { path });
-                    return Ok(());
-                }
-                Err(error) => return Err(read_error(&path, error)),
-            };
-            if !target.starts_with(self.real) {
-                let root = self.root.folder.clone();
-                self.skipped.push(Skipped::Outside { path, target, root });
-                return Ok(());
-            }
+        if file_type.is_symlink()
+            && let Some(reason) = self.reason_to_skip_link(&path)?
+        {
+            self.skipped.push(reason);
+            return Ok(());
         }
+
         let name = entry.file_name().into_string().ok();
         let Some(name) = name.filter(|name| !name.contains(char::is_control)) else {
             self.skipped.push(Skipped::Name { path });
             return Ok(());
         };
+
+        // Unlike `file_type`, this describes the target of a symbolic link.
         let kind = fs::metadata(&path).map_err(|error| read_error(&path, error))?;
         if kind.is_dir() {
             return self.directory(&path, &format!("{url_path}{name}/"));
@@ -196,11 +187,31 @@ impl Walk<'_, '_> {
             self.skipped.push(Skipped::Kind { path });
             return Ok(());
         }
+
         if self.found.len() == MAX_FILES {
             return Err(LoadError::TooMany { path: self.root.folder.clone() });
         }
         self.found.push(Found { root: self.root, url_path: format!("{url_path}{name}"), path });
         Ok(())
+    }
+
+    /// Returns why a symbolic link must not be followed, or `None` if its target is in the root.
+    fn reason_to_skip_link(&self, link: &Path) -> Result<Option<Skipped>, LoadError> {
+        let reason = match fs::canonicalize(link) {
+            Ok(target) if target.starts_with(self.real) => return Ok(None),
+            Ok(target) => {
+                Skipped::Outside { path: link.into(), target, root: self.root.folder.clone() }
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Skipped::Dangling { path: link.into() }
+            }
+            // A link that points to itself is also a loop.
+            Err(error) if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
+                Skipped::Loop { path: link.into() }
+            }
+            Err(error) => return Err(read_error(link, error)),
+        };
+        Ok(Some(reason))
     }
 }
 

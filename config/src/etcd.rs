@@ -93,14 +93,11 @@ fn tls(
     base: &Path,
     check: &mut Checker,
 ) -> Option<Tls> {
-    let secure = endpoints.iter().filter(|endpoint| endpoint.is_secure()).count();
+    let uses_tls = endpoints.iter().any(Endpoint::is_secure);
+    let is_mixed = uses_tls && !endpoints.iter().all(Endpoint::is_secure);
     let hint = "use the same scheme for all endpoints";
-    check.require(
-        secure == 0 || secure == endpoints.len(),
-        "register.endpoints",
-        "mixes https and http",
-        hint,
-    );
+    check.require(!is_mixed, "register.endpoints", "mixes https and http", hint);
+
     let file = |name: &Option<String>| name.as_ref().map(|name| base.join(name));
     let identity = match (file(&section.cert_file), file(&section.key_file)) {
         (None, None) => None,
@@ -112,10 +109,11 @@ fn tls(
             return None;
         }
     };
-    if secure == 0 {
-        let given = section.ca_file.is_some() || identity.is_some();
+
+    if !uses_tls {
+        let has_files = section.ca_file.is_some() || identity.is_some();
         let hint = "use https:// endpoints, or remove these keys";
-        check.require(!given, "register.ca_file, .cert_file", "have no effect with http", hint);
+        check.require(!has_files, "register.ca_file, .cert_file", "have no effect with http", hint);
         return None;
     }
     let Some(authorities) = file(&section.ca_file) else {
@@ -123,10 +121,15 @@ fn tls(
         check.fail("register.ca_file", "is missing", hint);
         return None;
     };
+
     let tls = Tls { authorities, identity };
     let key = "register.ca_file, .cert_file, .key_file";
     match tls.check() {
-        Ok(unused) => unused.iter().for_each(|it| check.fail_nonfatal(key, it, "remove it")),
+        Ok(unused_sections) => {
+            for warning in &unused_sections {
+                check.fail_nonfatal(key, warning, "remove it");
+            }
+        }
         Err(error) => {
             check.fail(key, error.to_string(), "expected PEM files that this user can read")
         }

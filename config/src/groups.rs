@@ -139,47 +139,63 @@ pub fn keys(
 
 /// Rejects settings that cannot work with several groups.
 pub fn cross_check(cluster: &Cluster, node: &Node, check: &mut Checker) {
-    let (groups, shards) = (u16::from(cluster.groups), cluster.shards);
+    let groups = u16::from(cluster.groups);
     if groups == 1 {
         return;
     }
+
     let message = "moves all VIPs to one node, which conflicts with multiple groups";
-    check.require(
-        node.claim.is_none(),
-        "node.claim",
-        message,
-        "remove node.claim or cluster.groups",
-    );
+    let hint = "remove node.claim or cluster.groups";
+    check.require(node.claim.is_none(), "node.claim", message, hint);
+
+    let shards = cluster.shards;
     let message = format!(
         "{shards} shards in each of {groups} groups exceed the total limit of {MAX_SHARDS}"
     );
     let hint = format!("expected at most {}", MAX_SHARDS / groups);
     check.require(shards * groups <= MAX_SHARDS, "cluster.shards", message, &hint);
+
     let highest = u16::MAX - groups * PORTS_PER_GROUP + 1;
     let message = format!(
         "each of the {groups} groups needs {PORTS_PER_GROUP} consecutive ports, starting at this one"
     );
     let hint = format!("expected at most {highest}");
     check.require(cluster.control_port <= highest, "cluster.control_port", message, &hint);
+
     for group in (0..cluster.groups).filter(|group| cluster.vips_of(*group).next().is_none()) {
         let hint = format!(
             "list {groups} addresses of the same IP version in cluster.vip, or use \"hash\""
         );
         check.fail("cluster.group_by", format!("group {group} would have no address"), hint);
     }
+
+    check_pools(cluster, check);
+}
+
+/// Checks that each pool can be divided among the groups that use it.
+fn check_pools(cluster: &Cluster, check: &mut Checker) {
     for (index, (pool, vips)) in cluster.pools_with_vips().enumerate() {
-        let users = cluster.groups_at(|vip| vips.contains(&vip));
-        users.iter().for_each(|group| sources(cluster, *group, index, &vips, check));
-        let min = users.len() as u32;
-        if min > 1 && pool.has_single_writer() {
-            let message = format!("{min} groups use this pool, and could choose different writers");
+        let groups = cluster.groups_at(|vip| vips.contains(&vip));
+        for &group in &groups {
+            sources(cluster, group, index, &vips, check);
+        }
+
+        let count = groups.len() as u32;
+        if count > 1 && pool.has_single_writer() {
+            let message =
+                format!("{count} groups use this pool, and could choose different writers");
             let hint = "set cluster.group_by = \"address\" and give the pool's services the vip of one group, or remove cluster.groups";
             check.fail(&format!("cluster.pool[{index}].balance"), message, hint);
         }
+
+        // Each group gets a share of a backend's connection limit.
         let lowest = pool.backends.iter().filter_map(|backend| backend.max_connections).min();
-        if let Some(max) = lowest.filter(|max| *max < min) {
-            let message = format!("{max} is less than one connection for each of the {min} groups");
-            let hint = format!("set at least {min} for each backend, or reduce cluster.groups");
+        if let Some(limit) = lowest
+            && limit < count
+        {
+            let message =
+                format!("{limit} is less than one connection for each of the {count} groups");
+            let hint = format!("set at least {count} for each backend, or reduce cluster.groups");
             check.fail(&format!("cluster.pool[{index}].max_connections"), message, hint);
         }
     }

@@ -133,44 +133,30 @@ fn add_ports(NodeFile { cluster, node, peer, .. }: &mut NodeFile) {
 
 /// Rejects the features that need direct access to the LAN.
 pub fn cross_check(host: &Host, cluster: &Cluster, check: &mut Checker) {
-    let mut reject = |is_used: bool, key: &str, reason: &str| {
+    let mut reject = |key: &str, reason: &str| {
         let message = format!("does not work in host mode, because {reason}");
-        check.require(
-            !is_used,
-            key,
-            message,
-            "remove it, or give the node its own ports as in appliance.md",
-        );
+        check.fail(key, message, "remove it, or give the node its own ports as in appliance.md");
     };
-    reject(
-        matches!(cluster.ingress, IngressSettings::Flood { .. }),
-        "cluster.ingress",
-        "flooding needs a virtual MAC address",
-    );
-    reject(
-        cluster.groups > 1,
-        "cluster.groups",
-        "the host routes all VIPs to one primary; use a cluster for each group",
-    );
-    for (index, pool) in cluster.pools.iter().enumerate() {
-        reject(
-            pool.is_direct(),
-            &format!("cluster.pool[{index}].forward"),
-            "direct server return addresses backends by MAC",
-        );
+
+    if matches!(cluster.ingress, IngressSettings::Flood { .. }) {
+        reject("cluster.ingress", "flooding needs a virtual MAC address");
     }
+    if cluster.groups > 1 {
+        let reason = "the host routes all VIPs to one primary; use a cluster for each group";
+        reject("cluster.groups", reason);
+    }
+    for (index, pool) in cluster.pools.iter().enumerate() {
+        if pool.is_direct() {
+            let key = format!("cluster.pool[{index}].forward");
+            reject(&key, "direct server return addresses backends by MAC");
+        }
+    }
+
     for (index, vip) in cluster.vips.iter().enumerate() {
-        let is_spare = vip.address != host.address && !host.peers.contains(&vip.address);
-        let (key, message) = (
-            format!("cluster.vip[{index}]"),
-            format!("{} is also a host's own address", vip.address),
-        );
-        check.require(
-            is_spare,
-            &key,
-            message,
-            "the VIP moves between nodes, so it needs a dedicated address",
-        );
+        let is_dedicated = vip.address != host.address && !host.peers.contains(&vip.address);
+        let message = format!("{} is also a host's own address", vip.address);
+        let hint = "the VIP moves between nodes, so it needs a dedicated address";
+        check.require(is_dedicated, &format!("cluster.vip[{index}]"), message, hint);
     }
 }
 

@@ -86,68 +86,89 @@ pub fn pools(
         let is_new = names.insert(&section.name);
         let message = format!("\"{name}\" is already the name of another pool");
         check.require(is_new, &format!("{key}.name"), message, "give each pool a unique name");
-        let count = backend_count(section);
-        let message = format!("pool \"{name}\" has {count} backends");
-        let hint = "expected 1 to 1024, e.g. [[cluster.pool.backend]] name=\"pg1\" address=\"10.0.5.11:5432\"";
-        let is_valid = (1..=bounds::BACKENDS.max as usize).contains(&count);
-        check.require(is_valid, &format!("{key}.backend"), message, hint);
-        let mut pool = PoolSettings::new(&name, &[]);
-        pool.backends = backends(section, &key, vips, check);
-        let all_zero =
-            count > 0 && section.backends.iter().all(|backend| backend.weight == Some(0));
-        let message = format!(
-            "no backend in pool \"{name}\" has a weight above 0, so all clients would be reset"
-        );
-        let hint = "give at least one backend a positive weight, e.g. weight = 1";
-        check.require(!all_zero, &format!("{key}.backend"), message, hint);
-        pool.sources = sources(section, &key, vips, check);
-        pool.sources_only = section.source_only;
-        let has_sources = !section.source_only || !section.source.is_empty();
-        check.require(
-            has_sources,
-            &format!("{key}.source_only"),
-            "needs source addresses",
-            "list VIPs in source",
-        );
-        if let Some(word) = &section.balance {
-            let choices = [
-                ("round_robin", Balance::RoundRobin),
-                ("least", Balance::Least),
-                ("source", Balance::Source),
-                (
-                    SINGLE_WRITER,
-                    Balance::SingleWriter { failback: section.failback.unwrap_or(false) },
-                ),
-            ];
-            let balance = check.choice(&format!("{key}.balance"), word, &choices);
-            pool.balance = balance.unwrap_or_default();
-        }
-        (pool.proxy_header, pool.proxy_tls) = proxy_header(section, &key, check);
-        pool.mode = mode(section, &key, check);
-        check_single_writer(section, &key, check);
-        read_affinity(section, &key, &mut pool, check);
-        if let Some(retries) = section.retries {
-            let key = format!("{key}.retries");
-            pool.retries = Some(check.range(&key, retries, 0, 100) as u8);
-            let is_allowed = matches!(pool.mode, PoolMode::Relay | PoolMode::Forward);
-            let message = "cannot be used with replay, a standby or direct server return";
-            check.require(is_allowed, &key, message, "remove it, and set connect_timeout_ms");
-        }
-        if let Some(ms) = section.connect_timeout_ms {
-            let ms = check.range(&format!("{key}.connect_timeout_ms"), ms, 100, 600_000);
-            pool.connect_timeout_us = u64::from(ms) * 1000;
-        }
-        if let Some(ms) = section.queue_ms {
-            let ms = check.range(&format!("{key}.queue_ms"), ms, 0, 600_000);
-            pool.queue_us = u64::from(ms) * 1000;
-        }
-        if let Some(s) = section.slow_start_s {
-            let s = check.range(&format!("{key}.slow_start_s"), s, 0, 3600);
-            pool.slow_start_us = u64::from(s) * 1_000_000;
-        }
-        pools.push(pool);
+
+        pools.push(read_pool(section, &key, &name, vips, check));
     }
     pools
+}
+
+/// Validates all keys of a pool except its name.
+fn read_pool(
+    section: &PoolSection,
+    key: &str,
+    name: &str,
+    vips: Option<&[Cidr]>,
+    check: &mut Checker,
+) -> PoolSettings {
+    let count = backend_count(section);
+    let message = format!("pool \"{name}\" has {count} backends");
+    let hint =
+        "expected 1 to 1024, e.g. [[cluster.pool.backend]] name=\"pg1\" address=\"10.0.5.11:5432\"";
+    let is_valid = (1..=bounds::BACKENDS.max as usize).contains(&count);
+    check.require(is_valid, &format!("{key}.backend"), message, hint);
+
+    let mut pool = PoolSettings::new(name, &[]);
+    pool.backends = backends(section, key, vips, check);
+    let all_zero = count > 0 && section.backends.iter().all(|backend| backend.weight == Some(0));
+    let message = format!(
+        "no backend in pool \"{name}\" has a weight above 0, so all clients would be reset"
+    );
+    let hint = "give at least one backend a positive weight, e.g. weight = 1";
+    check.require(!all_zero, &format!("{key}.backend"), message, hint);
+
+    pool.sources = sources(section, key, vips, check);
+    pool.sources_only = section.source_only;
+    if section.source_only && section.source.is_empty() {
+        check.fail(&format!("{key}.source_only"), "needs source addresses", "list VIPs in source");
+    }
+
+    if let Some(word) = &section.balance {
+        let failback = section.failback.unwrap_or(false);
+        let choices = [
+            ("round_robin", Balance::RoundRobin),
+            ("least", Balance::Least),
+            ("source", Balance::Source),
+            (SINGLE_WRITER, Balance::SingleWriter { failback }),
+        ];
+        let balance = check.choice(&format!("{key}.balance"), word, &choices);
+        pool.balance = balance.unwrap_or_default();
+    }
+
+    (pool.proxy_header, pool.proxy_tls) = proxy_header(section, key, check);
+    pool.mode = mode(section, key, check);
+    check_single_writer(section, key, check);
+    read_affinity(section, key, &mut pool, check);
+    read_retries_and_timers(section, key, &mut pool, check);
+    pool
+}
+
+/// Reads the retry count, the timeouts and the slow start. The pool must already have its mode.
+fn read_retries_and_timers(
+    section: &PoolSection,
+    key: &str,
+    pool: &mut PoolSettings,
+    check: &mut Checker,
+) {
+    if let Some(retries) = section.retries {
+        let key = format!("{key}.retries");
+        pool.retries = Some(check.range(&key, retries, 0, 100) as u8);
+        let is_allowed = matches!(pool.mode, PoolMode::Relay | PoolMode::Forward);
+        let message = "cannot be used with replay, a standby or direct server return";
+        check.require(is_allowed, &key, message, "remove it, and set connect_timeout_ms");
+    }
+
+    if let Some(ms) = section.connect_timeout_ms {
+        let ms = check.range(&format!("{key}.connect_timeout_ms"), ms, 100, 600_000);
+        pool.connect_timeout_us = u64::from(ms) * 1000;
+    }
+    if let Some(ms) = section.queue_ms {
+        let ms = check.range(&format!("{key}.queue_ms"), ms, 0, 600_000);
+        pool.queue_us = u64::from(ms) * 1000;
+    }
+    if let Some(seconds) = section.slow_start_s {
+        let seconds = check.range(&format!("{key}.slow_start_s"), seconds, 0, 3600);
+        pool.slow_start_us = u64::from(seconds) * 1_000_000;
+    }
 }
 
 /// Reads the keys that keep clients on their backend. The pool must already have its mode and its algorithm.
@@ -200,6 +221,7 @@ fn proxy_header(section: &PoolSection, key: &str, check: &mut Checker) -> (Proxy
     check.choice(&format!("{key}.proxy_header"), word, &choices).unwrap_or_default()
 }
 
+/// Validates a pool's backends. An entry with `servers` expands to that many backends.
 fn backends(
     section: &PoolSection,
     key: &str,
@@ -211,6 +233,7 @@ fn backends(
     let mut names = HashSet::new();
     // The index of the first backend with each address.
     let mut addresses = HashMap::new();
+
     for (index, backend) in section.backends.iter().enumerate() {
         let key = format!("{key}.backend[{index}]");
         let entry_names = names_of(backend, &key, check);
@@ -219,15 +242,18 @@ fn backends(
             let hint = "give each backend a unique name";
             check.require(names.insert(name.clone()), &format!("{key}.name"), message, hint);
         }
+
         let weight = backend.weight.unwrap_or(BackendConfig::default_weight().into());
         let weight =
             check.range(&format!("{key}.weight"), weight, 0, bounds::WEIGHT.max.into()) as u16;
-        let max = backend.max_connections.map(|max| limit(max, &key, check));
+        let own_limit = backend.max_connections.map(|max| limit(max, &key, check));
+
         let Some(BackendAddress { host, ip, port }) = address(backend, section, &key, vips, check)
         else {
             continue;
         };
         let endpoint = Endpoint::new(Addr::from(ip), port);
+        // A new address gets the index of the next backend, which does not exist yet.
         let first = *addresses.entry((endpoint, host.clone())).or_insert(backends.len());
         if let Some(earlier) = backends.get(first) {
             let message =
@@ -235,16 +261,18 @@ fn backends(
             let hint = "list each backend once; use a higher weight to send it more connections";
             check.fail(&format!("{key}.address"), message, hint);
         }
-        let make_backend = |(index, name)| BackendConfig {
-            name,
-            endpoint,
-            host: host.clone(),
-            place: index,
-            weight,
-            backup: backend.backup,
-            max_connections: max.or(pool_limit),
-        };
-        backends.extend((0..).zip(entry_names).map(make_backend));
+
+        for (place, name) in (0..).zip(entry_names) {
+            backends.push(BackendConfig {
+                name,
+                endpoint,
+                host: host.clone(),
+                place,
+                weight,
+                backup: backend.backup,
+                max_connections: own_limit.or(pool_limit),
+            });
+        }
     }
     backends
 }

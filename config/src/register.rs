@@ -115,59 +115,78 @@ pub struct Nodes<'a> {
     pub others: &'a [&'a str],
 }
 
+/// Validates the register from the point of view of the node `nodes.me`.
 pub fn for_node(
     section: &RegisterSection,
     nodes: &Nodes<'_>,
     base: &Path,
     check: &mut Checker,
 ) -> Option<Register> {
-    let Nodes { me, others, .. } = *nodes;
     let kinds = [("pair", Kind::Pair), ("raft", Kind::Raft), ("etcd", Kind::Etcd)];
     let kind = check.choice("register.kind", &section.kind, &kinds)?;
     if !matches!(kind, Kind::Etcd) {
         etcd::reject_keys(section, check);
     }
+
     match kind {
         Kind::Etcd => etcd::etcd(section, nodes.cluster, base, check).map(Register::Etcd),
-        Kind::Pair => {
-            let message = "is set, but register.kind is \"pair\"";
-            let hint = "remove it, or set register.kind = \"raft\"";
-            check.require(section.voters.is_empty(), "register.voters", message, hint);
-            let message = format!("is \"pair\", but the cluster has {} nodes", others.len() + 1);
-            let hint = "expected \"raft\" or \"etcd\", which are required for more than two nodes";
-            check.require(others.len() <= 1, "register.kind", message, hint);
-            Some(Register::Pair(fence(section, check)))
-        }
-        Kind::Raft => {
-            // A pair that is gaining a witness needs its fence until the change has taken effect.
-            let has_fence = fence(section, check).is_some();
-            let hint = "remove it; Raft does not need fencing";
-            check.require(!has_fence || others.len() == 1, "register.fence", "is set", hint);
-            let nodes = || others.iter().copied().chain([me]);
-            // Only the nodes beyond a pair can be learners.
-            let has_voting_pair =
-                nodes().filter(|name| section.voters.contains_key(*name)).count() >= 2;
-            for name in nodes().filter(|_| !has_voting_pair) {
-                let role = if name == me { "this node" } else { "its peer" };
-                let message = format!("does not include {role}, \"{name}\"");
-                let hint = "list every node with its address";
-                let named = section.voters.contains_key(name);
-                check.require(named, "register.voters", message, hint);
-            }
-            let mut non_nodes =
-                section.voters.keys().filter(|name| nodes().all(|node| node != name.as_str()));
-            let (witness, another) = (non_nodes.next().cloned(), non_nodes.next());
-            let message = "lists more than one voter that is not a node";
-            let hint = "expected at most one witness";
-            check.require(another.is_none(), "register.voters", message, hint);
-            if has_voting_pair && !section.voters.contains_key(me) {
-                return Some(Register::Learner(
-                    voters(section, check)?.into_iter().map(|(name, _)| name).collect(),
-                ));
-            }
-            raft(section, me, witness, base, check).map(Register::Raft)
+        Kind::Pair => Some(pair(section, nodes, check)),
+        Kind::Raft => voter_or_learner(section, nodes, base, check),
+    }
+}
+
+fn pair(section: &RegisterSection, nodes: &Nodes<'_>, check: &mut Checker) -> Register {
+    let message = "is set, but register.kind is \"pair\"";
+    let hint = "remove it, or set register.kind = \"raft\"";
+    check.require(section.voters.is_empty(), "register.voters", message, hint);
+
+    let count = nodes.others.len() + 1;
+    let message = format!("is \"pair\", but the cluster has {count} nodes");
+    let hint = "expected \"raft\" or \"etcd\", which are required for more than two nodes";
+    check.require(count <= 2, "register.kind", message, hint);
+
+    Register::Pair(fence(section, check))
+}
+
+/// Validates a Raft register. A node that is not among its voters is a learner.
+fn voter_or_learner(
+    section: &RegisterSection,
+    nodes: &Nodes<'_>,
+    base: &Path,
+    check: &mut Checker,
+) -> Option<Register> {
+    let Nodes { me, others, .. } = *nodes;
+    let node_names = || others.iter().copied().chain([me]);
+    let is_voter = |name: &str| section.voters.contains_key(name);
+
+    // A pair that is gaining a witness needs its fence until the change has taken effect.
+    let has_fence = fence(section, check).is_some();
+    let hint = "remove it; Raft does not need fencing";
+    check.require(!has_fence || others.len() == 1, "register.fence", "is set", hint);
+
+    // Only the nodes beyond a pair can be learners.
+    let has_voting_pair = node_names().filter(|name| is_voter(name)).count() >= 2;
+    if !has_voting_pair {
+        for name in node_names() {
+            let role = if name == me { "this node" } else { "its peer" };
+            let message = format!("does not include {role}, \"{name}\"");
+            let hint = "list every node with its address";
+            check.require(is_voter(name), "register.voters", message, hint);
         }
     }
+
+    let mut witnesses =
+        section.voters.keys().filter(|name| node_names().all(|node| node != name.as_str()));
+    let witness = witnesses.next().cloned();
+    let message = "lists more than one voter that is not a node";
+    let hint = "expected at most one witness";
+    check.require(witnesses.next().is_none(), "register.voters", message, hint);
+
+    if has_voting_pair && !is_voter(me) {
+        let names = voters(section, check)?.into_iter().map(|(name, _)| name).collect();
+        return Some(Register::Learner(names));
+    }
+    raft(section, me, witness, base, check).map(Register::Raft)
 }
 
 fn fence(section: &RegisterSection, check: &mut Checker) -> Option<Fence> {

@@ -246,6 +246,7 @@ fn keepalive(idle_us: u64) -> Keepalive {
     Keepalive { idle_us, interval_us: KEEPALIVE_INTERVAL_US, probes: KEEPALIVE_PROBES }
 }
 
+/// Reads the keys that all kinds of service share. `config` must already have its kind.
 fn settings(
     config: &mut ServiceSettings,
     section: &ServiceSection,
@@ -253,6 +254,9 @@ fn settings(
     check: &mut Checker,
 ) {
     const DAY_S: u32 = 86_400;
+    let is_relay = matches!(config.kind, ServiceKind::Relay { .. });
+    let is_http = matches!(config.kind, ServiceKind::Http { .. });
+
     if let Some(word) = &section.commit {
         let choices = [
             ("all", CommitRule::All),
@@ -263,16 +267,12 @@ fn settings(
             ("swfr", CommitRule::Early),
         ];
         config.commit = check.choice(&format!("{key}.commit"), word, &choices).unwrap_or_default();
-        let relays_early =
-            config.commit == CommitRule::Early && matches!(config.kind, ServiceKind::Relay { .. });
+        let relays_early = is_relay && config.commit == CommitRule::Early;
         let message = "a relay's output does not depend only on the client's bytes";
         let hint = "expected \"all\" or \"majority\"";
         check.require(!relays_early, &format!("{key}.commit"), message, hint);
     }
-    if matches!(config.kind, ServiceKind::Relay { .. }) {
-        // Without keepalive, one endpoint would wait forever if the other disappeared.
-        config.keepalive = Some(keepalive(RELAY_KEEPALIVE_US));
-    }
+
     config.nagle = section.nagle.unwrap_or(config.nagle);
     if let Some(dscp) = section.dscp {
         config.dscp = check.range(&format!("{key}.dscp"), dscp, 0, bounds::DSCP.max);
@@ -283,17 +283,21 @@ fn settings(
         let congestion = check.choice(&format!("{key}.congestion"), word, &choices);
         config.congestion = congestion.unwrap_or_default();
     }
+
     if let Some(idle_s) = section.keepalive_s {
         let idle_s = check.range(&format!("{key}.keepalive_s"), idle_s, 1, DAY_S);
         config.keepalive = Some(keepalive(u64::from(idle_s) * 1_000_000));
-    }
-    if matches!(config.kind, ServiceKind::Http { .. }) {
-        config.idle_timeout_us = Some(HTTP_IDLE_US);
+    } else if is_relay {
+        // Without keepalive, one endpoint would wait forever if the other disappeared.
+        config.keepalive = Some(keepalive(RELAY_KEEPALIVE_US));
     }
     if let Some(idle_s) = section.idle_timeout_s {
         let idle_s = check.range(&format!("{key}.idle_timeout_s"), idle_s, 0, 30 * DAY_S);
         config.idle_timeout_us = (idle_s > 0).then(|| u64::from(idle_s) * 1_000_000);
+    } else if is_http {
+        config.idle_timeout_us = Some(HTTP_IDLE_US);
     }
+
     let mut buffer = |name: &str, kib: u32, bytes: bounds::Bounds<u32>| {
         check.range(&format!("{key}.{name}"), kib, bytes.min >> 10, bytes.max >> 10) << 10
     };
@@ -301,9 +305,9 @@ fn settings(
         config.send_buffer_bytes = buffer("send_buffer_kib", kib, bounds::BUFFER_BYTES);
     }
     if let Some(kib) = section.recv_buffer_kib {
-        let is_http = matches!(config.kind, ServiceKind::Http { .. });
         let bytes = if is_http { bounds::HTTP_BUFFER_BYTES } else { bounds::BUFFER_BYTES };
         config.recv_buffer_bytes = buffer("recv_buffer_kib", kib, bytes);
     }
+
     limits::service(config, section, key, check);
 }

@@ -60,60 +60,50 @@ pub fn warnings(pools: &[PoolSettings]) -> impl Iterator<Item = String> {
 
 /// Rejects the settings that contradict a standby.
 fn check_pool(section: &PoolSection, key: &str, is_stateless: bool, check: &mut Checker) {
-    let (standby_key, backends_key) = (format!("{key}.standby"), format!("{key}.backend"));
+    let standby_key = format!("{key}.standby");
     let message = "forwarded connections are not buffered, so they cannot have a standby";
-    check.require(
-        section.forward == Forward::No,
-        &standby_key,
-        message,
-        "remove forward or standby",
-    );
+    let hint = "remove forward or standby";
+    check.require(section.forward == Forward::No, &standby_key, message, hint);
+
     let has_replay = section.replay.protocol(Replay::Http).is_some();
     let hint = "remove replay or standby; see docs/backend-failover.md";
     check.require(!has_replay, &standby_key, "a pool cannot use both replay and a standby", hint);
-    let count = super::pools::backend_count(section);
+
     if is_stateless {
-        return check.require(
-            count >= 2,
-            &backends_key,
-            "a pool with a standby needs at least two backends",
-            "add a backend",
-        );
+        let count = super::pools::backend_count(section);
+        let message = "a pool with a standby needs at least two backends";
+        check.require(count >= 2, &format!("{key}.backend"), message, "add a backend");
+    } else {
+        check_stateful_backends(section, key, check);
     }
+}
+
+/// Checks that all clients reach the same two backends, so that neither misses a write.
+fn check_stateful_backends(section: &PoolSection, key: &str, check: &mut Checker) {
+    let backends_key = format!("{key}.backend");
     let opt_out = "set standby_stateless = true if the backends keep no state";
+
+    let count = super::pools::backend_count(section);
     let message =
         format!("a pool with a standby needs exactly two backends, but this one has {count}");
-    check.require(
-        count == 2,
-        &backends_key,
-        message,
-        &format!("list the active backend and then the standby, or {opt_out}"),
-    );
+    let hint = format!("list the active backend and then the standby, or {opt_out}");
+    check.require(count == 2, &backends_key, message, &hint);
+
     let message = "has no effect with a standby, because all clients use the same backends";
-    check.require(
-        section.balance.is_none(),
-        &format!("{key}.balance"),
-        message,
-        &format!("remove balance, or {opt_out}"),
-    );
+    let hint = format!("remove balance, or {opt_out}");
+    check.require(section.balance.is_none(), &format!("{key}.balance"), message, &hint);
+
     for (index, backend) in section.backends.iter().enumerate() {
         let key = format!("{backends_key}[{index}]");
+        let message = "both backends must receive every connection";
         let hint = "remove backup; the second backend is the standby";
-        check.require(
-            !backend.backup,
-            &format!("{key}.backup"),
-            "both backends must receive every connection",
-            hint,
-        );
+        check.require(!backend.backup, &format!("{key}.backup"), message, hint);
+
         let is_name =
             BackendAddress::read(&backend.address).is_ok_and(|address| !address.host.is_empty());
         let message = "a DNS name could resolve to a server that has missed earlier writes";
-        check.require(
-            !is_name,
-            &format!("{key}.address"),
-            message,
-            &format!("use an IP address, or {opt_out}"),
-        );
+        let hint = format!("use an IP address, or {opt_out}");
+        check.require(!is_name, &format!("{key}.address"), message, &hint);
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::{
     collections::HashSet,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
-use engine::settings::{Ecn, TcpConfig};
+use engine::settings::{Ecn, PoolSettings, ServiceSettings, TcpConfig};
 use hw_profiles::Profile;
 use replication::KeyRing;
+use worker::checks::PoolCheck;
 
 use super::{
     Cluster, CommitSettings, ContentRoot, Host, IngressSettings, KeySource, Lan, LinkSettings, Log,
@@ -41,17 +43,12 @@ pub fn validate(
     let cluster = cluster(&file.cluster, file.peer.0.len(), base, &profiles, &mut check);
     let node = node(&file.node, host, base, &mut check);
     let peers = peers(&file.peer.0, &mut check);
-    let metrics = file.metrics.listen.as_ref().and_then(|text| {
-        let address = text.parse().ok();
-        let message = format!("invalid socket address \"{text}\"");
-        let hint = "expected e.g. \"127.0.0.1:9464\" or \"[::1]:9464\"";
-        check.require(address.is_some(), "metrics.listen", message, hint);
-        address
-    });
-    let admin_socket = file.admin.socket.as_ref().map_or_else(
-        || PathBuf::from(format!("/run/holdfast/{}.sock", file.node.name)),
-        |socket| base.join(socket),
-    );
+    let metrics = file.metrics.listen.as_ref().and_then(|text| metrics_address(text, &mut check));
+    let admin_socket = match &file.admin.socket {
+        Some(socket) => base.join(socket),
+        None => PathBuf::from(format!("/run/holdfast/{}.sock", file.node.name)),
+    };
+
     let others: Vec<&str> = file.peer.0.iter().map(|peer| peer.name.as_str()).collect();
     let nodes =
         register::Nodes { cluster: &file.cluster.name, me: &file.node.name, others: &others };
@@ -59,42 +56,21 @@ pub fn validate(
     let log = log(&file.log, &mut check);
     let key_file = file.node.key_file.as_ref().map(|path| base.join(path));
     let keys = cluster.as_ref().and_then(|(cluster, _)| keys(cluster, key_file, &mut check));
+
+    // Validation stops only here, so that an unusable section does not hide the others' problems.
     let (Some(cluster), Some(node), Some(peers), Some(register), Some(log), Some(keys)) =
         (cluster, node, peers, register, log, keys)
     else {
         return Err(check.all());
     };
-    let ((cluster, content_roots), (keys, key_source)) = (cluster, keys);
-    addresses::cross_check(&cluster, &node, &peers, &mut check);
-    let lone_start_ms = node.lone_start_ms;
-    let message = format!(
-        "{lone_start_ms} ms is so short that the node could become primary before it detects its peer"
-    );
-    let hint = "expected at least ten times cluster.detection_timeout_ms";
-    let long_enough = lone_start_ms >= cluster.detection_timeout_ms * 10;
-    check.require(long_enough, "node.lone_start_ms", message, hint);
-    workers(&cluster, &node, &mut check);
-    groups::cross_check(&cluster, &node, &mut check);
-    super::routed::cross_check(&cluster, &node, &register, &mut check);
-    backup_timeout(&cluster, &node, &register, &mut check);
-    check_mtu("cluster.mtu", cluster.mtu, &profiles.lan, &mut check);
-    for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
-        let key = format!("{}.mtu", link_key(index, node.links.len()));
-        check_mtu(&key, link.mtu, profile, &mut check);
-    }
-    if let Some(host) = &node.host {
-        host::cross_check(host, &cluster, &mut check);
-    } else {
-        reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, &mut check);
-        direct::pools(&cluster, &node.lan, &mut check);
-    }
-    if check.problems.is_empty() {
-        reachable::sources(&cluster, &mut check);
-    }
-    tls::cross_check(&file.cluster.services, (&cluster, &node, &register), &mut check);
+    let (cluster, content_roots) = cluster;
+    let (keys, key_source) = keys;
+
+    cross_check(file, &cluster, &node, &peers, &register, &profiles, &mut check);
     if !check.problems.is_empty() {
         return Err(check.all());
     }
+
     Ok(NodeConfig {
         cluster,
         content_roots,
@@ -116,6 +92,58 @@ pub fn validate(
     })
 }
 
+/// Checks the rules that span several sections.
+fn cross_check(
+    file: &NodeFile,
+    cluster: &Cluster,
+    node: &Node,
+    peers: &[Peer],
+    register: &Register,
+    profiles: &Profiles,
+    check: &mut Checker,
+) {
+    addresses::cross_check(cluster, node, peers, check);
+
+    let lone_start_ms = node.lone_start_ms;
+    let message = format!(
+        "{lone_start_ms} ms is so short that the node could become primary before it detects its peer"
+    );
+    let hint = "expected at least ten times cluster.detection_timeout_ms";
+    let long_enough = lone_start_ms >= cluster.detection_timeout_ms * 10;
+    check.require(long_enough, "node.lone_start_ms", message, hint);
+
+    workers(cluster, node, check);
+    groups::cross_check(cluster, node, check);
+    super::routed::cross_check(cluster, node, register, check);
+    backup_timeout(cluster, node, register, check);
+
+    check_mtu("cluster.mtu", cluster.mtu, &profiles.lan, check);
+    for (index, (link, profile)) in node.links.iter().zip(&profiles.links).enumerate() {
+        let key = format!("{}.mtu", link_key(index, node.links.len()));
+        check_mtu(&key, link.mtu, profile, check);
+    }
+
+    if let Some(host) = &node.host {
+        host::cross_check(host, cluster, check);
+    } else {
+        reachable::backends(&file.cluster.pools, &node.lan, &cluster.vips, check);
+        direct::pools(cluster, &node.lan, check);
+    }
+    if check.problems.is_empty() {
+        reachable::sources(cluster, check);
+    }
+
+    tls::cross_check(&file.cluster.services, (cluster, node, register), check);
+}
+
+fn metrics_address(text: &str, check: &mut Checker) -> Option<SocketAddr> {
+    let address = text.parse().ok();
+    let message = format!("invalid socket address \"{text}\"");
+    let hint = "expected e.g. \"127.0.0.1:9464\" or \"[::1]:9464\"";
+    check.require(address.is_some(), "metrics.listen", message, hint);
+    address
+}
+
 /// Loads the current keys, and returns them with their source.
 fn keys(
     cluster: &Cluster,
@@ -133,6 +161,8 @@ fn keys(
     }
 }
 
+/// Validates `[cluster]`, and returns it with the directories of its `http` services. Returns
+/// `None` if a key has no usable value, but only after it has checked all other keys.
 fn cluster(
     section: &ClusterSection,
     peers: usize,
@@ -144,47 +174,34 @@ fn cluster(
     let secret = secret(&section.secret, check);
     let encryption = check.choice("cluster.encryption", &section.encryption, &Encryption::CHOICES);
     let vips = addresses::vips(&section.vip, check);
-    let detection_timeout_ms =
-        section.detection_timeout_ms.unwrap_or(profiles.lan.timers.detection_timeout_ms);
-    let detection_timeout_ms =
-        check.range("cluster.detection_timeout_ms", detection_timeout_ms, 5, 60_000);
+
+    let detection_timeout_ms = detection_timeout_ms(section, &profiles.lan, check);
     let ingress = ingress(section, detection_timeout_ms, &profiles.lan, check);
     let vmac = match &section.vmac {
         Some(text) => vmac(text, ingress, check),
         None => vips.as_ref().map(|vips| derived_vmac(&name, vips)),
     };
-    let heartbeat_ms = section
-        .heartbeat_ms
-        .unwrap_or_else(|| profiles.lan.timers.heartbeat_ms.min((detection_timeout_ms / 4).max(1)));
-    let heartbeat_ms = check.range("cluster.heartbeat_ms", heartbeat_ms, 1, 10_000);
-    let message = format!("with {heartbeat_ms} ms, two lost heartbeats would look like a crash");
-    let hint = "expected at most a quarter of cluster.detection_timeout_ms";
-    check.require(heartbeat_ms * 4 <= detection_timeout_ms, "cluster.heartbeat_ms", message, hint);
+    let heartbeat_ms = heartbeat_ms(section, detection_timeout_ms, &profiles.lan, check);
+
     let (groups, group_by, copies) = groups::keys(section, vips.as_deref(), peers, check);
     let shards = check.range("cluster.shards", section.shards, 1, 4096);
     let max_connections =
         check.range("cluster.max_connections", section.max_connections, 1, 16_000_000);
     let buffer_mib = check.range("cluster.buffer_mib", section.buffer_mib, 1, 1 << 20);
     memory(buffer_mib, shards * u16::from(groups), check);
+
     let control_port = check.range("cluster.control_port", section.control_port, 1, 65_000);
-    let mtu = check.range("cluster.mtu", section.mtu, 576, 9216);
-    let ipv6 = vips.iter().flatten().any(|vip| vip.address.is_ipv6());
-    let message = format!("{mtu} is too small for the IPv6 address in cluster.vip");
-    let enough = !ipv6 || mtu >= MIN_MTU_IPV6;
-    check.require(enough, "cluster.mtu", message, "expected 1280 to 9216");
+    let mtu = lan_mtu(section.mtu, vips.as_deref().unwrap_or_default(), check);
     let tcp = tcp(&section.tcp, check);
     let commit = commit(&section.commit, check);
     let sources = limits::sources(&section.per_source, check);
+
     let rule = commit.map_or(Rule::Swmu, |commit| commit.rule);
-    let pools = pools::pools(&section.pools, vips.as_deref(), check);
     let is_partial = groups > 1 && copies.is_some_and(|copies| usize::from(copies) <= peers);
-    super::standby::check_copies(&pools, is_partial, check);
-    let checks = checks::checks(&section.pools, &pools, base, check);
-    let known = (vips.as_deref(), &pools::PoolIndex::new(&pools));
-    let (services, roots) = services::services(&section.services, known, rule, base, check);
-    services::relays(&section.services, max_connections, check);
-    let services = direct::without_cookies(services, &section.services, &pools, check);
+    let context = ServiceContext { vips: vips.as_deref(), rule, max_connections, is_partial };
+    let Services { pools, checks, services, roots } = read_services(section, &context, base, check);
     let tls = tls::services(&section.services, check);
+
     let cluster = Cluster {
         name,
         secret: secret?,
@@ -215,6 +232,76 @@ fn cluster(
         tls_without_fence: section.tls_without_fence,
     };
     Some((cluster, roots))
+}
+
+fn detection_timeout_ms(section: &ClusterSection, lan: &Profile, check: &mut Checker) -> u32 {
+    let timeout_ms = section.detection_timeout_ms.unwrap_or(lan.timers.detection_timeout_ms);
+    check.range("cluster.detection_timeout_ms", timeout_ms, 5, 60_000)
+}
+
+fn heartbeat_ms(
+    section: &ClusterSection,
+    detection_timeout_ms: u32,
+    lan: &Profile,
+    check: &mut Checker,
+) -> u32 {
+    let default_ms = lan.timers.heartbeat_ms.min((detection_timeout_ms / 4).max(1));
+    let heartbeat_ms = section.heartbeat_ms.unwrap_or(default_ms);
+    let heartbeat_ms = check.range("cluster.heartbeat_ms", heartbeat_ms, 1, 10_000);
+
+    let message = format!("with {heartbeat_ms} ms, two lost heartbeats would look like a crash");
+    let hint = "expected at most a quarter of cluster.detection_timeout_ms";
+    check.require(heartbeat_ms * 4 <= detection_timeout_ms, "cluster.heartbeat_ms", message, hint);
+    heartbeat_ms
+}
+
+fn lan_mtu(mtu: u16, vips: &[Cidr], check: &mut Checker) -> u16 {
+    let mtu = check.range("cluster.mtu", mtu, 576, 9216);
+    let has_ipv6 = vips.iter().any(|vip| vip.address.is_ipv6());
+    if has_ipv6 && mtu < MIN_MTU_IPV6 {
+        let message = format!("{mtu} is too small for the IPv6 address in cluster.vip");
+        check.fail("cluster.mtu", message, "expected 1280 to 9216");
+    }
+    mtu
+}
+
+/// The cluster's settings on which its services and pools depend.
+struct ServiceContext<'a> {
+    /// `None` if `cluster.vip` is invalid.
+    vips: Option<&'a [Cidr]>,
+    rule: Rule,
+    max_connections: u32,
+    /// Whether some nodes do not hold every group.
+    is_partial: bool,
+}
+
+/// The validated `[[cluster.service]]` and `[[cluster.pool]]` tables.
+struct Services {
+    pools: Vec<PoolSettings>,
+    checks: Vec<PoolCheck>,
+    services: Vec<ServiceSettings>,
+    roots: Vec<ContentRoot>,
+}
+
+/// Validates the pools, and then the services that refer to them.
+fn read_services(
+    section: &ClusterSection,
+    context: &ServiceContext<'_>,
+    base: &Path,
+    check: &mut Checker,
+) -> Services {
+    let ServiceContext { vips, rule, max_connections, is_partial } = *context;
+
+    let pools = pools::pools(&section.pools, vips, check);
+    super::standby::check_copies(&pools, is_partial, check);
+    let checks = checks::checks(&section.pools, &pools, base, check);
+
+    let known = (vips, &pools::PoolIndex::new(&pools));
+    let (services, roots) = services::services(&section.services, known, rule, base, check);
+    services::relays(&section.services, max_connections, check);
+    let services = direct::without_cookies(services, &section.services, &pools, check);
+
+    Services { pools, checks, services, roots }
 }
 
 pub fn secret(text: &str, check: &mut Checker) -> Option<Secret> {
@@ -343,30 +430,34 @@ fn node(
 ) -> Option<Node> {
     let lan = section.lan.as_ref()?;
     let name = check.name("node.name", &section.name);
+
     let lone_start_ms = check.range("node.lone_start_ms", section.lone_start_ms, 100, 3_600_000);
-    let holder_timeout_s =
-        Some(section.holder_timeout_s.unwrap_or(HOLDER_TIMEOUT_S)).filter(|seconds| *seconds > 0);
     let shortest_s = (controlplane::config::MIN_HOLDER_TIMEOUT_US / 1_000_000) as u32;
-    let holder_timeout_s = holder_timeout_s
-        .map(|seconds| check.range("node.holder_timeout_s", seconds, shortest_s, 86_400));
+    let holder_timeout_s = match section.holder_timeout_s.unwrap_or(HOLDER_TIMEOUT_S) {
+        // Zero means that the node waits without a limit.
+        0 => None,
+        seconds => Some(check.range("node.holder_timeout_s", seconds, shortest_s, 86_400)),
+    };
     let handover_mbit = check.range("node.handover_mbit", section.handover_mbit, 1, 1_000_000);
     let home_after_s = section.home_after_s.unwrap_or(groups::HOME_AFTER_S);
     let home_after_s = check.range("node.home_after_s", home_after_s, 0, 86_400);
+
     let lan_device = device(&lan.device, "node.lan.device", check);
     let vlan = vlan(lan.vlan, &lan_device, "node.lan", check);
     let addresses = addresses::lan_addresses(&lan.address.0, check);
     let gateways = addresses::gateways(&lan.gateway.0, check);
     let links = links(section, &lan_device, check);
     let lan = Lan { device: lan_device, vlan, addresses: addresses?, gateways: gateways? };
-    let (priority, cores) = (section.priority, section.cores.clone());
+
     let hint =
         "expected an absolute program path and its arguments, e.g. [\"/usr/local/sbin/claim\"]";
     let is_absolute = section.claim.first().is_none_or(|program| program.starts_with('/'));
     check.require(is_absolute, "node.claim", format!("{:?}", section.claim), hint);
-    let claim = Some(section.claim.clone()).filter(|claim| !claim.is_empty());
+    let claim = if section.claim.is_empty() { None } else { Some(section.claim.clone()) };
+
     Some(Node {
         name,
-        priority,
+        priority: section.priority,
         lone_start_ms,
         holder_timeout_s,
         handover_mbit,
@@ -379,7 +470,7 @@ fn node(
             .join(section.check_directory.as_deref().unwrap_or("/usr/local/libexec/holdfast")),
         check_run_as: section.check_run_as.clone().unwrap_or_else(|| "nobody".into()),
         host,
-        cores,
+        cores: section.cores.clone(),
         lan,
         links: links?,
     })

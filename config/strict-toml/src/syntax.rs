@@ -19,38 +19,67 @@ pub(super) fn problems(
         let message = "invalid character encoding; save the file as UTF-8".to_owned();
         return vec![(at, message)];
     }
-    let mut errors: Vec<(usize, &str)> = errors
-        .iter()
-        .map(|error| (error.span().map_or(0, |span| span.start), error.message()))
-        .collect();
+
+    let mut errors: Vec<_> = errors.iter().map(ParserError::new).collect();
     errors.sort_unstable();
+
     // The parser treats the rest of the text as part of the list.
-    if errors.iter().any(|(_, message)| message.starts_with("unclosed array"))
+    if errors.iter().any(|error| error.message.starts_with("unclosed array"))
         && let Some(begin) = last_array(table, text)
     {
         return vec![(begin, "unclosed list; add the closing ]".to_owned())];
     }
+
     let index = LineIndex::new(text);
-    // Report only the first error on each line.
-    let mut line_errors: Vec<(usize, &str)> = Vec::new();
-    let mut duplicate_table = false;
-    for errors in errors.chunk_by(|(a, _), (b, _)| index.number(*a) == index.number(*b)) {
-        let is_header = index.line(errors[0].0).trim_start().starts_with('[');
-        let is_duplicate = |(_, message): &(usize, &str)| *message == "duplicate key";
-        // Duplicate keys below a duplicate table header are only a consequence of that error.
-        let is_consequence = |error| duplicate_table && !is_header && is_duplicate(error);
-        line_errors.extend(errors.iter().find(|error| !is_consequence(error)));
-        duplicate_table |= is_header && errors.iter().any(is_duplicate);
+    let errors = first_on_each_line(&errors, &index);
+    let mut problems = Vec::new();
+    for &ParserError { offset, message } in errors.iter().take(MAX_REPORTED) {
+        let rest = &text[text.floor_char_boundary(offset)..];
+        problems.push((offset, explain(message, index.line(offset), rest, advice)));
     }
-    let more = line_errors.len().saturating_sub(MAX_REPORTED);
-    let explained = |&(at, message): &(usize, &str)| {
-        (at, explain(message, index.line(at), &text[text.floor_char_boundary(at)..], advice))
-    };
-    let mut problems: Vec<_> = line_errors.iter().take(MAX_REPORTED).map(explained).collect();
-    if let Some((_, last)) = problems.last_mut().filter(|_| more > 0) {
-        last.push_str(&format!("; {more} more lines have errors"));
+
+    let omitted = errors.len().saturating_sub(MAX_REPORTED);
+    if omitted > 0
+        && let Some((_, last)) = problems.last_mut()
+    {
+        last.push_str(&format!("; {omitted} more lines have errors"));
     }
     problems
+}
+
+/// An error in the parser's own words. Errors are ordered by their position.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ParserError<'a> {
+    offset: usize,
+    message: &'a str,
+}
+
+impl<'a> ParserError<'a> {
+    fn new(error: &'a Error) -> Self {
+        Self { offset: error.span().map_or(0, |span| span.start), message: error.message() }
+    }
+
+    fn is_duplicate(&self) -> bool {
+        self.message == "duplicate key"
+    }
+}
+
+/// Returns at most one error for each line. `errors` must be sorted.
+fn first_on_each_line<'a>(
+    errors: &[ParserError<'a>],
+    index: &LineIndex<'_>,
+) -> Vec<ParserError<'a>> {
+    let mut selected = Vec::new();
+    let mut saw_duplicate_table = false;
+    for on_line in errors.chunk_by(|a, b| index.number(a.offset) == index.number(b.offset)) {
+        let is_header = index.line(on_line[0].offset).trim_start().starts_with('[');
+
+        // Duplicate keys below a duplicate table header are only a consequence of that error.
+        let skips_duplicates = saw_duplicate_table && !is_header;
+        selected.extend(on_line.iter().find(|error| !(skips_duplicates && error.is_duplicate())));
+        saw_duplicate_table |= is_header && on_line.iter().any(ParserError::is_duplicate);
+    }
+    selected
 }
 
 /// Rewords a parser error. `rest` is the text from the error position onward.
@@ -62,6 +91,7 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
         _ => String::new(),
     };
     let begins = |starts: &[&str]| starts.iter().any(|start| message.starts_with(start));
+
     // The parser reports any word that starts like `true` or `false` as an invalid boolean.
     let word = rest.split(|ch: char| !is_key_char(ch)).next().unwrap_or_default();
     let is_boolean = ["true", "false"].iter().any(|literal| word.eq_ignore_ascii_case(literal));
@@ -77,27 +107,14 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
     if begins(&["invalid float", "invalid integer", "unexpected leading zero"]) {
         return format!("invalid number; strings must be quoted{}", example("\"…\""));
     }
+
     if message == "duplicate key" {
-        let header = line.trim_start_matches('[').split(']').next().unwrap_or_default().trim();
-        return match line.starts_with('[') {
-            true => format!(
-                "duplicate table [{header}]; merge the two, or write [[{header}]] for each if the table can be \
-                 repeated"
-            ),
-            false => format!("duplicate key `{word}`; remove one"),
-        };
+        return explain_duplicate(line, word);
     }
     let stray =
         ["key with no value", "invalid unquoted key", "unquoted keys", "missing value for key"];
     if begins(&stray) {
-        return match line.split_once(':').filter(|(key, value)| is_key(key) && !value.is_empty()) {
-            Some((key, _)) => format!("use = instead of a colon: {key} = …"),
-            None => {
-                let word = line.split_whitespace().next().unwrap_or_default();
-                let advice = advice(word).unwrap_or("remove the line, or comment it out with #");
-                format!("expected `key = value` or a [table] header; {advice}")
-            }
-        };
+        return explain_stray_line(line, advice);
     }
     if begins(&["unexpected key or value"]) {
         return match rest.trim_start().starts_with([',', ';']) {
@@ -105,13 +122,41 @@ fn explain(message: &str, line: &str, rest: &str, advice: Advice) -> String {
             false => "more than one value; remove the rest, or write a list: [ … , … ]".into(),
         };
     }
+
     if begins(&["missing escaped value", "invalid escape"]) {
         return "invalid escape in a \"…\" string; double the backslash, or use '…' quotes".into();
     }
     if begins(&["invalid basic string", "invalid literal string"]) {
         return "unterminated string; add the closing quote".into();
     }
+
     message.trim_end_matches(", expected nothing").to_owned()
+}
+
+fn explain_duplicate(line: &str, key: &str) -> String {
+    if !line.starts_with('[') {
+        return format!("duplicate key `{key}`; remove one");
+    }
+
+    let header = line.trim_start_matches('[').split(']').next().unwrap_or_default().trim();
+    format!(
+        "duplicate table [{header}]; merge the two, or write [[{header}]] for each if the table \
+         can be repeated"
+    )
+}
+
+/// Explains a line that is neither a setting nor a table header.
+fn explain_stray_line(line: &str, advice: Advice) -> String {
+    if let Some((key, value)) = line.split_once(':')
+        && is_key(key)
+        && !value.is_empty()
+    {
+        return format!("use = instead of a colon: {key} = …");
+    }
+
+    let word = line.split_whitespace().next().unwrap_or_default();
+    let advice = advice(word).unwrap_or("remove the line, or comment it out with #");
+    format!("expected `key = value` or a [table] header; {advice}")
 }
 
 /// Returns whether `text` could be a key name, and is therefore safe to quote in a message.
