@@ -80,6 +80,13 @@ struct Holding {
     next_announcement: Instant,
 }
 
+/// When each kind of ARP or NDP message is due, or `None` if none is scheduled.
+struct Deadlines {
+    announcement: Option<Instant>,
+    vip_probe: Option<Instant>,
+    test_round: Option<Instant>,
+}
+
 impl Agent {
     fn new(plan: Plan) -> anyhow::Result<Agent> {
         let (node, now) =
@@ -151,7 +158,8 @@ impl Agent {
     fn wait(&self) {
         let lease =
             self.lease.next_deadline_us().map(|at_us| self.started + Duration::from_micros(at_us));
-        let deadlines = self.deadlines().into_iter().chain([lease]);
+        let Deadlines { announcement, vip_probe, test_round } = self.deadlines();
+        let deadlines = [announcement, vip_probe, test_round, lease].into_iter();
         let timeout = deadlines.flatten().fold(self.next_period, Instant::min) - Instant::now();
         let [arp, ndp] = self.neighbors.sockets.each_ref().map(AsFd::as_fd);
         let mut descriptors =
@@ -324,7 +332,7 @@ impl Agent {
 
     /// Returns when the next announcement, probe of the VIPs and round of the connectivity test are due. The first
     /// announcement never waits, so the others leave room for it.
-    fn deadlines(&self) -> [Option<Instant>; 3] {
+    fn deadlines(&self) -> Deadlines {
         let vips = || self.plan.vips.iter().copied();
         let reserve =
             if self.holding.is_some() { 0 } else { vips().filter(IpAddr::is_ipv4).count() };
@@ -336,12 +344,13 @@ impl Agent {
             let targets = test.targets(self.witnesses()).into_iter().map(|(_, address)| address);
             self.paced(test.next_round, targets, reserve.min(MAX_WITNESSES))
         };
-        [
-            self.holding.map(announcement),
-            self.probe_interval()
+        Deadlines {
+            announcement: self.holding.map(announcement),
+            vip_probe: self
+                .probe_interval()
                 .map(|_| self.paced(self.next_probe, vips(), reserve + KERNEL_FRAMES)),
-            self.test.as_ref().map(round),
-        ]
+            test_round: self.test.as_ref().map(round),
+        }
     }
 
     /// Returns the neighbors whose reply would prove that the network works.
@@ -358,45 +367,65 @@ impl Agent {
     }
 
     fn send_due(&mut self, now: Instant) {
-        let is_due =
-            |agent: &Agent, kind: usize| agent.deadlines()[kind].is_some_and(|due| now >= due);
-        if is_due(self, 2)
-            && let Some(mut test) = self.test.take()
-        {
-            self.read_topology();
-            let targets = test.start_round(now, self.witnesses());
-            for (index, address) in targets {
-                self.topology
-                    .at(*index)
-                    .into_iter()
-                    .for_each(|on| self.neighbors.solicit(on, *address));
-            }
-            self.charge(targets.iter().map(|(_, address)| *address));
-            self.test = Some(test);
+        let is_due = |deadline: Option<Instant>| deadline.is_some_and(|due| now >= due);
+
+        // Each step uses some of the ARP budget, which can postpone the next step's deadline.
+        if is_due(self.deadlines().test_round) {
+            self.send_test_round(now);
         }
-        if is_due(self, 0)
-            && let Some(holding) = &mut self.holding
-        {
-            holding.next_announcement =
-                now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
-            if self.request.lease == Lease::Renew {
-                self.vips().for_each(|(vip, on)| self.neighbors.advertise(on, vip, None));
-                self.charge(self.plan.vips.clone().into_iter());
+        if is_due(self.deadlines().announcement) {
+            self.announce_vips(now);
+        }
+        if is_due(self.deadlines().vip_probe) {
+            self.probe_vips(now);
+        }
+    }
+
+    /// Solicits the neighbors in the next round of the connectivity test.
+    fn send_test_round(&mut self, now: Instant) {
+        let Some(mut test) = self.test.take() else { return };
+        self.read_topology();
+
+        let targets = test.start_round(now, self.witnesses());
+        for (index, address) in targets {
+            if let Some(interface) = self.topology.at(*index) {
+                self.neighbors.solicit(interface, *address);
             }
         }
-        if is_due(self, 1)
-            && let Some(interval) = self.probe_interval()
-        {
-            self.next_probe = now + interval;
-            self.responders.retain(|_, (_, has_replied)| std::mem::take(has_replied));
-            // A router with proxy ARP would respond for a VIP outside the subnet.
-            let on_link = self.vips().filter(|(vip, on)| on.subnet_of(*vip).is_some());
-            on_link.for_each(|(vip, on)| {
-                self.neighbors.probe(on, vip, self.responders.get(&vip).map(|(mac, _)| *mac))
-            });
+        self.charge(targets.iter().map(|(_, address)| *address));
+        self.test = Some(test);
+    }
+
+    /// Announces the VIPs at growing intervals, but only while the node is renewing its lease.
+    fn announce_vips(&mut self, now: Instant) {
+        let Some(holding) = &mut self.holding else { return };
+        holding.next_announcement = now + (3 * (now - holding.since)).clamp(FIRST_REPEAT, PERIOD);
+
+        if self.request.lease == Lease::Renew {
+            for (vip, interface) in self.vips() {
+                self.neighbors.advertise(interface, vip, None);
+            }
             self.charge(self.plan.vips.clone().into_iter());
-            self.find_local_conflict();
         }
+    }
+
+    /// Searches for other users of the VIPs.
+    fn probe_vips(&mut self, now: Instant) {
+        let Some(interval) = self.probe_interval() else { return };
+        self.next_probe = now + interval;
+
+        // A responder is forgotten unless it replies to each unicast probe.
+        self.responders.retain(|_, (_, has_replied)| std::mem::take(has_replied));
+        for (vip, interface) in self.vips() {
+            // A router with proxy ARP would respond for a VIP outside the subnet.
+            if interface.subnet_of(vip).is_some() {
+                let responder = self.responders.get(&vip).map(|(mac, _)| *mac);
+                self.neighbors.probe(interface, vip, responder);
+            }
+        }
+        self.charge(self.plan.vips.clone().into_iter());
+
+        self.find_local_conflict();
     }
 
     /// No probe finds this host itself, where keepalived may still have a VIP.

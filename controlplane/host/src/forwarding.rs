@@ -176,76 +176,123 @@ pub fn update(verifies: bool) -> anyhow::Result<()> {
     if !files.directory.exists() {
         return Ok(());
     }
-    let (plans, topology, old) = (files.plans()?, Topology::read()?, files.load());
-    let ipv4 = |name: &str| Setting::ipv4(name, "forwarding");
+
+    let plans = files.plans()?;
+    let topology = Topology::read()?;
+    let old = files.load();
     let mut new = old.clone();
     new.filters.remove_orphans(&plans, &topology);
+
     // Another program, such as Docker, may have made the host a router in the meantime.
-    let routes_ipv4 = ipv4("all").is(1);
+    // Its settings must not be restricted or undone, so they are removed from the record.
+    let routes_ipv4 = ipv4_forwarding("all").is(1);
     new.ipv4.retain(|index| !routes_ipv4 && topology.at(*index).is_some());
     new.ipv6 &= Setting::ipv6("default", "forwarding").is(0);
-    let forced = |name: &str| Setting::ipv6(name, "force_forwarding");
     new.forced_ipv6.retain(|index| topology.at(*index).is_some());
+
     netlink::rules::update(&plans).context("cannot change the routing rules")?;
     if plans.is_empty() {
-        new.ipv4
-            .iter()
-            .filter_map(|index| topology.at(*index))
-            .try_for_each(|it| ipv4(&it.name).replace(1, 0))?;
-        if new.ipv6 {
-            Setting::ipv6("all", "forwarding").set(0)?;
-        }
-        let mut interfaces = new.forced_ipv6.iter().filter_map(|index| topology.at(*index));
-        interfaces.try_for_each(|interface| forced(&interface.name).replace(1, 0))?;
+        disable_forwarding(&new, &topology)?;
         let deleted = ruleset::delete();
         return deleted.and(fs::remove_dir_all(&files.directory).map_err(Into::into));
     }
-    let uses =
-        |is_ipv4| plans.iter().flat_map(|plan| &plan.vips).any(|vip| vip.is_ipv4() == is_ipv4);
-    if uses(true) && !routes_ipv4 {
-        new.ipv4.extend(
-            topology
-                .interfaces
-                .iter()
-                .filter(|it| it.name != "lo" && ipv4(&it.name).is(0))
-                .map(|it| it.index),
-        );
+
+    let vips = || plans.iter().flat_map(|plan| &plan.vips);
+    if vips().any(IpAddr::is_ipv4) && !routes_ipv4 {
+        new.ipv4.extend(interfaces_without(&topology, ipv4_forwarding));
     }
-    let lacks_ipv6 = uses(false) && Setting::ipv6("all", "forwarding").is(0);
-    let can_force = forced("lo").is(0) || forced("lo").is(1);
-    let unforced = topology
-        .interfaces
-        .iter()
-        .filter(|interface| interface.name != "lo" && forced(&interface.name).is(0));
-    new.forced_ipv6.extend(unforced.filter(|_| lacks_ipv6).map(|interface| interface.index));
-    let enables_ipv6 = lacks_ipv6 && !can_force;
-    new.ipv6 |= enables_ipv6;
-    new.ruleset = ruleset::build(&plans, &topology, &new, new.ipv6 || lacks_ipv6);
+
+    // The switch for all interfaces is used only if the kernel has none for each interface.
+    let lacks_ipv6 = vips().any(IpAddr::is_ipv6) && Setting::ipv6("all", "forwarding").is(0);
+    let can_force = forced_ipv6_forwarding("lo").is(0) || forced_ipv6_forwarding("lo").is(1);
+    let unforced = interfaces_without(&topology, forced_ipv6_forwarding);
+    if lacks_ipv6 {
+        new.forced_ipv6.extend(unforced);
+    }
+    let needs_global_ipv6 = lacks_ipv6 && !can_force;
+    new.ipv6 |= needs_global_ipv6;
+
     // The restrictions and the record must exist before forwarding is enabled.
-    if new != old || verifies && ruleset::list().is_none_or(|table| Some(table) != old.listing) {
+    new.ruleset = ruleset::build(&plans, &topology, &new, new.ipv6 || lacks_ipv6);
+    let is_table_altered = || ruleset::list().is_none_or(|table| Some(table) != old.listing);
+    if new != old || (verifies && is_table_altered()) {
         new.listing = ruleset::load(&new.ruleset)?;
         files.store(&new)?;
     }
-    let names = new.ipv4.iter().filter_map(|index| topology.at(*index)).map(|it| &it.name);
-    names
-        .chain(plans.iter().map(|plan| &plan.device))
-        .try_for_each(|name| ipv4(name).replace(0, 1))?;
-    // udev applies the host's sysctls to a new device some time after its creation.
-    plans.iter().try_for_each(|plan| Setting::ipv4(&plan.device, "rp_filter").replace(1, 2))?;
-    if enables_ipv6 {
-        keeping_default_routes(&topology, || enable_ipv6(&topology))?;
+
+    enable_forwarding(&new, &plans, &topology, needs_global_ipv6)
+}
+
+/// Disables forwarding wherever the nodes have enabled it.
+fn disable_forwarding(changes: &Changes, topology: &Topology) -> anyhow::Result<()> {
+    for interface in changes.ipv4.iter().filter_map(|index| topology.at(*index)) {
+        ipv4_forwarding(&interface.name).replace(1, 0)?;
     }
-    let mut interfaces = new.forced_ipv6.iter().filter_map(|index| topology.at(*index));
-    interfaces.try_for_each(|interface| forced(&interface.name).replace(0, 1))?;
-    if new.ipv6 {
+
+    if changes.ipv6 {
+        Setting::ipv6("all", "forwarding").set(0)?;
+    }
+    for interface in changes.forced_ipv6.iter().filter_map(|index| topology.at(*index)) {
+        forced_ipv6_forwarding(&interface.name).replace(1, 0)?;
+    }
+    Ok(())
+}
+
+/// Enables forwarding from the interfaces in `changes`, and from the nodes' devices.
+fn enable_forwarding(
+    changes: &Changes,
+    plans: &[Plan],
+    topology: &Topology,
+    needs_global_ipv6: bool,
+) -> anyhow::Result<()> {
+    for interface in changes.ipv4.iter().filter_map(|index| topology.at(*index)) {
+        ipv4_forwarding(&interface.name).replace(0, 1)?;
+    }
+    for plan in plans {
+        ipv4_forwarding(&plan.device).replace(0, 1)?;
+    }
+
+    // udev applies the host's sysctls to a new device some time after its creation.
+    for plan in plans {
+        Setting::ipv4(&plan.device, "rp_filter").replace(1, 2)?;
+    }
+
+    if needs_global_ipv6 {
+        keeping_default_routes(topology, || enable_ipv6(topology))?;
+    }
+    for interface in changes.forced_ipv6.iter().filter_map(|index| topology.at(*index)) {
+        forced_ipv6_forwarding(&interface.name).replace(0, 1)?;
+    }
+    if changes.ipv6 {
         netlink::gateways::leave_dead_routers();
     }
+
     // The fast path's route lookups require this of the interface from which a packet comes.
-    let with_ipv6 = plans.iter().filter(|plan| plan.vips.iter().any(IpAddr::is_ipv6));
-    let devices = with_ipv6.map(|plan| Setting::ipv6(&plan.device, "forwarding"));
-    devices
-        .filter(|forwarding| forwarding.is(0))
-        .try_for_each(|forwarding| keeping_default_routes(&topology, || forwarding.set(1)))
+    for plan in plans.iter().filter(|plan| plan.vips.iter().any(IpAddr::is_ipv6)) {
+        let forwarding = Setting::ipv6(&plan.device, "forwarding");
+        if forwarding.is(0) {
+            keeping_default_routes(topology, || forwarding.set(1))?;
+        }
+    }
+    Ok(())
+}
+
+fn ipv4_forwarding(interface: &str) -> Setting {
+    Setting::ipv4(interface, "forwarding")
+}
+
+fn forced_ipv6_forwarding(interface: &str) -> Setting {
+    Setting::ipv6(interface, "force_forwarding")
+}
+
+/// Returns the indices of the interfaces on which `setting` is off, except for the loopback.
+fn interfaces_without(topology: &Topology, setting: fn(&str) -> Setting) -> Vec<u32> {
+    topology
+        .interfaces
+        .iter()
+        .filter(|interface| interface.name != "lo" && setting(&interface.name).is(0))
+        .map(|interface| interface.index)
+        .collect()
 }
 
 /// Returns an IPv6 setting for each interface on which it has `value`.

@@ -30,87 +30,169 @@ pub fn build(
     changes: &Changes,
     restricts_ipv6: bool,
 ) -> String {
-    let [mut raw, mut forward, mut remote, mut local, mut direct, mut resets, mut probes] =
-        [const { String::new() }; 7];
     let bridges = topology.interfaces.iter().filter(|bridge| bridge.is_container_bridge());
     let containers = interface_sets(topology, bridges.map(|bridge| bridge.index));
-    for plan @ Plan { device, vips, internal, address, .. } in plans {
+
+    let mut rules = Rules::default();
+    let mut probes = String::new();
+    for plan in plans {
         let uplinks = interface_sets(topology, topology.uplinks(plan).map(|uplink| uplink.index));
         probes += &probe_chains(plan);
-        for vip in vips {
-            // A previous primary's host passes late packets on, but only once, or two hosts would pass them back and forth.
-            let (ip, hops) = (family(vip), if vip.is_ipv4() { "ttl" } else { "hoplimit" });
+        rules.limit_late_packets(plan, &uplinks);
+        rules.accept_node_traffic(plan);
+        rules.drop_kernel_resets(plan);
+        rules.translate_containers(plan, topology, &containers);
+        rules.bypass_conntrack(plan, &uplinks);
+        rules.translate_health_checks(plan, &uplinks);
+    }
+    rules.drop_other_traffic(topology, changes, restricts_ipv6);
+
+    let Rules { untracked, only_vips, resets, destinations, sources, local_sources } = rules;
+    format!(
+        "chain untracked {{ type filter hook prerouting priority raw;\n{untracked}}}\n\
+         chain only_vips {{ type filter hook forward priority filter;\n{only_vips}}}\n\
+         chain resets {{ type filter hook output priority raw;\n{resets}}}\n\
+         chain destinations {{ type nat hook prerouting priority -199;\n{destinations}}}\n\
+         chain sources {{ type nat hook postrouting priority 99;\n{sources}}}\n\
+         chain local_sources {{ type nat hook input priority 99;\n{local_sources}}}\n{probes}"
+    )
+}
+
+/// The rules of each chain, one per line. They are evaluated in the order in which they are added.
+#[derive(Default)]
+struct Rules {
+    untracked: String,
+    only_vips: String,
+    resets: String,
+    destinations: String,
+    sources: String,
+    local_sources: String,
+}
+
+impl Rules {
+    /// A previous primary's host passes late packets on, but only once, or two hosts would pass
+    /// them back and forth.
+    fn limit_late_packets(&mut self, plan: &Plan, uplinks: &InterfaceSets) {
+        let device = &plan.device;
+        for vip in &plan.vips {
+            let ip = family(vip);
+            let hops = if vip.is_ipv4() { "ttl" } else { "hoplimit" };
             let from_uplinks = uplinks.iter().map(|(key, uplinks)| format!("i{key} {uplinks}"));
             for ingress in from_uplinks.chain([format!("iifname {device}")]) {
                 let late = format!("{ip} daddr {vip} {ingress} oifname != {device} {ip} {hops}");
-                forward += &format!(
-                    "{late} {}-{PASSED_HOPS} drop\n{late} set {PASSED_HOPS}\n",
-                    PASSED_HOPS - 16
-                );
+                self.only_vips += &format!("{late} {}-{PASSED_HOPS} drop\n", PASSED_HOPS - 16);
+                self.only_vips += &format!("{late} set {PASSED_HOPS}\n");
             }
         }
+    }
+
+    fn accept_node_traffic(&mut self, plan: &Plan) {
+        let device = &plan.device;
         for side in ["iifname", "oifname"] {
-            // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a smaller MTU.
-            forward += &format!(
-                "{side} {device} tcp flags syn tcp option maxseg size set rt mtu\n{side} {device} accept\n"
-            );
+            // The node advertises an MSS for `cluster.mtu`, but the host's interface may have a
+            // smaller MTU.
+            self.only_vips +=
+                &format!("{side} {device} tcp flags syn tcp option maxseg size set rt mtu\n");
+            self.only_vips += &format!("{side} {device} accept\n");
         }
-        for vip in vips {
+
+        for vip in &plan.vips {
             let ip = family(vip);
-            forward += &format!("{ip} daddr {vip} accept\n");
-            // If another program assigns the VIP, the kernel must not reset the connections before the service has moved.
-            resets += &format!("{ip} saddr {vip} tcp flags rst drop\n");
-            // The kernel deletes a masqueraded connection when its route changes, as it does in a failover.
-            let source = topology.interface_for(*vip, *address).and_then(|it| it.source_for(*vip));
-            if let Some(source) = source {
-                for (key, bridges) in &containers {
-                    remote += &format!("{ip} daddr {vip} i{key} {bridges} snat {ip} to {source}\n");
-                }
+            self.only_vips += &format!("{ip} daddr {vip} accept\n");
+        }
+    }
+
+    /// If another program assigns a VIP, the kernel must not reset the connections before the
+    /// service has moved.
+    fn drop_kernel_resets(&mut self, plan: &Plan) {
+        for vip in &plan.vips {
+            let ip = family(vip);
+            self.resets += &format!("{ip} saddr {vip} tcp flags rst drop\n");
+        }
+    }
+
+    /// Gives the containers' connections to the VIPs a fixed source address. The kernel deletes a
+    /// masqueraded connection when its route changes, as it does in a failover.
+    fn translate_containers(
+        &mut self,
+        plan: &Plan,
+        topology: &Topology,
+        containers: &InterfaceSets,
+    ) {
+        for vip in &plan.vips {
+            let Some(interface) = topology.interface_for(*vip, plan.address) else { continue };
+            let Some(source) = interface.source_for(*vip) else { continue };
+            let ip = family(vip);
+            for (key, bridges) in containers {
+                self.sources +=
+                    &format!("{ip} daddr {vip} i{key} {bridges} snat {ip} to {source}\n");
             }
-            // A host sees only part of a connection that fails over, so conntrack would find its packets invalid.
-            // Connections of local programs and containers remain tracked, because they may depend on NAT.
-            for (key, uplinks) in &uplinks {
-                raw += &format!("{ip} daddr {vip} i{key} {uplinks} notrack\n");
-                raw += &format!("{ip} daddr {vip} iifname {device} notrack\n");
-                raw += &format!(
+        }
+    }
+
+    /// A host sees only part of a connection that fails over, so conntrack would find its packets
+    /// invalid. Connections of local programs and containers remain tracked, because they may
+    /// depend on NAT.
+    fn bypass_conntrack(&mut self, plan: &Plan, uplinks: &InterfaceSets) {
+        let device = &plan.device;
+        for vip in &plan.vips {
+            let ip = family(vip);
+            for (key, uplinks) in uplinks {
+                self.untracked += &format!("{ip} daddr {vip} i{key} {uplinks} notrack\n");
+                self.untracked += &format!("{ip} daddr {vip} iifname {device} notrack\n");
+                self.untracked += &format!(
                     "{ip} saddr {vip} iifname {device} fib daddr o{key} {uplinks} notrack\n"
                 );
             }
         }
-        for source in internal {
+    }
+
+    /// Translates the internal source addresses of the health checks to the host's own.
+    fn translate_health_checks(&mut self, plan: &Plan, uplinks: &InterfaceSets) {
+        let device = &plan.device;
+        for source in &plan.internal {
             let ip = family(source);
-            // The host's DNAT skips the clients' untracked packets, so it must not make their backend's checks pass.
-            for (key, uplinks) in &uplinks {
-                direct += &format!(
-                    "{ip} saddr {source} iifname {device} fib daddr o{key} {uplinks} dnat {ip} to {ip} daddr\n"
-                );
+            let checks = format!("{ip} saddr {source} iifname {device}");
+
+            // The host's DNAT skips the clients' untracked packets, so it must not make their
+            // backend's checks pass.
+            for (key, uplinks) in uplinks {
+                self.destinations +=
+                    &format!("{checks} fib daddr o{key} {uplinks} dnat {ip} to {ip} daddr\n");
             }
-            remote += &format!("{ip} saddr {source} iifname {device} masquerade\n");
-            local += &format!("{ip} saddr {source} iifname {device} snat {ip} to {ip} daddr\n");
+
+            self.sources += &format!("{checks} masquerade\n");
+            self.local_sources += &format!("{checks} snat {ip} to {ip} daddr\n");
         }
     }
-    let mut drops = String::new();
-    if !changes.ipv4.is_empty() {
-        // The rule lists the exceptions, so that an interface does not escape it by being renamed.
-        let all = topology.interfaces.iter().map(|interface| interface.index);
-        let others = interface_sets(topology, all.filter(|index| !changes.ipv4.contains(index)));
-        let others: String = others.iter().map(|(key, set)| format!("i{key} != {set} ")).collect();
-        drops += &format!("meta nfproto ipv4 {others}drop\n");
-    }
-    drops += if restricts_ipv6 { "meta nfproto ipv6 drop\n" } else { "" };
-    let macs = set(topology.interfaces.iter().filter_map(|it| it.mac().map(Mac)));
-    if let Some(macs) = macs.filter(|_| !drops.is_empty()) {
+
+    /// Drops what the host forwards only because the nodes have enabled forwarding. These rules
+    /// must follow those of all nodes.
+    fn drop_other_traffic(&mut self, topology: &Topology, changes: &Changes, restricts_ipv6: bool) {
+        let restricts_ipv4 = !changes.ipv4.is_empty();
+        if !restricts_ipv4 && !restricts_ipv6 {
+            return;
+        }
+
         // With br_netfilter, bridged frames pass this hook too.
-        forward += &format!("meta iifkind \"bridge\" ether daddr != {macs} accept\n");
+        let macs = topology.interfaces.iter().filter_map(|interface| interface.mac().map(Mac));
+        if let Some(macs) = set(macs) {
+            self.only_vips += &format!("meta iifkind \"bridge\" ether daddr != {macs} accept\n");
+        }
+
+        if restricts_ipv4 {
+            // The rule lists the exceptions, so that a renamed interface does not escape it.
+            let all = topology.interfaces.iter().map(|interface| interface.index);
+            let others =
+                interface_sets(topology, all.filter(|index| !changes.ipv4.contains(index)));
+            let others: String =
+                others.iter().map(|(key, set)| format!("i{key} != {set} ")).collect();
+            self.only_vips += &format!("meta nfproto ipv4 {others}drop\n");
+        }
+        if restricts_ipv6 {
+            self.only_vips += "meta nfproto ipv6 drop\n";
+        }
     }
-    format!(
-        "chain untracked {{ type filter hook prerouting priority raw;\n{raw}}}\n\
-         chain only_vips {{ type filter hook forward priority filter;\n{forward}{drops}}}\n\
-         chain resets {{ type filter hook output priority raw;\n{resets}}}\n\
-         chain destinations {{ type nat hook prerouting priority -199;\n{direct}}}\n\
-         chain sources {{ type nat hook postrouting priority 99;\n{remote}}}\n\
-         chain local_sources {{ type nat hook input priority 99;\n{local}}}\n{probes}"
-    )
 }
 
 /// Returns the chains that route a node's inbound [probes](crate::PathProber) to its device, and capture all of them.
@@ -140,14 +222,14 @@ fn probe_chains(plan: &Plan) -> String {
     chains.map(chain).concat()
 }
 
+/// The result of [`interface_sets`].
+type InterfaceSets = Vec<(&'static str, String)>;
+
 /// Returns the keys and sets that together match these interfaces. A key lacks its first letter, `i` or `o`.
 ///
 /// Operators save this table along with their firewall, and load the file at boot, before all interfaces exist. nft
 /// then rejects the whole file if a rule has an index. So an index is used only for a name that nft cannot quote.
-fn interface_sets(
-    topology: &Topology,
-    indices: impl Iterator<Item = u32>,
-) -> Vec<(&'static str, String)> {
+fn interface_sets(topology: &Topology, indices: impl Iterator<Item = u32>) -> InterfaceSets {
     let is_literal = |name: &str| !name.contains('"') && !name.ends_with(['*', '\\']);
     let (named, numbered): (Vec<_>, Vec<_>) = indices
         .filter_map(|index| topology.at(index))

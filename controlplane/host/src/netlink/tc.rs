@@ -95,40 +95,55 @@ pub fn set_redirects(
 ) -> io::Result<()> {
     add_discipline(interface)?;
     delete(Message::DelTrafficFilter(redirects(interface)))?;
-    for ([a, b, c, d, e, f], target) in all {
-        let mut selector = TcU32Selector::default();
-        // The offsets are relative to the IP header.
-        for (offset, mask, value) in
-            [(-8, [0xff; 4], [a, b, c, d]), (-4, [0xff, 0xff, 0, 0], [e, f, 0, 0])]
-        {
-            let mut key = TcU32Key::default();
-            (key.off, key.mask, key.val) =
-                (offset, u32::from_be_bytes(mask), u32::from_be_bytes(value));
-            selector.keys.push(key);
+
+    for (source, target) in all {
+        let mut options = vec![TcOption::U32(TcFilterU32Option::Selector(match_source(source)))];
+        if let Some(target) = target {
+            options.push(TcOption::U32(TcFilterU32Option::Action(vec![redirect_to(target)])));
         }
-        (selector.flags, selector.nkeys) =
-            (TcU32SelectorFlags::Terminal, selector.keys.len() as u8);
-        let redirect = target.map(|target| {
-            let (mut mirror, mut action) = (TcMirror::default(), TcAction::default());
-            (mirror.generic.action, mirror.eaction, mirror.ifindex) =
-                (TcActionType::Stolen, TcMirrorActionType::IngressRedir, target);
-            action.attributes = vec![
-                TcActionAttribute::Kind(TcActionMirror::KIND.into()),
-                TcActionAttribute::Options(vec![TcActionOption::Mirror(
-                    TcActionMirrorOption::Parms(mirror),
-                )]),
-            ];
-            TcFilterU32Option::Action(vec![action])
-        });
-        let options = [TcFilterU32Option::Selector(selector)].into_iter().chain(redirect);
+
         let mut message = redirects(interface);
-        message.attributes = vec![
-            TcAttribute::Kind(TcFilterU32::KIND.into()),
-            TcAttribute::Options(options.map(TcOption::U32).collect()),
-        ];
+        message.attributes =
+            vec![TcAttribute::Kind(TcFilterU32::KIND.into()), TcAttribute::Options(options)];
         request(Message::NewTrafficFilter(message), CREATE)?;
     }
     Ok(())
+}
+
+/// Returns a selector for the frames from a MAC address.
+fn match_source([a, b, c, d, e, f]: [u8; 6]) -> TcU32Selector {
+    let key = |offset, mask, value| {
+        let mut key = TcU32Key::default();
+        key.off = offset;
+        key.mask = u32::from_be_bytes(mask);
+        key.val = u32::from_be_bytes(value);
+        key
+    };
+
+    // A key compares four bytes, at an offset relative to the IP header.
+    let mut selector = TcU32Selector::default();
+    selector.keys.push(key(-8, [0xff; 4], [a, b, c, d]));
+    selector.keys.push(key(-4, [0xff, 0xff, 0, 0], [e, f, 0, 0]));
+    selector.nkeys = selector.keys.len() as u8;
+    selector.flags = TcU32SelectorFlags::Terminal;
+    selector
+}
+
+/// Returns an action that makes a frame arrive on `interface` instead.
+fn redirect_to(interface: u32) -> TcAction {
+    let mut mirror = TcMirror::default();
+    mirror.generic.action = TcActionType::Stolen;
+    mirror.eaction = TcMirrorActionType::IngressRedir;
+    mirror.ifindex = interface;
+
+    let mut action = TcAction::default();
+    action.attributes = vec![
+        TcActionAttribute::Kind(TcActionMirror::KIND.into()),
+        TcActionAttribute::Options(vec![TcActionOption::Mirror(TcActionMirrorOption::Parms(
+            mirror,
+        ))]),
+    ];
+    action
 }
 
 /// Deletes an object. The error code for a missing one depends on whether its parent and its interface exist.
