@@ -184,63 +184,72 @@ impl Fields {
         while !bytes.is_empty() {
             let (&[tag, length @ ..], rest) = bytes.split_first_chunk::<3>()?;
             let (value, rest) = rest.split_at_checked(u16::from_le_bytes(length).into())?;
+            fields.read_field(tag, value)?;
             bytes = rest;
-            match tag {
-                VERSION => {
-                    let &[generation @ .., is_edit] = value.first_chunk::<9>()?;
-                    fields.version = Version {
-                        generation: u64::from_le_bytes(generation),
-                        is_edit: is_edit != 0,
-                    };
-                }
-                FILE => {
-                    let &[file, reload_failed] = value.first_chunk()?;
-                    let mut known = [FileState::Pending, FileState::Outdated].into_iter();
-                    fields.file = known.find(|known| *known as u8 == file).unwrap_or_default();
-                    fields.reload_failed = reload_failed != 0;
-                }
-                RESTART => {
-                    use RestartStage::{Queued, Rejoining, Restarting, Yielding};
-                    let (stage, mut known) =
-                        (*value.first()?, [Yielding, Queued, Restarting, Rejoining].into_iter());
-                    fields.restart = known.find(|known| *known as u8 == stage).unwrap_or_default();
-                }
-                LOG_REVISION => fields.log_revision = *value.first()?,
-                FITNESS => {
-                    let (faults, masks) = value.split_first_chunk()?;
-                    fields.fitness.faults = Faults(u16::from_le_bytes(*faults));
-                    let pairs = masks.as_chunks::<4>().0.as_chunks::<2>().0;
-                    for (outcomes, pair) in fields.fitness.outcomes.iter_mut().zip(pairs) {
-                        let [failed, passed] = pair.map(u32::from_le_bytes);
-                        *outcomes = Outcomes { failed, passed };
-                    }
-                }
-                ROUTING => {
-                    let (flags, rest) = value.split_first_chunk()?;
-                    let [grants, forwards, announces, attracts, awaits_lease] =
-                        flags.map(|flag| flag != 0);
-                    let [up, down] = rest.first_chunk().copied().unwrap_or_default();
-                    fields.routing = Some(RoutingState {
-                        grants,
-                        forwards,
-                        announces,
-                        attracts,
-                        awaits_lease,
-                        sessions: Sessions { up, down },
-                    });
-                }
-                RELAYS => fields.relays = true,
-                PROPOSAL => {
-                    let mut reader = Reader(value);
-                    let (epoch, mut nodes) = (Epoch(reader.u64()?), [None; 1 + MAX_IN_SYNC]);
-                    for node in &mut nodes {
-                        *node = reader.node()?;
-                    }
-                    fields.proposal = Some(ProposedView { epoch, nodes });
-                }
-                _ => {}
-            }
         }
         Some(fields)
     }
+
+    /// Stores the value of one field. Returns `None` if it is truncated.
+    fn read_field(&mut self, tag: u8, value: &[u8]) -> Option<()> {
+        match tag {
+            VERSION => {
+                let &[generation @ .., is_edit] = value.first_chunk::<9>()?;
+                self.version =
+                    Version { generation: u64::from_le_bytes(generation), is_edit: is_edit != 0 };
+            }
+            FILE => {
+                let &[file, reload_failed] = value.first_chunk()?;
+                let mut known = [FileState::Pending, FileState::Outdated].into_iter();
+                self.file = known.find(|known| *known as u8 == file).unwrap_or_default();
+                self.reload_failed = reload_failed != 0;
+            }
+            RESTART => {
+                use RestartStage::{Queued, Rejoining, Restarting, Yielding};
+                let stage = *value.first()?;
+                let mut known = [Yielding, Queued, Restarting, Rejoining].into_iter();
+                self.restart = known.find(|known| *known as u8 == stage).unwrap_or_default();
+            }
+            LOG_REVISION => self.log_revision = *value.first()?,
+            FITNESS => read_fitness(value, &mut self.fitness)?,
+            ROUTING => self.routing = Some(read_routing(value)?),
+            RELAYS => self.relays = true,
+            PROPOSAL => self.proposal = Some(read_proposal(value)?),
+            // A newer release may send other fields.
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+/// Reads the faults, and as many outcomes as both nodes know.
+fn read_fitness(value: &[u8], fitness: &mut Fitness) -> Option<()> {
+    let (faults, masks) = value.split_first_chunk()?;
+    fitness.faults = Faults(u16::from_le_bytes(*faults));
+
+    let (masks, _) = masks.as_chunks::<4>();
+    let (pairs, _) = masks.as_chunks::<2>();
+    for (outcomes, pair) in fitness.outcomes.iter_mut().zip(pairs) {
+        let [failed, passed] = pair.map(u32::from_le_bytes);
+        *outcomes = Outcomes { failed, passed };
+    }
+    Some(())
+}
+
+fn read_routing(value: &[u8]) -> Option<RoutingState> {
+    let (flags, rest) = value.split_first_chunk()?;
+    let [grants, forwards, announces, attracts, awaits_lease] = flags.map(|flag| flag != 0);
+    let [up, down] = rest.first_chunk().copied().unwrap_or_default();
+    let sessions = Sessions { up, down };
+    Some(RoutingState { grants, forwards, announces, attracts, awaits_lease, sessions })
+}
+
+fn read_proposal(value: &[u8]) -> Option<ProposedView> {
+    let mut reader = Reader(value);
+    let epoch = Epoch(reader.u64()?);
+    let mut nodes = [None; 1 + MAX_IN_SYNC];
+    for node in &mut nodes {
+        *node = reader.node()?;
+    }
+    Some(ProposedView { epoch, nodes })
 }

@@ -85,6 +85,17 @@ pub(crate) struct Channel {
     last_received_at: u64,
 }
 
+/// The contents of an authentic datagram, which may still be a replay.
+struct Envelope<'a> {
+    incarnation: u64,
+    /// The receiver's incarnation, or 0 if the sender does not know it.
+    to: u64,
+    sequence: u64,
+    /// The highest sequence number that the sender has received from that incarnation.
+    echo: u64,
+    message: &'a [u8],
+}
+
 impl Channel {
     /// Creates a channel. `incarnation` identifies this process and must be random and nonzero.
     pub fn new(key: Key, me: NodeName, peer: NodeName, incarnation: u64) -> Channel {
@@ -138,7 +149,49 @@ impl Channel {
     /// # Errors
     /// Returns an error if the datagram is malformed, stale, or not an authentic one from the peer to this voter.
     pub fn open<'a>(&mut self, datagram: &'a [u8]) -> Result<Option<&'a [u8]>, DatagramError> {
-        use DatagramError::{Malformed, Replayed, Unauthentic, UnknownNode};
+        let content = self.authenticate(datagram)?;
+        let Envelope { incarnation, to, sequence, echo, message } = self.parse(content)?;
+        let knows_us = to == self.local_incarnation;
+
+        if self.stale.contains(&incarnation) {
+            // A replaced incarnation may return only if it is still running, and the clone that
+            // replaced it has disappeared.
+            let may_return = knows_us && echo > self.last_received_at + RETURN_AFTER;
+            if !may_return {
+                return Err(DatagramError::Replayed);
+            }
+            self.stale.retain(|stale| *stale != incarnation);
+        }
+
+        // An ended incarnation cannot echo a datagram that was sent after its successor was known.
+        let is_current = incarnation == self.peer_incarnation;
+        let may_replace = self.peer_incarnation == 0 || (knows_us && echo > self.accepted_at);
+        if !is_current && !may_replace {
+            return Ok(None);
+        }
+
+        // The sender is addressed even if it does not know this incarnation yet. Otherwise, two
+        // new voters would wait for each other.
+        self.update_echo(incarnation, sequence);
+        if !knows_us {
+            return Ok(None);
+        }
+        if !is_current {
+            self.accept_incarnation(incarnation);
+        }
+
+        if sequence <= self.received {
+            return Err(DatagramError::Replayed);
+        }
+        self.received = sequence;
+        self.last_received_at = self.sent;
+        Ok(Some(message))
+    }
+
+    /// Verifies the magic, the version and the tag. Returns the bytes between the last two.
+    fn authenticate<'a>(&self, datagram: &'a [u8]) -> Result<&'a [u8], DatagramError> {
+        use DatagramError::{Malformed, Unauthentic};
+
         if datagram.get(..4) != Some(&MAGIC) {
             return Err(Malformed);
         }
@@ -147,6 +200,7 @@ impl Channel {
         if version != VERSION && version != VERSION_WITH_GROUPS {
             return Err(DatagramError::Version(version));
         }
+
         let signed = datagram.len().checked_sub(TAG_BYTES).ok_or(Malformed)?;
         let (content, tag) = datagram.split_at_checked(signed).ok_or(Malformed)?;
         let expected = blake3::keyed_hash(&self.key.0, content);
@@ -156,7 +210,14 @@ impl Channel {
         if expected != blake3::Hash::from_bytes(actual) {
             return Err(Unauthentic);
         }
-        let mut rest = content.get(6..).ok_or(Malformed)?;
+
+        content.get(6..).ok_or(Malformed)
+    }
+
+    /// Parses the result of [`Self::authenticate`], which must be from the peer to this voter.
+    fn parse<'a>(&self, mut rest: &'a [u8]) -> Result<Envelope<'a>, DatagramError> {
+        use DatagramError::{Malformed, UnknownNode};
+
         for name in [self.peer, self.me] {
             let (length, after) = rest.split_first().ok_or(Malformed)?;
             let (actual, after) = after.split_at_checked((*length).into()).ok_or(Malformed)?;
@@ -165,38 +226,17 @@ impl Channel {
             }
             rest = after;
         }
+
         let mut number = || -> Option<u64> {
             let (number, after) = rest.split_first_chunk()?;
             rest = after;
             Some(u64::from_le_bytes(*number))
         };
         let incarnation = number().filter(|incarnation| *incarnation != 0).ok_or(Malformed)?;
-        let (to, sequence) = number().zip(number()).ok_or(Malformed)?;
+        let to = number().ok_or(Malformed)?;
+        let sequence = number().ok_or(Malformed)?;
         let echo = number().ok_or(Malformed)?;
-        let knows_us = to == self.local_incarnation;
-        if self.stale.contains(&incarnation) {
-            // It is still running, and the clone that replaced it has disappeared.
-            if !(knows_us && echo > self.last_received_at + RETURN_AFTER) {
-                return Err(Replayed);
-            }
-            self.stale.retain(|stale| *stale != incarnation);
-        }
-        let succeeds = self.peer_incarnation == 0 || knows_us && echo > self.accepted_at;
-        if incarnation != self.peer_incarnation && !succeeds {
-            return Ok(None);
-        }
-        self.update_echo(incarnation, sequence);
-        if !knows_us {
-            return Ok(None);
-        }
-        if incarnation != self.peer_incarnation {
-            self.accept_incarnation(incarnation);
-        }
-        if sequence <= self.received {
-            return Err(Replayed);
-        }
-        (self.received, self.last_received_at) = (sequence, self.sent);
-        Ok(Some(rest))
+        Ok(Envelope { incarnation, to, sequence, echo, message: rest })
     }
 
     fn update_echo(&mut self, incarnation: u64, sequence: u64) {

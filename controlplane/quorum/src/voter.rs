@@ -299,16 +299,22 @@ impl Voter {
         (0..MAX_GROUPS as u8).for_each(|group| self.drive_group(group));
     }
 
+    /// Advances the pending change of `group`. A leader appends it to the log. Any other voter
+    /// forwards it to the leader, or starts an election.
     fn drive_group(&mut self, group: u8) {
-        let (raft, log) = (&self.raft.raft, self.raft.store());
+        let raft = &self.raft.raft;
+        let log = self.raft.store();
+
+        // A change ends once any view with its epoch is decided, even a competing one.
         let pending = &mut self.pending[usize::from(group)];
         pending.take_if(|pending| log.view(group).epoch >= pending.change.next.epoch);
+        let Some(pending) = pending else { return };
+
         // Raft would let a voter without a roster elect itself.
-        let Some(pending) =
-            pending.as_mut().filter(|_| log.is_member() && !self.membership.has_failed_disk)
-        else {
+        if !log.is_member() || self.membership.has_failed_disk {
             return;
-        };
+        }
+
         let entry = || entry_data(group, &pending.change.next);
         let term = raft.term;
         let is_new_term = pending.proposed_in != Some(term);
@@ -319,26 +325,36 @@ impl Voter {
             }
             return;
         }
+
+        // With groups, any live leader is tried once per term, and without delay, so that several
+        // proposers do not depose each other.
         let leader = log.roster().name_of(raft.leader_id);
         let leader = leader
             .filter(|leader| !is_presumed_failed(*leader, log.view(group), &pending.change.next));
-        let is_untried = leader.is_some() && is_new_term && (group > 0 || log.has_groups());
+        let has_groups = group > 0 || log.has_groups();
+        let is_untried = leader.is_some() && is_new_term && has_groups;
         if self.membership.ticks < pending.next_at && !is_untried {
             return;
         }
+
+        // Even the preferred leader may have failed, so it gets only every other attempt.
         let is_preferred = leader.is_some() && leader == log.voters().preferred_leader(log.views());
-        pending.forwarded = (is_untried || is_preferred && !pending.forwarded)
-            && self.raft.propose(Vec::new(), entry()).is_ok();
+        let should_forward = is_untried || (is_preferred && !pending.forwarded);
+        pending.forwarded = should_forward && self.raft.propose(Vec::new(), entry()).is_ok();
         pending.next_at = self.membership.ticks + self.retry_ticks;
-        let fresh = std::mem::take(&mut pending.fresh);
-        // A second election would abort the one that is in progress for another group.
-        let in_progress =
-            |(other, started)| other != group && self.membership.ticks < started + self.retry_ticks;
+        let is_first_attempt = std::mem::take(&mut pending.fresh);
         if pending.forwarded {
             pending.proposed_in = Some(term);
-        } else if !self.last_election.is_some_and(in_progress) {
+            return;
+        }
+
+        // A second election would abort the one that is in progress for another group.
+        let is_electing = self.last_election.is_some_and(|(other, started)| {
+            other != group && self.membership.ticks < started + self.retry_ticks
+        });
+        if !is_electing {
             self.last_election = Some((group, self.membership.ticks));
-            self.start_election(fresh);
+            self.start_election(is_first_attempt);
         }
     }
 
@@ -399,45 +415,70 @@ impl Voter {
         send: &mut impl FnMut(NodeName, &[u8]),
     ) -> Result<(), VoterError> {
         if std::mem::take(&mut self.has_ticked) {
-            let is_busy = self.pending.iter().any(Option::is_some) || self.raft.has_ready();
-            if self.membership.ticks >= self.next_save
-                && (self.membership.has_failed_disk || !is_busy)
-            {
-                disk.save(&self.encode_state())?;
-                (self.membership.has_failed_disk, self.next_save) =
-                    (false, self.membership.ticks + SAVE_TICKS);
-            }
+            self.test_disk_if_due(disk)?;
             if !self.membership.has_failed_disk {
                 self.update_membership(disk)?;
             }
             self.membership.announce(self.raft.store(), send);
         }
+
         while !self.membership.has_failed_disk && self.raft.has_ready() {
-            let mut ready = self.raft.ready();
-            let log = self.raft.mut_store();
-            if !ready.snapshot().is_empty() {
-                log.restore(ready.snapshot())?;
-            }
-            log.append(ready.entries());
-            if let Some(hard_state) = ready.hs() {
-                log.hard_state = hard_state.clone();
-            }
-            self.send(ready.take_messages(), send);
-            if ready.must_sync() || !ready.snapshot().is_empty() {
-                disk.save(&self.encode_state())?;
-            }
-            self.send(ready.take_persisted_messages(), send);
-            let mut committed = ready.take_committed_entries();
-            let mut light = self.raft.advance_append(ready);
-            if let Some(commit) = light.commit_index() {
-                self.raft.mut_store().hard_state.commit = commit;
-            }
-            self.send(light.take_messages(), send);
-            committed.extend(light.take_committed_entries());
-            committed.iter().try_for_each(|entry| self.apply(entry, disk))?;
-            self.raft.advance_apply();
+            self.process_one_ready(disk, send)?;
             self.drive_pending();
         }
+        Ok(())
+    }
+
+    /// Saves the state periodically, to detect that the disk has failed or recovered.
+    fn test_disk_if_due(&mut self, disk: &mut impl Disk) -> Result<(), VoterError> {
+        let is_due = self.membership.ticks >= self.next_save;
+        let is_busy = self.pending.iter().any(Option::is_some) || self.raft.has_ready();
+
+        // The write would delay a busy voter, but one with a failed disk cannot proceed without it.
+        if is_due && (self.membership.has_failed_disk || !is_busy) {
+            disk.save(&self.encode_state())?;
+            self.membership.has_failed_disk = false;
+            self.next_save = self.membership.ticks + SAVE_TICKS;
+        }
+        Ok(())
+    }
+
+    /// Stores one batch of Raft's output, sends its messages and applies its committed entries.
+    fn process_one_ready(
+        &mut self,
+        disk: &mut impl Disk,
+        send: &mut impl FnMut(NodeName, &[u8]),
+    ) -> Result<(), VoterError> {
+        let mut ready = self.raft.ready();
+        let log = self.raft.mut_store();
+        if !ready.snapshot().is_empty() {
+            log.restore(ready.snapshot())?;
+        }
+        log.append(ready.entries());
+        if let Some(hard_state) = ready.hs() {
+            log.hard_state = hard_state.clone();
+        }
+
+        // Messages that do not depend on the write precede it, so that voters write in parallel.
+        self.send(ready.take_messages(), send);
+        if ready.must_sync() || !ready.snapshot().is_empty() {
+            disk.save(&self.encode_state())?;
+        }
+        self.send(ready.take_persisted_messages(), send);
+
+        // The completed write may commit further entries.
+        let mut committed = ready.take_committed_entries();
+        let mut light = self.raft.advance_append(ready);
+        if let Some(commit) = light.commit_index() {
+            self.raft.mut_store().hard_state.commit = commit;
+        }
+        self.send(light.take_messages(), send);
+        committed.extend(light.take_committed_entries());
+
+        for entry in &committed {
+            self.apply(entry, disk)?;
+        }
+        self.raft.advance_apply();
         Ok(())
     }
 

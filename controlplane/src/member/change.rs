@@ -116,17 +116,21 @@ impl<R: Register> Member<R> {
     /// Checks whether the pending change has been decided, and acts on the outcome.
     pub(super) fn poll_change(&mut self, now_us: u64) {
         let Some(mut change) = self.pending_change.take() else { return };
+
         if !change.fence_cleared {
+            // A peer that responds again need not be excluded, so the change is abandoned.
             if !self.peers.all_are_silent(now_us) && self.register.cancel_fence() {
                 self.dirty = true;
                 return;
             }
+
             match self.register.fence(self.fence_priority()) {
                 FenceStatus::Cleared => change.fence_cleared = true,
                 FenceStatus::Pending => {
-                    if !std::mem::replace(&mut change.reported, true) {
-                        let (peer, what) =
-                            (self.excluded_peer(change.intent), change.intent.description());
+                    if !change.reported {
+                        change.reported = true;
+                        let peer = self.excluded_peer(change.intent);
+                        let what = change.intent.description();
                         self.events.push(now_us, Event::Fencing { peer, what });
                     }
                     self.pending_change = Some(change);
@@ -140,6 +144,12 @@ impl<R: Register> Member<R> {
                 }
             }
         }
+
+        self.submit_change(now_us, change);
+    }
+
+    /// Submits a change that needs no further fencing. It remains pending until it is decided.
+    fn submit_change(&mut self, now_us: u64, mut change: PendingChange) {
         let expected = change.next.epoch.previous();
         match self.register.compare_and_set(expected, &change.next) {
             Proposal::Pending => {

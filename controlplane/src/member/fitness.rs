@@ -102,6 +102,7 @@ impl<R: Register> Member<R> {
 
     /// Starts a switchover if this primary is impaired, and a backup is less so. Returns whether it started one.
     pub(super) fn try_fitness_switchover(&mut self, now_us: u64, serving: Serving) -> bool {
+        // The timer is cleared here, and restored below only if a backup is still fitter.
         let since_us = self.damping.behind_since_us.take().unwrap_or(now_us);
         let has_lost_lan = self.lan.is_proven_lost(&self.last_poll.report);
         let faults = self.fitness.own.faults.with(Test::Lan, has_lost_lan);
@@ -109,38 +110,51 @@ impl<R: Register> Member<R> {
         if impairment == Impairment::None || !self.config.lan_watch || self.quarantine.is_some() {
             return false;
         }
+
+        let Some(partner) = self.fitter_backup(now_us, serving, impairment, has_lost_lan) else {
+            return false;
+        };
+        self.damping.behind_since_us = Some(since_us);
+
+        // The backup may be about to find the same fault, so its lead must last for some time.
+        let is_certain = has_lost_lan || now_us >= since_us + LEAD_US;
+        if !is_certain || !self.damping.try_attempt(now_us, impairment) {
+            return false;
+        }
+
+        let to = partner.id.name;
+        let event =
+            if has_lost_lan { Event::LanSwitchover { to } } else { Event::UnfitSwitchover { to } };
+        self.events.push(now_us, event);
+        self.start_switchover(now_us, serving, partner, SwitchoverBy::Log);
+        true
+    }
+
+    /// Returns the least impaired backup that can serve, if it is fitter than this node, which
+    /// `impairment` and `has_lost_lan` describe.
+    fn fitter_backup(
+        &self,
+        now_us: u64,
+        serving: Serving,
+        impairment: Impairment,
+        has_lost_lan: bool,
+    ) -> Option<Partner> {
         let is_better = |backup: &Partner| {
             let peer = &self.peers[backup.index];
             let is_eligible = peer
                 .heartbeat()
                 .is_some_and(|beat| beat.state == NodeState::Backup && !beat.silent);
             let (link_up, lan_up) = self.peers.two_way_paths(backup.index, now_us);
-            let lan_works = lan_up && !has_lost_lan || self.peer_lan_works(backup.index);
+            let lan_works = (lan_up && !has_lost_lan) || self.peer_lan_works(backup.index);
             is_eligible
                 && !peer.lacks_register()
                 && link_up
                 && lan_works
                 && peer.faults().impairment() < impairment
         };
+
         let candidates = serving.backups.iter().filter(is_better);
-        let best = candidates.min_by_key(|backup| self.peers[backup.index].faults().impairment());
-        self.damping.behind_since_us = best.map(|_| since_us);
-        let is_certain = has_lost_lan || now_us >= since_us + LEAD_US;
-        let Some(partner) =
-            best.filter(|_| is_certain && self.damping.try_attempt(now_us, impairment))
-        else {
-            return false;
-        };
-        let to = partner.id.name;
-        self.events.push(
-            now_us,
-            match has_lost_lan {
-                true => Event::LanSwitchover { to },
-                false => Event::UnfitSwitchover { to },
-            },
-        );
-        self.start_switchover(now_us, serving, partner, SwitchoverBy::Log);
-        true
+        candidates.min_by_key(|backup| self.peers[backup.index].faults().impairment())
     }
 
     /// Returns whether this backup should let a less impaired one take over first. Applies only with a binding register.

@@ -269,6 +269,7 @@ impl<R: Register> Member<R> {
             return false;
         }
         self.dirty = false;
+
         self.note_stall(now_us, gap_us);
         self.note_report(now_us, report);
         self.note_restored(now_us, report);
@@ -276,17 +277,31 @@ impl<R: Register> Member<R> {
         self.note_view(now_us);
         let beats = self.peers.reachable(now_us).map(|(_, beat)| beat);
         self.register.consult(&ArrayVec::<_, MAX_PEERS>::from_iter(beats));
+
+        // The phase must match the latest view before any new decision is based on it.
         self.poll_quarantine(now_us);
         self.poll_change(now_us);
         self.reconcile(now_us);
+
         self.note_peer_serves(now_us);
         self.note_isolation(now_us);
         self.assess_fitness(now_us, report);
         self.update_lease(now_us, gap_us);
         self.time_holders(now_us, report);
+
+        // Probing of the VIPs starts over, unless `poll_starting` continues it in this poll.
         let probe_since_us = self.vip_probe_since_us.take().unwrap_or(now_us);
+        let must_wait = self.pending_change.is_some() || self.isolation.defers_decisions(now_us);
+        if !must_wait {
+            self.poll_phase(now_us, report, probe_since_us);
+        }
+        true
+    }
+
+    /// Makes the decisions that are specific to the current phase.
+    #[inline(always)]
+    fn poll_phase(&mut self, now_us: u64, report: &Report, probe_since_us: u64) {
         match self.phase {
-            _ if self.pending_change.is_some() || self.isolation.defers_decisions(now_us) => {}
             Phase::Starting { unpaired_since_us } => {
                 self.poll_starting(now_us, unpaired_since_us, probe_since_us)
             }
@@ -303,7 +318,6 @@ impl<R: Register> Member<R> {
                 self.consider_joining(now_us);
             }
         }
-        true
     }
 
     /// Sends the due messages through `emit`, and updates the directive.
@@ -402,10 +416,13 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::BecameSpare { epoch, reason });
     }
 
+    /// Translates the current phase into the workers' instructions. Routed mode completes them.
     fn build_directive(&self, now_us: u64) -> Directive {
         let mut logs = [None; MAX_PEERS];
-        let (mut quiesce, mut converts_to) = (false, 0);
+        let mut quiesce = false;
+        let mut converts_to = 0;
         let mut majority = Majority::NONE;
+
         let role = match self.phase {
             Phase::Starting { .. } | Phase::Forming(_) | Phase::Spare(_) => Role::Spare,
             Phase::Joining(primary) => {
@@ -425,21 +442,27 @@ impl<R: Register> Member<R> {
                     logs[partner.index.as_usize()] = Some(self.log_with(partner, required, votes));
                 }
                 majority.removal = self.removal_number();
+
                 if let Activity::SwitchingOver(switchover) = serving.activity {
                     quiesce = switchover.is_quiescing();
                     converts_to = switchover.converts_to.unwrap_or(0);
                 }
+
                 let waits = serving.logs().any(|(_, required)| required);
                 Role::Primary(if waits { GateMode::Confirmed } else { GateMode::Open })
             }
         };
+
+        // In each of these cases, another node may have taken over without this node's knowledge.
+        let silent = self.quarantine.is_some()
+            || self.may_be_replaced(now_us)
+            || self.lease.is_suspended
+            || self.isolation.was_recent(now_us);
+
         Directive {
             epoch: self.register.view().epoch,
             role,
-            silent: self.quarantine.is_some()
-                || self.may_be_replaced(now_us)
-                || self.lease.is_suspended
-                || self.isolation.was_recent(now_us),
+            silent,
             logs,
             quiesce: if quiesce { self.switchovers.attempts } else { 0 },
             forward_to: self.forward_to(now_us),
@@ -529,10 +552,12 @@ impl<R: Register> Member<R> {
     }
 
     fn heartbeat(&self, now_us: u64, to: PeerIndex) -> Heartbeat {
-        let (peer, identity) = (&self.peers[to], self.peers.identity());
+        let peer = &self.peers[to];
+        let identity = self.peers.identity();
         let (log, admitting, switching_over) = self.log_for(to);
         let [config, content] = identity.manifests_for(peer.log_version());
-        let is_learner = self.register.is_learner();
+        let offered = self.mandate.offered.filter(|_| self.peers.reads_offers(to));
+
         Heartbeat {
             priority: self.config.priority,
             state: self.state(),
@@ -562,23 +587,29 @@ impl<R: Register> Member<R> {
             content_digest: *content.digest(),
             view: self.register.view().clone(),
             key_exchange: self.peers.exchanges.step_for(to, peer.introduced()),
-            offered: self
-                .conversion_target(to)
-                .or(self.mandate.offered.filter(|_| self.peers.reads_offers(to))),
+            offered: self.conversion_target(to).or(offered),
             client_trust: self.peers.client_trust.filter(|_| peer.reads_extensions()),
-            fields: Some(Fields {
-                fitness: self.fitness.own,
-                routing: self.routing.as_ref().map(|routing| routing.state_for(to)),
-                relays: identity.peers.len() > 1
-                    && !is_learner
-                    && self.register.health().has_majority,
-                proposal: self
-                    .pending_change
-                    .as_ref()
-                    .filter(|_| is_learner)
-                    .map(|change| (&change.next).into()),
-                ..self.mandate.fields
-            }),
+            fields: Some(self.tagged_fields(to)),
+        }
+    }
+
+    /// Adds this member's tagged fields to those of the rollout.
+    fn tagged_fields(&self, to: PeerIndex) -> Fields {
+        // A learner has no vote, so a voter relays its proposals. A pair has no learners.
+        let is_learner = self.register.is_learner();
+        let may_have_learners = self.peers.identity().peers.len() > 1;
+        let relays = may_have_learners && !is_learner && self.register.health().has_majority;
+        let proposal = match &self.pending_change {
+            Some(change) if is_learner => Some((&change.next).into()),
+            _ => None,
+        };
+
+        Fields {
+            fitness: self.fitness.own,
+            routing: self.routing.as_ref().map(|routing| routing.state_for(to)),
+            relays,
+            proposal,
+            ..self.mandate.fields
         }
     }
 

@@ -109,42 +109,58 @@ impl<R: Register> Member<R> {
             return Some(Removal::Restarted);
         }
         let beat = peer.heartbeat()?;
-        // The partner reports its previous state until it learns of its addition to the set, or of the switchover.
-        let is_recent = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
-        let older = beat.view.epoch < self.register.view().epoch;
-        let unaware = match beat.state {
-            NodeState::Joining => is_recent,
-            NodeState::Primary => is_recent && older,
-            _ => false,
-        };
-        // A node with the router's last route never withdraws it, which must not block a reload.
-        let keeps_route =
-            peer.routing().announces && peer.restart_stage(now_us) == RestartStage::Restarting;
-        let wants_to_leave =
-            beat.frozen || beat.drained && (!peer.routing().attracts || keeps_route);
-        let stays = beat.state == NodeState::Backup && !wants_to_leave;
-        if !stays && !unaware {
+        if self.is_leaving_the_set(now_us, partner, beat) {
             return Some(Removal::Left);
         }
+
         if peer.is_silent(now_us) {
             return Some(Removal::AllPathsSilent);
         }
         if let Some(for_us) = self.backup_timed_out(now_us, partner, report) {
             return Some(Removal::LogUnconfirmed { for_us });
         }
-        // If the peer is about to time out on all paths, its silence does not indicate a link failure.
+
+        // If the peer is about to time out on all paths, its silence does not indicate a link
+        // failure.
         let since_seen_us = now_us.saturating_sub(peer.last_seen_us()?);
         if since_seen_us > RECENT_HEARTBEATS * self.config.heartbeat_us {
             return None;
         }
-        // The log cannot be delivered without a link. Waiting for a batch to time out would only prolong the pause.
+
+        // The log cannot be delivered without a link. Waiting for a batch to time out would only
+        // prolong the pause.
         if !peer.is_link_up(now_us) || !beat.link_up {
             return Some(Removal::LinkSilent);
         }
+
+        // The partner is not blamed for a local stall, or for the time before the current phase.
         let waiting_since_us = report.unconfirmed_since_us[partner.index.as_usize()]?;
         let since_us = waiting_since_us.max(self.peers.stall_end_us()).max(self.phase_since_us);
         let for_us = now_us.saturating_sub(since_us.max(partner.since_us));
         (for_us > peer.link_timeout_us()).then_some(Removal::LogUnconfirmed { for_us })
+    }
+
+    /// Returns whether `beat` shows that `partner` is no longer a backup, or wants to be removed.
+    fn is_leaving_the_set(&self, now_us: u64, partner: Partner, beat: &Heartbeat) -> bool {
+        // The partner reports its previous state until it learns of its addition to the set, or of
+        // the switchover.
+        let is_recent = now_us.saturating_sub(partner.since_us) < self.config.detection_ceiling_us;
+        let has_older_view = beat.view.epoch < self.register.view().epoch;
+        let is_unaware = match beat.state {
+            NodeState::Joining => is_recent,
+            NodeState::Primary => is_recent && has_older_view,
+            _ => false,
+        };
+
+        // A drained node stays for as long as a router may send packets to it.
+        // A node with the router's last route never withdraws it, which must not block a reload.
+        let peer = &self.peers[partner.index];
+        let keeps_route =
+            peer.routing().announces && peer.restart_stage(now_us) == RestartStage::Restarting;
+        let has_finished_draining = beat.drained && (!peer.routing().attracts || keeps_route);
+
+        let stays = beat.state == NodeState::Backup && !beat.frozen && !has_finished_draining;
+        !stays && !is_unaware
     }
 
     /// Completes the removal of `partner` after the register has accepted it.
@@ -153,16 +169,20 @@ impl<R: Register> Member<R> {
         if matches!(self.phase, Phase::Spare(_)) {
             return;
         }
+
         let peer = &self.peers[partner.index];
         let is_drained = peer.id() == Some(partner.id) && peer.is_drained();
-        let is_planned = removal == Removal::Switchover || is_drained;
         // A backoff would prolong the time without a backup in a series of planned restarts.
         if !is_drained {
             self.joins.note_removal(now_us, partner);
         }
-        let (epoch, backup) = (self.register.view().epoch, partner.id.name);
+
+        let epoch = self.register.view().epoch;
+        let backup = partner.id.name;
+        let is_planned = removal == Removal::Switchover || is_drained;
         self.events.push(now_us, Event::BackupRemoved { epoch, backup, removal, is_planned });
         self.quarantine = None;
+
         let serving = match self.phase {
             Phase::Primary(serving) => serving,
             // The removed node was one of the partners with which this node is forming the set.
@@ -176,7 +196,8 @@ impl<R: Register> Member<R> {
             }
             _ => return,
         };
-        let backups = serving.backups.without(partner);
+
+        // The gate must keep waiting for a removed backup that could still take over.
         // If a fence is configured, an unresponsive peer was fenced before this change.
         let is_out = self.register.is_binding()
             || removal == Removal::AllPathsSilent
@@ -186,11 +207,14 @@ impl<R: Register> Member<R> {
             Activity::SwitchingOver(switchover) if switchover.partner.index == partner.index => {
                 Activity::Idle
             }
+            // The switchover had to wait for this removal, so its timeout starts again.
             Activity::SwitchingOver(switchover) => {
                 Activity::SwitchingOver(ActiveSwitchover { since_us: now_us, ..switchover })
             }
             activity => activity,
         };
+
+        let backups = serving.backups.without(partner);
         self.enter(now_us, Phase::Primary(Serving { backups, activity }));
         self.log_open_gate(now_us, now_us);
     }

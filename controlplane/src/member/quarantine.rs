@@ -69,6 +69,7 @@ impl<R: Register> Member<R> {
         self.events.push(now_us, Event::LocalStall { for_us: gap_us, quarantined });
     }
 
+    /// Ends the quarantine once no view change during the stall can have been missed.
     pub(super) fn poll_quarantine(&mut self, now_us: u64) {
         let Some(quarantine) = self.quarantine else { return };
         let contenders = self.contenders();
@@ -76,6 +77,8 @@ impl<R: Register> Member<R> {
             self.quarantine = None;
             return;
         }
+
+        // Only a reply to a message from after the stall is certain to carry a current view.
         let after_us = now_us.saturating_sub(quarantine.since_us);
         let responded = |node: &NodeId| {
             let peer = self.peers.peer_of(*node).filter(|peer| !peer.has_ended(*node));
@@ -86,21 +89,26 @@ impl<R: Register> Member<R> {
                 .peer_of(*node)
                 .is_none_or(|peer| peer.has_ended(*node) || peer.is_silent(now_us))
         };
-        let settled = contenders.iter().all(|node| responded(node) || is_lost(node));
-        if settled && contenders.iter().any(responded) {
+        let is_settled = contenders.iter().all(|node| responded(node) || is_lost(node));
+        if is_settled && contenders.iter().any(responded) {
             self.quarantine = None;
             self.peers.expedite_heartbeat(now_us);
             self.events.push(now_us, Event::QuarantineLifted { after_us });
             return;
         }
-        // With a binding register there is no need to guess: the next proposal reveals any change made during the
-        // stall.
+
+        // With a binding register there is no need to guess: the next proposal reveals any change
+        // made during the stall.
         if self.register.is_binding() {
             return;
         }
+
+        // A message that was queued during the stall arrives within one detection timeout.
         if !contenders.iter().all(is_lost) || after_us <= self.config.detection_timeout_us {
             return;
         }
+
+        // No contender has replied. That rules out a view change only if no message was lost.
         let stalled_us = quarantine.stalled_us;
         if quarantine.can_expire {
             self.quarantine = None;

@@ -140,18 +140,26 @@ impl Routing {
         if has_lease {
             self.bridges_until_us = if is_needed { now_us + self.withdrawal_us } else { 0 };
         }
+
+        // A fit node with a lease announces the VIPs. An unfit or drained one does so only if the
+        // router depends on its route, as does a node that stands in for the primary.
         let Situation { is_drained, impairment, .. } = *situation;
         let rank =
             Rank { is_drained, lacks_lease: !forwards, impairment, name: peers.identity().name };
         let primary = passes_to.map(|index| &peers[index]);
-        let is_wanted = has_lease && (impairment == Impairment::None && !is_drained || is_needed)
+        let is_willing = impairment == Impairment::None && !is_drained;
+        let is_wanted = (has_lease && (is_willing || is_needed))
             || primary.is_some_and(|primary| self.uplink.stands_in(now_us, peers, primary, rank));
+
+        // The router's only route is kept for longer, because its replacement may be late.
         if is_wanted && self.uplink.is_sole(now_us, peers, primary) {
             self.overlaps_until_us = now_us + OVERLAP_FACTOR * self.withdrawal_us;
         }
-        let announces = is_wanted
-            || now_us < self.overlaps_until_us
-            || directive.role == Role::Spare && now_us < self.bridges_until_us;
+        let overlaps = now_us < self.overlaps_until_us;
+        let bridges = directive.role == Role::Spare && now_us < self.bridges_until_us;
+        let announces = is_wanted || overlaps || bridges;
+
+        // Packets keep arriving until the router has processed the withdrawal.
         if announces {
             self.attracts_until_us = now_us + self.withdrawal_us;
         }
@@ -166,8 +174,9 @@ impl Routing {
         let sessions = self.uplink.sessions;
         let state =
             RoutingState { grants: false, forwards, announces, attracts, awaits_lease, sessions };
-        if (self.state, self.epoch) != (state, situation.view.epoch) {
-            (self.state, self.epoch) = (state, situation.view.epoch);
+        if self.state != state || self.epoch != situation.view.epoch {
+            self.state = state;
+            self.epoch = situation.view.epoch;
             peers.expedite_heartbeat(now_us);
         }
     }

@@ -21,27 +21,18 @@ const PROBES_PER_COLD_START: u64 = 3;
 const CONFLICT_HOLD_US: u64 = 1_500_000;
 
 impl<R: Register> Member<R> {
+    /// Chooses a role for a node without state, or leaves it waiting until that is safe.
     pub(super) fn poll_starting(
         &mut self,
         now_us: u64,
         unpaired_since_us: Option<u64>,
         probe_since_us: u64,
     ) {
-        if self.mandate.drained {
-            return self.become_spare(now_us, SpareReason::Drained);
-        }
-        let mut holders =
-            self.peers.reachable(now_us).filter(|(_, beat)| beat.state.holds_service());
-        let differs = |beat: &Heartbeat| {
-            !self.peers.differences(beat).is_empty() && !self.peers.can_align_with(beat)
-        };
-        let holder_differs = holders.next().map(|(_, beat)| differs(beat));
-        drop(holders);
-        if let Some(differs) = holder_differs {
-            let refused = SpareReason::Refused;
-            self.become_spare(now_us, if differs { refused } else { SpareReason::PeerServing });
+        if let Some(reason) = self.reason_to_start_as_spare(now_us) {
+            self.become_spare(now_us, reason);
             return;
         }
+
         if self.mandate.defers_start || self.awaits_other_register() {
             return;
         }
@@ -49,19 +40,23 @@ impl<R: Register> Member<R> {
             self.log_holder(now_us);
             return;
         }
+
         if self.peers.reachable(now_us).next().is_none() {
             if self.lone_start_elapsed(now_us) && self.may_cold_start(now_us, probe_since_us) {
                 self.propose(now_us, &[], Intent::StartAlone { unpaired_peer: None });
             }
             return;
         }
-        let (partners, first) = self.ready_peers(now_us);
+
+        // Only the first node proposes the view, but `may_cold_start` keeps all of them probing.
+        let (partners, is_first) = self.ready_peers(now_us);
         if !partners.is_empty() {
-            if self.may_cold_start(now_us, probe_since_us) && first {
+            if self.may_cold_start(now_us, probe_since_us) && is_first {
                 self.propose(now_us, &partners.ids(), Intent::Form(partners));
             }
             return;
         }
+
         let is_forming = |beat: &Heartbeat| {
             beat.state == NodeState::Forming && self.peers.differences(beat).is_empty()
         };
@@ -69,7 +64,21 @@ impl<R: Register> Member<R> {
         if self.peers.reachable(now_us).any(|(_, beat)| is_forming(beat)) {
             return;
         }
+
         self.start_unpaired(now_us, unpaired_since_us, probe_since_us);
+    }
+
+    /// Returns a reason if this node is drained, or if a reachable peer already holds the service.
+    fn reason_to_start_as_spare(&self, now_us: u64) -> Option<SpareReason> {
+        if self.mandate.drained {
+            return Some(SpareReason::Drained);
+        }
+
+        let (_, beat) =
+            self.peers.reachable(now_us).find(|(_, beat)| beat.state.holds_service())?;
+        let is_compatible =
+            self.peers.differences(beat).is_empty() || self.peers.can_align_with(beat);
+        Some(if is_compatible { SpareReason::PeerServing } else { SpareReason::Refused })
     }
 
     /// Continues to probe the VIPs (RFC 5227 2.1), and returns whether they are unused and the backends have been checked.

@@ -29,9 +29,13 @@ impl<R: Register> Member<R> {
             Role::Primary(GateMode::Open) => Some(Gate::Open),
             Role::Joining | Role::Backup | Role::Spare => None,
         };
+
+        // The primary is listed first, because `false` sorts before `true`.
         let mut in_sync = view.in_sync.clone();
         in_sync.sort_by_key(|node| view.primary != Some(*node));
-        let (pair_in_sync, standby) = (self.pair_in_sync(now_us), self.is_standby(now_us));
+        let pair_in_sync = self.pair_in_sync(now_us);
+        let standby = self.is_standby(now_us);
+
         MemberStatus {
             node: self.me.name.to_string(),
             incarnation: self.me.incarnation.to_string(),
@@ -100,6 +104,7 @@ impl<R: Register> Member<R> {
         others && self.quarantine.is_none() && view.in_sync.iter().all(agrees)
     }
 
+    /// Explains to an operator what this node is doing or waiting for, if anything.
     fn reason(&self, now_us: u64) -> Option<String> {
         if let Some(node) = self.unlisted_holder() {
             return Some(format!(
@@ -109,28 +114,32 @@ impl<R: Register> Member<R> {
             ));
         }
 
-        if let Some(asked) = &self.pending_change {
-            let for_ms = now_us.saturating_sub(asked.since_us) / 1_000;
-            let what = asked.intent.description();
-            let action = if asked.fence_cleared {
+        if let Some(change) = &self.pending_change {
+            let for_ms = now_us.saturating_sub(change.since_us) / 1_000;
+            let what = change.intent.description();
+            let action = if change.fence_cleared {
                 "waiting for the register's approval"
             } else {
                 "fencing the peer in order"
             };
             return Some(format!("{action} {what}: no response for {for_ms} ms"));
         }
-        if matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_) | Phase::Joining(_))
-            && self.awaits_holder()
-            && self.peers.all_are_silent(now_us)
-        {
+
+        let lacks_state =
+            matches!(self.phase, Phase::Starting { .. } | Phase::Spare(_) | Phase::Joining(_));
+        if lacks_state && self.awaits_holder() && self.peers.all_are_silent(now_us) {
             // The holder may be running with another key, in which case it must not be given up.
-            return match self.peers.saw_unknown_key(now_us) {
-                true => Some(UNKNOWN_KEY.into()),
-                false => self
-                    .possible_holder()
-                    .map(|holder| awaits_holder(holder, self.holders.left_us(now_us))),
-            };
+            if self.peers.saw_unknown_key(now_us) {
+                return Some(UNKNOWN_KEY.into());
+            }
+            let holder = self.possible_holder()?;
+            return Some(awaits_holder(holder, self.holders.left_us(now_us)));
         }
+
+        self.phase_reason(now_us)
+    }
+
+    fn phase_reason(&self, now_us: u64) -> Option<String> {
         let text = match self.phase {
             _ if self.quarantine.is_some() => {
                 "in quarantine after a local stall; waiting for the peer to respond"
@@ -139,12 +148,12 @@ impl<R: Register> Member<R> {
                 "waiting because this node does not match a peer: see group 0"
             }
             Phase::Starting { .. } if self.peers.all_are_silent(now_us) => {
-                match self.peers.saw_unknown_key(now_us) {
-                    true => UNKNOWN_KEY,
-                    false if self.awaits_other_register() => {
-                        "waiting for its peer, because the register is new"
-                    }
-                    false => "waiting for its peer",
+                if self.peers.saw_unknown_key(now_us) {
+                    UNKNOWN_KEY
+                } else if self.awaits_other_register() {
+                    "waiting for its peer, because the register is new"
+                } else {
+                    "waiting for its peer"
                 }
             }
             Phase::Starting { .. } => "waiting to form a pair",

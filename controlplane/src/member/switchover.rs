@@ -199,34 +199,43 @@ impl<R: Register> Member<R> {
         serving: Serving,
         index: PeerIndex,
     ) -> Result<(Partner, SwitchoverBy), RoleCommandError> {
-        let peer = self.peers[index].name;
+        let candidate = &self.peers[index];
+        let peer = candidate.name;
         let backup = serving.backups.get(index);
+
+        // If the LAN path between the two nodes is down, the peer's own LAN connection must be
+        // known to work.
         let (link_up, lan_up) = self.peers.two_way_paths(index, now_us);
-        // If the LAN path between the two nodes is down, the peer's own LAN connection must be known to work.
-        let lan = lan_up || backup.is_some() && self.peer_lan_works(index);
-        let is_leaving = link_up
-            && matches!(self.peers[index].restart_stage(now_us), Yielding | Queued | Restarting);
+        let lan_works = lan_up || (backup.is_some() && self.peer_lan_works(index));
+        let is_reachable = link_up && lan_works;
+
+        // A planned restart is checked first, so that the peer is not reported as unreachable.
+        let is_leaving =
+            link_up && matches!(candidate.restart_stage(now_us), Yielding | Queued | Restarting);
         let is_returning = backup.is_none()
             && self.awaits_restart_of(now_us, index)
-            && !(link_up && lan && self.conversion_target(index).is_some());
-        let is_withdrawing = self.peers[index].is_drained() && self.peers[index].routing().attracts;
+            && !(is_reachable && self.conversion_target(index).is_some());
+        let is_withdrawing = candidate.is_drained() && candidate.routing().attracts;
         if is_leaving || is_returning || is_withdrawing {
             return Err(RoleCommandError::PeerNotInSync { peer });
         }
-        if self.quarantine.is_some() || !link_up || !lan {
+        if self.quarantine.is_some() || !is_reachable {
             return Err(RoleCommandError::PeerUnreachable { peer });
         }
+
         // The peer would not learn that it has become the primary.
         if self.register.is_binding()
-            && self.peers[index].lacks_register()
+            && candidate.lacks_register()
             && !self.fitness.own.lacks_register()
         {
             return Err(RoleCommandError::PeerLacksRegister { peer });
         }
+
         let can_forward = |faults: Faults| !faults.has(Test::Forwarding);
-        if can_forward(self.fitness.own.faults) && !can_forward(self.peers[index].faults()) {
+        if can_forward(self.fitness.own.faults) && !can_forward(candidate.faults()) {
             return Err(RoleCommandError::PeerUnfit { peer });
         }
+
         match (backup, serving.activity) {
             (Some(partner), _) => Ok((partner, SwitchoverBy::Log)),
             (None, Activity::Idle) => {
@@ -360,49 +369,71 @@ impl<R: Register> Member<R> {
         switchover: ActiveSwitchover,
         report: &Report,
     ) -> bool {
-        let ActiveSwitchover { partner, by, stage, since_us, .. } = switchover;
-        let elapsed_us = now_us.saturating_sub(since_us);
-        match by {
-            SwitchoverBy::Log => {
-                if let Some(removal) = self.removal_reason(now_us, partner, report) {
-                    self.note_failure(
-                        now_us,
-                        partner.id,
-                        "the backup was removed from the in-sync set",
-                    );
-                    self.abort_switchover(now_us, switchover);
-                    if !self.config.by_majority {
-                        self.remove(now_us, serving, partner, removal);
-                    }
-                    return true;
-                }
-                let (timeout_us, reason) = match stage {
-                    Stage::Quiescing => {
-                        (QUIESCE_TIMEOUT_US, "the backup did not confirm the log in time")
-                    }
-                    _ => (CATCH_UP_TIMEOUT_US, "the backup is too far behind in applying the log"),
-                };
-                if elapsed_us <= timeout_us {
-                    return false;
-                }
-                self.note_failure(now_us, partner.id, reason);
-            }
-            SwitchoverBy::Snapshot => {
-                let converts = switchover.converts_to.is_some();
-                let beat = self.peers[partner.index].heartbeat();
-                let is_refused = beat.is_some_and(|beat| beat.state == NodeState::Withdrawn);
-                let (reason, is_final) = match self.abort_reason(now_us, partner, report) {
-                    None if converts && is_refused => (MISFIT, true),
-                    Some(AbortReason::LogFull) if converts => (MISFIT, true),
-                    Some(reason) => (reason.description(), false),
-                    None if elapsed_us <= SNAPSHOT_TIMEOUT_US => return false,
-                    None => ("the state transfer timed out", true),
-                };
-                self.note_failure(now_us, partner.id, reason);
-                self.switchovers.failed_conversion =
-                    switchover.converts_to.zip(is_final.then_some(reason));
-            }
+        match switchover.by {
+            SwitchoverBy::Log => self.abort_if_log_failed(now_us, serving, switchover, report),
+            SwitchoverBy::Snapshot => self.abort_if_snapshot_failed(now_us, switchover, report),
         }
+    }
+
+    /// Aborts a switchover by log if the successor is lost, or if the current stage has timed out.
+    fn abort_if_log_failed(
+        &mut self,
+        now_us: u64,
+        serving: Serving,
+        switchover: ActiveSwitchover,
+        report: &Report,
+    ) -> bool {
+        let ActiveSwitchover { partner, stage, since_us, .. } = switchover;
+        if let Some(removal) = self.removal_reason(now_us, partner, report) {
+            self.note_failure(now_us, partner.id, "the backup was removed from the in-sync set");
+            self.abort_switchover(now_us, switchover);
+            // With the majority rule, `remove_lost_backups` must prepare the removal first.
+            if !self.config.by_majority {
+                self.remove(now_us, serving, partner, removal);
+            }
+            return true;
+        }
+
+        let (timeout_us, reason) = match stage {
+            Stage::Quiescing => (QUIESCE_TIMEOUT_US, "the backup did not confirm the log in time"),
+            _ => (CATCH_UP_TIMEOUT_US, "the backup is too far behind in applying the log"),
+        };
+        if now_us.saturating_sub(since_us) <= timeout_us {
+            return false;
+        }
+
+        self.note_failure(now_us, partner.id, reason);
+        self.abort_switchover(now_us, switchover);
+        true
+    }
+
+    /// Aborts a switchover by snapshot if the state transfer has failed or timed out.
+    fn abort_if_snapshot_failed(
+        &mut self,
+        now_us: u64,
+        switchover: ActiveSwitchover,
+        report: &Report,
+    ) -> bool {
+        let ActiveSwitchover { partner, since_us, converts_to, .. } = switchover;
+        let elapsed_us = now_us.saturating_sub(since_us);
+        let converts = converts_to.is_some();
+        let beat = self.peers[partner.index].heartbeat();
+        let is_refused = beat.is_some_and(|beat| beat.state == NodeState::Withdrawn);
+
+        let (reason, is_final) = match self.abort_reason(now_us, partner, report) {
+            None if converts && is_refused => (MISFIT, true),
+            Some(AbortReason::LogFull) if converts => (MISFIT, true),
+            Some(reason) => (reason.description(), false),
+            None if elapsed_us <= SNAPSHOT_TIMEOUT_US => return false,
+            None => ("the state transfer timed out", true),
+        };
+        self.note_failure(now_us, partner.id, reason);
+
+        // Only a final failure is reported to the rollout, which then ends its attempt.
+        self.switchovers.failed_conversion = match converts_to {
+            Some(configuration) if is_final => Some((configuration, reason)),
+            _ => None,
+        };
         self.abort_switchover(now_us, switchover);
         true
     }

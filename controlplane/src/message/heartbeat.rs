@@ -116,8 +116,43 @@ impl Heartbeat {
     }
 
     pub(super) fn write(&self, out: &mut Writer) {
+        let register = self.register.map_or(0, |kind| kind as u8) << REGISTER_SHIFT;
+        let lacks_voters = if self.lacks_voters { LACKS_VOTERS } else { 0 };
+        out.u16(self.priority);
+        out.put(&[self.state as u8 | register | lacks_voters]);
+        out.u16(self.flags());
+
+        let key_exchange = if self.key_exchange == KeyExchange::Off { 0 } else { KEY_EXCHANGE };
+        out.u16(self.log_version);
+        out.u16(self.link_version | key_exchange);
+        out.u16(self.snapshot_version);
+        out.u16(self.workers);
+
+        out.u64(self.log.map_or(0, |epoch| epoch.0));
+        out.put(&[self.keys.len() as u8]);
+        for key in &self.keys {
+            out.u32(key.0);
+        }
+        out.u64(self.echo_sent_us);
+        out.put(&self.config_digest);
+        out.put(&self.content_digest);
+        write_view(&self.view, out);
+
+        if let KeyExchange::PublicKey(key) = &self.key_exchange {
+            out.put(key);
+        }
+        if let Some([config_digest, content_digest]) = &self.offered {
+            out.put(config_digest);
+            out.put(content_digest);
+        }
+        if let Some(digest) = self.client_trust {
+            out.u64(digest);
+        }
+    }
+
+    fn flags(&self) -> u16 {
         let flag = |set: bool, bit: u16| if set { bit } else { 0 };
-        let flags = flag(self.silent, SILENT)
+        flag(self.silent, SILENT)
             | flag(self.reply_requested, REPLY_REQUESTED)
             | flag(self.pending, PENDING)
             | flag(self.link_up, LINK_UP)
@@ -132,70 +167,44 @@ impl Heartbeat {
             | flag(self.lan == LanState::Answers, LAN_RESPONDING)
             | flag(self.lan == LanState::Silent, LAN_SILENT)
             | flag(self.frozen, FROZEN)
-            | flag(matches!(self.key_exchange, KeyExchange::PublicKey(_)), PUBLIC_KEY);
-        out.u16(self.priority);
-        let register = self.register.map_or(0, |kind| kind as u8) << REGISTER_SHIFT;
-        out.put(&[self.state as u8 | register | if self.lacks_voters { LACKS_VOTERS } else { 0 }]);
-        out.u16(flags);
-        out.u16(self.log_version);
-        out.u16(self.link_version | flag(self.key_exchange != KeyExchange::Off, KEY_EXCHANGE));
-        out.u16(self.snapshot_version);
-        out.u16(self.workers);
-        out.u64(self.log.map_or(0, |epoch| epoch.0));
-        out.put(&[self.keys.len() as u8]);
-        self.keys.iter().for_each(|key| out.u32(key.0));
-        out.u64(self.echo_sent_us);
-        out.put(&self.config_digest);
-        out.put(&self.content_digest);
-        out.u64(self.view.epoch.0);
-        out.node(self.view.primary);
-        out.put(&[self.view.in_sync.len() as u8]);
-        self.view.in_sync.iter().for_each(|node| out.node(Some(*node)));
-        if let KeyExchange::PublicKey(key) = &self.key_exchange {
-            out.put(key);
-        }
-        self.offered.iter().flatten().for_each(|digest| out.put(digest));
-        self.client_trust.iter().for_each(|digest| out.u64(*digest));
+            | flag(matches!(self.key_exchange, KeyExchange::PublicKey(_)), PUBLIC_KEY)
     }
 
+    /// Returns `None` if the heartbeat is truncated or invalid. The caller adds the tagged fields.
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Heartbeat> {
         let priority = reader.u16()?;
         let state_byte = reader.u8()?;
         let state = NodeState::from_byte(state_byte & STATE_MASK)?;
         let flags = reader.u16()?;
-        let lan = match (flags & LAN_RESPONDING != 0, flags & LAN_SILENT != 0) {
-            (false, false) => LanState::Untested,
-            (true, false) => LanState::Answers,
-            (false, true) => LanState::Silent,
-            (true, true) => return None,
-        };
+        let lan = lan_state(flags)?;
+
         let log_version = reader.u16()?;
-        let (link_version, snapshot_version) = (reader.u16()?, reader.u16()?);
+        let link_version = reader.u16()?;
+        let snapshot_version = reader.u16()?;
         let workers = reader.u16()?;
+
         let log = reader.epoch()?;
         let mut keys = ArrayVec::new();
         for _ in 0..reader.u8()? {
             keys.try_push(KeyId(reader.u32()?)).ok()?;
         }
         let echo_sent_us = reader.u64()?;
-        let (config_digest, content_digest) = (reader.array()?, reader.array()?);
-        let epoch = Epoch(reader.u64()?);
-        let primary = reader.node()?;
-        let count = usize::from(reader.u8()?);
-        let mut in_sync = ArrayVec::<NodeId, MAX_IN_SYNC>::new();
-        for _ in 0..count {
-            in_sync.try_push(reader.node()??).ok()?;
-        }
+        let config_digest = reader.array()?;
+        let content_digest = reader.array()?;
+        let view = read_view(reader)?;
+
         let key_exchange = match (link_version & KEY_EXCHANGE != 0, flags & PUBLIC_KEY != 0) {
             (false, false) => KeyExchange::Off,
             (true, false) => KeyExchange::Requested,
             (true, true) => KeyExchange::PublicKey(reader.array()?),
             (false, true) => return None,
         };
+
         // The remaining length determines which of the optional fields are present.
         let has_offer = reader.0.len() > size_of::<u64>();
         let offered = if has_offer { Some([reader.array()?, reader.array()?]) } else { None };
         let client_trust = if reader.0.is_empty() { None } else { Some(reader.u64()?) };
+
         Some(Heartbeat {
             priority,
             state,
@@ -223,11 +232,41 @@ impl Heartbeat {
             echo_sent_us,
             config_digest,
             content_digest,
-            view: View { epoch, primary, in_sync },
+            view,
             key_exchange,
             offered,
             client_trust,
             fields: None,
         })
     }
+}
+
+/// Returns `None` if the flags contradict each other.
+fn lan_state(flags: u16) -> Option<LanState> {
+    match (flags & LAN_RESPONDING != 0, flags & LAN_SILENT != 0) {
+        (false, false) => Some(LanState::Untested),
+        (true, false) => Some(LanState::Answers),
+        (false, true) => Some(LanState::Silent),
+        (true, true) => None,
+    }
+}
+
+fn write_view(view: &View, out: &mut Writer) {
+    out.u64(view.epoch.0);
+    out.node(view.primary);
+    out.put(&[view.in_sync.len() as u8]);
+    for node in &view.in_sync {
+        out.node(Some(*node));
+    }
+}
+
+fn read_view(reader: &mut Reader<'_>) -> Option<View> {
+    let epoch = Epoch(reader.u64()?);
+    let primary = reader.node()?;
+    let count = usize::from(reader.u8()?);
+    let mut in_sync = ArrayVec::<NodeId, MAX_IN_SYNC>::new();
+    for _ in 0..count {
+        in_sync.try_push(reader.node()??).ok()?;
+    }
+    Some(View { epoch, primary, in_sync })
 }

@@ -125,48 +125,35 @@ impl Message<'_> {
     /// Panics if a manifest chunk or a command is longer than [`CHUNK_BYTES`].
     #[must_use]
     pub fn encode(&self, keys: &KeyRing) -> Datagram {
-        let (id, sender) = (keys.sealing_id(), self.from.incarnation);
+        let key_id = keys.sealing_id();
+        let sender = self.from.incarnation;
+
+        // The two zero bytes are replaced by the length, once that is known.
         let mut out = Writer(Datagram::new());
         out.put(&MAGIC);
         out.put(&[VERSION, self.body.kind(), 0, 0]);
-        out.u32(id.0);
+        out.u32(key_id.0);
         out.u64(sender.0);
         out.u64(self.seq);
+
         out.u64(self.to.map_or(0, |to| to.0));
         out.u64(self.sent_us);
         out.name(&self.from.name);
-        match &self.body {
-            Body::Heartbeat(heartbeat) => heartbeat.write(&mut out),
-            Body::ManifestRequest { which, chunk } => {
-                out.put(&[*which as u8]);
-                out.u32(*chunk);
-            }
-            Body::ManifestChunk { which, chunk, chunks, bytes } => {
-                assert!(bytes.len() <= CHUNK_BYTES, "manifest chunk exceeds CHUNK_BYTES");
-                out.put(&[*which as u8]);
-                out.u32(*chunk);
-                out.u32(*chunks);
-                out.u16(bytes.len() as u16);
-                out.put(bytes);
-            }
-            Body::Command { number, text } => {
-                assert!(text.len() <= CHUNK_BYTES, "command exceeds CHUNK_BYTES");
-                out.u64(*number);
-                out.put(text);
-            }
-            Body::CommandOutcome { number, done } => {
-                out.u64(*number);
-                out.put(&[u8::from(*done)]);
-            }
-        }
+        self.body.write(&mut out);
+
+        // The tag also covers the plaintext header, so the length must be set before sealing.
         let mut datagram = out.0;
         let length = (datagram.len() + TAG_BYTES) as u16;
         datagram[LENGTH_OFFSET..LENGTH_OFFSET + 2].copy_from_slice(&length.to_le_bytes());
         let (clear, text) = datagram.split_at_mut(HEADER_BYTES);
-        let key = keys.control(id, sender).expect("a key ring always contains its sealing key");
+        let key = keys.control(key_id, sender).expect("a key ring always contains its sealing key");
         let tag = key.seal(self.seq, clear, text);
         datagram.extend(tag);
-        if let (Body::Heartbeat(heartbeat), true) = (&self.body, self.seq & HAS_FIELDS != 0) {
+
+        // The tagged fields lie beyond the stated length, where older releases ignore them.
+        if let Body::Heartbeat(heartbeat) = &self.body
+            && self.seq & HAS_FIELDS != 0
+        {
             let mut fields = Writer(Datagram::new());
             heartbeat.fields.unwrap_or_default().write(|bytes| fields.put(bytes));
             append_fields(&mut datagram, &key, self.seq, &mut fields.0);
@@ -267,6 +254,33 @@ impl Body<'_> {
             Body::ManifestChunk { .. } => 3,
             Body::Command { .. } => 4,
             Body::CommandOutcome { .. } => 5,
+        }
+    }
+
+    fn write(&self, out: &mut Writer) {
+        match self {
+            Body::Heartbeat(heartbeat) => heartbeat.write(out),
+            Body::ManifestRequest { which, chunk } => {
+                out.put(&[*which as u8]);
+                out.u32(*chunk);
+            }
+            Body::ManifestChunk { which, chunk, chunks, bytes } => {
+                assert!(bytes.len() <= CHUNK_BYTES, "manifest chunk exceeds CHUNK_BYTES");
+                out.put(&[*which as u8]);
+                out.u32(*chunk);
+                out.u32(*chunks);
+                out.u16(bytes.len() as u16);
+                out.put(bytes);
+            }
+            Body::Command { number, text } => {
+                assert!(text.len() <= CHUNK_BYTES, "command exceeds CHUNK_BYTES");
+                out.u64(*number);
+                out.put(text);
+            }
+            Body::CommandOutcome { number, done } => {
+                out.u64(*number);
+                out.put(&[u8::from(*done)]);
+            }
         }
     }
 }

@@ -99,12 +99,17 @@ impl Exchanges {
         }
         self.ever_requested[index] = true;
         let Some(generator) = &mut self.generator else { return false };
+
         let offered = match step {
             KeyExchange::PublicKey(key) if self.spent[index] != Some(key) => Some(key),
             _ => None,
         };
-        self.current[index]
-            .take_if(|exchange| exchange.theirs.zip(offered).is_some_and(|(old, new)| old != new));
+
+        // If the peer's key has changed, the exchange starts over, since the private key is wiped.
+        self.current[index].take_if(|exchange| match (exchange.theirs, offered) {
+            (Some(old), Some(new)) => old != new,
+            _ => false,
+        });
         let is_new = self.current[index].is_none();
         let exchange = self.current[index].get_or_insert_with(|| {
             let private = generator.generate();
@@ -115,14 +120,18 @@ impl Exchanges {
                 theirs: None,
             }
         });
+
+        // Heartbeats repeat the peer's key, but only the first one finds the private key.
         if let Some(theirs) = offered
             && let Some(private) = exchange.private.take()
         {
             exchange.theirs = offered;
             let shared = private.diffie_hellman(&PublicKey::from(theirs));
+
+            // The public keys are sorted, so that both nodes derive the same secret.
             let ours = exchange.public.to_bytes();
             let parts: [&[u8]; 3] = [shared.as_bytes(), &ours.min(theirs), &ours.max(theirs)];
-            // A public key of low order would yield a secret that anyone can compute (RFC 7748 6.1).
+            // A low-order public key would yield a secret that anyone can compute (RFC 7748 6.1).
             self.secrets[index] =
                 shared.was_contributory().then(|| LinkSecret::derive(peer, &parts));
         }

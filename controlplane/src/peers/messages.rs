@@ -1,8 +1,9 @@
 //! Receives and sends control messages.
 
-use contract::{Path, PeerIndex};
+use contract::{Incarnation, Path, PeerIndex};
 
 use crate::events::{Event, EventQueue};
+use crate::identity::NodeId;
 use crate::message::{Body, CHUNK_BYTES, Datagram, Heartbeat, ManifestKind, Message, MessageError};
 use crate::node_state::NodeState;
 
@@ -46,6 +47,7 @@ impl Peers {
         result
     }
 
+    /// Decodes a datagram, tracks its sender's incarnation, and handles its body.
     fn accept(
         &mut self,
         now_us: u64,
@@ -60,51 +62,85 @@ impl Peers {
             return Err(MessageError::Reflected);
         }
         let index = self.index_of(peer.name).ok_or(MessageError::UnknownNode(peer.name))?;
+
+        // Accepting a new incarnation discards the heartbeat that shows the old one as drained.
         let is_planned = self[index].is_drained();
-        let sender = self.peers[index.as_usize()].accept(
-            now_us,
-            path,
-            &message,
-            self.identity.incarnation,
-        )?;
+        let me = self.identity.incarnation;
+        let sender = self.peers[index.as_usize()].accept(now_us, path, &message, me)?;
         if let SenderKind::Returned(other) | SenderKind::Duplicated(other) = sender {
-            let both = Some([other.0.min(peer.incarnation.0), other.0.max(peer.incarnation.0)]);
-            if std::mem::replace(&mut self.peers[index.as_usize()].duplicates, both) != both {
-                events.push(now_us, Event::Duplicate { peer, other });
-            }
+            self.report_duplicate(now_us, index, peer, other, events);
         }
+        if let SenderKind::Duplicated(_) = sender {
+            return Err(MessageError::StaleIncarnation);
+        }
+        self.last_seen_us = now_us;
+
         match sender {
-            SenderKind::Duplicated(_) => return Err(MessageError::StaleIncarnation),
-            _ => self.last_seen_us = now_us,
-        }
-        if let SenderKind::NewIncarnation { .. } | SenderKind::Returned(_) = sender {
-            self.fetches[index.as_usize()] = ManifestFetch::default();
-            self.commands.note_restart(index);
-            self.exchanges.note_restart(index);
-            self.expedite_heartbeat(now_us);
-        }
-        match (sender, &message.body) {
-            (SenderKind::Introduction, _) => return Ok(None),
-            (SenderKind::NewIncarnation { replaces: true }, _) => {
-                events.push(now_us, Event::PeerRestarted { peer, is_planned });
+            SenderKind::Introduction => return Ok(None),
+            SenderKind::NewIncarnation { replaces } => {
+                self.note_new_incarnation(now_us, index);
+                let event = if replaces {
+                    Event::PeerRestarted { peer, is_planned }
+                } else {
+                    Event::PeerDiscovered { peer }
+                };
+                events.push(now_us, event);
             }
-            (SenderKind::NewIncarnation { .. }, _) => {
-                events.push(now_us, Event::PeerDiscovered { peer })
+            SenderKind::Returned(_) => {
+                self.note_new_incarnation(now_us, index);
+                if let Body::Heartbeat(beat) = &message.body {
+                    self.exchanges.note_return(index, beat.key_exchange);
+                }
             }
-            (SenderKind::Returned(_), Body::Heartbeat(beat)) => {
-                self.exchanges.note_return(index, beat.key_exchange);
-            }
-            _ => {}
+            SenderKind::KnownIncarnation | SenderKind::Duplicated(_) => {}
         }
+
+        Ok(self.handle_body(now_us, path, index, message))
+    }
+
+    /// Logs that two incarnations of a peer have run at once, unless they were the last two logged.
+    fn report_duplicate(
+        &mut self,
+        now_us: u64,
+        index: PeerIndex,
+        peer: NodeId,
+        other: Incarnation,
+        events: &mut EventQueue,
+    ) {
+        let both = Some([other.0.min(peer.incarnation.0), other.0.max(peer.incarnation.0)]);
+        let reported = &mut self.peers[index.as_usize()].duplicates;
+        if *reported != both {
+            *reported = both;
+            events.push(now_us, Event::Duplicate { peer, other });
+        }
+    }
+
+    /// Drops the state that was shared with the peer's previous incarnation.
+    fn note_new_incarnation(&mut self, now_us: u64, index: PeerIndex) {
+        self.fetches[index.as_usize()] = ManifestFetch::default();
+        self.commands.note_restart(index);
+        self.exchanges.note_restart(index);
+        self.expedite_heartbeat(now_us);
+    }
+
+    /// Handles an accepted message. Returns the sender if the message is its newest heartbeat.
+    fn handle_body(
+        &mut self,
+        now_us: u64,
+        path: Path,
+        index: PeerIndex,
+        message: Message<'_>,
+    ) -> Option<PeerIndex> {
         match message.body {
             Body::Heartbeat(heartbeat) => {
                 let is_newest = self[index].is_newest(message.seq);
-                if is_newest
-                    && self.exchanges.receive(index, peer.incarnation, heartbeat.key_exchange)
-                {
+                let sender = message.from.incarnation;
+                let has_new_key =
+                    is_newest && self.exchanges.receive(index, sender, heartbeat.key_exchange);
+                if has_new_key {
                     self.expedite_heartbeat(now_us);
                 }
-                return Ok(self.note_heartbeat(index, message.seq, heartbeat).then_some(index));
+                return self.note_heartbeat(index, message.seq, heartbeat).then_some(index);
             }
             Body::ManifestRequest { which: kind, chunk } => {
                 // If the queue is full, drop the request; the peer will retransmit it.
@@ -125,7 +161,7 @@ impl Peers {
                 self.commands.receive_outcome(index, number, done)
             }
         }
-        Ok(None)
+        None
     }
 
     fn note_heartbeat(&mut self, from: PeerIndex, seq: u64, heartbeat: Heartbeat) -> bool {

@@ -119,30 +119,39 @@ impl Peer {
     ) -> Result<SenderKind, MessageError> {
         let sender = message.from.incarnation;
         let known = self.current.as_ref().map(|current| current.incarnation);
-        if let Some(duplicate) = known.filter(|_| self.stale.contains(&sender)) {
+        if let Some(duplicate) = known
+            && self.stale.contains(&sender)
+        {
             return self.accept_replaced(now_us, message, me, duplicate);
         }
+
+        // A delayed message from an earlier incarnation must not displace the current one.
         if known != Some(sender) && !self.is_newer_incarnation(message) {
             // After a rollback, the peer can echo only a heartbeat that its release can parse.
             if self.is_silent(now_us)
-                && let (Some(introduced), Body::Heartbeat(beat)) =
-                    (&mut self.introduced, &message.body)
+                && let Some(introduced) = &mut self.introduced
+                && let Body::Heartbeat(beat) = &message.body
             {
                 introduced.log_version = Some(beat.log_version);
             }
             return Ok(SenderKind::Introduction);
         }
+
+        // A message that is not addressed to this incarnation may be a replay attack, so it only
+        // introduces its sender.
         self.introduce(sender, message);
-        // A message that is not addressed to this incarnation may be a replay attack, so it must have no effect.
         if message.to != Some(me) {
             return Ok(SenderKind::Introduction);
         }
+
         let kind = if known == Some(sender) {
             SenderKind::KnownIncarnation
         } else {
             self.change_incarnation(now_us, sender);
             SenderKind::NewIncarnation { replaces: known.is_some() }
         };
+
+        // The same datagram is sent on every path, so each path has its own replay check.
         let state = self.path_mut(path);
         if message.seq <= state.seq {
             return Err(MessageError::Replayed);

@@ -2,7 +2,7 @@
 
 use contract::{Link, Path, PeerIndex};
 
-use super::Peers;
+use super::{Peer, Peers};
 use crate::fields::RestartStage;
 use crate::message::{Heartbeat, VERSION as CONTROL_VERSION};
 use crate::register::View;
@@ -11,21 +11,18 @@ use crate::status::{PathStatus, PeerStatus, Versions};
 impl Peers {
     pub fn status(&self, now_us: u64, index: PeerIndex, view: &View) -> PeerStatus {
         let peer = &self[index];
-        let path = |path: Path| {
-            let detector = peer.detector(path);
-            PathStatus {
-                heard: peer.is_up(path, now_us),
-                last_heard_us_ago: detector
-                    .last_seen_us()
-                    .map(|at_us| now_us.saturating_sub(at_us)),
-                timeout_us: detector.timeout_us(),
-            }
-        };
-        let (id, beat) = (peer.id(), peer.heartbeat());
+        let id = peer.id();
+        let beat = peer.heartbeat();
+        let fields = beat.and_then(|beat| beat.fields).unwrap_or_default();
         let second = peer.links().find(|link| *link == Link::Second);
         let keys = |beat: &Heartbeat| beat.keys.iter().map(ToString::to_string).collect();
+
+        // The last heartbeat of an unresponsive peer may be outdated, so its problems are omitted.
+        let is_silent = peer.is_silent(now_us);
         let trust = self.client_trust.zip(beat.and_then(|beat| beat.client_trust));
-        let fields = beat.and_then(|beat| beat.fields).unwrap_or_default();
+        let client_trust_differs = !is_silent && trust.is_some_and(|(own, other)| own != other);
+        let failed_tests = if is_silent { Vec::new() } else { peer.faults().names() };
+
         PeerStatus {
             file: fields.file,
             restarting: peer.restart_stage(now_us) != RestartStage::None,
@@ -42,14 +39,22 @@ impl Peers {
             }),
             in_sync: id.is_some_and(|id| view.has(id)),
             keys: beat.map(keys).unwrap_or_default(),
-            link: path(Path::Link(Link::First)),
-            second_link: second.map(|link| path(Path::Link(link))),
+            link: path_status(now_us, peer, Path::Link(Link::First)),
+            second_link: second.map(|link| path_status(now_us, peer, Path::Link(link))),
             active_link: 1 + peer.link() as u8,
-            lan: path(Path::Lan),
-            client_trust_differs: !peer.is_silent(now_us)
-                && trust.is_some_and(|(own, other)| own != other),
-            failed_tests: if peer.is_silent(now_us) { Vec::new() } else { peer.faults().names() },
+            lan: path_status(now_us, peer, Path::Lan),
+            client_trust_differs,
+            failed_tests,
             lan_state: beat.map(|beat| beat.lan).unwrap_or_default(),
         }
+    }
+}
+
+fn path_status(now_us: u64, peer: &Peer, path: Path) -> PathStatus {
+    let detector = peer.detector(path);
+    PathStatus {
+        heard: peer.is_up(path, now_us),
+        last_heard_us_ago: detector.last_seen_us().map(|at_us| now_us.saturating_sub(at_us)),
+        timeout_us: detector.timeout_us(),
     }
 }

@@ -35,7 +35,7 @@ use crate::backoff::Backoff;
 use crate::events::Event;
 use crate::fields::{Fields, FileState, RestartStage};
 use crate::identity::{Digests, number_of};
-use crate::member::{Mandate, Member, Successor};
+use crate::member::{Mandate, Member, Standing, Successor};
 use crate::node_state::NodeState;
 use crate::register::Register;
 use crate::role_command::{Accepted, RoleCommandError};
@@ -181,6 +181,7 @@ impl Rollout {
         }
     }
 
+    /// Records a configuration that this node has loaded, so that its heartbeats offer it.
     pub fn offer<R: Register>(
         &mut self,
         now_us: u64,
@@ -188,47 +189,58 @@ impl Rollout {
         origin: Origin,
         members: &mut [Member<R>],
     ) {
-        let (digests, refusal) = (offer.digests(), offer.refusal.clone());
-        if digests == members[0].peers().identity().digests() {
+        let refusal = offer.refusal.clone();
+        if offer.digests() == members[0].peers().identity().digests() {
             // The paths of files may have changed.
-            members
-                .iter_mut()
-                .for_each(|member| member.peers_mut().change_source(offer.source.clone()));
+            for member in members.iter_mut() {
+                member.peers_mut().change_source(offer.source.clone());
+            }
         }
-        let entry = match (origin, self.attempt.goal) {
-            (Origin::Peer, Some(Goal::CatchUp { peer, generation, .. })) => {
+
+        let (generation, waits_for_all) = match origin {
+            Origin::Peer => {
+                // The goal may have changed while the caller was loading the configuration.
+                let Some(Goal::CatchUp { peer, generation, .. }) = self.attempt.goal else {
+                    return;
+                };
                 self.tried_generation = generation;
                 let peer = members[0].peers()[peer].name;
                 members[0].log(now_us, Event::CatchingUp { peer });
-                Entry::new(offer, generation, true, false)
+                (generation, false)
             }
-            (Origin::Peer, _) => return,
-            (Origin::Start(file), _) => {
+            Origin::Start(file) => {
                 self.history.note_file(file, false);
-                Entry::new(offer, self.history.file_generation(), false, true)
+                (self.history.file_generation(), true)
             }
-            (Origin::Reload { file, force }, _) => {
+            Origin::Reload { file, force } => {
                 self.history.note_file(file, force);
                 self.offers.keep_only_files();
                 self.tried_generation = 0;
+
+                // An outdated file would undo a later change, so it waits even for absent nodes.
                 let is_edit = offer.config != members[0].peers().identity().config;
                 let generation = self.history.file_generation();
-                Entry::new(
-                    offer,
-                    generation,
-                    false,
-                    is_edit && generation <= self.history.version().generation,
-                )
+                let is_outdated = is_edit && generation <= self.history.version().generation;
+                (generation, is_outdated)
             }
         };
+
+        let is_from_peer = origin == Origin::Peer;
+        let entry = Entry::new(offer, generation, is_from_peer, waits_for_all);
         self.offers.add(now_us, entry, matches!(origin, Origin::Reload { force: true, .. }));
-        members.iter_mut().for_each(|member| member.wake().expedite_heartbeat(now_us));
-        // A reload for another reason, such as a certificate, must not disturb a change in progress. In the other stages,
-        // the attempt starts again with the files that the node has now.
+        for member in members.iter_mut() {
+            member.wake().expedite_heartbeat(now_us);
+        }
+
+        // A reload for another reason, such as a certificate, must not disturb a change in
+        // progress. In the other stages, the attempt starts again with the node's current files.
         if !matches!(self.attempt.stage, Stage::Checking | Stage::HandingOver | Stage::Restarting) {
             self.attempt = Attempt::default();
         }
-        refusal.into_iter().for_each(|reason| self.withdraw(now_us, reason, &mut members[0]));
+
+        if let Some(reason) = refusal {
+            self.withdraw(now_us, reason, &mut members[0]);
+        }
     }
 
     pub fn note_reload<R: Register>(
@@ -329,9 +341,11 @@ impl Rollout {
 
     /// Makes at most one transition, and returns whether it did.
     fn advance<R: Register>(&mut self, now_us: u64, members: &mut [Member<R>]) -> bool {
+        // The caller is about to replace the process, which no new goal can prevent.
         if self.attempt.stage == Stage::Restarting {
             return false;
         }
+
         let states = || members.iter().map(|member| member.standing().state);
         let first = &members[0].standing();
         let situation = Situation {
@@ -344,35 +358,39 @@ impl Rollout {
             holds_nothing: states().all(NodeState::holds_nothing),
             is_drained_by_operator: self.drain == Some(DrainOwner::Operator),
         };
+
         let goal = situation.goal(self.attempt.goal);
         if goal != self.attempt.goal {
             self.attempt = Attempt { goal, ..Attempt::default() };
         }
         let Some(goal) = goal else { return false };
+
         let primary = match goal {
             Goal::RunOffer { primary, .. } => primary,
             _ => goal.source(),
         };
+        let awaits_successor = members
+            .iter()
+            .filter_map(|member| member.standing().unconfirmed_since_us)
+            .any(|since_us| now_us < since_us + SUCCESSOR_US);
         let mut facts = Facts {
             succeeded: None,
             serves: situation.serves,
             is_spare: situation.holds_nothing && states().all(|state| state != NodeState::Starting),
-            awaits_successor: members
-                .iter()
-                .filter_map(|member| member.standing().unconfirmed_since_us)
-                .any(|since_us| now_us < since_us + SUCCESSOR_US),
+            awaits_successor,
             is_drained_by_operator: situation.is_drained_by_operator,
             has_turn: turns::may_restart(now_us, self.attempt.since_us, first.peers, primary),
             is_retry_due: self.attempt.backoff.is_due(now_us),
         };
         self.observe_work(now_us, goal, members);
         facts.succeeded = self.attempt.outcome.as_ref().map(Result::is_ok);
+
         let next = self.attempt.stage.next(goal, facts);
-        let is_new = next != self.attempt.stage;
-        if is_new {
-            self.enter(now_us, next, goal, &mut members[0]);
+        if next == self.attempt.stage {
+            return false;
         }
-        is_new
+        self.enter(now_us, next, goal, &mut members[0]);
+        true
     }
 
     /// Records the outcome of the stages whose work is done by the members.
@@ -474,54 +492,33 @@ impl Rollout {
         }
     }
 
+    /// Gives each member its mandate for the current goal and stage.
     fn instruct<R: Register>(&mut self, now_us: u64, members: &mut [Member<R>]) {
-        let (Attempt { goal, stage, .. }, first) = (&self.attempt, members[0].standing());
-        if first.state.holds_service() || self.drain.is_some() || members[0].is_standby(now_us) {
-            self.rejoins_until_us = 0;
-        } else if first.state == NodeState::Joining && self.rejoins_until_us > 0 {
-            self.rejoins_until_us = now_us + REJOIN_US;
-        }
-        let is_rejoining = goal.is_none() && now_us < self.rejoins_until_us;
-        let fields = Fields {
-            version: self.history.version(),
-            file: self.file_state(&first),
-            reload_failed: self.reload_error.is_some() || self.offers.failure.is_some(),
-            restart: if is_rejoining { RestartStage::Rejoining } else { stage.announced(*goal) },
-            ..Fields::own()
-        };
+        self.update_rejoin_timer(now_us, &members[0]);
+        let first = members[0].standing();
+        let fields = self.tagged_fields(now_us, &first);
+        let running = first.peers.identity().digests();
+
+        // Two nodes that must pass groups to each other would wait forever if both were drained.
         let standings = || members.iter().map(Member::standing);
-        let is_suspended = standings().any(|group| group.state == NodeState::Primary)
+        let is_drain_suspended = standings().any(|group| group.state == NodeState::Primary)
             && standings().any(|group| turns::must_accept(now_us, &group));
+
         // A peer that differs may serve all traffic and have no other groups.
         let first_differs = !first.state.holds_service()
             && first
                 .peers
                 .reachable(now_us)
                 .any(|(_, beat)| !first.peers.differences(beat).is_empty());
-        let running = first.peers.identity().digests();
+
         for (group, member) in members.iter_mut().enumerate() {
             let standing = member.standing();
-            let (peer, restarts) = match *goal {
-                Some(Goal::Lead { successor, .. }) if group == 0 => (Some(successor), true),
-                Some(Goal::RunOffer { primary, .. }) if group > 0 => (primary, false),
-                Some(Goal::Follow { primary, .. }) if group > 0 => (Some(primary), false),
-                _ => (None, false),
-            };
-            let successor =
-                peer.filter(|_| standing.state == NodeState::Primary).map(|peer| Successor {
-                    peer,
-                    converts_to: goal
-                        .filter(|goal| !matches!(goal, Goal::RunOffer { .. }))
-                        .map(Goal::digests),
-                    restarts,
-                    is_approved: *stage == Stage::HandingOver,
-                });
             let offer = self.offers.by_log(&standing, running).or(self.offers.pending(&standing));
             let mandate = Mandate {
-                drained: self.drain.is_some() && !is_suspended,
+                drained: self.drain.is_some() && !is_drain_suspended,
                 defers_start: group > 0 && first_differs,
                 offered: offer.map(|entry| entry.offer.digests()),
-                successor,
+                successor: self.successor(group, standing.state),
                 cannot_follow: self.attempt.problem.is_some(),
                 fields,
             };
@@ -530,7 +527,53 @@ impl Rollout {
         }
     }
 
-    fn file_state(&self, first: &crate::member::Standing<'_>) -> FileState {
+    /// Extends the time for which a new process keeps its peers from restarting while it receives
+    /// the state, and ends that time once it has joined or no longer needs to.
+    fn update_rejoin_timer<R: Register>(&mut self, now_us: u64, first: &Member<R>) {
+        let state = first.standing().state;
+        if state.holds_service() || self.drain.is_some() || first.is_standby(now_us) {
+            self.rejoins_until_us = 0;
+        } else if state == NodeState::Joining && self.rejoins_until_us > 0 {
+            self.rejoins_until_us = now_us + REJOIN_US;
+        }
+    }
+
+    /// Returns the rollout's part of the heartbeats, which is the same in all groups.
+    fn tagged_fields(&self, now_us: u64, first: &Standing<'_>) -> Fields {
+        let Attempt { goal, stage, .. } = self.attempt;
+        let is_rejoining = goal.is_none() && now_us < self.rejoins_until_us;
+        Fields {
+            version: self.history.version(),
+            file: self.file_state(first),
+            reload_failed: self.reload_error.is_some() || self.offers.failure.is_some(),
+            restart: if is_rejoining { RestartStage::Rejoining } else { stage.announced(goal) },
+            ..Fields::own()
+        }
+    }
+
+    /// Returns the peer to which the member of `group`, which is in `state`, must switch over.
+    fn successor(&self, group: usize, state: NodeState) -> Option<Successor> {
+        if state != NodeState::Primary {
+            return None;
+        }
+
+        let is_approved = self.attempt.stage == Stage::HandingOver;
+        match self.attempt.goal? {
+            Goal::Lead { successor: peer, digests } if group == 0 => {
+                Some(Successor { peer, converts_to: Some(digests), restarts: true, is_approved })
+            }
+            // Before a node restarts, it passes its other groups to the first group's primary.
+            Goal::RunOffer { primary: Some(peer), .. } if group > 0 => {
+                Some(Successor { peer, converts_to: None, restarts: false, is_approved })
+            }
+            Goal::Follow { primary: peer, digests } if group > 0 => {
+                Some(Successor { peer, converts_to: Some(digests), restarts: false, is_approved })
+            }
+            _ => None,
+        }
+    }
+
+    fn file_state(&self, first: &Standing<'_>) -> FileState {
         match self.offers.file() {
             Some(_) if self.history.is_file_outdated() => FileState::Outdated,
             Some(file) if file.offer.digests() != first.peers.identity().digests() => {

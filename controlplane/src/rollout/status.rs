@@ -28,17 +28,18 @@ impl Rollout {
         group: &Standing<'_>,
         status: &mut MemberStatus,
     ) {
+        // A backup that is in sync now gives no protection if it is about to restart.
         let view = self.reload_view(now_us, first);
         let is_agreed = view.waits_for.is_empty() && view.differs.is_empty();
-        if is_agreed
-            && self.offers.pending(first).is_some_and(|entry| entry.offer.needs_switchover)
-            && (status.pair_in_sync || status.standby)
-        {
+        let is_restart_due = is_agreed
+            && self.offers.pending(first).is_some_and(|entry| entry.offer.needs_switchover);
+        if is_restart_due && (status.pair_in_sync || status.standby) {
             status.takeover_obstacle =
                 Some("a node is about to restart with the new configuration".into());
         }
-        if let (Some(Goal::Follow { .. }), Some(problem)) =
-            (self.attempt.goal, &self.attempt.problem)
+
+        if let Some(Goal::Follow { .. }) = self.attempt.goal
+            && let Some(problem) = &self.attempt.problem
         {
             if group.number == 0 {
                 status.refused = true;
@@ -49,6 +50,7 @@ impl Rollout {
                 ));
             }
         }
+
         let format_number = |digests| format!("{:016x}", number_of(digests));
         let running = first.peers.identity().digests();
         let next = self.offers.by_log(group, running).or(self.offers.newest(group));
@@ -59,6 +61,7 @@ impl Rollout {
             failure: self.offers.failure.clone(),
             keys: Vec::new(),
         });
+
         status.configuration = Some(format_number(group.peers.identity().digests()));
         status.file = self.file_state(first);
         status.reload_error = self.reload_error.clone().or_else(|| self.offers.failure.clone());
