@@ -17,7 +17,7 @@ use replication::{Link, MAX_LINKS, Path};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity, set_current_timer_slack};
 
 use crate::clock::Clock;
-use crate::config::{NetworkConfig, WorkerConfig};
+use crate::config::{GroupConfig, NetworkConfig, WorkerConfig};
 use crate::control_plane::ControlPlane;
 use crate::counters::Counters;
 use crate::events::{self, Events, Stamped};
@@ -127,61 +127,31 @@ pub fn build_on<N: Nic, S: ControlPlane>(
     if !(1..=1024).contains(&workers) {
         return Err(BuildError::Workers { workers: shares.len() });
     }
-    let lan_queues = shares.iter().take_while(|share| share.lan.has_queues()).count();
-    let links = node.links.len();
-    if links == 0 || shares.iter().any(|share| share.links.len() != links) {
-        return Err(BuildError::Links { links });
-    }
-    let queues_of =
-        |link: usize| shares.iter().take_while(|share| share.links[link].has_queues()).count();
-    let link_queues: ArrayVec<usize, MAX_LINKS> = (0..links).map(queues_of).collect();
-    // Move the group settings out, so that the workers do not keep the initial content files alive forever.
+    let queues = QueueCounts::of(&shares, node.links.len())?;
+
+    // Move the group settings out, so that the workers do not keep the initial content files alive
+    // forever.
     let configs = std::mem::take(&mut node.groups);
     let first = &configs[0];
     let layout =
         Layout { groups: configs.len() as u8, split: node.split, shards: first.shard.shards };
-    let vips: ArrayVec<_, MAX_VIPS> = first.shard.vips.iter().copied().take(MAX_VIPS).collect();
-    if vips.len() != first.shard.vips.len() || vips.is_empty() {
-        return Err(BuildError::Vips { vips: first.shard.vips.len() });
-    }
-    let on_lan = first.shard.vips.iter().chain(&node.lan.peers);
-    check_versions(&node.lan, on_lan, "service LAN")?;
-    for (net, name) in node.links.iter().zip(LINK_NAMES) {
-        check_versions(net, &net.peers, name)?;
-    }
-    let queues =
-        [(&lan_queues, "service LAN")].into_iter().chain(link_queues.iter().zip(LINK_NAMES));
-    if let Some((_, port)) = queues.into_iter().find(|(queues, _)| **queues == 0) {
-        return Err(BuildError::NoQueue { port });
-    }
+    let vips = check_addresses(&node, &first.shard.vips)?;
+    queues.check_main_worker()?;
+
     let node = Arc::new(node);
     let (event_sender, events) = events::channel();
     let (end_sender, ends) = events::end_record_channel(&first.shard);
-    let capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
+    let lan_capacity = configs.len() * first.gate_packets(&node) + QUEUE_FRAMES;
+    let port_builder = PortBuilder { node: &node, layout, vips, queues, lan_capacity };
+
     let mut parts = Vec::with_capacity(shares.len());
     for ((index, share), rings) in (0..workers).zip(shares).zip(Rings::mesh(workers.into())) {
         let _on_core = cores.get(usize::from(index)).and_then(|core| OnCore::enter(*core));
-        let port = |path, nic: N, net: &NetworkConfig, vips, queues: usize, capacity| {
-            let local = local(path, nic.mac(), layout, net, &node, vips);
-            Port::new(nic, local, net.clone(), index % queues as u16, capacity)
-        };
-        let links =
-            Link::ALL.into_iter().zip(share.links).zip(&node.links).map(|((link, nic), net)| {
-                port(
-                    Path::Link(link),
-                    nic,
-                    net,
-                    ArrayVec::new(),
-                    link_queues[link.index()],
-                    QUEUE_FRAMES,
-                )
-            });
-        let lan = port(Path::Lan, share.lan, &node.lan, vips.clone(), lan_queues, capacity);
         let io = Io {
             index,
             workers,
             node: Arc::clone(&node),
-            ports: Ports { lan, links: links.collect(), links_idle: true },
+            ports: port_builder.build(index, share),
             rings,
             control_frames: Vec::with_capacity(FRAMES_PER_RECEIVE),
             handoffs_left: false,
@@ -194,16 +164,108 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             recorder: Recorder::new(layout.groups),
             events: Events::new(index, event_sender.clone(), end_sender.clone()),
         };
-        parts.push((io, Vec::new()));
+        parts.push(WorkerParts { io, groups: Vec::new() });
     }
+
     let wakers: Arc<[Waker]> = (0..workers).map(|_| Waker::default()).collect();
+    let queries = add_groups(&mut parts, &configs, cores, &wakers);
+
+    // Only the first worker gets the control plane, because it is the main worker.
+    let mut control_plane = Some(control_plane);
+    let mut workers = Vec::with_capacity(parts.len());
+    let mut runners = Vec::with_capacity(parts.len());
+    for WorkerParts { io, groups } in parts {
+        let (handshakes, runner) = Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor)));
+        let wakers = Arc::clone(&wakers);
+        workers.push(Worker::new(io, groups.into(), control_plane.take(), handshakes, wakers));
+        runners.push(runner);
+    }
+
+    Ok(Workers { workers, handshakes: runners, queries, events, ends })
+}
+
+/// For each port, the number of workers that have NIC queues on it.
+struct QueueCounts {
+    lan: usize,
+    links: ArrayVec<usize, MAX_LINKS>,
+}
+
+impl QueueCounts {
+    /// Fails unless there is a link, and every worker has a share of each.
+    fn of<N: Nic>(shares: &[Shares<N>], links: usize) -> Result<QueueCounts, BuildError> {
+        let lan = shares.iter().take_while(|share| share.lan.has_queues()).count();
+
+        if links == 0 || shares.iter().any(|share| share.links.len() != links) {
+            return Err(BuildError::Links { links });
+        }
+        let queues_of =
+            |link: usize| shares.iter().take_while(|share| share.links[link].has_queues()).count();
+        Ok(QueueCounts { lan, links: (0..links).map(queues_of).collect() })
+    }
+
+    /// Fails unless the main worker has a queue on every port.
+    fn check_main_worker(&self) -> Result<(), BuildError> {
+        if self.lan == 0 {
+            return Err(BuildError::NoQueue { port: "service LAN" });
+        }
+        for (&queues, port) in self.links.iter().zip(LINK_NAMES) {
+            if queues == 0 {
+                return Err(BuildError::NoQueue { port });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The port settings that all workers have in common.
+struct PortBuilder<'a> {
+    node: &'a WorkerConfig,
+    layout: Layout,
+    vips: ArrayVec<Addr, MAX_VIPS>,
+    queues: QueueCounts,
+    /// The capacity of the LAN's transmit queue, in frames.
+    lan_capacity: usize,
+}
+
+impl PortBuilder<'_> {
+    fn build<N: Nic>(&self, worker: u16, share: Shares<N>) -> Ports<N> {
+        let node = self.node;
+        let port = |path, nic: N, net: &NetworkConfig, vips, queues: usize, capacity| {
+            let local = local(path, nic.mac(), self.layout, net, node, vips);
+            Port::new(nic, local, net.clone(), worker % queues as u16, capacity)
+        };
+
+        let vips = self.vips.clone();
+        let lan = port(Path::Lan, share.lan, &node.lan, vips, self.queues.lan, self.lan_capacity);
+        let links = Link::ALL.into_iter().zip(share.links).map(|(link, nic)| {
+            let net = &node.links[link.index()];
+            let queues = self.queues.links[link.index()];
+            port(Path::Link(link), nic, net, ArrayVec::new(), queues, QUEUE_FRAMES)
+        });
+        Ports { lan, links: links.collect(), links_idle: true }
+    }
+}
+
+/// A worker under construction.
+struct WorkerParts<N: Nic> {
+    io: Io<N>,
+    groups: Vec<Group<N>>,
+}
+
+/// Adds every group to every worker, and returns the channels for [`Workers::queries`].
+fn add_groups<N: Nic>(
+    parts: &mut [WorkerParts<N>],
+    configs: &[GroupConfig],
+    cores: &[u16],
+    wakers: &[Waker],
+) -> Vec<WakingSender<Query>> {
     let mut queries = Vec::new();
-    for (group, config) in (0..).zip(&configs) {
+    for (group, config) in (0..).zip(configs) {
         let ledger = Arc::new(engine::ledger::Ledger::new(&config.shard));
-        let shared = Mailbox::all(workers, config.shard.shards)
-            .into_iter()
-            .zip(Unserved::shared(workers.into()));
-        for ((io, groups), (mailbox, unserved)) in parts.iter_mut().zip(shared) {
+        let mailboxes = Mailbox::all(parts.len() as u16, config.shard.shards);
+        let shared = mailboxes.into_iter().zip(Unserved::shared(parts.len()));
+
+        for (WorkerParts { io, groups }, (mailbox, unserved)) in parts.iter_mut().zip(shared) {
             let _on_core = cores.get(usize::from(io.index)).and_then(|core| OnCore::enter(*core));
             let (sender, receiver) = query::channel();
             let replica = Replica::new(group, config.clone(), mailbox, Arc::clone(&ledger), io);
@@ -211,16 +273,7 @@ pub fn build_on<N: Nic, S: ControlPlane>(
             queries.push(WakingSender::new(sender, &wakers[usize::from(io.index)]));
         }
     }
-    let mut control_plane = Some(control_plane);
-    let finish = |(io, groups): (_, Vec<_>)| {
-        let (handshakes, runner) = Handshakes::new(Handshaker::new(Arc::clone(&node.acceptor)));
-        (
-            Worker::new(io, groups.into(), control_plane.take(), handshakes, Arc::clone(&wakers)),
-            runner,
-        )
-    };
-    let (workers, handshakes) = parts.into_iter().map(finish).unzip();
-    Ok(Workers { workers, handshakes, queries, events, ends })
+    queries
 }
 
 /// Pins the calling thread to a core, and restores its previous affinity when dropped.
@@ -241,6 +294,22 @@ impl Drop for OnCore {
             tracing::warn!(%error, "cannot restore the main thread's CPU affinity");
         }
     }
+}
+
+/// Validates the number of VIPs, and the IP versions of the VIPs and the peers. Returns the VIPs.
+fn check_addresses(
+    node: &WorkerConfig,
+    vips: &[Addr],
+) -> Result<ArrayVec<Addr, MAX_VIPS>, BuildError> {
+    if !(1..=MAX_VIPS).contains(&vips.len()) {
+        return Err(BuildError::Vips { vips: vips.len() });
+    }
+
+    check_versions(&node.lan, vips.iter().chain(&node.lan.peers), "service LAN")?;
+    for (net, name) in node.links.iter().zip(LINK_NAMES) {
+        check_versions(net, &net.peers, name)?;
+    }
+    Ok(vips.iter().copied().collect())
 }
 
 fn check_versions<'a>(

@@ -18,7 +18,7 @@ use super::command::CommandJobs;
 use super::config::{CheckKind, PoolCheck};
 use super::dialog::{self, MAX_RESPONSE_LEN, Verdict};
 use super::fault::{Excerpt, Fault};
-use super::findings::{FIRST_PORT, Findings, PORTS, Remote};
+use super::findings::{FIRST_PORT, Findings, PORTS};
 use super::health::Health;
 use super::https::{Session, TlsJobs};
 
@@ -112,35 +112,13 @@ pub struct Finding {
 impl Prober {
     /// Creates a prober that connects from the `own` addresses. `seed` varies the local ports across restarts.
     pub fn new(findings: Arc<Findings>, own: impl IntoIterator<Item = Addr>, seed: u64) -> Prober {
-        let targets = findings.pools().enumerate().flat_map(|(check, (_, backends))| {
-            (0..backends.len()).map(move |backend| (check, backend))
-        });
-        let target = |(index, ((check, backend), remote)): (usize, ((usize, usize), &Remote))| {
-            let kind = &findings.checks[check].kind;
-            let messages: Box<[_]> = dialog::lines(kind, &remote.host).into();
-            let host = match kind {
-                CheckKind::Http { host: Some(host), .. } => host,
-                _ => &remote.host,
-            };
-            let request = messages.first().map_or(&[][..], Vec::as_slice);
-            let tls_thread = findings.tls_thread.as_ref();
-            let session =
-                tls_thread.and_then(|tls_thread| tls_thread.session(check, index, host, request));
-            Target {
-                check,
-                backend,
-                messages,
-                addr: remote.endpoint().addr,
-                uses_tls: session.is_some(),
-                session: session.map(Box::new),
-                due_us: 0,
-                next_us: 0,
-                running: None,
-                health: Health::default(),
-                is_new: false,
+        let mut targets = Vec::with_capacity(findings.remotes.len());
+        for (check, (_, backends)) in findings.pools().enumerate() {
+            for backend in 0..backends.len() {
+                targets.push(Target::new(&findings, targets.len(), check, backend));
             }
-        };
-        let targets: Box<[_]> = targets.zip(&findings.remotes).enumerate().map(target).collect();
+        }
+
         let config = config(targets.len() as u32, seed);
         Prober {
             owners: vec![NO_OWNER; config.max_connections as usize].into(),
@@ -153,7 +131,7 @@ impl Prober {
             tls_jobs: TlsJobs::new(targets.len()),
             tls_poll_us: u64::MAX,
             commands: CommandJobs::new(targets.len()),
-            targets,
+            targets: targets.into(),
             own: own.into_iter().collect(),
             next_port: (seed % u64::from(PORTS)) as u16,
             started_us: None,
@@ -229,7 +207,31 @@ impl Prober {
         if segments.is_empty() && self.next_deadline_us() > now_us {
             return;
         }
-        // Process the data that precedes a RST first: a backend sends a RST if it closes with unread input.
+
+        self.process_segments(now_us, segments, egress);
+        if self.tls_poll_us <= now_us {
+            self.collect_tls_sessions(now_us);
+        }
+        while let Some((index, result)) = self.commands.next_result(now_us) {
+            self.record_result(now_us, index, result);
+        }
+
+        // Timeouts come last, so that a response that has just arrived still counts.
+        if self.due_us <= now_us {
+            self.run_due_targets(now_us);
+        }
+        self.shard.flush(egress);
+    }
+
+    /// Steps the shard, even if there are no segments, and handles its connections' events.
+    fn process_segments<E: Egress>(
+        &mut self,
+        now_us: u64,
+        segments: &[Segment<'_>],
+        egress: &mut E,
+    ) {
+        // Process the data that precedes a RST first: a backend sends a RST if it closes with
+        // unread input.
         let mut parts = segments.chunk_by(|_, next| !next.flags.rst());
         let mut part = parts.next().unwrap_or_default();
         loop {
@@ -237,29 +239,27 @@ impl Prober {
             while let Some(ready) = self.shard.next_ready() {
                 self.handle_ready(now_us, ready);
             }
+
             let Some(next) = parts.next() else { break };
             self.shard.flush(egress);
             part = next;
         }
-        if self.tls_poll_us <= now_us {
-            self.collect_tls_sessions(now_us);
-        }
-        while let Some((index, result)) = self.commands.next_result(now_us) {
-            self.record_result(now_us, index, result);
-        }
-        if self.due_us <= now_us {
-            for index in 0..self.targets.len() {
-                if self.targets[index].due_us <= now_us {
-                    self.end(now_us, index);
-                }
-                if self.targets[index].due_us <= now_us {
-                    self.begin(now_us, index);
-                }
+    }
+
+    /// Ends the checks that have timed out, and starts those that are due.
+    fn run_due_targets(&mut self, now_us: u64) {
+        for index in 0..self.targets.len() {
+            if self.targets[index].due_us <= now_us {
+                self.end(now_us, index);
             }
-            let due = self.targets.iter().map(|target| target.due_us);
-            self.due_us = due.min().unwrap_or(u64::MAX);
+            // Ending a check moves the deadline to the start of the next one.
+            if self.targets[index].due_us <= now_us {
+                self.begin(now_us, index);
+            }
         }
-        self.shard.flush(egress);
+
+        let deadlines = self.targets.iter().map(|target| target.due_us);
+        self.due_us = deadlines.min().unwrap_or(u64::MAX);
     }
 
     /// Returns when [`step`](Self::step) must be called next, unless a segment arrives earlier.
@@ -382,49 +382,61 @@ impl Prober {
         let target = &self.targets[index];
         let tls_busy = target.uses_tls && target.session.is_none();
         let remote = self.findings.remotes[index].endpoint();
-        let timeout_us = self.check(index).connect_timeout_us();
+        let is_resolved = remote.addr.is_host();
+
+        // Schedule the next check first, in case this one is skipped.
         self.targets[index].due_us = self.next_start_us(now_us, index);
-        // The host name may not be resolved yet.
-        if tls_busy || !remote.addr.is_host() {
+        if tls_busy || !is_resolved {
             return;
         }
+
         let target = &mut self.targets[index];
         target.move_to(remote.addr);
         self.findings.set_state(target.check, target.backend, &target.health);
         target.next_us = target.due_us;
+
         if matches!(self.findings.checks[target.check].kind, CheckKind::Command { .. }) {
             if self.commands.submit(now_us, &self.findings, target.check, index) {
                 target.due_us = u64::MAX;
             }
-            return;
+        } else {
+            self.connect(now_us, index, remote);
         }
+    }
+
+    /// Opens a check's connection from the next free local port, and starts its connect timeout.
+    fn connect(&mut self, now_us: u64, index: usize, remote: Endpoint) {
+        let timeout_us = self.check(index).connect_timeout_us();
         let Some(&own) = self.own.iter().find(|own| own.is_same_version(&remote.addr)) else {
             return;
         };
+
         for _ in 0..MAX_PORT_ATTEMPTS {
             self.next_port = (self.next_port + 1) % PORTS;
             let local = Endpoint { addr: own, port: FIRST_PORT + self.next_port };
-            match self.shard.open(shard_time(now_us), local, remote, 0) {
-                Ok(id) => {
-                    self.findings.register_flow(local.port, index);
-                    self.owners[id.0 as usize] = index as u32;
-                    let target = &mut self.targets[index];
-                    target.due_us = now_us + timeout_us;
-                    target.session.iter_mut().for_each(|session| session.clear());
-                    target.running = Some(Running {
-                        id,
-                        own: local,
-                        end: None,
-                        timeout_us,
-                        message_index: 0,
-                        has_result: false,
-                        discarded: 0,
-                    });
-                    return;
-                }
-                Err(ConnectError::FlowInUse) => {}
+            let id = match self.shard.open(shard_time(now_us), local, remote, 0) {
+                Ok(id) => id,
+                Err(ConnectError::FlowInUse) => continue,
                 Err(_) => return,
+            };
+            self.findings.register_flow(local.port, index);
+            self.owners[id.0 as usize] = index as u32;
+
+            let target = &mut self.targets[index];
+            target.due_us = now_us + timeout_us;
+            if let Some(session) = &mut target.session {
+                session.clear();
             }
+            target.running = Some(Running {
+                id,
+                own: local,
+                end: None,
+                timeout_us,
+                message_index: 0,
+                has_result: false,
+                discarded: 0,
+            });
+            return;
         }
     }
 
@@ -578,33 +590,37 @@ impl Prober {
         let Some(running) = target.running.as_mut().filter(|running| !running.has_result) else {
             return false;
         };
+
+        // The ID of a connection that has ended may already belong to another check.
         let mut stream = match running.end {
             None => self.shard.stream(running.id),
             Some(_) => None,
         };
         let closed = stream.as_ref().is_none_or(ByteStream::peer_closed);
-        let (response, failed) = match &target.session {
+        let (response, tls_fault) = match &target.session {
             Some(session) => (&session.response[..], session.fault),
             None => {
                 let len = stream.as_ref().map_or(0, |stream| stream.peek(0, &mut self.response));
                 (&self.response[..len], None)
             }
         };
+
         let kind = &self.findings.checks[target.check].kind;
         match dialog::validate(kind, running.message_index, response) {
             Verdict::Wait => {
+                // An incomplete response fails the check if the rest can no longer arrive.
                 let truncated = || closed.then(|| dialog::truncated(response));
-                let fault = failed.or_else(|| running.fault()).or_else(truncated);
-                fault.into_iter().for_each(|fault| self.record_result(now_us, index, Err(fault)));
+                if let Some(fault) = tls_fault.or_else(|| running.fault()).or_else(truncated) {
+                    self.record_result(now_us, index, Err(fault));
+                }
                 false
             }
             Verdict::Next(len) => {
                 running.message_index += 1;
                 if let Some(stream) = &mut stream {
                     stream.consume(len);
-                    stream.write(
-                        target.messages.get(running.message_index).map_or(&[], Vec::as_slice),
-                    );
+                    let message = target.messages.get(running.message_index);
+                    stream.write(message.map_or(&[], Vec::as_slice));
                 }
                 true
             }
@@ -641,6 +657,35 @@ impl Prober {
 }
 
 impl Target {
+    /// `index` counts the backends of all checks, and `backend` only those of `check`.
+    fn new(findings: &Findings, index: usize, check: usize, backend: usize) -> Target {
+        let remote = &findings.remotes[index];
+        let kind = &findings.checks[check].kind;
+        let messages: Box<[_]> = dialog::lines(kind, &remote.host).into();
+
+        let host = match kind {
+            CheckKind::Http { host: Some(host), .. } => host,
+            _ => &remote.host,
+        };
+        let request = messages.first().map_or(&[][..], Vec::as_slice);
+        let tls_thread = findings.tls_thread.as_ref();
+        let session = tls_thread.and_then(|thread| thread.session(check, index, host, request));
+
+        Target {
+            check,
+            backend,
+            messages,
+            addr: remote.endpoint().addr,
+            uses_tls: session.is_some(),
+            session: session.map(Box::new),
+            due_us: 0,
+            next_us: 0,
+            running: None,
+            health: Health::default(),
+            is_new: false,
+        }
+    }
+
     /// Discards the results if they are for another address.
     fn move_to(&mut self, addr: Addr) {
         self.is_new |= !self.addr.is_host();

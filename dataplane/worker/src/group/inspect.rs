@@ -18,17 +18,6 @@ use crate::replica::{Fault, apply_log};
 
 use super::Group;
 
-fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
-    let services = slot.shard.services_of_today().enumerate();
-    let summary = services.map(|(index, (usage, blocks))| {
-        let (mut guard, cookies) = slot.guard.of_service(index);
-        guard.refused.add(&usage.refused);
-        let (connections, half_open) = (usage.connections, usage.half_open);
-        ServiceSummary { connections, half_open, blocks, cookies, guard }
-    });
-    summary.collect()
-}
-
 impl<N: Nic> Group<N> {
     /// Responds to all pending queries. A response is dropped if the requester is no longer waiting.
     pub(crate) fn handle_queries(&mut self, now_us: u64, io: &mut Io<N>) {
@@ -54,15 +43,20 @@ impl<N: Nic> Group<N> {
                     let _gone = reply_to.try_send(());
                 }
                 Query::Misfit(new, reply_to) => {
-                    let misfit = self.shards().find_map(|it| it.misfit(&new.config, &new.content));
+                    let misfit =
+                        self.shards().find_map(|shard| shard.misfit(&new.config, &new.content));
                     let _gone = reply_to.try_send(misfit);
                 }
                 Query::Capture(mut tap, reply_to) => {
                     if let Some(tap) = &mut tap {
                         tap.now_ns = io.recorder.began_ns();
-                        io.node.flow_cache.iter().for_each(|cache| cache.end_lease());
+                        // The capture would miss the packets that the fast path forwards.
+                        if let Some(cache) = &io.node.flow_cache {
+                            cache.end_lease();
+                        }
                     }
-                    let _gone = reply_to.try_send(std::mem::replace(&mut io.ports.lan.tap, tap));
+                    let previous = std::mem::replace(&mut io.ports.lan.tap, tap);
+                    let _gone = reply_to.try_send(previous);
                 }
                 Query::PeerAddresses(addresses, reply_to) => {
                     io.ports.set_peers(&addresses);
@@ -89,54 +83,30 @@ impl<N: Nic> Group<N> {
     }
 
     fn summary(&self, now_us: u64, io: &Io<N>) -> Summary {
-        let shards = self.replica.shards.slots.iter().map(|slot| ShardSummary {
-            index: slot.index,
-            digest: slot.shard.digest(),
-            settings: slot.settings,
-            now_us: slot.shard.now().as_micros(),
-            counters: slot.shard.stats().clone(),
-            memory: slot.shard.memory(),
-            services: services(slot),
-            pools: slot.shard.pools().zip(slot.shard.backends().map(Iterator::collect)).collect(),
-            replay_causes: (0..)
-                .zip(slot.shard.pools())
-                .map(|(pool, _)| slot.shard.replay_causes(pool).collect())
-                .collect(),
-            writers: (0..)
-                .zip(slot.shard.pools())
-                .map(|(pool, _)| slot.shard.writer_of(pool))
-                .collect(),
-            standbys: (0..)
-                .zip(slot.shard.pools())
-                .map(|(pool, _)| {
-                    (slot.shard.standby_counts(pool), slot.shard.staleness(pool).collect())
-                })
-                .collect(),
-            tls: *slot.shard.tls_counts(),
-            handshakes_in_progress: slot.shard.handshakes_in_progress(),
-        });
-        let sessions = self.replica.log.channels.iter().map(|channel| SessionSummary {
+        let channels = &self.replica.log.channels;
+        let sessions = channels.iter().map(|channel| SessionSummary {
             peer: channel.peer,
             channel: channel.number,
             counters: *channel.session.counters(),
         });
-        let open =
-            self.replica.log.channels.iter().filter(|channel| channel.session.is_open()).count();
-        let since =
-            self.replica.log.channels.iter().map(|channel| channel.session.unconfirmed_since_us());
-        let conflicting_host = self
-            .replica
-            .ownership
-            .conflict
-            .as_ref()
-            .and_then(|conflict| conflict.conflicting_host(now_us));
+        let sessions_open = channels.iter().filter(|channel| channel.session.is_open()).count();
+        let unconfirmed = channels.iter().map(|channel| channel.session.unconfirmed_since_us());
+
+        let conflict = self.replica.ownership.conflict.as_ref();
+        let conflicting_host = conflict.and_then(|conflict| conflict.conflicting_host(now_us));
+
         let Ports { lan, links, .. } = &io.ports;
         let mut counters = io.counters;
         counters.include_offloaded();
-        [lan].into_iter().chain(links).for_each(|port| port.nic.add_drops(&mut counters));
+        for port in [lan].into_iter().chain(links) {
+            port.nic.add_drops(&mut counters);
+        }
+
+        // A worker's groups share its counters and events, so only the first group reports them.
         let group = self.replica.ownership.group;
-        let (counters, events_lost) =
-            if group == 0 { (counters, io.events.lost()) } else { Default::default() };
+        let counters = if group == 0 { counters } else { Counters::default() };
+        let events_lost = if group == 0 { io.events.lost() } else { 0 };
+
         Summary {
             worker: io.index,
             group,
@@ -147,9 +117,9 @@ impl<N: Nic> Group<N> {
             gate_len: self.replica.log.gate.len(),
             gate: *self.replica.log.gate.counters(),
             sessions: sessions.collect(),
-            sessions_open: open,
-            unconfirmed_since_us: since.fold(None, earliest),
-            shards: shards.collect(),
+            sessions_open,
+            unconfirmed_since_us: unconfirmed.fold(None, earliest),
+            shards: self.replica.shards.slots.iter().map(shard_summary).collect(),
             neighbors: io.ports.lan.neighbors.known(),
             transfer_pause_ns: self.replica.transfer_pause_ns,
             events_lost,
@@ -158,49 +128,32 @@ impl<N: Nic> Group<N> {
         }
     }
 
+    /// Lists the connections at `cursor`. Each shard's forwarded connections follow its other ones.
     fn connections(&mut self, cursor: ListCursor, now_us: u64) -> ConnectionsChunk {
         let own_time = self.replica.ownership.serves().then(|| self.replica.shards.time(now_us));
         let Some(slot) = self.replica.shards.slots.get(cursor.shard) else {
             return forwarded::chunk(&self.replica, cursor, now_us, 0, false);
         };
+
         // A shard's clock does not advance while the shard is idle.
         let now = own_time.or_else(|| slot.clock_offset.shard_time(now_us));
         let lag_us = now.map_or(0, |now| now.since_us(slot.shard.now()));
         if cursor.forwarded {
             return forwarded::chunk(&self.replica, cursor, now_us, lag_us, own_time.is_some());
         }
-        let adjust_for_lag = |info: ConnectionInfo| ConnectionInfo {
-            age_us: info.age_us + lag_us,
-            idle_us: info.idle_us + lag_us,
-            ..info
-        };
-        let (mut connections, mut scanned) = (Vec::new(), 0);
+
+        let mut connections = Vec::new();
+        let mut scanned = 0;
         let mut next = cursor;
-        for client in slot.shard.connections(cursor.from).take(CONNECTIONS_PER_CHUNK) {
+        for connection in slot.shard.connections(cursor.from).take(CONNECTIONS_PER_CHUNK) {
             scanned += 1;
-            next.from = client.id + 1;
-            let id = ConnectionId(client.id);
-            if !slot.shard.is_server_leg(id) {
-                let backend = slot.shard.server_leg(id).map(adjust_for_lag);
-                let behind = slot.shard.client_behind(id);
-                let backend_index = slot.shard.server_place(id);
-                let client = adjust_for_lag(client);
-                let (coverage, replay_cause) =
-                    (slot.shard.coverage(id), slot.shard.replay_cause(id));
-                let listed = ListedConnection {
-                    client,
-                    original_client: behind,
-                    backend,
-                    backend_index,
-                    coverage,
-                    replay_cause,
-                    protection: slot.shard.protection(id),
-                    standby: slot.shard.standby_of(id),
-                    tls: slot.shard.tls_details(id).cloned(),
-                };
-                connections.push((slot.index, listed));
+            next.from = connection.id + 1;
+            // A connection to a backend is listed as part of its client's entry.
+            if !slot.shard.is_server_leg(ConnectionId(connection.id)) {
+                connections.push((slot.index, listed_connection(&slot.shard, connection, lag_us)));
             }
         }
+
         if scanned < CONNECTIONS_PER_CHUNK {
             next = match slot.shard.has_forwarded() {
                 true => ListCursor { from: 0, forwarded: true, ..cursor },
@@ -209,6 +162,61 @@ impl<N: Nic> Group<N> {
         }
         let next = Some(next).filter(|next| next.shard < self.replica.shards.slots.len());
         ConnectionsChunk { connections, forwarded: Vec::new(), next }
+    }
+}
+
+fn shard_summary<F>(slot: &Slot<F>) -> ShardSummary {
+    let shard = &slot.shard;
+    let pool_indices = || (0..).zip(shard.pools()).map(|(index, _)| index);
+    ShardSummary {
+        index: slot.index,
+        digest: shard.digest(),
+        settings: slot.settings,
+        now_us: shard.now().as_micros(),
+        counters: shard.stats().clone(),
+        memory: shard.memory(),
+        services: services(slot),
+        pools: shard.pools().zip(shard.backends().map(Iterator::collect)).collect(),
+        replay_causes: pool_indices().map(|pool| shard.replay_causes(pool).collect()).collect(),
+        writers: pool_indices().map(|pool| shard.writer_of(pool)).collect(),
+        standbys: pool_indices()
+            .map(|pool| (shard.standby_counts(pool), shard.staleness(pool).collect()))
+            .collect(),
+        tls: *shard.tls_counts(),
+        handshakes_in_progress: shard.handshakes_in_progress(),
+    }
+}
+
+fn services<F>(slot: &Slot<F>) -> Vec<ServiceSummary> {
+    let services = slot.shard.services_of_today().enumerate();
+    let summary = services.map(|(index, (usage, blocks))| {
+        let (mut guard, cookies) = slot.guard.of_service(index);
+        guard.refused.add(&usage.refused);
+        let (connections, half_open) = (usage.connections, usage.half_open);
+        ServiceSummary { connections, half_open, blocks, cookies, guard }
+    });
+    summary.collect()
+}
+
+/// Describes a client's connection. `lag_us` is the time by which the shard's clock is behind.
+fn listed_connection(shard: &Shard, client: ConnectionInfo, lag_us: u64) -> ListedConnection {
+    let id = ConnectionId(client.id);
+    let adjust_for_lag = |info: ConnectionInfo| ConnectionInfo {
+        age_us: info.age_us + lag_us,
+        idle_us: info.idle_us + lag_us,
+        ..info
+    };
+
+    ListedConnection {
+        client: adjust_for_lag(client),
+        original_client: shard.client_behind(id),
+        backend: shard.server_leg(id).map(adjust_for_lag),
+        backend_index: shard.server_place(id),
+        coverage: shard.coverage(id),
+        replay_cause: shard.replay_cause(id),
+        protection: shard.protection(id),
+        standby: shard.standby_of(id),
+        tls: shard.tls_details(id).cloned(),
     }
 }
 

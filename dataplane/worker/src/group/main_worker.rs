@@ -1,7 +1,7 @@
 //! The duties of the main worker (worker 0). In each iteration it passes the merged report of all workers to the
 //! control plane and publishes the resulting directive.
 
-use replication::{GateMode, Outcomes, Path, Report, Role, Transfer};
+use replication::{GateMode, Path, Report, Role, Transfer};
 
 use crate::clock::NS_PER_US;
 use crate::control_plane::ControlPlane;
@@ -9,6 +9,7 @@ use crate::io::lan_probe::LanProbe;
 use crate::io::port::Destination;
 use crate::io::{Io, Ownership};
 use crate::mailbox::WorkerReport;
+use crate::monitor::CheckSummary;
 use crate::nic::Nic;
 use crate::replica::Replica;
 
@@ -24,7 +25,7 @@ impl MainWorker {
         &mut self,
         now_us: u64,
         gap_us: u64,
-        (checks, awaits_checks): (Outcomes, bool),
+        checks: CheckSummary,
         control_plane: &mut impl ControlPlane,
         replica: &mut Replica<N>,
         io: &mut Io<N>,
@@ -33,14 +34,49 @@ impl MainWorker {
         if let Some((address, mac)) = control_plane.take_conflict() {
             io.handle_claim(&mut replica.ownership, now_us, address, mac);
         }
+        let report = self.collect_report(now_us, gap_us, checks, replica, io);
+
+        let group = replica.ownership.group;
+        let Io { ports, counters, node, .. } = io;
+        let mut send = |path: Path, peer, datagram: &[u8]| {
+            let to = Destination::control(peer, node.control_port_of(group));
+            ports.at(path).send_control(now_us, to, datagram, counters);
+        };
+        let directive = control_plane.poll(now_us, group.into(), &report, &mut send);
+
+        let secrets = control_plane.link_secrets(group.into());
+        if *secrets != replica.log.secrets {
+            replica.log.secrets.clone_from(secrets);
+            replica.mailbox.publish_secrets(secrets);
+        }
+        replica.mailbox.publish(now_us, &directive, &replica.directive);
+        directive
+    }
+
+    /// Merges the reports of all workers with the state that only the main worker has.
+    #[inline(always)]
+    fn collect_report<N: Nic>(
+        &mut self,
+        now_us: u64,
+        gap_us: u64,
+        checks: CheckSummary,
+        replica: &mut Replica<N>,
+        io: &Io<N>,
+    ) -> Report {
         let (report, stalled_us) = replica.mailbox.collect_reports(now_us);
-        // Require two consecutive reports, so that frames handed off to the main worker have been sent in between.
+
+        // Require two consecutive reports, so that frames handed off to the main worker have been
+        // sent in between.
         let quiesced = report.quiesce_id != 0 && report.quiesce_id == replica.directive.quiesce;
         let was_quiesced = std::mem::replace(&mut self.was_quiesced, quiesced);
-        let Ownership { claim, conflict, .. } = &replica.ownership;
-        let group = replica.ownership.group;
-        let shards = || io.ports.lan.local.layout.shards_of(group).len() as u16;
-        let report = Report {
+
+        let Ownership { claim, conflict, group, .. } = &replica.ownership;
+        let conflict = conflict.as_ref();
+        let shards = || io.ports.lan.local.layout.shards_of(*group).len() as u16;
+        let forwards = replica.routed.is_some()
+            && io.node.flow_cache.as_ref().is_some_and(|cache| cache.has_lease(now_us * NS_PER_US));
+
+        Report {
             stalled_for_us: gap_us.max(stalled_us),
             unconfirmed_since_us: report.unconfirmed_since_us,
             session_open: report.session_open,
@@ -55,32 +91,12 @@ impl MainWorker {
             first_packet_us: report.first_packet_us,
             last_kick_us: report.last_kick_us,
             lan: io.probe.as_ref().map(LanProbe::report),
-            conflict_us: conflict.as_ref().and_then(|conflict| conflict.last_seen_us()),
-            served_elsewhere_us: conflict
-                .as_ref()
-                .and_then(|conflict| conflict.served_elsewhere_us),
-            checks,
-            awaits_checks,
-            forwards: replica.routed.is_some()
-                && io
-                    .node
-                    .flow_cache
-                    .as_ref()
-                    .is_some_and(|cache| cache.has_lease(now_us * NS_PER_US)),
-        };
-        let Io { ports, counters, node, .. } = io;
-        let directive =
-            control_plane.poll(now_us, group.into(), &report, &mut |path: Path, peer, datagram| {
-                let to = Destination::control(peer, node.control_port_of(group));
-                ports.at(path).send_control(now_us, to, datagram, counters);
-            });
-        let secrets = control_plane.link_secrets(group.into());
-        if *secrets != replica.log.secrets {
-            replica.log.secrets.clone_from(secrets);
-            replica.mailbox.publish_secrets(secrets);
+            conflict_us: conflict.and_then(|conflict| conflict.last_seen_us()),
+            served_elsewhere_us: conflict.and_then(|conflict| conflict.served_elsewhere_us),
+            checks: checks.outcomes,
+            awaits_checks: checks.awaits_results,
+            forwards,
         }
-        replica.mailbox.publish(now_us, &directive, &replica.directive);
-        directive
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use engine::addr::{Addr, Flow};
+use engine::shard::Shard;
 use engine::wire::Checksums;
 use engine::wire::ethernet;
 use engine::wire::segment::Segment;
@@ -38,9 +39,16 @@ pub(crate) struct Monitor<F> {
     next_sync_us: u64,
     /// A state transfer to this node has been in progress since the shards were last compared with the results.
     was_joining: bool,
-    /// The values for [`Report::checks`](replication::Report::checks) and the field after it.
-    pub summary: (Outcomes, bool),
+    pub summary: CheckSummary,
     first_results_deadline_us: Option<u64>,
+}
+
+/// The part of a [`Report`](replication::Report) that concerns the health checks.
+#[derive(Clone, Copy)]
+pub(crate) struct CheckSummary {
+    pub outcomes: Outcomes,
+    /// Some first results are missing, and their deadline has not passed.
+    pub awaits_results: bool,
 }
 
 struct Checker<F> {
@@ -63,7 +71,10 @@ impl<F: Frame> Monitor<F> {
             received: ArrayVec::new(),
         };
         let checker = (runs_checks && !findings.checks.is_empty()).then(checker);
-        let summary = (Outcomes::default(), findings.first_results_us() > 0);
+        let summary = CheckSummary {
+            outcomes: Outcomes::default(),
+            awaits_results: findings.first_results_us() > 0,
+        };
         Monitor {
             findings,
             runs_checks,
@@ -151,56 +162,82 @@ impl<F: Frame> Monitor<F> {
         if !replica.switch_when_checked(now_us, false) || now_us < self.next_sync_us {
             return;
         }
-        if self.summary.1 {
+
+        if self.summary.awaits_results {
             let deadline_us = self
                 .first_results_deadline_us
                 .get_or_insert(now_us + self.findings.first_results_us());
-            self.summary.1 = now_us < *deadline_us && self.findings.lacks_results();
+            self.summary.awaits_results = now_us < *deadline_us && self.findings.lacks_results();
         }
-        let Monitor { findings, checker, next_sync_us, was_joining, summary, .. } = self;
+
+        // Skip a shard that has not applied the current configuration yet, since its pool indices
+        // may differ.
         let Shards { slots, known, .. } = &replica.shards;
-        // Skip a shard that has not applied the current configuration yet, since its pool indices may differ.
         let slot = slots.first().filter(|slot| slot.settings == known.current);
-        if let (MAIN_WORKER, Some(shard)) = (io.index, slot.map(|slot| &slot.shard)) {
-            findings.update_addresses(|pool| {
-                shard
-                    .backends_of(pool)
-                    .map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
-            });
-            checker.iter_mut().for_each(|checker| checker.prober.check_new_addresses(now_us));
+        if io.index == MAIN_WORKER
+            && let Some(slot) = slot
+        {
+            self.adopt_addresses(now_us, &slot.shard);
         }
         // This covers the backends with host names, whose addresses arrive with the shards.
-        if *was_joining {
-            *was_joining = slot.is_none();
-            checker.iter_mut().for_each(|checker| checker.prober.require_confirmation());
+        if self.was_joining {
+            self.was_joining = slot.is_none();
+            if let Some(checker) = &mut self.checker {
+                checker.prober.require_confirmation();
+            }
         }
-        // The shards have started these backends as down, so no command will report that they fail.
-        if let (Some(Checker { prober, .. }), Some(slot)) = (&mut *checker, slot) {
-            prober.take_first_results(|pool, backend, fault| {
-                let is_down = slot
-                    .shard
-                    .backends_of(pool)
-                    .nth(backend.into())
-                    .is_some_and(|counts| counts.down);
-                if let Some(fault) = fault.filter(|_| is_down && replica.ownership.serves()) {
-                    io.events.emit(now_us, Event::BackendDown { pool, backend, fault });
-                }
-            });
+        if let Some(slot) = slot {
+            self.report_first_failures(now_us, &slot.shard, replica.ownership.serves(), io);
         }
-        let all_applied = replica.apply_findings(findings, io, |command, check, io| {
-            if let Some(Checker { prober, .. }) = checker {
+
+        let all_applied = replica.apply_findings(&self.findings, io, |command, check, io| {
+            if let Some(Checker { prober, .. }) = &self.checker {
                 let fault = check.and_then(|check| prober.fault(check, command.server));
                 watch::report(now_us, command, fault, io);
             }
         });
-        *next_sync_us = if all_applied { now_us + SYNC_INTERVAL_US } else { now_us };
-        if let Some(Checker { watch, prober, .. }) = checker {
-            watch.poll(now_us, findings, replica, io);
-            // The indices of an upcoming configuration would mean nothing to the peers.
-            summary.0 = replica
-                .upcoming_checks()
-                .map_or_else(|| prober.settled_outcomes(now_us), |_| Outcomes::default());
+        self.next_sync_us = if all_applied { now_us + SYNC_INTERVAL_US } else { now_us };
+
+        if let Some(Checker { watch, prober, .. }) = &mut self.checker {
+            watch.poll(now_us, &self.findings, replica, io);
+            self.summary.outcomes = match replica.upcoming_checks() {
+                // The indices of an upcoming configuration would mean nothing to the peers.
+                Some(_) => Outcomes::default(),
+                None => prober.settled_outcomes(now_us),
+            };
         }
+    }
+
+    /// Directs the checks to the backend addresses that `shard` uses.
+    fn adopt_addresses(&mut self, now_us: u64, shard: &Shard) {
+        self.findings.update_addresses(|pool| {
+            shard.backends_of(pool).map(|backend| backend.addr.unwrap_or(Addr::UNSPECIFIED_IPV4))
+        });
+        if let Some(checker) = &mut self.checker {
+            checker.prober.check_new_addresses(now_us);
+        }
+    }
+
+    /// Reports the new backends whose first result is a failure. The shards have started them as
+    /// down, so no command will report that they fail.
+    fn report_first_failures<N: Nic>(
+        &mut self,
+        now_us: u64,
+        shard: &Shard,
+        is_serving: bool,
+        io: &mut Io<N>,
+    ) {
+        let Some(Checker { prober, .. }) = &mut self.checker else { return };
+        prober.take_first_results(|pool, backend, fault| {
+            let counts = shard.backends_of(pool).nth(backend.into());
+            let is_down = counts.is_some_and(|counts| counts.down);
+            if is_down
+                && is_serving
+                && let Some(fault) = fault
+            {
+                io.events.emit(now_us, Event::BackendDown { pool, backend, fault });
+            }
+        });
     }
 
     /// Returns when the next check is due. Returns `None` unless this worker runs the checks.
