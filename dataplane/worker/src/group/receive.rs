@@ -7,7 +7,7 @@ use engine::wire::ethernet;
 use engine::wire::plain::Plain;
 use replication::Path;
 
-use crate::io::classify::{Class, classify, fast_path_segment, is_for_service, is_for_us};
+use crate::io::classify::{Class, classify, common_case_segment, is_for_service, is_for_us};
 use crate::io::port::is_addressed_to;
 use crate::io::{ControlFrame, Io, MAIN_WORKER};
 use crate::mailbox::worker_of_channel;
@@ -22,8 +22,8 @@ use super::Group;
 struct RxMode {
     /// Whether client frames go to the flood buffer because another node is active.
     buffers: bool,
-    /// Whether the fast path is enabled, which requires this node to be active.
-    fast_path: bool,
+    /// Whether common-case segments skip classification, which requires this node to be active.
+    common_case: bool,
 }
 
 impl<N: Nic> Group<N> {
@@ -64,16 +64,17 @@ impl<N: Nic> Group<N> {
         io: &mut Io<N>,
     ) {
         let buffers = self.replica.is_buffering();
-        let fast_path = !buffers && self.replica.ownership.serves();
-        let mode = RxMode { buffers, fast_path };
-        if fast_path && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large())
+        let common_case = !buffers && self.replica.ownership.serves();
+        let mode = RxMode { buffers, common_case };
+        if common_case
+            && self.replica.shards.slots.first().is_some_and(|slot| slot.shard.is_large())
         {
             self.prefetch_connections(frames);
         }
         let selected = io.ports.lan.tap.as_ref().map_or(0, |tap| tap.select(frames));
         if selected != 0 {
             self.capture(now_us, mode, selected, frames, io);
-        } else if fast_path && self.replica.has_forwarded() {
+        } else if common_case && self.replica.has_forwarded() {
             self.forward_burst(now_us, frames, io);
         } else {
             frames.drain(..).for_each(|frame| self.receive_lan_frame(now_us, mode, frame, io));
@@ -113,8 +114,11 @@ impl<N: Nic> Group<N> {
             return self.replica.buffer_frame(at_us, frame, io);
         }
         let checksum = frame.rx_checksum();
-        let unhandled =
-            if mode.fast_path { self.receive_fast_path(frame, checksum, io) } else { Some(frame) };
+        let unhandled = if mode.common_case {
+            self.receive_common_case(frame, checksum, io)
+        } else {
+            Some(frame)
+        };
         if let Some(frame) = unhandled {
             self.receive_frame(now_us, Path::Lan, frame, checksum, io);
         }
@@ -166,7 +170,8 @@ impl<N: Nic> Group<N> {
         Shard::fetch_all(lookups.iter().copied(), N::Frame::prefetch);
     }
 
-    /// Processes a burst while there are forwarded connections, whose fast-path segments are sent immediately.
+    /// Processes a burst while there are forwarded connections, whose common-case segments are sent
+    /// immediately.
     #[inline(never)]
     fn forward_burst(
         &mut self,
@@ -180,7 +185,7 @@ impl<N: Nic> Group<N> {
             let len = frame.bytes().len() as u64;
             let unhandled =
                 match is_for_us(frame.bytes(), &replica.ownership.vmac, &io.ports.lan.local) {
-                    true => replica.forward_fast(now_us, frame, io),
+                    true => replica.forward_common_case(now_us, frame, io),
                     false => Some(frame),
                 };
             match unhandled {
@@ -193,19 +198,20 @@ impl<N: Nic> Group<N> {
     /// Handles a frame that was not forwarded. Not inlined, to keep the loop in `forward_burst` small.
     #[inline(never)]
     fn receive_unforwarded(&mut self, now_us: u64, frame: N::Frame, io: &mut Io<N>) {
-        self.receive_lan_frame(now_us, RxMode { buffers: false, fast_path: true }, frame, io);
+        self.receive_lan_frame(now_us, RxMode { buffers: false, common_case: true }, frame, io);
     }
 
-    /// Queues a fast-path segment for a connection of a local shard. Returns the frame in any other case.
+    /// Queues a common-case segment for a connection of a local shard. Returns the frame in any
+    /// other case.
     #[inline(always)]
-    fn receive_fast_path(
+    fn receive_common_case(
         &mut self,
         mut frame: N::Frame,
         checksum: RxChecksum,
         io: &mut Io<N>,
     ) -> Option<N::Frame> {
         let replica = &mut self.replica;
-        let Some(segment) = fast_path_segment(
+        let Some(segment) = common_case_segment(
             frame.bytes(),
             checksum,
             &replica.ownership.vmac,
@@ -237,21 +243,18 @@ impl<N: Nic> Group<N> {
         io: &mut Io<N>,
     ) {
         strip_priority(&mut frame);
+
         let replica = &mut self.replica;
         match classify(frame.bytes(), checksum, &io.ports.at(path).local) {
             Class::Drop(reason) => reason.count(&mut io.counters),
             Class::Arp(packet) => io.handle_arp(&mut replica.ownership, now_us, path, &packet),
             Class::Neighbor { from, service, message } => {
-                io.handle_neighbor_message(
-                    &mut replica.ownership,
-                    now_us,
-                    path,
-                    from,
-                    service,
-                    &message,
-                );
+                let ownership = &mut replica.ownership;
+                io.handle_neighbor_message(ownership, now_us, path, from, service, &message);
             }
             Class::ListenerQuery => io.report_groups(&replica.ownership, path),
+
+            // In routed mode, any node may receive the service's packets.
             Class::Segment { .. } | Class::IcmpError { .. } | Class::Icmp { service: true }
                 if replica.should_pass() =>
             {
@@ -264,6 +267,7 @@ impl<N: Nic> Group<N> {
             Class::IcmpError { packet } => {
                 replica.queue_icmp_error(now_us, path, frame, packet, io)
             }
+
             Class::Control { source, payload, .. } => {
                 observe_peer(now_us, path, source, &frame, io);
                 if io.index != MAIN_WORKER {
@@ -281,9 +285,8 @@ impl<N: Nic> Group<N> {
                 let dropped = &mut io.counters.drop_session_datagram;
                 replica.log.receive(now_us, (peer, channel), datagram, bundle, dropped);
             }
-            Class::ToNode { flow, packet } => {
-                self.monitor.receive(&flow, packet, frame, io);
-            }
+
+            Class::ToNode { flow, packet } => self.monitor.receive(&flow, packet, frame, io),
             Class::Segment { hash, port, packet } => {
                 frame.truncate(packet.end);
                 if !replica.ownership.serves() {

@@ -60,36 +60,42 @@ impl<N: Nic> Io<N> {
         let serving = ownership.serves();
         let silent = path == Path::Lan && self.silent;
         let source = Addr::from(solicitation.source);
-        let probe = solicitation.source.is_unspecified();
+        let is_duplicate_probe = solicitation.source.is_unspecified();
         let port = self.ports.at(path);
-        // As with ARP, a backup learns from solicitations for a VIP, so the clients are resolved at a takeover.
+
+        // As with ARP, a backup learns from solicitations for a VIP, so the clients are resolved at
+        // a takeover.
         if let Some(mac) = solicitation.source_mac
             && port.net.on_link(source)
         {
             port.learn(now_us, source, mac, &mut self.counters);
             self.rings.broadcast(|| Handoff::Learned(path, source, mac));
         }
-        let (sender, mac) = if service && serving {
+
+        let (reply_from, target_mac) = if service && serving {
             (ownership.source, ownership.vmac)
         } else if !service && (!silent || port.net.is_peer(source)) {
-            // Silencing only protects the service. Peers must still be able to send us the current epoch.
+            // Silencing only protects the service. Peers must still be able to send us the current
+            // epoch.
             (port.local.mac, port.local.mac)
         } else {
             return;
         };
+
         let response = Advertisement {
             target: solicitation.target,
-            target_mac: Some(mac),
-            solicited: !probe,
+            target_mac: Some(target_mac),
+            solicited: !is_duplicate_probe,
             replaces: true,
         };
         // If the source is unspecified, the reply goes to the all-nodes group (RFC 4861 7.2.4).
-        let (destination, link) = match probe {
+        let (destination, reply_to) = match is_duplicate_probe {
             true => (ipv6::ALL_NODES, Mac::of_group(ipv6::ALL_NODES)),
             false => (solicitation.source, solicitation.source_mac.unwrap_or(from)),
         };
+
         let packet = response.to_bytes(destination);
-        if port.send_packet(sender, link, ETHERTYPE_IPV6, &packet, &mut self.counters) {
+        if port.send_packet(reply_from, reply_to, ETHERTYPE_IPV6, &packet, &mut self.counters) {
             self.counters.neighbour_advertisements += 1;
         }
     }

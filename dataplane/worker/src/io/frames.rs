@@ -10,10 +10,10 @@ use crate::nic::{Frame, Nic, Offloads, TxChecksum};
 /// Minimum MSS for TSO. NICs reject segment sizes much smaller than this.
 const MIN_TSO_MSS: u16 = 500;
 
-/// Builds the frame for a fast-path segment. `address` writes the two MAC addresses of the Ethernet header. Returns
-/// `None` if no frame can be allocated.
+/// Builds the frame for a common-case segment. `address` writes the two MAC addresses of the
+/// Ethernet header. Returns `None` if no frame can be allocated.
 #[inline(always)]
-pub fn fast_path_frame<N: Nic, const WORDS: usize>(
+pub fn common_case_frame<N: Nic, const WORDS: usize>(
     nic: &mut N,
     packet: &PlainOutgoing<'_, WORDS>,
     address: impl FnOnce(&mut [u8; ethernet::HEADER_LEN]),

@@ -30,42 +30,49 @@ impl<N: Nic> Io<N> {
         path: Path,
         packet: &Packet,
     ) {
-        let (sender, target) = (packet.sender_ip.into(), packet.target_ip.into());
-        let vips = &self.ports.lan.local.vips;
+        let sender = packet.sender_ip.into();
+        let target = packet.target_ip.into();
         let for_service = path == Path::Lan && ownership.vips.contains(&target);
-        let from_vip = path == Path::Lan && vips.contains(&sender);
+        let from_vip = path == Path::Lan && self.ports.lan.local.vips.contains(&sender);
         if from_vip {
             self.handle_claim(ownership, now_us, sender, packet.sender_mac);
         }
+
         let serving = ownership.serves();
         let silent = path == Path::Lan && self.silent;
         let port = self.ports.at(path);
         let for_node = port.local.own.contains(&target);
-        // As in RFC 826, learn from packets for us and refresh known entries from all others, since a gateway may move.
-        // A backup also learns from requests for a VIP, so that the clients are already resolved at a takeover.
-        let neighbor = port.net.on_link(sender) && !from_vip && !port.local.own.contains(&sender);
-        let known = port.neighbors.known_mac(sender).is_some();
-        if (for_node || for_service || known) && neighbor {
+
+        // As in RFC 826, learn from packets for us and refresh known entries from all others, since
+        // a gateway may move. A backup also learns from requests for a VIP, so that the clients are
+        // already resolved at a takeover.
+        let is_neighbor =
+            port.net.on_link(sender) && !from_vip && !port.local.own.contains(&sender);
+        let is_known = port.neighbors.known_mac(sender).is_some();
+        if (for_node || for_service || is_known) && is_neighbor {
             let mac = packet.sender_mac;
             port.learn(now_us, sender, mac, &mut self.counters);
             self.rings.broadcast(|| Handoff::Learned(path, sender, mac));
         }
+
         if packet.operation != Operation::Request {
             if path == Path::Lan && for_node {
                 self.handle_probe_reply(sender);
             }
             return;
         }
-        let (from, mac) = if for_service && serving {
+
+        let (reply_from, target_mac) = if for_service && serving {
             (ownership.source, ownership.vmac)
         } else if for_node && (!silent || port.net.is_peer(sender)) {
-            // Silencing only protects the service. Peers must still be able to send us the current epoch.
+            // Silencing only protects the service. Peers must still be able to send us the current
+            // epoch.
             (port.local.mac, port.local.mac)
         } else {
             return;
         };
-        let reply = packet.reply(mac);
-        if port.send_arp(from, packet.sender_mac, &reply, &mut self.counters) {
+        let reply = packet.reply(target_mac);
+        if port.send_arp(reply_from, packet.sender_mac, &reply, &mut self.counters) {
             self.counters.arp_replies += 1;
         }
     }

@@ -121,8 +121,8 @@ struct Peer<F> {
 
 #[derive(Debug)]
 struct Partial<F> {
-    /// The packet's number and length.
-    id: (u16, u16),
+    packet_number: u16,
+    packet_len: u16,
     frame: F,
     /// One bit for each received fragment.
     received: u64,
@@ -260,46 +260,34 @@ impl<F: Frame> Tunnel<F> {
     ) -> Option<usize> {
         let (unread, sender) = &mut self.unread;
         let (header, rest) = self.buffer[unread.clone()].split_first_chunk::<HEADER_LEN>()?;
-        let [number, total, offset, len] =
-            [2, 4, 6, 8].map(|at| u16::from_be_bytes([header[at], header[at + 1]]));
+        let field_at = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
+        let packet_number = field_at(2);
+        let packet_len = field_at(4);
+        let offset = usize::from(field_at(6));
+        let fragment_len = usize::from(field_at(8));
+
         // An ICMP reply could echo bytes that overlapping fragments have left unwritten.
-        let is_known = matches!(header, [VERSION, ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP, ..]);
-        let frame_len = total.checked_add(INNER_HEADERS_LEN as u16).filter(|_| is_known)?;
-        let (bytes, offset, peer) =
-            (rest.get(..len.into())?, usize::from(offset), &mut self.peers[*sender]);
-        unread.start += HEADER_LEN + bytes.len();
-        let is_in_stream =
-            |partial: &Partial<F>| partial.id.0 / NUMBERS_PER_STREAM == number / NUMBERS_PER_STREAM;
-        let previous =
-            peer.partials.iter().position(is_in_stream).map(|at| peer.partials.remove(at));
-        let mut partial = match previous.filter(|partial| partial.id == (number, total)) {
+        let [VERSION, protocol @ (ipv4::PROTOCOL_TCP | ipv4::PROTOCOL_UDP), ..] = *header else {
+            return None;
+        };
+        let frame_len = packet_len.checked_add(INNER_HEADERS_LEN as u16)?;
+        let bytes = rest.get(..fragment_len)?;
+        unread.start += HEADER_LEN + fragment_len;
+
+        let peer = &mut self.peers[*sender];
+        let mut partial = match peer.take_partial(packet_number, packet_len) {
             Some(partial) => partial,
             None => {
                 let mut frame = allocate(frame_len.into())?;
-                let link = ethernet::Header {
-                    destination: MAC,
-                    source: MAC,
-                    ethertype: ethernet::ETHERTYPE_IPV4,
-                };
-                let ip = ipv4::Header {
-                    source: peer.inner,
-                    destination: self.own,
-                    protocol: header[1],
-                    ttl: 1,
-                };
-                let out = frame.grow(frame_len.into())?;
-                out[..ethernet::HEADER_LEN].copy_from_slice(&link.to_bytes());
-                out[ethernet::HEADER_LEN..INNER_HEADERS_LEN].copy_from_slice(&ip.to_bytes(total));
-                Partial { id: (number, total), frame, received: 0, missing_bytes: total.into() }
+                let ip =
+                    ipv4::Header { source: peer.inner, destination: self.own, protocol, ttl: 1 };
+                write_inner_headers(frame.grow(frame_len.into())?, ip, packet_len);
+                let missing_bytes = packet_len.into();
+                Partial { packet_number, packet_len, frame, received: 0, missing_bytes }
             }
         };
-        let bit = 1 << (offset / MIN_FRAGMENT_LEN);
-        if partial.received & bit == 0 {
-            let payload = &mut partial.frame.bytes_mut()[INNER_HEADERS_LEN..];
-            payload.get_mut(offset..offset + bytes.len())?.copy_from_slice(bytes);
-            partial.received |= bit;
-            partial.missing_bytes = partial.missing_bytes.checked_sub(bytes.len())?;
-        }
+        partial.add_fragment(offset, bytes)?;
+
         if partial.missing_bytes == 0 {
             into.push(partial.frame);
         } else {
@@ -308,8 +296,47 @@ impl<F: Frame> Tunnel<F> {
             }
             peer.partials.push(partial);
         }
-        Some(bytes.len())
+        Some(fragment_len)
     }
+}
+
+impl<F> Peer<F> {
+    /// Removes and returns an incomplete packet. Any other packet of the same stream is dropped.
+    #[inline(always)]
+    fn take_partial(&mut self, packet_number: u16, packet_len: u16) -> Option<Partial<F>> {
+        let stream = packet_number / NUMBERS_PER_STREAM;
+        let is_in_stream =
+            |partial: &Partial<F>| partial.packet_number / NUMBERS_PER_STREAM == stream;
+        let index = self.partials.iter().position(is_in_stream)?;
+
+        let partial = self.partials.remove(index);
+        let is_same = partial.packet_number == packet_number && partial.packet_len == packet_len;
+        is_same.then_some(partial)
+    }
+}
+
+impl<F: Frame> Partial<F> {
+    /// Stores a fragment, unless it is a duplicate. Returns `None` if it does not fit the packet.
+    #[inline(always)]
+    fn add_fragment(&mut self, offset: usize, bytes: &[u8]) -> Option<()> {
+        let bit = 1 << (offset / MIN_FRAGMENT_LEN);
+        if self.received & bit == 0 {
+            let payload = &mut self.frame.bytes_mut()[INNER_HEADERS_LEN..];
+            payload.get_mut(offset..offset + bytes.len())?.copy_from_slice(bytes);
+            self.received |= bit;
+            self.missing_bytes = self.missing_bytes.checked_sub(bytes.len())?;
+        }
+        Some(())
+    }
+}
+
+/// Writes the Ethernet and IP headers, which the tunnel does not carry.
+#[inline(always)]
+fn write_inner_headers(frame: &mut [u8], ip: ipv4::Header, payload_len: u16) {
+    let link =
+        ethernet::Header { destination: MAC, source: MAC, ethertype: ethernet::ETHERTYPE_IPV4 };
+    frame[..ethernet::HEADER_LEN].copy_from_slice(&link.to_bytes());
+    frame[ethernet::HEADER_LEN..INNER_HEADERS_LEN].copy_from_slice(&ip.to_bytes(payload_len));
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use engine::wire::{checksum, segment};
 use replication::{Gate, GateQueue, Lsn};
 
 use crate::counters::Counters;
-use crate::io::frames::{fast_path_frame, gso_frame, gso_headers, segment_frame};
+use crate::io::frames::{common_case_frame, gso_frame, gso_headers, segment_frame};
 use crate::io::port::Port;
 use crate::nic::{Frame, Nic, Offloads};
 
@@ -101,7 +101,7 @@ impl<N: Nic> Egress for FrameEgress<'_, N> {
         let (nic, source) = (&mut self.lan.nic, &self.source);
         // The destination MAC address is filled in on transmission.
         let Some(frame) =
-            fast_path_frame(nic, packet, |link| link[6..12].copy_from_slice(&source.0))
+            common_case_frame(nic, packet, |link| link[6..12].copy_from_slice(&source.0))
         else {
             self.counters.drop_no_frame += 1;
             return;

@@ -64,9 +64,10 @@ impl<N: Nic> Replica<N> {
         }
     }
 
-    /// Forwards a fast-path segment without verifying its checksums. Returns the frame if it was not forwarded.
+    /// Forwards a common-case segment without verifying its checksums. Returns the frame if it was
+    /// not forwarded.
     #[inline(always)]
-    pub fn forward_fast(
+    pub fn forward_common_case(
         &mut self,
         now_us: u64,
         frame: N::Frame,
@@ -74,13 +75,13 @@ impl<N: Nic> Replica<N> {
     ) -> Option<N::Frame> {
         // The body is inlined once per IP version, so that all offsets are constants.
         match frame.bytes().get(ethernet::HEADER_LEN) {
-            Some(0x45) => self.forward_fast_inner(ipv4::HEADER_LEN, now_us, frame, io),
-            _ => self.forward_fast_inner(ipv6::HEADER_LEN, now_us, frame, io),
+            Some(0x45) => self.forward_common_case_inner(ipv4::HEADER_LEN, now_us, frame, io),
+            _ => self.forward_common_case_inner(ipv6::HEADER_LEN, now_us, frame, io),
         }
     }
 
     #[inline(always)]
-    fn forward_fast_inner(
+    fn forward_common_case_inner(
         &mut self,
         ip_len: usize,
         now_us: u64,
@@ -152,7 +153,8 @@ impl<N: Nic> Replica<N> {
 }
 
 impl<F: Frame> Slot<F> {
-    /// Verifies and forwards a segment that the fast path rejected. A corrupted segment must not affect the tracker.
+    /// Verifies and forwards a segment that [`Tracker::advance`] rejected. A corrupted segment must
+    /// not affect the tracker.
     #[inline(never)]
     fn forward_unverified<N: Nic<Frame = F>>(
         &mut self,
@@ -182,11 +184,9 @@ impl<F: Frame> Slot<F> {
         io: &mut Io<N>,
     ) -> Option<F> {
         let bytes = &frame.bytes()[ethernet::HEADER_LEN..];
-        let (Ok(segment), Some(connection)) =
-            (Segment::parse(bytes, Checksums::Trusted), self.shard.forwarded(origin.id))
-        else {
-            return Some(frame);
-        };
+        let Ok(segment) = Segment::parse(bytes, Checksums::Trusted) else { return Some(frame) };
+        let Some(connection) = self.shard.forwarded(origin.id) else { return Some(frame) };
+
         let verdict = self.tracker.observe(now_us, origin, &segment, &self.shard);
         if let Some(seq) = verdict.reset_backend {
             Sender { now_us, from, connection, io }.reset(BACKEND, seq);
@@ -199,15 +199,21 @@ impl<F: Frame> Slot<F> {
             }
             _ => {}
         }
-        let ip_len = match bytes[0] >> 4 {
+
+        let ip_version = bytes[0] >> 4;
+        let ip_len = match ip_version {
             4 => usize::from(bytes[0] & 0x0f) * 4,
             _ => ipv6::Packet::parse(bytes).map_or(0, |ip| ip.bytes.len() - ip.payload.len()),
         };
+
+        // Clamp the MSS, so that the endpoints send only segments that this node can forward.
         if segment.flags.syn() && !connection.is_direct() {
-            let (len, max_mss) =
-                (segment.packet.len(), self.shard.largest_forwarded(&segment.flow.remote.addr));
-            limit_segments(&mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..len], max_mss);
+            let packet_len = segment.packet.len();
+            let max_mss = self.shard.largest_forwarded(&segment.flow.remote.addr);
+            let tcp = &mut frame.bytes_mut()[ethernet::HEADER_LEN..][ip_len..packet_len];
+            limit_segments(tcp, max_mss);
         }
+
         match verdict.disposition {
             Disposition::Forward => {
                 forward_packet(now_us, from, frame, ip_len, origin, connection, io)

@@ -118,25 +118,23 @@ impl<N: Nic> Replica<N> {
     /// missing. Returns false if some shards are blocked by back-pressure. They must not be stepped until this
     /// succeeds.
     pub(super) fn sync_settings(&mut self, now: Now, io: &mut Io<N>) -> bool {
-        let known = &self.shards.known;
-        // The initial settings have no number that a backup would know, but a converted shard has no backup yet.
-        let initial = || {
-            let GroupConfig { shard: config, content, checks } = self.config.clone();
-            Arc::new(Revision { number: 0, config, content, checks })
-        };
-        let is_converted = self.shards.slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
-        let settings = known.find(known.current).cloned().or_else(|| is_converted.then(initial));
+        let settings = self.settings_to_log();
         let revision = self.directive.log_revision();
-        let unchecked = settings.as_ref().filter(|_| revision >= 1);
-        let unchecked =
-            unchecked.map_or(Vec::new(), |new| bitmap::of_unchecked(&new.config, &new.checks));
+        // A partner with log revision 0 cannot read the bitmap of unchecked backends.
+        let unchecked = match &settings {
+            Some(new) if revision >= 1 => bitmap::of_unchecked(&new.config, &new.checks),
+            _ => Vec::new(),
+        };
+
         for index in 0..self.shards.slots.len() {
-            // A node of an older release does not get this record, because its state transfer begins afterward.
+            // A node of an older release does not get this record, because its state transfer
+            // begins afterward.
             if self.shards.slots[index].shard.revision() != revision
                 && !self.log_and_step(index, now, Input::StepRevision(revision), io)
             {
                 return false;
             }
+
             loop {
                 let shard = &self.shards.slots[index].shard;
                 let Some(service) = shard.services_without_files().next() else { break };
@@ -144,6 +142,7 @@ impl<N: Nic> Replica<N> {
                     return false;
                 }
             }
+
             let Some(settings) = &settings else { continue };
             if self.shards.slots[index].settings == settings.number {
                 continue;
@@ -155,10 +154,28 @@ impl<N: Nic> Replica<N> {
             self.shards.slots[index].apply_settings(now.shard, settings);
             self.shards.slots[index].leave_backups(&on_backups, settings);
         }
+
         self.settings_due = false;
         // A pool that the reload has added must get its marks before its first client.
         self.next_staleness_us = 0;
         self.shards.drop_old_settings();
         true
+    }
+
+    /// Returns the settings that the shards must use, or `None` if they keep their initial ones.
+    fn settings_to_log(&self) -> Option<Arc<Revision>> {
+        let Shards { slots, known, .. } = &self.shards;
+        if let Some(current) = known.find(known.current) {
+            return Some(Arc::clone(current));
+        }
+
+        // The initial settings have no number that a backup would know, but a converted shard has
+        // no backup yet.
+        let is_converted = slots.iter().any(|slot| slot.settings == FOREIGN_SETTINGS);
+        if !is_converted {
+            return None;
+        }
+        let GroupConfig { shard: config, content, checks } = self.config.clone();
+        Some(Arc::new(Revision { number: 0, config, content, checks }))
     }
 }

@@ -13,43 +13,49 @@ use crate::nic::Nic;
 impl<N: Nic> Replica<N> {
     pub fn report(&self, io: &Io<N>) -> WorkerReport {
         let log = &self.log;
-        let open = log.channels.iter().all(|channel| channel.session.is_open());
-        let held = if self.incoming.is_idle() { self.shards.slots.len() } else { 0 };
-        let refused = matches!(self.fault, Some(Fault::Refused { .. }))
+        let all_open = log.channels.iter().all(|channel| channel.session.is_open());
+        let shards_held = if self.incoming.is_idle() { self.shards.slots.len() } else { 0 };
+        let refused_log = matches!(self.fault, Some(Fault::Refused { .. }))
             || log.channels.iter().any(|channel| channel.session.is_out_of_sync());
+
+        // A transfer is settled once the joining node also has the log of all packets that were
+        // released without its confirmation.
         let joiner = log.joiner();
-        let settled = joiner.is_some_and(|(to, channel)| {
-            let held = |lsn| lsn <= channel.progress.confirmed() && log.all_have_reached(lsn);
-            to.settles_at().is_some_and(held)
+        let settled = joiner.is_some_and(|(transfer, channel)| {
+            let is_confirmed =
+                |lsn| lsn <= channel.progress.confirmed() && log.all_have_reached(lsn);
+            transfer.settles_at().is_some_and(is_confirmed)
         });
-        let transferred =
-            joiner.is_some_and(|(to, channel)| to.is_complete(channel.session.confirmed()));
+        let transfer_complete = joiner
+            .is_some_and(|(transfer, channel)| transfer.is_complete(channel.session.confirmed()));
+
         let majority = self.directive.majority;
         let frozen = self.state == State::Following && majority.frozen && self.fault.is_none();
         let may_remove = match self.state {
             State::Serving => log.may_remove_backups(),
-            // No packet has been released yet, so removal is safe. A node that is silent after a stall can start
-            // serving only once its failed backup has been removed.
+            // No packet has been released yet, so removal is safe. A node that is silent after a
+            // stall can start serving only once its failed backup has been removed.
             State::Ready => true,
             _ => false,
         };
+
         WorkerReport {
             unconfirmed_since_us: self.unconfirmed_since_us(),
             first_packet_us: self.first_packet_us,
             last_kick_us: self.kicks.last_us,
             session_open: match self.state {
-                State::Joining | State::Following => open && self.fault.is_none(),
-                State::Serving => open,
+                State::Joining | State::Following => all_open && self.fault.is_none(),
+                State::Serving => all_open,
                 State::Spare | State::Applying { .. } | State::Ready => false,
             },
-            shards_held: u16::try_from(held).unwrap_or(u16::MAX),
-            transfer_complete: transferred,
-            settled: transferred && settled,
+            shards_held: u16::try_from(shards_held).unwrap_or(u16::MAX),
+            transfer_complete,
+            settled: transfer_complete && settled,
             quiesce_id: self.completed_quiesce(io),
             removal_ready: if may_remove { majority.removal } else { 0 },
             exchanged: if frozen { log.exchanged() } else { [None; MAX_PEERS] },
             transfer_failed: log.transfer.as_ref().is_some_and(StateTransfer::has_failed),
-            refused_log: refused,
+            refused_log,
             log_applied: log.is_applied(),
             mismatch: match self.fault {
                 Some(Fault::Mismatch(mismatch)) => Some(mismatch),

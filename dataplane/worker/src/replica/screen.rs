@@ -53,50 +53,53 @@ impl<N: Nic> Screen<'_, N> {
             let frame = &waiting[number].frame;
             let Some(mut segment) = parse(frame) else { continue };
             let unmatched = shard.look_up(std::slice::from_mut(&mut segment));
+
             let mut response = [0; MAX_ANSWER_LEN];
             let verdict = if unmatched {
                 guard.screen(shard, now, &segment, &mut response)
             } else if let Some(verdict) = guard.screen_reopening(shard, now, &segment) {
                 verdict
             } else if flooded {
-                let before = waiting[..number].iter().enumerate();
-                let first = before
+                let earlier = waiting[..number].iter().enumerate();
+                let is_first_of_connection = earlier
                     .filter(|(other, _)| refused >> other & 1 == 0)
                     .all(|(_, other)| other.slot != segment.slot());
-                guard.screen_known(shard, now, &segment, first)
+                guard.screen_known(shard, now, &segment, is_first_of_connection)
             } else {
                 Verdict::Log
             };
-            let len = match verdict {
-                Verdict::Log => 0,
+
+            let response_len = match verdict {
+                Verdict::Log | Verdict::Drop => 0,
                 Verdict::Answer(len) => len,
                 Verdict::Reset => self.reset(&segment, &mut response),
-                Verdict::Drop => 0,
             };
-            if len > 0 {
-                responses::return_to_sender(
-                    self.now_us,
-                    self.lan,
-                    self.ownership,
-                    frame,
-                    &response[..len],
-                    self.counters,
-                );
-            }
             if !matches!(verdict, Verdict::Log) {
                 refused |= 1 << number;
-                self.counters.strangers += u64::from(unmatched);
-                self.counters.suspects += u64::from(!unmatched);
-                if len == 0
-                    && let Some(tap) = &mut self.lan.tap
-                {
-                    let reason = if unmatched { Counter::strangers } else { Counter::suspects };
-                    tap.dropped(Direction::DroppedLater, frame.bytes(), reason);
-                }
+                self.refuse(frame, &response[..response_len], unmatched);
             }
+
             waiting[number].slot = segment.slot();
         }
         refused
+    }
+
+    /// Counts a refused segment and sends its response. Without one, a capture shows it as dropped.
+    #[inline(always)]
+    fn refuse(&mut self, frame: &N::Frame, response: &[u8], unmatched: bool) {
+        let Screen { now_us, lan, ownership, counters, .. } = self;
+        if !response.is_empty() {
+            responses::return_to_sender(*now_us, lan, ownership, frame, response, counters);
+        }
+
+        counters.strangers += u64::from(unmatched);
+        counters.suspects += u64::from(!unmatched);
+        if response.is_empty()
+            && let Some(tap) = &mut lan.tap
+        {
+            let reason = if unmatched { Counter::strangers } else { Counter::suspects };
+            tap.dropped(Direction::DroppedLater, frame.bytes(), reason);
+        }
     }
 
     fn reset(&mut self, segment: &Segment<'_>, response: &mut [u8]) -> usize {

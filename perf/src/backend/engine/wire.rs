@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use arrayvec::ArrayVec;
 use engine::egress::{Egress, Outgoing, PlainOutgoing};
 use engine::wire::ethernet::{self, Mac};
-use worker::frames::{fast_path_frame, gso_frame, segment_frame};
+use worker::frames::{common_case_frame, gso_frame, segment_frame};
 use worker::nic::BURST;
 use worker::{Frame, Nic};
 
@@ -132,7 +132,7 @@ impl<N: Nic> Egress for Wire<N> {
 
     #[inline]
     fn emit_plain<const WORDS: usize>(&mut self, packet: &PlainOutgoing<'_, WORDS>) {
-        match fast_path_frame(&mut self.nic, packet, |link| *link = self.link_header) {
+        match common_case_frame(&mut self.nic, packet, |link| *link = self.link_header) {
             Some(frame) => self.push(frame),
             None => self.lost += 1,
         }

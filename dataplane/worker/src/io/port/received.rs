@@ -49,47 +49,59 @@ impl<N: Nic> Port<N> {
     ) {
         // Verify the old checksums first, so that the new ones do not mask corruption.
         let checks = if frame.needs_offload() { Checksums::Trusted } else { Checksums::Verify };
-        let Some((ip_len, headers_len, len)) =
+        let Some(Layout { ip_len, headers_len, packet_len }) =
             layout(&frame.bytes()[ethernet::HEADER_LEN..], checks)
         else {
             counters.drop_malformed += 1;
             return;
         };
+
         let offloads = self.nic.offloads().for_ip_header(ip_len);
-        let (payload_len, max_mss) =
-            ((len - headers_len) as u16, self.nic.mtu() - headers_len as u16);
+        let payload_len = (packet_len - headers_len) as u16;
+        let max_mss = self.nic.mtu() - headers_len as u16;
         let mss = frame.rx_mss().map_or(max_mss, |mss| mss.clamp(1, max_mss));
-        let mss = Some(mss).filter(|mss| payload_len > *mss);
+        let gso_mss = (payload_len > mss).then_some(mss);
+
         frame.reuse();
-        frame.truncate(ethernet::HEADER_LEN + len);
+        frame.truncate(ethernet::HEADER_LEN + packet_len);
         let (header, payload) = frame.bytes_mut()[ethernet::HEADER_LEN..].split_at_mut(headers_len);
         edit::clear_checksums(header, ip_len);
+
         // Some NICs copy CWR to every segment instead of only the first, so segment in software.
         let has_cwr = edit::flags(header, ip_len).contains(Flags::CWR);
-        if let Some(mss) = mss.filter(|mss| has_cwr || !supports_tso(offloads, *mss)) {
-            let (ip_header_len, payload) = (ip_len as u8, &[&*payload]);
+        if let Some(mss) = gso_mss
+            && (has_cwr || !supports_tso(offloads, mss))
+        {
             let packet = Outgoing {
                 remote: to,
                 header,
-                ip_header_len,
-                payload,
+                ip_header_len: ip_len as u8,
+                payload: &[&*payload],
                 payload_len,
                 swfr: None,
                 quorum: false,
             };
             return packet.cut(mss, |segment| self.send_segment(now_us, segment, source, counters));
         }
-        if let Some(offload) = fill_checksums(header, ip_len, &[payload], offloads, mss) {
+
+        if let Some(offload) = fill_checksums(header, ip_len, &[payload], offloads, gso_mss) {
             frame.request_tx_checksum(offload);
         }
-        counters.long_segments += u64::from(mss.is_some());
+        counters.long_segments += u64::from(gso_mss.is_some());
         self.send_ip(now_us, frame, to, counters);
     }
 }
 
-/// Returns the lengths of a segment's IP header, both headers and the whole packet, in bytes. Returns `None` if the
-/// packet is not a TCP segment, or has IP options or extension headers, which NIC offloads do not support.
-fn layout(packet: &[u8], checks: Checksums) -> Option<(usize, usize, usize)> {
+/// The lengths of a segment's IP header, both headers and the whole packet, in bytes.
+struct Layout {
+    ip_len: usize,
+    headers_len: usize,
+    packet_len: usize,
+}
+
+/// Returns `None` if the packet is not a TCP segment, or has IP options or extension headers, which
+/// NIC offloads do not support.
+fn layout(packet: &[u8], checks: Checksums) -> Option<Layout> {
     let segment = Segment::parse(packet, checks).ok()?;
     let (ip_len, tcp_len) = edit::header_lens(packet);
     let is_bare = if ip_len == ipv6::HEADER_LEN {
@@ -97,5 +109,9 @@ fn layout(packet: &[u8], checks: Checksums) -> Option<(usize, usize, usize)> {
     } else {
         packet[0] == 0x45
     };
-    is_bare.then_some((ip_len, ip_len + tcp_len, segment.packet.len()))
+    is_bare.then_some(Layout {
+        ip_len,
+        headers_len: ip_len + tcp_len,
+        packet_len: segment.packet.len(),
+    })
 }

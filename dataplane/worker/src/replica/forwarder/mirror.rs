@@ -135,6 +135,7 @@ impl<N: Nic> Replica<N> {
         if is_due {
             routed.next_scan_us = now_us + SCAN_INTERVAL_US;
         }
+
         let Some(cache) = &io.node.flow_cache else { return false };
         let mut is_busy = false;
         for slot in &mut self.shards.slots {
@@ -145,29 +146,32 @@ impl<N: Nic> Replica<N> {
             let [packets, bytes] = std::mem::take(&mut mirror.traffic);
             io.counters.offloaded += packets;
             io.counters.offloaded_bytes += bytes;
+
+            // Each interval visits enough records to complete a pass within `PASS_US`.
             if is_due && slot.shard.has_forwarded() {
                 let (records, _) = slot.shard.forwarded_places();
                 let share = records.div_ceil((PASS_US / SCAN_INTERVAL_US) as usize);
                 mirror.due = share.max(SCAN_BATCH).min(records);
             }
-            if mirror.due == 0 || primary.is_none() && !self.ownership.in_service {
+            let has_recipient = primary.is_some() || self.ownership.in_service;
+            if mirror.due == 0 || !has_recipient {
                 continue;
             }
+
             let samples = mirror.scan(&slot.shard);
             is_busy |= mirror.due > 0;
-            match (primary, samples.as_flattened().as_flattened()) {
-                (_, []) => {}
-                (None, bytes) => is_busy |= slot.track_samples(now_us, bytes) > 0,
-                (Some(primary), bytes) => {
-                    let datagram = (Kind::Samples { shard: slot.index }, bytes);
-                    io.ports.links[0].send_passed(
-                        now_us,
-                        primary,
-                        &routed.key,
-                        datagram,
-                        &mut io.counters,
-                    );
-                }
+            let encoded = samples.as_flattened().as_flattened();
+            if encoded.is_empty() {
+                continue;
+            }
+
+            if let Some(primary) = primary {
+                let datagram = (Kind::Samples { shard: slot.index }, encoded);
+                let link = &mut io.ports.links[0];
+                link.send_passed(now_us, primary, &routed.key, datagram, &mut io.counters);
+            } else {
+                // This node is the primary, so the tracker is local.
+                is_busy |= slot.track_samples(now_us, encoded) > 0;
             }
         }
         is_busy

@@ -331,7 +331,7 @@ impl Tracker {
         }
         let may_be_last_fin = track.inherited && state == State::HalfClosed && before != state;
         let is_logged = !connection.is_half_open() && connection.introduced_at().is_none();
-        track.fast = is_logged && track.is_steady(connection.is_direct());
+        track.has_shortcut = is_logged && track.is_steady(connection.is_direct());
         if before.awaits_backend() && state == State::SynReceived {
             // The client is about to receive this backend's SYN-ACK, so no other backend may be tried.
             self.changes.retain(|(other, change)| *other != id || !change.is_retry());
@@ -398,7 +398,7 @@ impl Tracker {
             }
             if connection.is_direct() {
                 // Let the backend decide. The client's next segment reveals the outcome.
-                (track.confidence, track.inherited, track.fast) =
+                (track.confidence, track.inherited, track.has_shortcut) =
                     (Confidence::Learning, false, false);
                 return Disposition::Forward;
             }
@@ -466,7 +466,7 @@ impl Tracker {
 
     fn forget(&mut self, id: u32) {
         if let Some(track) = self.tracks.get_mut(id as usize) {
-            (track.state, track.fast) = (State::Vacant, false);
+            (track.state, track.has_shortcut) = (State::Vacant, false);
         }
         self.notices.retain(|(other, _)| *other != id);
         self.reports_due.retain(|other| *other != id);
@@ -519,7 +519,8 @@ impl Tracker {
             if track.is_report_due(self.is_reporting) && !self.reports_due.contains(&id) {
                 self.reports_due.push(id);
             }
-            let (due, may_lag) = (track.due(now_us, id, shard), self.is_reporting && !track.fast);
+            let (due, may_lag) =
+                (track.due(now_us, id, shard), self.is_reporting && !track.has_shortcut);
             if let Some(notice) = due {
                 self.queue_notice(id, notice);
             }

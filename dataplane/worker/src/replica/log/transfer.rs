@@ -153,61 +153,68 @@ impl StateTransfer {
             return 0;
         }
         self.bucket.refill(now_us);
-        let (mut completed, mut saved) = (0, false);
-        loop {
-            let allowed = unthrottled || self.bucket.bytes >= CHUNK_COST as u64;
-            if !allowed || session.available_bytes() < RESERVE_BYTES + CHUNK_COST {
-                return completed;
-            }
-            let Some((index, shard, needs_time_step)) = slots.get_mut(self.index).map(&parts)
-            else {
+
+        let mut completed = 0;
+        let mut took_snapshot = false;
+        while !self.failed && self.may_send_chunk(session, unthrottled) {
+            let Some(slot) = slots.get_mut(self.index) else {
                 self.complete = true;
-                return completed;
+                break;
             };
+            let (shard_number, shard, needs_time_step) = parts(slot);
+
             if !self.in_progress {
-                if saved {
-                    return completed;
+                // Taking a snapshot delays all connections of this worker.
+                if took_snapshot {
+                    break;
                 }
                 // While no node is active, shards are not stepped, so their time cannot be updated.
                 if !unthrottled && shard.now() < now {
                     *needs_time_step = true;
-                    return completed;
+                    break;
                 }
-                if target.is_some_and(|it| shard.misfit(&it.config, &it.content).is_some()) {
+                if let Some(target) = target
+                    && shard.misfit(&target.config, &target.content).is_some()
+                {
                     self.failed = true;
-                    return completed;
+                    break;
                 }
-                saved = true;
+
+                took_snapshot = true;
                 self.saved = true;
                 let save = if target.is_some() { Shard::save_portable } else { Shard::save };
                 self.chunks.begin(|out| save(shard, out));
                 self.in_progress = true;
             }
-            let appended = match self.chunks.next() {
-                Some((offset, bytes)) => {
-                    session.append(index, RecordKind::SnapshotChunk, &[&offset[..], bytes])
-                }
-                None => {
-                    let end = self.chunks.end();
-                    session.append(index, RecordKind::SnapshotEnd, &[&end])
-                }
-            };
-            let Ok(last) = appended else {
-                self.failed = true;
-                return completed;
-            };
-            self.last = last;
-            match self.chunks.next() {
-                Some((_, bytes)) => {
-                    self.bucket.spend(RECORD_BYTES + OFFSET_BYTES + bytes.len());
-                    self.chunks.advance();
-                }
-                None => {
-                    self.in_progress = false;
-                    self.index += 1;
-                    completed += 1;
-                }
+
+            self.append_next_record(session, shard_number);
+            if !self.in_progress {
+                completed += 1;
             }
+        }
+        completed
+    }
+
+    fn may_send_chunk(&self, session: &Session, unthrottled: bool) -> bool {
+        let is_within_rate = unthrottled || self.bucket.bytes >= CHUNK_COST as u64;
+        is_within_rate && session.available_bytes() >= RESERVE_BYTES + CHUNK_COST
+    }
+
+    /// Appends the snapshot's next chunk. If none is left, ends the snapshot and moves on to the
+    /// next shard. The transfer fails if the session refuses the record.
+    fn append_next_record(&mut self, session: &mut Session, shard: u16) {
+        if let Some((offset, bytes)) = self.chunks.next() {
+            let appended = session.append(shard, RecordKind::SnapshotChunk, &[&offset[..], bytes]);
+            let Ok(batch) = appended else { return self.fail() };
+            self.last = batch;
+            self.bucket.spend(RECORD_BYTES + OFFSET_BYTES + bytes.len());
+            self.chunks.advance();
+        } else {
+            let appended = session.append(shard, RecordKind::SnapshotEnd, &[&self.chunks.end()]);
+            let Ok(batch) = appended else { return self.fail() };
+            self.last = batch;
+            self.in_progress = false;
+            self.index += 1;
         }
     }
 }

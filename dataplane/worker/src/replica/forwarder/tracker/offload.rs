@@ -1,8 +1,9 @@
 //! Keeps the tracker and the kernel's [fast path](crate::flow_cache) consistent.
 //!
-//! A connection is offloaded while its packets need no attention ([`Track::fast`]). Some of them may still reach the
-//! node. So the tracker reads the program's numbers before it handles a packet or a timer, and writes its own afterward.
-//! Its state is therefore the same as if it had seen every packet.
+//! A connection is offloaded while its packets need no attention ([`Track::has_shortcut`]). Some of
+//! them may still reach the node. So the tracker reads the program's numbers before it handles a
+//! packet or a timer, and writes its own afterward. Its state is therefore the same as if it had
+//! seen every packet.
 
 use engine::shard::{Forwarded, Origin};
 use engine::wire::plain::Plain;
@@ -59,7 +60,7 @@ impl Offload {
     /// Offloads or reclaims a connection after the tracker has handled one of its packets.
     pub fn push(&mut self, now_us: u64, id: u32, track: &mut Track, connection: &Forwarded) {
         let Some(record) = self.records.record(id) else { return };
-        if !track.fast || connection.is_direct() {
+        if !track.has_shortcut || connection.is_direct() {
             self.reclaim(now_us, id, track);
         } else if record.is_live() {
             record.publish(track.progress());

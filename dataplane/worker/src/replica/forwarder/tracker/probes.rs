@@ -175,7 +175,7 @@ impl Track {
             self.quick_left = self.quick_left.saturating_sub(1);
         }
         self.is_last_probe = self.probes > keepalive.probes.saturating_sub(LAST_PROBES).max(1);
-        (self.probed, self.fast) = (Tick::at(now_us), false);
+        (self.probed, self.has_shortcut) = (Tick::at(now_us), false);
         let mut probes = [CLIENT, BACKEND].map(|side| Some(self.probe_for(side, connection)));
         // A direct backend that has closed would reply with a RST, which would end the client's TIME-WAIT.
         if self.state == State::SynReceived

@@ -92,8 +92,8 @@ pub(super) struct Track {
     pub probed: Tick,
     pub state: State,
     pub confidence: Confidence,
-    /// Fast-path segments can be handled by [`Track::advance`] without further checks.
-    pub fast: bool,
+    /// Common-case segments can be handled by [`Track::advance`] without further checks.
+    pub has_shortcut: bool,
     /// The connection was opened on another node, which may have seen its FINs.
     pub inherited: bool,
     /// Number of unanswered keepalive probes or, while waiting for a backend, number of port conflicts.
@@ -184,7 +184,8 @@ impl Track {
         }
     }
 
-    /// The fast path: tracks a segment that merely continues the stream. Returns false, with no effect, for any other.
+    /// The shortcut: tracks a segment that merely continues the stream. Returns false, with no
+    /// effect, for any other.
     ///
     /// The checksum is not verified, so if both directions are visible, no number advances beyond the data seen.
     #[inline(always)]
@@ -195,7 +196,7 @@ impl Track {
         direct: bool,
         segment: &Plain<'_>,
     ) -> bool {
-        if !self.fast || segment.fin() {
+        if !self.has_shortcut || segment.fin() {
             return false;
         }
         let (seq, ack, len) = (segment.seq(), segment.ack(), segment.payload.len() as u32);
@@ -480,7 +481,7 @@ impl Track {
         self.endpoints[BACKEND].fin == self.endpoints[CLIENT].acked
     }
 
-    /// Returns whether the tracker's state allows the fast path to be used for the connection.
+    /// Returns whether the connection's state allows the shortcut and the fast path.
     pub fn is_steady(&self, direct: bool) -> bool {
         let acked = self.fins_acked();
         let is_settled = |side: usize| {
