@@ -213,25 +213,26 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         let measured_ns = if is_measured { end_ns - self.start_ns } else { 0 };
         self.workload.stop(end_ns);
         self.collect_marks();
+
         self.enter(Phase::Draining);
-        let mut verified = None;
-        if is_measured
-            && matches!(
-                stop_reason,
-                None | Some(StopReason::Interrupted | StopReason::Exhausted(_))
-            )
-        {
+        let expects_responses =
+            matches!(stop_reason, None | Some(StopReason::Interrupted | StopReason::Exhausted(_)));
+        if is_measured && expects_responses {
             let drained = self.drain();
             stop_reason = stop_reason.or(drained.err());
         }
         let stalls = self.stalls();
         self.workload.abandon_outstanding(&mut self.context);
+
+        let mut verified = None;
         if stop_reason.is_none() {
             match self.verify() {
                 Ok(count) => verified = count,
                 Err(reason) => stop_reason = Some(reason),
             }
         }
+
+        // Take the counts now, because the resets below close all connections.
         let counts = self.context.counts;
         let requested = match self.workload.connections() {
             0 => counts.attempted,
@@ -239,6 +240,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         };
         let missing = verified.map_or(0, |verified| counts.open.saturating_sub(verified));
         self.context.tally.add_many(RunError::NoResponse, missing, None);
+
         self.enter(Phase::Draining);
         if !matches!(stop_reason, Some(StopReason::TransportFailed(_))) {
             self.reset_all();
@@ -246,6 +248,7 @@ impl<T: Transport, W: Workload> Run<'_, T, W> {
         if matches!(stop_reason, Some(StopReason::Timeout)) {
             self.context.tally.add(RunError::Timeout, None);
         }
+
         Outcome {
             started_unix_us: self.started_unix_us,
             measured_ns,

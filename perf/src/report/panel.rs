@@ -108,6 +108,7 @@ fn percentiles<B: DrawingBackend>(
         (5.0, "99.999 %"),
         (6.0, "99.9999 %"),
     ];
+
     let mut curves: Vec<(usize, Vec<Point>)> = Vec::new();
     let mut highest = 2.0_f64;
     for (index, run) in runs {
@@ -116,25 +117,25 @@ fn percentiles<B: DrawingBackend>(
         // Beyond this quantile, only the maximum remains.
         let last = (histogram.len().max(1) as f64).log10().clamp(1.0, 6.0);
         highest = highest.max(last);
+
         let mut points = vec![(0.0, histogram.min().max(1) as f64)];
-        points.extend(histogram.iter_quantiles(20).map(|step| {
-            (nines(step.quantile_iterated_to(), last), step.value_iterated_to().max(1) as f64)
-        }));
+        for step in histogram.iter_quantiles(20) {
+            let position = nines(step.quantile_iterated_to(), last);
+            points.push((position, step.value_iterated_to().max(1) as f64));
+        }
         curves.push((*index, points));
     }
+
     let values = || curves.iter().flat_map(|(_, points)| points.iter().map(|point| point.1));
     let y = Axis::log_time(values().fold(f64::INFINITY, f64::min), values().fold(1.0, f64::max));
-    let ticks = TICKS.iter().filter(|tick| tick.0 <= highest);
+    let ticks = TICKS.iter().filter(|(at, _)| *at <= highest);
     let ticks = ticks.map(|(at, text)| (*at, (*text).to_owned())).collect();
     let x = Axis { from: 0.0, to: highest, ticks };
+
     let mut chart = chart(area, "Latency by percentile", (&x, "percentile"), (&y, "latency"))?;
     for (index, points) in curves {
-        line(
-            &mut chart,
-            zoom(area),
-            index,
-            points.into_iter().map(|(x, y)| (x, y.log10())).collect(),
-        )?;
+        let points = points.into_iter().map(|(position, ns)| (position, ns.log10())).collect();
+        line(&mut chart, zoom(area), index, points)?;
     }
     Ok(())
 }

@@ -64,6 +64,7 @@ impl Kernel {
         if let Some(core) = args.core {
             pin(core)?;
         }
+
         let needed = u64::from(connections) + SPARE_FILES;
         if let Err((limit, error)) = raise_file_limit(needed) {
             bail!(
@@ -71,6 +72,7 @@ impl Kernel {
                  increase `sysctl fs.nr_open` if it is too low"
             );
         }
+
         let endpoints = match args.bind {
             Some(range) => {
                 check_addresses(range, target)?;
@@ -85,8 +87,10 @@ impl Kernel {
             }
             None => None,
         };
+
         // With the default timer slack, a sleep may overrun by 50 us. A failure here is harmless.
         let _ = set_current_timer_slack(NonZeroU64::new(1));
+
         Ok(Kernel {
             target,
             endpoints,
@@ -139,29 +143,28 @@ impl Kernel {
     /// Translates a connection's epoll event into a notice.
     fn handle_event(&mut self, index: Index, flags: EventFlags) -> Option<Notice> {
         let socket = self.sockets.get_mut(index as usize)?.as_mut()?;
-        let mut notice = Notice { index, events: Events::empty(), failure: None };
         if flags.contains(EventFlags::ERR)
             && let Some(errno) = socket.error()
         {
-            self.close(index);
-            return Some(Notice {
-                events: Events::CLOSED,
-                failure: Some(failure(errno)),
-                ..notice
-            });
+            return Some(self.close_with_error(index, errno));
         }
+
+        // A non-blocking connect signals its completion by making the socket writable.
+        let mut notice = Notice { index, events: Events::empty(), failure: None };
         if flags.contains(EventFlags::OUT) {
             let event = if socket.is_open { Events::WRITABLE } else { Events::OPENED };
             notice.events |= event;
             socket.is_open = true;
             socket.write_blocked = false;
         }
+
         let is_closed = flags.intersects(EventFlags::RDHUP.union(EventFlags::HUP));
         if is_closed && socket.is_shut_down {
             self.close(index);
             notice.events |= Events::CLOSED;
             return Some(notice);
         }
+
         if flags.contains(EventFlags::IN) && !socket.peer_closed {
             notice.events |= Events::READABLE;
         }
@@ -169,15 +172,16 @@ impl Kernel {
             socket.peer_closed = true;
             notice.events |= Events::PEER_CLOSED;
         }
+
         if let Err(errno) = socket.watch(&self.epoll, index) {
-            self.close(index);
-            return Some(Notice {
-                events: Events::CLOSED,
-                failure: Some(failure(errno)),
-                ..notice
-            });
+            return Some(self.close_with_error(index, errno));
         }
         (!notice.events.is_empty()).then_some(notice)
+    }
+
+    fn close_with_error(&mut self, index: Index, errno: Errno) -> Notice {
+        self.close(index);
+        Notice { index, events: Events::CLOSED, failure: Some(failure(errno)) }
     }
 }
 

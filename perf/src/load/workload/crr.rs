@@ -60,6 +60,16 @@ struct Slot {
     incoming: Incoming,
 }
 
+/// The result of reading a connection's available data.
+#[derive(Debug, Default)]
+struct Received {
+    bytes: u64,
+    /// Number of responses that the data has completed.
+    responses: u64,
+    /// The first error, and its offset in the data.
+    error: Option<(RunError, u64)>,
+}
+
 impl Crr {
     pub fn new(config: Config, exchange: Exchange) -> Crr {
         Crr {
@@ -89,47 +99,35 @@ impl Crr {
         slot.incoming = Incoming::default();
     }
 
+    /// Reads the response, sends the rest of the request, and closes once the response is complete.
     fn advance<T: Transport>(&mut self, context: &mut Context<T>, index: Index) {
         let Some(mut stream) = context.transport.stream(index) else { return };
         let slot = &mut self.slots[index as usize];
-        let (mut complete, mut received, mut error) = (0, 0, None);
-        stream.read(|bytes| {
-            if error.is_none() {
-                let next = slot.number + complete;
-                match self.exchange.verify(&mut slot.incoming, index, next, bytes) {
-                    Ok(responses) => complete += responses,
-                    Err((kind, at)) => error = Some((kind, received + at as u64)),
-                }
-            }
-            received += bytes.len() as u64;
-        });
-        let expected = u64::from(slot.stage == Stage::Exchanging && slot.unsent == 0);
-        let has_excess = received > 0
-            && (complete > expected || (complete == expected && slot.incoming.is_partial()));
-        // An echo may start before the request is fully sent, but it cannot be complete yet.
-        if has_excess && (slot.unsent == 0 || complete > 0) {
-            error = error.or(Some((RunError::ExcessData, received)));
-        }
-        if let Some((kind, at)) = error {
+
+        let received = slot.receive(&mut stream, &mut self.exchange, index);
+        if received.error.is_some() {
             drop(stream);
-            self.fail(context, index, Some((kind, at)));
+            self.fail(context, index, received.error);
             return;
         }
+        let is_complete = received.responses > 0;
+
         if slot.unsent > 0 {
             let written = self.exchange.write(&mut stream, index, slot.number, slot.unsent);
             slot.unsent -= written;
             context.meter.sent(written.into());
         }
-        if complete > 0 && !self.config.resets {
+        if is_complete && !self.config.resets {
             stream.shut_down();
             slot.stage = Stage::Closing;
         }
         drop(stream);
-        if received > 0 {
-            context.received(received);
+
+        if received.bytes > 0 {
+            context.received(received.bytes);
             self.progress(context, index);
         }
-        if complete > 0 && self.config.resets {
+        if is_complete && self.config.resets {
             context.abort(index);
             self.end(context, index);
         }
@@ -177,6 +175,40 @@ impl Crr {
 
     fn limit(&self) -> u64 {
         self.config.count.unwrap_or(u64::MAX)
+    }
+}
+
+impl Slot {
+    /// Reads and verifies the available data. Anything beyond the expected response is an error.
+    #[inline(always)]
+    fn receive(
+        &mut self,
+        stream: &mut impl Stream,
+        exchange: &mut Exchange,
+        index: Index,
+    ) -> Received {
+        let mut received = Received::default();
+        stream.read(|bytes| {
+            if received.error.is_none() {
+                let next = self.number + received.responses;
+                match exchange.verify(&mut self.incoming, index, next, bytes) {
+                    Ok(responses) => received.responses += responses,
+                    Err((kind, at)) => received.error = Some((kind, received.bytes + at as u64)),
+                }
+            }
+            received.bytes += bytes.len() as u64;
+        });
+
+        let Received { bytes, responses, .. } = received;
+        let expected = u64::from(self.stage == Stage::Exchanging && self.unsent == 0);
+        let has_excess = bytes > 0
+            && (responses > expected || (responses == expected && self.incoming.is_partial()));
+        // An echo may start before the request is fully sent, but it cannot be complete yet.
+        let is_early_echo = self.unsent > 0 && responses == 0;
+        if has_excess && !is_early_echo && received.error.is_none() {
+            received.error = Some((RunError::ExcessData, bytes));
+        }
+        received
     }
 }
 

@@ -79,8 +79,10 @@ impl Http {
         let mut complete = 0;
         let mut rest = bytes;
         while !rest.is_empty() {
-            let at = bytes.len() - rest.len();
-            let error = |error| (error, at);
+            let offset = bytes.len() - rest.len();
+            let error = |error| (error, offset);
+
+            // A copy of the last valid response needs neither parsing nor a checksum.
             let at_response_start = incoming.is_empty();
             if at_response_start
                 && !self.last.is_empty()
@@ -90,24 +92,29 @@ impl Http {
                 rest = remainder;
                 continue;
             }
+
             if incoming.body.is_none() {
                 let Some(remainder) = consume_head(incoming, rest).map_err(error)? else { break };
                 rest = remainder;
             }
-            if let Some(pending) = &mut incoming.body {
-                rest = pending.consume(rest);
-                if pending.left == 0 {
-                    let body = Body { len: pending.len, crc: pending.hasher.clone().finalize() };
-                    incoming.body = None;
-                    complete += 1;
-                    if *self.body.get_or_insert(body) != body {
-                        return Err(error(RunError::BodyDiffers));
-                    }
-                    if at_response_start {
-                        self.last.clear();
-                        self.last.extend_from_slice(&bytes[at..bytes.len() - rest.len()]);
-                    }
-                }
+            let Some(pending) = &mut incoming.body else { continue };
+            rest = pending.consume(rest);
+            if pending.left > 0 {
+                continue;
+            }
+
+            let body = Body { len: pending.len, crc: pending.hasher.clone().finalize() };
+            incoming.body = None;
+            complete += 1;
+            let first_body = *self.body.get_or_insert(body);
+            if body != first_body {
+                return Err(error(RunError::BodyDiffers));
+            }
+
+            // Only a response that began in this read is contained in `bytes` as a whole.
+            if at_response_start {
+                self.last.clear();
+                self.last.extend_from_slice(&bytes[offset..bytes.len() - rest.len()]);
             }
         }
         Ok(complete)
